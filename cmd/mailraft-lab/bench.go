@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"mailraft/internal/bench"
@@ -88,6 +89,7 @@ func benchRoundsCommand() *cli.Command {
 		Flags: []cli.Flag{
 			exeFlag, dirFlag,
 			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
+			&cli.StringFlag{Name: "against", Usage: "`NAME=VALUE` of a parameter; compares the defaults with it"},
 			&cli.StringSliceFlag{Name: "load", Value: cli.NewStringSlice("10KB:50", "75KB:50"), Usage: "`SIZE:SESSIONS`; can be repeated"},
 			roundsFlag(3), timeFlag(4 * time.Second), warmFlag(),
 			&cli.DurationFlag{Name: "sync-time", Usage: "delay added to each disk sync of all servers, with strace"},
@@ -99,7 +101,10 @@ func benchRoundsCommand() *cli.Command {
 
 func runBenchRounds(c *cli.Context) error {
 	p := bench.Plan{Postfix: c.Bool("postfix"), Rounds: c.Int("rounds"), Time: c.Duration("time"), Warm: c.Duration("warm"),
-		SyncTime: c.Duration("sync-time"), Profiles: c.String("profiles"), Out: c.App.Writer}
+		SyncTime: c.Duration("sync-time"), Profiles: c.String("profiles"), Against: c.String("against"), Out: c.App.Writer}
+	if c.IsSet("against") && !strings.Contains(p.Against, "=") {
+		return fmt.Errorf("--against: %q: want NAME=VALUE, such as tracking-hold-time=0", p.Against)
+	}
 	for _, text := range c.StringSlice("load") {
 		cell, err := bench.ParseCell(text)
 		if err != nil {

@@ -76,7 +76,10 @@ func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
 	if err := p.fillStores(ctx, s); err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context, *safetyNet, *system) error{g.measureStart, g.measureMail, g.measureResubmission, g.measureBackup, g.measureReplacement} {
+	steps := []func(context.Context, *safetyNet, *system) error{
+		g.measureStart, g.measureAcceptance, g.measureOverview, g.measureDelivery, g.measureResubmission, g.measureBackup, g.measureReplacement,
+	}
+	for _, step := range steps {
 		if err := step(ctx, &p, s); err != nil {
 			return err
 		}
@@ -137,8 +140,8 @@ func (g *Growth) awaitIdle(ctx context.Context, s *system) error {
 	return nil
 }
 
-// measureMail measures accepting mail with suspended queues, and then its delivery.
-func (g *Growth) measureMail(ctx context.Context, p *safetyNet, s *system) error {
+// measureAcceptance measures accepting mail. The queues are suspended, so this leaves a backlog.
+func (g *Growth) measureAcceptance(ctx context.Context, p *safetyNet, s *system) error {
 	row := Row{}
 	for range g.Rounds {
 		run, err := p.measure(ctx, s, Cell{10 << 10, 50})
@@ -149,6 +152,11 @@ func (g *Growth) measureMail(ctx context.Context, p *safetyNet, s *system) error
 	}
 	g.note("messages of 10 KB accepted in 50 sessions", "per second", false, row.Median(Run.Rate))
 	g.note("processor time of all members per message", "µs", false, row.Median(func(r Run) float64 { return float64(r.CPU.Microseconds()) }))
+	return nil
+}
+
+// measureDelivery resumes the queues, and measures the delivery of the backlog.
+func (g *Growth) measureDelivery(ctx context.Context, p *safetyNet, s *system) error {
 	waiting := p.mail.taken()
 	began := time.Now()
 	if _, err := s.boundary.CLI(ctx, "queue", "resume", "--all"); err != nil {

@@ -26,6 +26,7 @@ type Plan struct {
 	Dir      string   // directory for all data
 	Exes     []string // mailraft binaries
 	Postfix  bool
+	Against  string // a parameter as NAME=VALUE: the first binary is also measured with it; may be empty
 	Cells    []Cell
 	Rounds   int
 	Warm     time.Duration
@@ -209,14 +210,20 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 		s, err := startPostfix(ctx, filepath.Join(p.Dir, "postfix"), "", wrap)
 		started("Postfix", s, err)
 	}
-	for i, exe := range p.Exes {
+	startMailraft := func(name, exe string, params map[string]string) {
+		dir := filepath.Join(p.Dir, fmt.Sprintf("boundary%d", len(all)+len(missing)+1))
+		s, err := startBoundary(ctx, loopback.Options{Dir: dir, Exe: exe, Params: params, Pprof: p.Profiles != "", Wrap: func(int) []string { return wrap }})
+		started(name, s, err)
+	}
+	if name, value, ok := strings.Cut(p.Against, "="); ok {
+		startMailraft(p.Against, p.Exes[0], map[string]string{name: value})
+	}
+	for _, exe := range p.Exes {
 		name := "mailraft"
 		if len(p.Exes) > 1 {
 			name = filepath.Base(filepath.Dir(exe))
 		}
-		s, err := startBoundary(ctx, loopback.Options{Dir: filepath.Join(p.Dir, fmt.Sprintf("boundary%d", i+1)), Exe: exe, Pprof: p.Profiles != "",
-			Wrap: func(int) []string { return wrap }})
-		started(name, s, err)
+		startMailraft(name, exe, nil)
 	}
 	return all, missing
 }
