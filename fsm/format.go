@@ -19,7 +19,7 @@ import (
 // not know it refuses to start.
 
 // Format is the newest format that this release knows.
-const Format = 3
+const Format = 4
 
 // formatTerms is the first format in which the state records how each term began.
 const formatTerms = 2

@@ -80,6 +80,27 @@ func TestNewFieldsAreIgnoredInFormat1(t *testing.T) {
 	}
 }
 
+// Members of format 3 stop at an entry with a record, and write no events. During an upgrade, this
+// release must have the same state as they have.
+func TestFormat3HasNoEvents(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	m.must(command.KindUseFormat, command.UseFormat{Format: 3})
+	recorded, err := command.Encode(command.KindTick, command.Recorded{Command: command.Tick{}, Record: command.Record{Order: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m.f.Admit(recorded) == nil {
+		t.Error("an entry with a record is admitted")
+	}
+	m.must(command.KindMemberDown, command.MemberChange{Member: m3})
+	v := m.f.View()
+	defer v.Close()
+	for e := range v.BoundaryEvents(0) {
+		t.Errorf("the state has events: %+v", e)
+	}
+}
+
 // Before format 3, one entry could remove a domain with mailboxes and add it again as a relay domain.
 // Applied again, it must have the same result.
 func TestOldEntryRelaysDomainWithMailboxes(t *testing.T) {

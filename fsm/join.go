@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -30,10 +31,22 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		}
 	}
 	if _, repeated := t.Token(c.Hash); !repeated {
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: "token", Name: c.Role, To: "valid until " + c.Until.String(), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: "token", Name: c.Role, To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
 	}
 	t.PutToken(row)
 	return command.Answer{}
+}
+
+// describeToken returns what a token allows, for the events of the boundary.
+func describeToken(c command.TokenAdd) string {
+	text := "valid until " + c.Until.String()
+	switch {
+	case c.Replace != "":
+		return text + ", replaces " + tables.Short(c.Replace)
+	case c.Uses > 1:
+		return fmt.Sprintf("%s, for %d hosts", text, c.Uses)
+	}
+	return text
 }
 
 // addMember applies MemberAdd. A host that did not get the answer repeats the command. Until

@@ -58,7 +58,7 @@ const (
 )
 
 // FormatEvents is the first format in which the boundary records its events.
-const FormatEvents = 3
+const FormatEvents = 4
 
 // BoundaryEvents are the events that one log entry has caused.
 type BoundaryEvents struct {
