@@ -142,3 +142,24 @@ func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
 		check()
 	}
 }
+
+// The state machine calls Follow after a commit. A short count can read the commit and end before that.
+func TestSumsCountACommitOnce(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	s := m.submission(0, m1, m1, m2, m3)
+	s.Envelope.Recipients = []string{"a@example.test"}
+	id := m.must(command.KindAccept, command.Accept{Submission: s}).ID
+	m.must(command.KindReport, reportOf(m1, id))
+	sums := m.f.Coverage()
+	if err := sums.Count(m.f.View, func() error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	v := m.f.View()
+	defer v.Close()
+	delivered, _ := v.Message(id)
+	sums.Follow(v.Tables.Applied().Index, []tables.HeldChange{{Key: delivered.DeliveryKey(0)}})
+	if n := sums.Total("DB1").Deliveries; n != 1 {
+		t.Errorf("%d deliveries, expected 1", n)
+	}
+}

@@ -30,7 +30,7 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	if s.count != c {
 		return nil
 	}
-	s.complete, s.databases, s.count = true, counted.databases, nil
+	s.complete, s.databases, s.counted, s.count = true, counted.databases, index, nil
 	for _, x := range c.changes { // the view has the earlier ones
 		if x.index > index {
 			s.apply(x)

@@ -19,6 +19,7 @@ type Sums struct {
 	mu        sync.Mutex
 	complete  bool               // guarded by mu
 	databases map[string]*series // guarded by mu; by the beginning of their keys in TabSafetyNet
+	counted   uint64             // guarded by mu; index of the last log entry that Count has read
 	count     *count             // guarded by mu; nil if Count is not running
 }
 
@@ -69,7 +70,7 @@ func (s *Sums) Follow(index uint64, changes []tables.HeldChange) {
 			x.n = -1
 		}
 		switch {
-		case s.complete:
+		case s.complete && index > s.counted: // Count may have read a commit before Follow is called for it
 			s.apply(x)
 		case s.count != nil:
 			s.count.changes = append(s.count.changes, x)
