@@ -2,6 +2,7 @@ package callout
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,9 +32,11 @@ const (
 // questionsMax limits the number of remembered answers.
 const questionsMax = 10_000
 
-// interpret returns what a reply to RCPT says about the recipient. Permanent replies about something
-// else are unclear (RFC 3463): the mail system (X.3.X), the protocol (X.5.X), security and policy
-// (X.7.X), and a full mailbox.
+// otherReasons are the statuses, without their class, that do not say whether a recipient exists (RFC 3463): the
+// sender, a full mailbox, the size, the mail system, the protocol, the content, and security or policy.
+var otherReasons = []string{"1.7", "1.8", "2.2", "2.3", "3.", "5.", "6.", "7."}
+
+// interpret returns what a reply says about the recipient. Permanent replies about something else are unclear.
 func interpret(r mail.Reply) result {
 	_, status, _ := strings.Cut(r.Enhanced, ".")
 	switch {
@@ -41,7 +44,9 @@ func interpret(r mail.Reply) result {
 		return exists
 	case r.Code < 550 || r.Code > 554:
 		return unclear
-	case status == "2.2" || strings.HasPrefix(status, "3.") || strings.HasPrefix(status, "5.") || strings.HasPrefix(status, "7."):
+	case r.Code == 552 && status == "": // exceeded storage allocation (RFC 5321 §4.2.2)
+		return unclear
+	case slices.ContainsFunc(otherReasons, func(reason string) bool { return strings.HasPrefix(status, reason) }):
 		return unclear
 	}
 	return missing
@@ -166,7 +171,7 @@ func (v *Verifier) askServer(q *question, s *server) {
 	switch domain := domainOf(q.Address); {
 	case answer == exists:
 		s.setAccepted(q.Address)
-	case others == missing:
+	case others == missing && !s.refusesOnlyQuestions(q):
 		s.setFault(domain, missing)
 	case others == exists: // it refuses one recipient, and accepts another one
 		delete(s.faults, domain)
@@ -185,13 +190,19 @@ func (v *Verifier) askServer(q *question, s *server) {
 // with this one, for example all students of a year.
 //
 // If no such recipient is known, it asks for postmaster, which must exist in every domain (RFC 5321 §4.5.1).
-// It returns unclear if the server refuses that, because many domains have no postmaster nevertheless.
+// It returns unclear if the server refuses that, because many domains have no postmaster nevertheless. Many
+// servers accept postmaster without their user database, so this is not asked if the server has accepted the
+// refused recipient itself a short time ago.
 func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) result {
 	others := v.Others(q.Recipient, othersMax)
 	v.mu.Lock()
 	last := s.accepted[domainOf(q.Address)]
 	v.mu.Unlock()
-	if last.address != q.Address && time.Since(last.at) < existsAge {
+	isRecent := time.Since(last.at) < existsAge
+	if isRecent && last.address == q.Address && len(others) == 0 {
+		return unclear
+	}
+	if isRecent && last.address != q.Address {
 		if a, err := mail.ParseAddress(last.address); err == nil {
 			others = append([]mail.Address{a}, others...)
 		}

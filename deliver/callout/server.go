@@ -117,6 +117,13 @@ func (s *server) setAccepted(address string) {
 	s.endFault(domain, missing)
 }
 
+// refusesOnlyQuestions reports whether a next hop that refuses all recipients in questions has accepted mail for the
+// domain since it first refused a message. Many refuse the null reverse-path of questions in this way.
+// The caller holds mu.
+func (s *server) refusesOnlyQuestions(q *question) bool {
+	return !q.MustAnswer && s.accepted[domainOf(q.Address)].at.After(q.firstRefusal)
+}
+
 // setFault records that a server gives the same answer for all recipients of a domain. The caller holds mu.
 func (s *server) setFault(domain string, answer result) {
 	s.faults[domain] = fault{answer, time.Now()}

@@ -26,13 +26,15 @@ type Prober interface {
 }
 
 // These texts begin the reply if a refusal is not certain. The next attempt gets them in Recipient.LastReply.
+// So the time of the first refusal is replicated, and is still known after a takeover.
 const (
-	refusedForNow  = "the recipient may exist although the server refuses it now, will retry"
+	refusedSince   = "the recipient may exist although the server has refused it since " // followed by the time
 	refusedMessage = "the server has refused the message, but accepts the recipient now, will retry"
 )
 
-// refusedMin is the least age of a message that is returned although its next hop does not say clearly whether
-// the recipient exists. The first attempts follow within seconds, but a user database may be down for longer.
+// refusedMin is for how long a next hop must refuse a message before it is returned, if the next hop does not say
+// clearly whether the recipient exists. The first attempts follow within seconds, but a user database may be down
+// for longer.
 const refusedMin = time.Hour
 
 // Deliver implements deliver.Transport.
@@ -45,20 +47,18 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.An
 	defer cancel()
 	questions := make([]*question, len(answers))
 	for i := range answers {
-		switch r := answers[i].Reply; interpret(r) {
+		switch interpret(answers[i].Reply) {
 		case exists:
 			t.Verifier.recordAccepted(newRecipient(a, i))
 		case missing:
-			if !strings.HasPrefix(r.Enhanced, "5.6.") { // the content is the reason (RFC 3463 §3.7)
-				questions[i] = t.ask(newRecipient(a, i))
-			}
+			questions[i] = t.ask(newRecipient(a, i))
 		}
 	}
 	for i, q := range questions {
 		if q == nil {
 			continue
 		}
-		if doubt := t.findDoubt(ctx, q, a.Recipients[i].LastReply, mail.At(time.Now()).Sub(a.Accepted)); doubt != "" {
+		if doubt := t.findDoubt(ctx, q, a.Recipients[i].LastReply); doubt != "" {
 			answers[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", doubt, answers[i].Reply.String())
 		}
 	}
@@ -68,14 +68,27 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.An
 // newRecipient returns recipient i of an attempt, without what the members remember about it.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
-	return Recipient{Address: a.Recipients[i].Address, Server: to.Addr, Destination: cmp.Or(to.Database, to.Addr), MustAnswer: to.Database != ""}
+	return Recipient{Address: a.Recipients[i].Address, Server: to.Addr, Destination: cmp.Or(to.Database, to.Addr), MustAnswer: to.Database != "",
+		firstRefusal: findFirstRefusal(a.Recipients[i].LastReply)}
+}
+
+// findFirstRefusal returns when the present series of uncertain refusals began. It begins now if the reply to the
+// attempt before was no such refusal.
+func findFirstRefusal(lastReply string) time.Time {
+	rest, isRefusal := strings.CutPrefix(lastReply, refusedSince)
+	text, _, _ := strings.Cut(rest, ",")
+	first, err := time.Parse(time.RFC3339, text)
+	if !isRefusal || err != nil {
+		return time.Now()
+	}
+	return first
 }
 
 // ask asks the server again about a recipient that it has just refused.
 func (t Transport) ask(r Recipient) *question {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.find(a); ok {
-			known.Server, known.Destination = r.Server, r.Destination
+			known.Server, known.Destination, known.firstRefusal = r.Server, r.Destination, r.firstRefusal
 			r = known
 		}
 	}
@@ -83,8 +96,9 @@ func (t Transport) ask(r Recipient) *question {
 }
 
 // findDoubt returns why a recipient may exist although its server has refused a message for it, or "" if the
-// refusal is certain. lastReply is the reply to the attempt before, and age is that of the message.
-func (t Transport) findDoubt(ctx context.Context, q *question, lastReply string, age time.Duration) string {
+// refusal is certain. lastReply is the reply to the attempt before.
+func (t Transport) findDoubt(ctx context.Context, q *question, lastReply string) string {
+	first := findFirstRefusal(lastReply) // the question may be that of another message
 	switch answer := t.Verifier.wait(ctx, q); {
 	case answer == missing && !q.wasAccepted(): // otherwise the mail waits until the state machine forgets the recipient
 		return ""
@@ -94,9 +108,8 @@ func (t Transport) findDoubt(ctx context.Context, q *question, lastReply string,
 		// The server was without its users until now, or it refuses the message for another reason. The next
 		// attempt shows which is true.
 		return refusedMessage
-	case answer == unclear && !q.MustAnswer && !t.Verifier.hasLostUsers(&q.Recipient) &&
-		age >= refusedMin && strings.HasPrefix(lastReply, refusedForNow):
+	case answer == unclear && !q.MustAnswer && !t.Verifier.hasLostUsers(&q.Recipient) && time.Since(first) >= refusedMin:
 		return ""
 	}
-	return refusedForNow
+	return refusedSince + first.UTC().Format(time.RFC3339) + ", will retry"
 }

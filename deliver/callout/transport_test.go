@@ -149,7 +149,6 @@ func TestNextHopNeedNotAnswerQuestions(t *testing.T) {
 			return r, errors.New("refuses MAIL FROM:<>")
 		}
 		a := newAttempt(toNextHop, "x@far.example")
-		a.Accepted = mail.At(time.Now())
 		wantCodes(t, refuse(t, v, a), 450)
 		time.Sleep(2 * problemAge) // the user database of the server may still be down
 		wantCodes(t, refuse(t, v, a), 450)
@@ -161,18 +160,72 @@ func TestNextHopNeedNotAnswerQuestions(t *testing.T) {
 	})
 }
 
-// refusingContent is a transport that refuses the content of all mail.
-type refusingContent struct{ Prober }
-
-func (refusingContent) Deliver(context.Context, *deliver.Attempt) []deliver.Answer {
-	return []deliver.Answer{{Reply: mail.Reply{Code: 554, Enhanced: "5.6.0", Text: "virus"}}}
+// After an outage, a next hop may accept connections before its user database works. All waiting mail is old then.
+func TestOldMailIsNotReturnedAfterShortRefusal(t *testing.T) {
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		a := newAttempt(toNextHop, "bob@listed.example")
+		a.Accepted = mail.At(time.Now())
+		time.Sleep(2 * refusedMin)
+		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
+		wantCodes(t, refuse(t, v, a), 450)
+		time.Sleep(5 * time.Second)
+		wantCodes(t, refuse(t, v, a), 450)
+	})
 }
 
-func TestRefusedContentIsReturnedAtOnce(t *testing.T) {
+func TestPostmasterProvesNothingAboutRecipientThatWasJustAccepted(t *testing.T) {
+	for _, to := range []deliver.Destination{toMailboxes, toNextHop} {
+		run(t, func(t *testing.T, s *site, v *Verifier) {
+			(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(to, "bob@listed.example"))
+			s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown", "postmaster@listed.example": ""} })
+			a := newAttempt(to, "bob@listed.example")
+			wantCodes(t, refuse(t, v, a), 450)
+			time.Sleep(existsAge)
+			wantCodes(t, refuse(t, v, a), 550)
+		})
+	}
+}
+
+func TestNextHopThatRefusesOnlyQuestionsHasNotLostItsUsers(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		answers := (Transport{refusingContent{}, v}).Deliver(t.Context(), newAttempt(toMailboxes, "anna@asked.example"))
-		wantCodes(t, []int{answers[0].Reply.Code}, 554)
+		s.set(func() { s.replies = map[string]string{"*": "550 empty sender not allowed"} })
+		a := newAttempt(toNextHop, "typo@far.example")
+		for _, want := range []int{450, 450, 550} {
+			(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(toNextHop, "bob@far.example"))
+			wantCodes(t, refuse(t, v, a), want)
+			time.Sleep(refusedMin / 2)
+		}
+		if p := v.Problems(); len(p) != 0 {
+			t.Errorf("problems: %q", p)
+		}
 	})
+}
+
+// replying is a transport that gives one reply.
+type replying struct {
+	Prober
+	reply mail.Reply
+}
+
+func (r replying) Deliver(context.Context, *deliver.Attempt) []deliver.Answer {
+	return []deliver.Answer{{Reply: r.reply}}
+}
+
+func TestRefusalForAnotherReasonCountsAtOnce(t *testing.T) {
+	for _, r := range []mail.Reply{
+		{Code: 554, Enhanced: "5.6.0", Text: "malformed"},
+		{Code: 550, Enhanced: "5.7.1", Text: "virus"},
+		{Code: 552, Text: "message size exceeds maximum permitted"},
+		{Code: 552, Enhanced: "5.2.3", Text: "too large"},
+		{Code: 553, Enhanced: "5.1.8", Text: "sender address rejected"},
+	} {
+		run(t, func(t *testing.T, s *site, v *Verifier) {
+			answers := (Transport{replying{reply: r}, v}).Deliver(t.Context(), newAttempt(toMailboxes, "anna@asked.example"))
+			if got := answers[0].Reply; got.Code != r.Code {
+				t.Errorf("%q became %q", r.String(), got.String())
+			}
+		})
+	}
 }
 
 func TestServersOfStrangersAreNotAsked(t *testing.T) {

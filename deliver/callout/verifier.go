@@ -47,6 +47,8 @@ type Recipient struct {
 	// MustAnswer means that mail waits until the server says clearly whether the recipient exists. Other
 	// servers may not answer questions at all.
 	MustAnswer bool
+
+	firstRefusal time.Time // of the message whose refusal caused the question; zero: there is no such message
 }
 
 // wasAccepted reports whether the server has accepted the recipient before.
