@@ -4,7 +4,7 @@ export CGO_ENABLED ?= 0
 # Packages with concurrent goroutines.
 RACE = ./cluster/... ./store/... ./smtpd/... ./deliver/... ./admin/... ./member/...
 # Tests that the race detector skips, because they repeat one thing thousands of times.
-REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions
+REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections
 FUZZTIME ?= 30s
 E2E = ./internal/e2e/...
 

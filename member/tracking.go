@@ -45,7 +45,7 @@ func (m *Member) openTracker() error {
 	}
 	if err != nil {
 		log.Error("cannot open the tracking records; new ones are kept in memory until this member is restarted", "error", err)
-		c.SizeMax = func() int64 { return trackingMemory }
+		c.SizeMax = func(int64) int64 { return trackingSizeMin }
 		c.MayCopy = func() bool { return false }
 		if err := m.useTracker(c, vfs.NewMem(), dir); err != nil {
 			return err
@@ -79,24 +79,24 @@ func (m *Member) closeTracker() {
 	}
 }
 
-// trackingMemory is how many bytes of records are kept in memory if the disk cannot be used.
-const trackingMemory = 32 << 20
+const (
+	trackingShare   = 10       // the tracking records may need one of so many parts of the disk
+	trackingSizeMin = 32 << 20 // bytes that they may need if the disk is nearly full, or in memory if it cannot be used
+)
 
-// trackingShare is the part of the disk that tracking records may need: one of so many.
-const trackingShare = 10
-
-// trackingSpace returns how many bytes the tracking records may need. It is less if the disk is
-// nearly full, so that they never cause new mail to be rejected.
-func (m *Member) trackingSpace() int64 {
-	total := diskTotal(m.cfg.Dir)
-	if total < 0 { // unknown
+// trackingSpace implements tracker.Config.SizeMax.
+func (m *Member) trackingSpace(used int64) int64 {
+	total, free := diskTotal(m.cfg.Dir), m.content.Stats().Free
+	if total < 0 || free < 0 { // unknown
 		return math.MaxInt64
 	}
-	limit := total / trackingShare
-	if free := m.content.Stats().Free; free >= 0 && free < m.cfg.Disk.Medium() {
-		return limit / trackingShare
-	}
-	return limit
+	return limitTrackingSize(used, total, free-m.cfg.Disk.Medium())
+}
+
+// limitTrackingSize returns how many bytes the tracking records may need on a disk. spare is the free space that mail
+// does not need. If it is negative, the records shrink by this amount, so that they never cause mail to be rejected.
+func limitTrackingSize(used, total, spare int64) int64 {
+	return min(total/trackingShare, max(used+spare, trackingSizeMin))
 }
 
 func (m *Member) trackingPeers() map[mail.MemberID]string {

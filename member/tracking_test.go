@@ -6,10 +6,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
+	"mailraft/mail"
 	"mailraft/member/datadir"
 	"mailraft/smtpd/handover"
 )
@@ -44,9 +46,14 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 	h.start(1)
 	h.until("the member has copied the records that it lacks", func() bool { return delivered(1) == 3 })
-	found, err := h.members[1].searchTracking(h.ctx, api.TrackingQuery{Limit: 100})
-	if err != nil || len(found.Items) != 3 || len(found.Silent) > 0 {
-		t.Errorf("a search on all members finds %d messages, expected 3; no reply from %q (%v)", len(found.Items), found.Silent, err)
+	var found api.Tracked
+	h.until("all members answer a search", func() bool {
+		var err error
+		found, err = h.members[1].searchTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
+		return err == nil && len(found.Silent) == 0
+	})
+	if len(found.Items) != 3 {
+		t.Errorf("a search on all members finds %d messages, expected 3", len(found.Items))
 	}
 }
 
@@ -100,5 +107,34 @@ func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
 	found, err := m.searchTracking(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", Result: "rejected", Limit: 10})
 	if err != nil || len(found.Items) != 1 || found.Items[0].Detail.Recipients[0].Attempts != 7 {
 		t.Errorf("found %+v (%v), expected one record with 7 attempts", found, err)
+	}
+}
+
+func TestTrackingRecordsMakeRoomForMail(t *testing.T) {
+	const gb, disk = 1 << 30, 1000 << 30
+	for name, c := range map[string]struct{ used, spare, want int64 }{
+		"much free space":         {20 * gb, 500 * gb, 100 * gb},
+		"little free space":       {20 * gb, gb, 21 * gb},
+		"mail lacks space":        {20 * gb, -gb, 19 * gb},
+		"mail lacks more than it": {gb / 2, -gb, trackingSizeMin},
+	} {
+		if got := limitTrackingSize(c.used, disk, c.spare); got != c.want {
+			t.Errorf("%s: %d bytes, expected %d", name, got, c.want)
+		}
+	}
+}
+
+func TestASearchFindsRejectionsOfOtherMembersAndNamesSilentOnes(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	h.members[1].recordRejection(mail.Trace{Address: "192.0.2.9"}, mail.Envelope{Recipients: []string{"anna@example.test"}}, "550 5.1.1 unknown")
+	silent := h.members[2].id.Name
+	h.stop(2)
+	var found api.Tracked
+	h.until("the first member finds what the second one has rejected", func() bool {
+		found, _ = h.members[0].searchTracking(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Limit: 10})
+		return len(found.Items) == 1
+	})
+	if !slices.Equal(found.Silent, []string{silent}) {
+		t.Errorf("no reply from %q, expected %s", found.Silent, silent)
 	}
 }

@@ -18,16 +18,22 @@ import (
 // Limits of the records about rejected mail, so that a flood of attempts does not displace the
 // records of accepted mail.
 const (
-	rejectedClientsMax    = 10_000 // clients with a record of their own in one hour; all others share one
-	rejectedRecipientsMax = 30     // recipients in a record; all others are counted in the last one
-	rejectedCrowd         = 1000   // clients with so many recipients; all others have fewer, to save memory
+	rejectedClientsMax    = 10_000 // clients with records of their own in one hour; all others share one
+	rejectedSendersMax    = 20     // senders of a client with a record of their own; all others share one
+	rejectedFurtherMax    = 3000   // records in one hour for further senders of clients
+	rejectedRecipientsMax = 30     // recipients in a record; all others are counted together, without an address
+	rejectedCrowd         = 1000   // records in one hour from which on records get only crowdRecipientsMax, to save memory
+	crowdRecipientsMax    = 3
 )
 
 // saveTime limits how long an SMTP reply waits for the disk, because mail is more important than its records.
 const saveTime = time.Second
 
-// OtherClients is the address in the record that clients share if there are too many of them.
-const OtherClients = "other clients"
+// These are the addresses in records that clients or senders share, because there are too many of them.
+const (
+	OtherClients = "other clients"
+	otherSenders = "other senders"
+)
 
 // Rejection is mail that was rejected with the same reply, once or several times. Empty fields of the envelope are
 // unknown.
@@ -38,7 +44,7 @@ type Rejection struct {
 	Attempts int
 }
 
-// rejections has one record for each client whose mail was rejected in the present hour.
+// rejections has one record for each client and sender whose mail was rejected in the present hour.
 type rejections struct {
 	self mail.MemberID
 
@@ -48,13 +54,21 @@ type rejections struct {
 	mu      sync.Mutex // guards the fields below; SMTP sessions wait for it
 	hour    mail.Time
 	count   uint64
-	clients map[string]*rejection // by address
+	records map[origin]*rejection // also those of earlier hours that must still be written
+	senders map[string]int        // number of records in the present hour, by the address of the client
+	further int                   // records in the present hour that are not the first one of their client
 	next    *save                 // nil if there is nothing to save
 	saving  bool                  // whether a goroutine runs saveRejections
 	late    bool                  // whether a reply has waited for saveTime in vain since the last save
 }
 
-// rejection is the record of a client.
+// origin identifies the attempts that are counted in one record.
+type origin struct {
+	hour           mail.Time
+	client, sender string
+}
+
+// rejection is the record of an origin.
 type rejection struct {
 	message tables.Message
 	changed bool // since it was written
@@ -66,7 +80,7 @@ type save struct {
 	done    chan struct{}
 }
 
-// Reject records rejected mail. It returns when each new client, and each new recipient of a client, would survive a
+// Reject records rejected mail. It returns when each new client, sender and recipient would survive a
 // crash. Further attempts only increase a counter, which is written once a minute. If the disk hangs, Reject waits for
 // saveTime, and further calls do not wait until the disk works again, because one session can have many recipients.
 func (t *Tracker) Reject(now mail.Time, all ...Rejection) {
@@ -91,13 +105,12 @@ func (t *Tracker) countRejections(now mail.Time, all []Rejection) (saved chan st
 	r := &t.rejected
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if hour := hourOf(now); hour != r.hour || r.clients == nil {
-		r.hour = hour
-		r.clients = r.unwritten()
+	if hour := hourOf(now); hour != r.hour {
+		r.beginHour(hour)
 	}
 	for _, x := range all {
-		c := r.recordOf(now, &x.Client)
-		if !c.add(now, x, len(r.clients)) {
+		c := r.recordOf(now, &x)
+		if !c.add(now, x, len(r.records)) {
 			continue
 		}
 		if r.next == nil {
@@ -143,34 +156,52 @@ func (t *Tracker) saveRejections() {
 
 func hourOf(t mail.Time) mail.Time { return t - t%mail.Time(time.Hour.Milliseconds()) }
 
-// recordOf returns the record of a client. If there are too many clients, it changes from to OtherClients. The caller
-// must hold mu.
-func (r *rejections) recordOf(now mail.Time, from *mail.Trace) *rejection {
-	c := r.clients[from.Address]
-	if c == nil && len(r.clients) >= rejectedClientsMax {
-		*from = mail.Trace{Address: OtherClients}
-		c = r.clients[from.Address]
+// beginHour forgets the records that are written, so that all clients get new ones. The caller must hold mu.
+func (r *rejections) beginHour(hour mail.Time) {
+	maps.DeleteFunc(r.records, func(_ origin, c *rejection) bool { return !c.changed })
+	r.hour, r.senders, r.further = hour, map[string]int{}, 0
+}
+
+// recordOf returns the record in which attempts are counted. If there are too many clients or senders, it replaces
+// those of x by OtherClients and otherSenders. The caller must hold mu.
+func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
+	if c := r.records[origin{r.hour, x.Client.Address, x.Envelope.ReversePath}]; c != nil {
+		return c
 	}
-	if c == nil {
-		r.count++
-		id := rejectionID(now, r.self, r.count)
-		c = &rejection{message: tables.Message{ID: id, Accepted: now, Status: tables.StatusAcknowledged, Primary: r.self}}
-		r.clients[from.Address] = c
+	switch senders := r.senders[x.Client.Address]; {
+	case senders == 0 && len(r.senders) >= rejectedClientsMax:
+		x.Client, x.Envelope.ReversePath = mail.Trace{Address: OtherClients}, otherSenders
+	case senders >= rejectedSendersMax, senders > 0 && r.further >= rejectedFurtherMax:
+		x.Envelope.ReversePath = otherSenders
+	}
+	if c := r.records[origin{r.hour, x.Client.Address, x.Envelope.ReversePath}]; c != nil {
+		return c
+	}
+	r.count++
+	return r.addRecord(tables.Message{ID: rejectionID(now, r.self, r.count), Accepted: now, Status: tables.StatusAcknowledged, Primary: r.self,
+		Trace: x.Client, Envelope: mail.Envelope{ReversePath: x.Envelope.ReversePath}})
+}
+
+// addRecord adds a record of the present hour. The caller must hold mu.
+func (r *rejections) addRecord(m tables.Message) *rejection {
+	c := &rejection{message: m}
+	r.records[origin{r.hour, m.Trace.Address, m.Envelope.ReversePath}] = c
+	if r.senders[m.Trace.Address]++; r.senders[m.Trace.Address] > 1 {
+		r.further++
 	}
 	return c
 }
 
 // add adds attempts to the record, and reports whether one of the recipients is new.
-func (c *rejection) add(now mail.Time, x Rejection, clients int) (isNew bool) {
+func (c *rejection) add(now mail.Time, x Rejection, records int) (isNew bool) {
 	c.changed = true
 	c.message.Trace, c.message.Finished = x.Client, now
-	c.message.Envelope.ReversePath = x.Envelope.ReversePath
 	recipients, limit := x.Envelope.Recipients, rejectedRecipientsMax
 	if len(recipients) == 0 {
 		recipients = []string{""}
 	}
-	if clients > rejectedCrowd {
-		limit = 3
+	if records > rejectedCrowd {
+		limit = crowdRecipientsMax
 	}
 	for _, address := range recipients {
 		isNew = c.count(now, address, x.Reply, limit, x.Attempts) || isNew
@@ -178,30 +209,18 @@ func (c *rejection) add(now mail.Time, x Rejection, clients int) (isNew bool) {
 	return isNew
 }
 
-// unwritten returns the records of the last hour that must still be written, under keys that no
-// client has.
-func (r *rejections) unwritten() map[string]*rejection {
-	left := map[string]*rejection{}
-	for address, c := range r.clients {
-		if c.changed {
-			left["ended "+address] = c
-		}
-	}
-	return left
-}
-
 // count counts attempts for a recipient. If the record has limit recipients or more, attempts for
-// another one count for the last of them. It reports whether the record has a new recipient.
+// all further ones count for the empty address. It reports whether the record has a new recipient.
 func (c *rejection) count(now mail.Time, address, reply string, limit, times int) (isNew bool) {
 	all := c.message.Recipients
-	i := slices.IndexFunc(all, func(r tables.Recipient) bool { return r.Address == address })
-	if i < 0 && len(all) < limit {
+	isSame := func(r tables.Recipient) bool { return r.Address == address }
+	if len(all) >= limit && !slices.ContainsFunc(all, isSame) {
+		address = ""
+	}
+	i := slices.IndexFunc(all, isSame)
+	if i < 0 {
 		i, isNew = len(all), true
 		all = append(all, tables.Recipient{Address: address, State: tables.Rejected})
-	}
-	if i < 0 {
-		i = len(all) - 1
-		all[i].Address = ""
 	}
 	code, text, _ := strings.Cut(reply, " ")
 	number, _ := strconv.Atoi(code)
@@ -215,7 +234,7 @@ func (t *Tracker) writeRejections(all bool) error {
 	r := &t.rejected
 	var records []*rejection
 	r.mu.Lock()
-	for _, c := range r.clients {
+	for _, c := range r.records {
 		if c.changed || all {
 			records = append(records, c)
 		}
@@ -266,10 +285,11 @@ func (t *Tracker) writeRecords(some []*rejection) (records []tracking.Record, er
 func (r *rejections) forget() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.clients = nil
+	clear(r.records)
+	r.beginHour(r.hour)
 }
 
-// encode returns the record of a client. SMTP sessions wait for r.mu, so it is only held for one record at a time,
+// encode returns a record for the store. SMTP sessions wait for r.mu, so it is only held for one record at a time,
 // and never during a write.
 func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error) {
 	r.mu.Lock()
@@ -282,11 +302,11 @@ func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error
 // resumeRejections continues to count in the records of the hour in which this member has rejected mail last.
 func (t *Tracker) resumeRejections() error {
 	r := &t.rejected
-	r.clients = map[string]*rejection{}
+	r.records, r.senders = map[origin]*rejection{}, map[string]int{}
 	var damaged error
 	err := t.Store.Search(tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}, func(x tracking.Record) bool {
 		hour := hourOf(x.ID.Time())
-		if len(r.clients) == 0 {
+		if len(r.records) == 0 {
 			r.hour = hour
 		}
 		if hour != r.hour {
@@ -296,7 +316,7 @@ func (t *Tracker) resumeRejections() error {
 		if m, damaged = tables.DecodeMessage(x.ID, x.Body); damaged != nil {
 			return false
 		}
-		r.clients[m.Trace.Address] = &rejection{message: *m}
+		r.addRecord(*m)
 		return true
 	})
 	return errors.Join(err, damaged)

@@ -1,8 +1,10 @@
 package tracker
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -161,32 +163,69 @@ func TestRejectionsDoNotReadTheStateAfterClose(t *testing.T) {
 	})
 }
 
-func TestAFloodOfRejectionsNeedsOneRecordForEachClient(t *testing.T) {
+func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
+	const clients, attemptsEach = 1000, 1000
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	b.accept("anna@example.org", "")
-	for i := range 100_000 {
-		tr.Reject(b.at.Time, rejectionOf(fmt.Sprint("198.51.100.", i%100), fmt.Sprintf("u%d@example.org", i/100)))
+	tr.SizeMax = func(int64) int64 { return 4 << 20 } // less than five bytes for each attempt
+	id := b.accept("anna@example.org", "")
+	b.deliver(id)
+	follow(t, tr)
+	b.expire(id)
+	round := make([]Rejection, clients)
+	for i := range attemptsEach {
+		for c := range round {
+			round[c] = rejectionOf(fmt.Sprintf("2001:db8::%x", c), fmt.Sprintf("u%d@example.org", i))
+			round[c].Envelope.ReversePath = fmt.Sprintf("s%d@example.com", i)
+		}
+		tr.Reject(b.at.Time, round...)
 	}
-	if err := tr.flush(false); err != nil {
+	if err := errors.Join(tr.flush(false), tr.trim()); err != nil {
 		t.Fatal(err)
-	}
-	found, err := tr.Search(t.Context(), api.TrackingQuery{Result: "rejected", Limit: 1000})
-	if err != nil || len(found) != 100 {
-		t.Fatalf("%d records, expected one for each of 100 clients (%v)", len(found), err)
-	}
-	attempts := 0
-	for _, r := range found[0].Recipients {
-		attempts += r.Attempts
-	}
-	if attempts != 1000 {
-		t.Errorf("the record of a client counts %d attempts, expected 1000", attempts)
-	}
-	if got := search(t, tr, api.TrackingQuery{Recipient: "u7@example.org", Client: "198.51.100.5"}); len(got) != 1 {
-		t.Errorf("found %d records for a rejected recipient, expected 1", len(got))
 	}
 	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org"}); len(got) != 1 {
 		t.Error("the record of accepted mail is missing")
+	}
+	if _, records, attempts := rejected(t, tr, "2001:db8::5"); records > rejectedSendersMax+1 || attempts != attemptsEach {
+		t.Errorf("a client has %d attempts in %d records, expected %d in a few", attempts, records, attemptsEach)
+	}
+}
+
+// A relay or a large provider sends the mail of many senders from one address.
+func TestRejectedMailIsFoundByItsOwnSender(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	for i := range rejectedSendersMax + 2 {
+		x := rejectionOf("192.0.2.1", fmt.Sprintf("u%d@example.org", i))
+		x.Envelope.ReversePath = fmt.Sprintf("s%d@example.com", i)
+		tr.Reject(b.at.Time, x)
+	}
+	if got := search(t, tr, api.TrackingQuery{Sender: "s0@example.com"}); !slices.Equal(got, []string{"u0@example.org rejected"}) {
+		t.Errorf("the first sender has %q", got)
+	}
+	beyondLimit := fmt.Sprintf("u%d@example.org", rejectedSendersMax)
+	if got := search(t, tr, api.TrackingQuery{Recipient: beyondLimit}); len(got) != 1 {
+		t.Errorf("the recipient of a sender beyond the limit has %q", got)
+	}
+	if got := search(t, tr, api.TrackingQuery{Sender: "@example.com", Recipient: beyondLimit}); got != nil {
+		t.Errorf("found %q by a sender that was not recorded", got)
+	}
+}
+
+func TestFurtherRecipientsDoNotReplaceRecordedOnes(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	var all []string
+	for i := range rejectedRecipientsMax + 5 {
+		all = append(all, fmt.Sprintf("u%d@example.org", i))
+	}
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", all...))
+	got, _, attempts := rejected(t, tr, "192.0.2.1")
+	if want := append(slices.Clip(all[:rejectedRecipientsMax]), ""); !slices.Equal(got, want) {
+		t.Errorf("the record has %q, expected %q", got, want)
+	}
+	if attempts != len(all) {
+		t.Errorf("%d attempts, expected %d", attempts, len(all))
 	}
 }
 

@@ -31,8 +31,8 @@ type Config struct {
 	Self  mail.MemberID
 	Store *tracking.Store
 	State interface{ View() *tables.View }
-	// SizeMax returns how many bytes the records may need now.
-	SizeMax func() int64
+	// SizeMax returns how many bytes the records may need. used is what they need now.
+	SizeMax func(used int64) int64
 	// Peers returns the addresses of the other members.
 	Peers func() map[mail.MemberID]string
 	// Copy requests records from another member. HandleCopy answers it there.
@@ -46,7 +46,9 @@ type Config struct {
 type Tracker struct {
 	Config
 	rejected rejections
-	aged     map[mail.ID]bool // see findAged; nil: unknown; only Follow uses it
+
+	following sync.Mutex       // held by Follow
+	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
 
 	mu sync.Mutex
 	at position // guarded by mu
@@ -58,6 +60,7 @@ type position struct {
 	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // every message up to this one has a record
 	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // time of the state whose outcomes the records have
 	Missing gap       `cbor:"3,keyasint,omitzero"`
+	Active  mail.Time `cbor:"4,keyasint,omitempty"` // no message that was active at Seen is older; zero: unknown
 }
 
 // gap is a part of the history for which this member may lack records.
@@ -81,8 +84,8 @@ func New(c Config) (*Tracker, error) {
 
 const (
 	followEvery = time.Second
-	flushEvery  = time.Minute // a crash loses at most the counters of rejected attempts of this time
-	trimEvery   = 10 * time.Minute
+	flushEvery  = time.Minute      // a crash loses at most the counters of rejected attempts of this time
+	trimEvery   = 10 * time.Second // so that a disk that fills up gets the space before mail is rejected
 	copyEvery   = 2 * time.Second
 	errorPause  = time.Minute
 	gapMin      = time.Minute // in a shorter time, no member misses anything
@@ -162,13 +165,28 @@ func (t *Tracker) renew() error {
 // trim deletes expired records, and the oldest ones if the store is too large.
 func (t *Tracker) trim() error {
 	v := t.State.View()
-	defer v.Close()
-	keep := v.Params().TrackingHoldTime
+	now, keep := v.Tables.Applied().Time, v.Params().TrackingHoldTime
+	v.Close()
 	if keep == 0 {
 		t.rejected.forget()
-		return t.Store.Trim(v.Tables.Applied().Time.Add(params.Day), 0) // also today's
+		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0)) // also today's
 	}
-	return t.Store.Trim(v.Tables.Applied().Time.Add(-keep), t.SizeMax())
+	used, err := t.Store.Size()
+	if err != nil {
+		return err
+	}
+	return t.Store.Trim(now.Add(-keep), t.SizeMax(used))
+}
+
+// resetPosition lets Follow begin at the start of the state, so that the mail in the queue and the Safety Net gets
+// records again when tracking is switched on.
+func (t *Tracker) resetPosition() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.at == (position{}) {
+		return nil
+	}
+	return t.store(nil, position{})
 }
 
 // findGap notices that messages may have expired since the state was read last: this member is new, or
@@ -181,6 +199,9 @@ func (t *Tracker) findGap(now mail.Time, p params.Params) {
 		return
 	}
 	since := t.at.Seen.Add(-p.MessageExpirationTimeout) // a message can finish that long after it was accepted
+	if t.at.Active != 0 {
+		since = min(since, t.at.Active) // suspended mail does not expire
+	}
 	if g := t.at.Missing; !g.Before.IsZero() {
 		since = min(since, g.Since)
 	}
@@ -190,6 +211,8 @@ func (t *Tracker) findGap(now mail.Time, p params.Params) {
 // Follow records the messages that were accepted, and those that have finished, since the last
 // call.
 func (t *Tracker) Follow(ctx context.Context) error {
+	t.following.Lock()
+	defer t.following.Unlock()
 	v := t.State.View()
 	defer v.Close()
 	p := v.Params()
@@ -224,9 +247,24 @@ func (t *Tracker) Follow(ctx context.Context) error {
 			return w.err
 		}
 	}
+	if hourOf(now) != hourOf(at.Seen) { // an earlier value is still a valid limit
+		at.Active = findOldestActive(v, now)
+	}
 	at.Seen = now
 	w.write(at)
 	return w.err
+}
+
+// findOldestActive returns when the oldest active message was accepted, or now if there is none.
+func findOldestActive(v *tables.View, now mail.Time) mail.Time {
+	oldest := now
+	for member := range v.Members() {
+		for id := range v.Ids(tables.Tab(tables.TabOwner).Mem(member.ID)) {
+			oldest = min(oldest, id.Time())
+			break
+		}
+	}
+	return oldest
 }
 
 // writer writes records in batches.

@@ -99,7 +99,7 @@ func openTracker(t *testing.T, disk vfs.FS, state interface{ View() *tables.View
 		t.Fatal(err)
 	}
 	tracker, err := New(Config{Self: self, Store: store, State: state, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
-		SizeMax: func() int64 { return 1 << 30 },
+		SizeMax: func(int64) int64 { return 1 << 30 },
 		Peers: func() map[mail.MemberID]string {
 			peers := map[mail.MemberID]string{}
 			for _, o := range others {
@@ -296,6 +296,65 @@ func TestAMemberNoticesMissingRecordsWhenItGetsANewerState(t *testing.T) {
 		if got, want := search(t, lagging, api.TrackingQuery{}), search(t, old, api.TrackingQuery{}); !slices.Equal(got, want) {
 			t.Errorf("after %s, it has the records %q, expected %q", away, got, want)
 		}
+	}
+}
+
+// Suspended mail does not expire, so a member that is down can miss the outcome of a very old message.
+func TestAMemberCopiesTheOutcomeOfMailThatWasSuspendedForLong(t *testing.T) {
+	b := newBoundary(t)
+	b.apply(func(t *tables.Tx) { t.PutMember(tables.Member{ID: 1, Name: "m1"}) })
+	running := b.newTracker(1)
+	returning := b.newTracker(2, running)
+	id := b.accept("anna@example.org", "")
+	for range 7 * 2 {
+		b.at.Time = b.at.Time.Add(12 * time.Hour)
+		b.apply(func(*tables.Tx) {})
+		follow(t, returning)
+		returning.copyGap(t.Context(), &copier{})
+	}
+	b.deliver(id)
+	follow(t, running)
+	b.at.Time = b.at.Time.Add(72 * time.Hour)
+	b.expire(id)
+	follow(t, returning)
+	returning.copyGap(t.Context(), &copier{})
+	if got := search(t, returning, api.TrackingQuery{}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
+		t.Errorf("after its return, it found %q", got)
+	}
+}
+
+func TestRecordsAreDeletedWithinADayAfterTheirHoldTime(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	id := b.accept("anna@example.org", "")
+	b.deliver(id)
+	follow(t, tr)
+	b.expire(id)
+	for _, c := range []struct{ days, records int }{{30, 1}, {31, 0}} {
+		b.at.Time = id.Time().Add(time.Duration(c.days) * 24 * time.Hour)
+		b.apply(func(*tables.Tx) {})
+		if err := tr.trim(); err != nil {
+			t.Fatal(err)
+		}
+		if got := search(t, tr, api.TrackingQuery{}); len(got) != c.records {
+			t.Errorf("after %d days, it found %q", c.days, got)
+		}
+	}
+}
+
+func TestQueuedMailIsFoundAfterTrackingWasSwitchedOff(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	b.accept("anna@example.org", "")
+	follow(t, tr)
+	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-hold-time", "0") })
+	if err := tr.trim(); err != nil {
+		t.Fatal(err)
+	}
+	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-hold-time", "30d") })
+	follow(t, tr)
+	if got := search(t, tr, api.TrackingQuery{}); !slices.Equal(got, []string{"anna@example.org pending"}) {
+		t.Errorf("found %q", got)
 	}
 }
 

@@ -3,6 +3,7 @@ package tracking
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/mail"
@@ -190,7 +192,7 @@ func TestTrim(t *testing.T) {
 		"nothing to delete":        {monday, 1 << 30, 60},
 		"expired days":             {monday.Add(30 * time.Hour), 1 << 30, 42},
 		"all days":                 {monday.Add(96 * time.Hour), 1 << 30, 0},
-		"too large for even a day": {monday, 0, 9},
+		"too large for even a day": {monday, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mustOpen(t, vfs.NewMem())
@@ -212,6 +214,39 @@ func TestTrim(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTrimReleasesTheSpaceOfTheOldestDays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := mustOpen(t, vfs.NewMem())
+		defer s.Close()
+		const days, daySize = 4, 1 << 20
+		random := rand.NewChaCha8([32]byte{})
+		for d := range days {
+			records := make([]Record, daySize>>10)
+			for i := range records {
+				records[i] = Record{ID: mail.NewID(monday.Add(time.Duration(d)*24*time.Hour), uint64(i), 0), Body: make([]byte, 1<<10)}
+				_, _ = random.Read(records[i].Body) // so that it cannot be compressed
+			}
+			for some := range slices.Chunk(records, 64) { // a member flushes every minute
+				if err := errors.Join(s.Write(some, []byte{}), s.Flush()); err != nil {
+					t.Fatal(err)
+				}
+				synctest.Wait()
+			}
+		}
+		const sizeMax = daySize * 5 / 2
+		if err := s.Trim(0, sizeMax); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if size, err := s.Size(); err != nil || size > sizeMax {
+			t.Errorf("the store needs %d bytes, expected at most %d (%v)", size, sizeMax, err)
+		}
+		if oldest, err := s.Oldest(); err != nil || oldest != monday.Add(48*time.Hour) {
+			t.Errorf("the records begin at %s, expected the last two days (%v)", oldest, err)
+		}
+	})
 }
 
 func TestDamagedRecordsAreNoticedAndReplaced(t *testing.T) {

@@ -1,6 +1,7 @@
 package tracking
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -11,59 +12,65 @@ import (
 )
 
 // Trim deletes the records of all days that ended before the given time. Then it deletes the
-// oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger, its
-// older half is deleted.
+// oldest days until the store needs at most sizeMax bytes, if necessary also the newest one.
 func (s *Store) Trim(before mail.Time, sizeMax int64) error {
-	return s.use(func(db *pebble.DB) error { return trim(db, before, sizeMax) })
-}
-
-func trim(db *pebble.DB, before mail.Time, sizeMax int64) error {
-	days, err := daysOf(db)
-	if err != nil {
-		return err
+	var end key // of the deleted days; nil: none
+	err := s.use(func(db *pebble.DB) (err error) {
+		if end, err = findSurplus(db, before, sizeMax); err != nil || end == nil {
+			return err
+		}
+		return db.DeleteRange(day(0).key(), end, pebble.NoSync)
+	})
+	if err == nil && end != nil {
+		err = s.releaseSpace(end)
 	}
-	var size int64
-	for i, d := range days { // the newest first
-		used, err := db.EstimateDiskUsage(d.key(), (d + 1).key())
-		if err != nil {
-			return fmt.Errorf("measure tracking records: %w", err)
-		}
-		size += int64(used)
-		switch {
-		case d.begin()+dayLength <= before, i > 0 && size > sizeMax:
-			err = db.DeleteRange(d.key(), (d + 1).key(), pebble.NoSync)
-		case size > sizeMax:
-			err = halve(db, d, uint64(sizeMax/2))
-		}
-		if err != nil {
-			return fmt.Errorf("delete old tracking records: %w", err)
-		}
+	if err != nil {
+		return fmt.Errorf("delete old tracking records: %w", err)
 	}
 	return nil
 }
 
-// halve deletes the older half of a day if its records need more than sizeMax bytes. Its terms stay
-// until the whole day is deleted.
-func halve(db *pebble.DB, d day, sizeMax uint64) error {
-	all := recordsOf(d)
-	if used, err := db.EstimateDiskUsage(all, all.ref(noRef)); err != nil || used <= sizeMax {
-		return err
-	}
-	rows, err := db.NewIter(&pebble.IterOptions{LowerBound: all, UpperBound: all.ref(noRef)})
+// findSurplus returns the key after the newest day that must be deleted, or nil if there is no such day.
+func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (key, error) {
+	days, err := daysOf(db)
 	if err != nil {
+		return nil, err
+	}
+	var size int64
+	for _, d := range days { // the newest first
+		used, err := db.EstimateDiskUsage(d.key(), (d + 1).key())
+		if err != nil {
+			return nil, err
+		}
+		if size += int64(used); size > sizeMax || d.begin()+dayLength <= before {
+			return (d + 1).key(), nil
+		}
+	}
+	return nil, nil
+}
+
+// releaseSpace rewrites the files that have deleted records before end. Pebble removes only files without any other
+// record at once. If this takes longer than flushTime, Pebble does the rest later.
+func (s *Store) releaseSpace(end key) error {
+	if err := s.Flush(); err != nil {
 		return err
 	}
-	if !rows.First() {
-		return errors.Join(rows.Error(), rows.Close())
+	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
+	defer cancel()
+	err := s.use(func(db *pebble.DB) error { return db.Compact(ctx, day(0).key(), end, false) })
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil
 	}
-	newest := mustID(d, rows.Key())
-	rows.Last()
-	oldest := mustID(d, rows.Key())
-	if err := errors.Join(rows.Error(), rows.Close()); err != nil {
-		return err
-	}
-	middle := mail.NewID((newest.Time()+oldest.Time())/2+1, 0, 0)
-	return db.DeleteRange(all.ref(refOf(middle)), all.ref(noRef), pebble.NoSync)
+	return err
+}
+
+// Size returns the bytes that the store needs on disk, including deleted records whose space is not released yet.
+func (s *Store) Size() (bytes int64, err error) {
+	err = s.use(func(db *pebble.DB) error {
+		bytes = int64(db.Metrics().DiskSpaceUsage())
+		return nil
+	})
+	return bytes, err
 }
 
 // mustID returns the ID in the key of a record, without the first bytes of its log index.
