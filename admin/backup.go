@@ -23,6 +23,7 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
 		}
 		v.Close()
 	}
+	s.logAccess(r, "backup requested")
 	w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
 	out := &backupWriter{w: w, c: http.NewResponseController(w)}

@@ -100,6 +100,7 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 // listEvents returns the history of messages in the order of time. Messages that are selected by ID
 // include their resubmissions.
 func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.Event], error) {
+	s.logAccess(r, "tracking records searched")
 	selection, err := parseSelection(r, v)
 	if p := (*api.Problem)(nil); errors.As(err, &p) && p.Status == http.StatusNotFound && r.URL.Query().Has("id") {
 		return s.trackedEvents(r)
@@ -111,7 +112,10 @@ func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.S
 		return nil, api.BadRequestf("id or message_id is missing")
 	}
 	if s.Tracking != nil && v.Params().TrackingHoldTime != 0 && hasOnlyMessageID(r.URL.Query()) {
-		return s.trackedEvents(r) // some of the messages may have expired
+		// Some of the messages may have expired. Without any record, the state may still have them.
+		if events, err := s.trackedEvents(r); err == nil {
+			return events, nil
+		}
 	}
 	var events []api.Event
 	for m := range selection.Messages() {

@@ -37,6 +37,8 @@ func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
 		{tables.RoleMonitor, "POST", api.PathRenew, false},
 		{tables.RoleMonitor, "GET", "/v1/members", true},
 		{tables.RoleMonitor, "GET", "/v1/messages", true},
+		{tables.RoleMonitor, "GET", "/v1/tracking", true},
+		{tables.RoleMonitor, "GET", "/v1/track", true},
 		{tables.RoleMonitor, "POST", "/v1/status", true},
 		{"", "GET", "/metrics", true},
 		{"", "GET", "/v1/members", true},

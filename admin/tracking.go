@@ -4,10 +4,13 @@ import (
 	"iter"
 	"net/http"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // trackingRoute searches what became of messages. Each search is logged with the name of the
@@ -29,7 +32,7 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 	if q.Subject != "" && !v.Params().TrackingSubjects {
 		return found, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
 	}
-	s.logSearch(r)
+	s.logAccess(r, "tracking records searched")
 	found, err = s.Tracking(r.Context(), q)
 	if found.Items == nil {
 		found.Items = []api.Message{} // an empty list in JSON, not null
@@ -37,13 +40,14 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 	return found, err
 }
 
-// logSearch logs a search in the tracking records, with the name of the administrator.
-func (s *Server) logSearch(r *http.Request) {
+// logAccess logs a request that reads personal data, with the name of the administrator. The line is written at
+// every log level, because it is the only record of the request.
+func (s *Server) logAccess(r *http.Request, what string) {
 	query := r.URL.Query()
 	o := api.Order{By: query.Get("administrator")}
 	setRequester(&o, r)
 	query.Del("administrator")
-	s.Logger.Info("tracking records searched", "by", o.By, "query", query.Encode())
+	s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), what, "by", o.By, "query", query.Encode())
 }
 
 // trackedEvents returns the events of messages that are in the tracking records only.
@@ -57,7 +61,6 @@ func (s *Server) trackedEvents(r *http.Request) (iter.Seq[api.Event], error) {
 		}
 		q.ID = id
 	}
-	s.logSearch(r)
 	var found api.Tracked
 	if s.Tracking != nil {
 		var err error
@@ -73,6 +76,9 @@ func (s *Server) trackedEvents(r *http.Request) (iter.Seq[api.Event], error) {
 				events = append(events, api.Event{Time: x.Done, Event: "REJECT", Message: m.ID, Member: m.Primary, Recipient: x.Address, Text: x.Reply.String(), Times: x.Attempts})
 			}
 		}
+	}
+	if len(events) == 0 && len(found.Silent) > 0 {
+		return nil, api.NotFoundf("found no record of a message with this ID or Message-ID, but %s did not reply, and may have one", strings.Join(found.Silent, " and "))
 	}
 	if len(events) == 0 {
 		return nil, api.NotFoundf("there is no record of a message with this ID or Message-ID: it was never accepted here, or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")

@@ -20,22 +20,41 @@ func TestSearchesInTrackingRecordsAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	b := boundarytest.New(t)
 	s := newServer(b)
-	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true})
+	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true, Level: hclog.Error})
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) {
 		found.Items = []api.Message{{Detail: &api.MessageDetail{Events: []api.Event{{Event: "accepted"}}}}}
 		return found, nil
 	}
 	b.AcceptSamples()
 	c := clientOf(t, s)
+	queued := get[api.List[api.Message]](t, c, "/v1/messages").Items[0].ID.String()
+	get[api.List[api.Event]](t, c, "/v1/track", "id", queued, "administrator", "ann")
 	get[api.Tracked](t, c, "/v1/tracking", "subject", "invoice", "administrator", "ann")
 	get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<expired@example.net>", "administrator", "ann")
 	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
 		t.Errorf("expired messages are left out if another one with their Message-ID exists: %+v", events)
 	}
-	for _, want := range []string{"by=ann query=subject=invoice", `by=ann query="message_id=%3Cexpired%40example.net%3E"`} {
+	for _, want := range []string{"by=ann query=subject=invoice", "by=ann query=id=" + queued, `by=ann query="message_id=%3Cexpired%40example.net%3E"`} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the log has no %s:\n%s", want, &out)
 		}
+	}
+}
+
+func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
+	b := boundarytest.New(t)
+	b.AcceptSamples()
+	s := newServer(b)
+	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) {
+		return api.Tracked{Silent: []string{"m2"}}, nil
+	}
+	c := clientOf(t, s)
+	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) == 0 {
+		t.Error("a message in the queue has no events")
+	}
+	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
+	if err == nil || !strings.Contains(err.Error(), "m2 did not reply") {
+		t.Errorf("an expired message: %v", err)
 	}
 }
 

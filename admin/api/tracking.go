@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"unicode"
 
 	"mailraft/mail"
 )
@@ -47,6 +48,9 @@ func ParseTrackingQuery(q url.Values, now mail.Time) (t TrackingQuery, err error
 	}
 	if i := slices.IndexFunc([]string{t.Address, t.Sender, t.Recipient, t.User}, func(s string) bool { return strings.Contains(s, "*") }); i >= 0 {
 		return t, BadRequestf("a search in the tracking records finds complete names, addresses and domains (@DOMAIN), but no patterns with *")
+	}
+	if t.Subject != "" && !strings.ContainsFunc(t.Subject, func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }) {
+		return t, BadRequestf("subject: %q has no word; a search finds words of letters and digits", t.Subject)
 	}
 	if t.Result != "" && !slices.Contains(TrackingResults, t.Result) {
 		return t, BadRequestf("%q is not one of %s", t.Result, strings.Join(TrackingResults, ", "))

@@ -25,6 +25,7 @@ func TestATrackingQueryThatFindsNothingIsRefused(t *testing.T) {
 		"start=1d&end=2026-03-01":    "end: ",
 		"start=3d&end=1d":            "",
 		"end=3d":                     "",
+		"subject=€":                  "has no word",
 		"result=bounced":             "is not one of",
 		"recipient=*@example.org":    "no patterns",
 		"start=2026-03-02T12:00:00Z": "",

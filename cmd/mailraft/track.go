@@ -15,7 +15,7 @@ import (
 func trackCommand() *cli.Command {
 	return &cli.Command{
 		Name: "track", Usage: "find out what became of messages, also weeks later, and of rejected mail", ArgsUsage: "[ID|MESSAGE-ID]",
-		Description: "With an ID, it prints the events of this message, the oldest first. Otherwise it searches, and prints the newest messages first.\n" + example("mailraft message track --recipient anna@example.org --start 3d --result rejected"),
+		Description: "With only an ID, it prints the events of this message, the oldest first. Otherwise it searches, and prints the newest messages first.\n" + example("mailraft message track --recipient anna@example.org --start 3d --result rejected"),
 		Flags:       withMemberFlags(trackingFlags()), Action: askMember(0, 1, trackMessages),
 	}
 }
@@ -56,18 +56,19 @@ func trackMessages(s *session) error {
 			q.Set(name, fmt.Sprint(s.Value(name)))
 		}
 	}
-	if s.Args().Len() == 0 {
-		q.Set("administrator", currentUser())
+	onlyID := len(q) == 0 && s.Args().Present()
+	if name := s.Args().First(); s.Args().Present() {
+		key := "id"
+		if _, err := mail.ParseID(name); err != nil {
+			key = "message_id"
+		}
+		q.Set(key, name)
+	}
+	q.Set("administrator", currentUser())
+	if !onlyID {
 		return searchTracking(s, q)
 	}
-	if len(q) > 0 {
-		return usageError("give either an ID or conditions for a search")
-	}
-	key, name := "id", s.Args().First()
-	if _, err := mail.ParseID(name); err != nil {
-		key = "message_id"
-	}
-	return printList(s, apiPath("track"), newQuery(key, name, "administrator", currentUser()), listing[api.Event]{
+	return printList(s, apiPath("track"), q, listing[api.Event]{
 		noun: "event", header: eventHeader, row: eventRow, id: func(e api.Event) string { return e.Message.String() },
 	})
 }
