@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -106,27 +107,29 @@ const reasonMax = 300
 func (c *Console) runAction(plan planner) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		text, back, err := c.commitAction(r, plan)
-		code := http.StatusOK
+		page, code := result{Mark: "ok", Title: "Done", Text: text, Back: back}, http.StatusOK
 		if err != nil {
-			text, code = err.Error(), errorStatus(err)
+			page.Mark, page.Title, page.Text, code = "no", "Nothing was changed", err.Error(), errorStatus(err)
+		}
+		if errors.Is(err, errResultUnknown) {
+			page.Mark, page.Title = "warn", "The result is not known"
 		}
 		if r.Header.Get("Accept") == "text/plain" {
 			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 			w.WriteHeader(code)
-			fmt.Fprint(w, text)
+			fmt.Fprint(w, page.Text)
 			return
 		}
 		_, m, _ := c.load(r, loadNothing)
-		c.writePage(w, r, code, view{Title: "Result", Template: "result", Data: result{Text: text, Failed: err != nil, Back: back}}, m)
+		c.writePage(w, r, code, view{Title: "Result", Template: "result", Data: page}, m)
 	}
 }
 
 // result is the page after a change.
-type result struct {
-	Text   string
-	Failed bool
-	Back   string
-}
+type result struct{ Mark, Title, Text, Back string }
+
+// errResultUnknown means that a member got an order, and has neither confirmed nor refused it.
+var errResultUnknown = errors.New("check whether the change was made before you repeat it")
 
 func (c *Console) commitAction(r *http.Request, plan planner) (text, back string, err error) {
 	_, m, err := c.load(r, loadNothing)
@@ -151,6 +154,9 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 		return "", a.back, api.BadRequestf("the reason has more than %d bytes", reasonMax)
 	}
 	text, err = a.commit(r.Context(), o)
+	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
+		err = fmt.Errorf("%w; %w", err, errResultUnknown)
+	}
 	return text, a.back, err
 }
 

@@ -25,6 +25,8 @@ type Config struct {
 	// Open returns a client for the member with a cluster address, so that the console can continue with members
 	// that it learns from others. If it is nil, only Clients are used.
 	Open func(address string) *api.Client
+	// Members are those that are known at the start. Without them, the console learns others only with its first page.
+	Members []api.MemberInfo
 	// By is the name of the administrator. If the members know the name from a certificate, they use that.
 	By string
 	// Announce is called with each new address that lets one browser in.
@@ -51,6 +53,7 @@ type Console struct {
 func New(c Config, l net.Listener) *Console {
 	s := &Console{Config: c, access: newAccess(l.Addr().String(), c.Announce), members: newMembers(c.Clients, c.Open)}
 	s.templates = template.Must(template.New("").Funcs(s.templateFuncs()).ParseFS(files, "templates/*.html"))
+	s.members.learn(c.Members)
 	s.addRoutes()
 	s.access.announceKey()
 	return s

@@ -39,6 +39,9 @@ func (f *fakeMember) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		f.orders = append(f.orders, r.URL.Path+" "+string(body))
 	}
 	reply, ok := f.replies[r.Method+" "+r.URL.Path]
+	if reply == any(http.ErrAbortHandler) {
+		panic(http.ErrAbortHandler) // closes the connection without a reply
+	}
 	if !ok {
 		w.WriteHeader(http.StatusNotFound)
 		reply = map[string]any{"error": api.NotFoundf("there is no %s", r.URL.Path)}
@@ -138,22 +141,38 @@ type testConsole struct {
 	keys    chan string
 }
 
-func startConsole(t *testing.T) *testConsole {
+// serve answers requests until the test ends, and returns the path of the socket.
+func (f *fakeMember) serve(t *testing.T) string {
 	t.Helper()
-	c := &testConsole{t: t, member: newFakeMember(), keys: make(chan string, 10)}
 	socket := filepath.Join(t.TempDir(), "member.sock")
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := &httptest.Server{Listener: listener, Config: &http.Server{Handler: c.member}}
-	member.Start()
-	t.Cleanup(member.Close)
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: f}}
+	server.Start()
+	t.Cleanup(server.Close)
+	return socket
+}
+
+func startConsole(t *testing.T) *testConsole {
+	t.Helper()
+	member := newFakeMember()
+	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}, By: "anna"})
+	c.member = member
+	return c
+}
+
+// enterConsole starts a console, and lets a browser in.
+func enterConsole(t *testing.T, config Config) *testConsole {
+	t.Helper()
+	c := &testConsole{t: t, keys: make(chan string, 10)}
 	l, err := Listen(0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	console := New(Config{Clients: []*api.Client{api.NewClient(socket)}, By: "anna", Announce: func(address string) { c.keys <- address }}, l)
+	config.Announce = func(address string) { c.keys <- address }
+	console := New(config, l)
 	go console.Serve(t.Context(), l)
 	c.host, c.base = "http://"+l.Addr().String(), "http://"+l.Addr().String()+console.access.base
 	c.browser.Jar, _ = cookiejar.New(nil)
@@ -304,7 +323,7 @@ func TestNothingCanBeChangedWithoutAQuorum(t *testing.T) {
 	st.Member.Leader, st.Member.StateAge = 0, 75_000
 	c.member.set("GET /v1/status", st)
 	for {
-		if _, text := c.get(c.base + "/queues"); strings.Contains(text, "Nothing can be changed") {
+		if _, text := c.get(c.base + "/queues"); strings.Contains(text, "nothing can be changed") {
 			if strings.Contains(text, "Suspend…") {
 				t.Error("the page offers an action that cannot be committed")
 			}
@@ -313,6 +332,90 @@ func TestNothingCanBeChangedWithoutAQuorum(t *testing.T) {
 	}
 	if code, _ := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusForbidden {
 		t.Errorf("an action without a quorum: HTTP status %d", code)
+	}
+}
+
+// awaitRegion reads the event stream of a page until a region contains a text. begin is called after the first update.
+func (c *testConsole) awaitRegion(path, id, want string, begin func()) {
+	c.t.Helper()
+	_, page := c.get(c.base + path)
+	if !strings.Contains(page, `id="`+id+`"`) {
+		c.t.Fatalf("%s has no region %s", path, id)
+	}
+	r, err := c.browser.Get(c.host + regexp.MustCompile(`data-live-url="([^"]+)"`).FindStringSubmatch(page)[1])
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer r.Body.Close()
+	const updatesMax = 10
+	updates := 0
+	for lines := bufio.NewScanner(r.Body); updates < updatesMax && lines.Scan(); {
+		var x region
+		data, _ := strings.CutPrefix(lines.Text(), "data: ")
+		if json.Unmarshal([]byte(data), &x) == nil && x.ID == id && strings.Contains(x.HTML, want) {
+			return
+		}
+		if lines.Text() == "event: seen" {
+			if updates++; updates == 1 {
+				begin()
+			}
+		}
+	}
+	c.t.Errorf("%s: the region %s never contained %q", path, id, want)
+}
+
+func TestOpenPagesShowThatTheQuorumWasLost(t *testing.T) {
+	for _, x := range []struct{ path, region, want string }{
+		{"/", "stale", "the last contact"},
+		{"/queues", "outdated", "This page shows the state of"},
+		{"/messages?queue=db/DB1", "outdated", "This page shows the state of"},
+	} {
+		t.Run(x.region, func(t *testing.T) {
+			t.Parallel()
+			c := startConsole(t)
+			st := newStatus()
+			st.Member.Leader, st.Member.StateAge = 0, 75_000
+			c.awaitRegion(x.path, x.region, x.want, func() { c.member.set("GET /v1/status", st) })
+		})
+	}
+}
+
+// If the reader repeated a resubmission that was made, the mail would arrive twice.
+func TestPageDoesNotDenyAChangeWhoseReplyWasLost(t *testing.T) {
+	c := startConsole(t)
+	form := url.Values{"token": {c.token()}, "key": {"db/DB1"}}
+	c.member.set("POST /v1/queues/retry", http.ErrAbortHandler)
+	_, page := c.post("/queues/retry", form, func(r *http.Request) { r.Header.Del("Accept") })
+	if !strings.Contains(page, "The result is not known") {
+		t.Errorf("the page does not say that the change may have been made:\n%s", page)
+	}
+}
+
+func TestConsoleUsesAnotherMemberBeforeItsFirstPage(t *testing.T) {
+	socket := newFakeMember().serve(t)
+	gone := api.NewClient(filepath.Join(t.TempDir(), "none"))
+	c := enterConsole(t, Config{Clients: []*api.Client{gone}, Members: []api.MemberInfo{{Address: socket}}, Open: api.NewClient})
+	if _, text := c.get(c.base + "/"); !strings.Contains(text, "Mail flows.") {
+		t.Errorf("the page does not show the status of the other member:\n%s", text)
+	}
+}
+
+func TestCookieAndPagesAreProtectedFromScriptsAndOtherSites(t *testing.T) {
+	c := startConsole(t)
+	r, err := c.browser.Get(<-c.keys)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	for header, wanted := range map[string][]string{
+		"Set-Cookie":              {"HttpOnly", "SameSite=Strict"},
+		"Content-Security-Policy": {"default-src 'none';", "script-src 'self';", "frame-ancestors 'none'"},
+	} {
+		for _, want := range wanted {
+			if got := r.Header.Get(header); !strings.Contains(got, want) {
+				t.Errorf("%s: %s lacks %s", header, got, want)
+			}
+		}
 	}
 }
 
@@ -382,17 +485,8 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 }
 
 func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
-	l, err := Listen(0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	keys := make(chan string, 10)
-	console := New(Config{Clients: []*api.Client{api.NewClient(filepath.Join(t.TempDir(), "none"))}, Announce: func(a string) { keys <- a }}, l)
-	go console.Serve(t.Context(), l)
-	c := &testConsole{t: t}
-	c.browser.Jar, _ = cookiejar.New(nil)
-	c.get(<-keys)
-	code, text := c.get("http://" + l.Addr().String() + console.access.base + "/")
+	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(filepath.Join(t.TempDir(), "none"))}})
+	code, text := c.get(c.base + "/")
 	if code != http.StatusServiceUnavailable || !strings.Contains(text, "No member answers") {
 		t.Errorf("without a member: %d %s", code, text)
 	}

@@ -17,6 +17,7 @@ type frame struct {
 	Boundary, Member, Version string
 	Running                   int // resubmit requests
 	Seen                      *timeText
+	LastContact               *timeText // with a majority; nil while the member has one
 	Zone                      string
 	Connected                 bool
 }
@@ -30,6 +31,9 @@ func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML
 	if m.Status != nil {
 		st := m.Status
 		f.Connected, f.Boundary, f.Member, f.Version, f.Running = true, st.Boundary.Name, st.Member.Name, st.Member.Version, st.Requests.Open
+	}
+	if m.Stopped {
+		f.LastContact = m.At(m.Status.Time)
 	}
 	return f
 }

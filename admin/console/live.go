@@ -73,6 +73,9 @@ func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loade
 	}
 	f := c.newFrame(r, v, m, "")
 	regions := map[string]any{"open": f, "foot": f}
+	if v.Page != "overview" {
+		regions["outdated"] = f
+	}
 	for _, id := range v.Regions {
 		regions[id] = v.Data
 	}

@@ -86,7 +86,7 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 			o.Requests = append(o.Requests, describeRequest(m, x))
 		}
 	}
-	v.Regions = append(v.Regions, "running", "flow", "events", "charts")
+	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {
 		v.Regions = append(v.Regions, "net")
 	}

@@ -56,7 +56,7 @@ type groupLine struct {
 const queuesEvery = 5 * time.Second
 
 func (c *Console) loadQueues(r *http.Request, m moment) (view, error) {
-	v := view{Page: "queues", Title: "Queues", Template: "queues", Regions: []string{"queues-list"}, Every: queuesEvery}
+	v := view{Page: "queues", Title: "Queues", Template: "queues", Regions: []string{"queues-total", "queues-list"}, Every: queuesEvery}
 	p := queuesPage{moment: m, Groupings: groupings, Grouping: groupings[0]}
 	by := r.URL.Query().Get("by")
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == by }); i > 0 {

@@ -37,26 +37,28 @@ func consoleCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			if err := checkAccess(c.Context, client); err != nil {
+			members, err := findMembers(c.Context, client)
+			if err != nil {
 				return err
 			}
 			l, err := console.Listen(c.Int("port"))
 			if err != nil {
 				return fmt.Errorf("%w; choose another port with --port", err)
 			}
-			return serveConsole(c.Context, l, c.App.Writer, []*api.Client{client}, open)
+			return serveConsole(c.Context, l, c.App.Writer, console.Config{Clients: []*api.Client{client}, Open: open, Members: members})
 		},
 	}
 }
 
-// checkAccess returns an error if no member answers, or if the user may not see the pages. Other problems are shown there.
-func checkAccess(ctx context.Context, client *api.Client) error {
+// findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not
+// see the pages. Other problems are shown there.
+func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, error) {
 	var members api.List[api.MemberInfo]
 	err := client.Get(ctx, apiPath("members"), nil, &members)
 	if problem := (*api.Problem)(nil); errors.As(err, &problem) && problem.Status != http.StatusForbidden {
-		return nil
+		return nil, nil
 	}
-	return err
+	return members.Items, err
 }
 
 // memberOpener returns a function that connects to members at other addresses. It is nil if the console uses the
@@ -76,9 +78,9 @@ func memberOpener(c *cli.Context, client *api.Client) (func(string) *api.Client,
 	return func(address string) *api.Client { return api.NewRemoteClient([]string{address}, dial) }, err
 }
 
-// serveConsole runs a console until ctx ends.
-func serveConsole(ctx context.Context, l net.Listener, out io.Writer, clients []*api.Client, open func(string) *api.Client) error {
-	c := console.New(console.Config{Clients: clients, Open: open, By: currentUser(),
-		Announce: func(address string) { fmt.Fprintln(out, "Console: "+address) }}, l)
-	return c.Serve(ctx, l)
+// serveConsole runs a console for the present user until ctx ends, and prints its addresses.
+func serveConsole(ctx context.Context, l net.Listener, out io.Writer, c console.Config) error {
+	c.By = currentUser()
+	c.Announce = func(address string) { fmt.Fprintln(out, "Console: "+address) }
+	return console.New(c, l).Serve(ctx, l)
 }

@@ -84,7 +84,7 @@ func serveDevConsole(c *cli.Context, d loopback.Description) error {
 	if c.String("output") == "json" {
 		out = c.App.ErrWriter
 	}
-	return serveConsole(c.Context, l, out, clients, nil)
+	return serveConsole(c.Context, l, out, console.Config{Clients: clients})
 }
 
 func describeDev(c *cli.Context, d loopback.Description) error {

@@ -124,18 +124,36 @@ func (v *visitor) call(selector, method string) {
 // open opens a page in a window of the given width, and checks that nothing is cut off or broken.
 func (v *visitor) open(path string, width int64) {
 	v.t.Helper()
+	v.do(chromedp.Navigate(v.base + path))
+	v.awaitElement("main h1")
+	v.checkWidth(path, width)
+}
+
+// checkWidth changes the width of the window, and checks that the open page fits into it.
+func (v *visitor) checkWidth(path string, width int64) {
+	v.t.Helper()
 	if err := v.Resize(width, 900); err != nil {
 		v.t.Fatal(err)
 	}
-	v.do(chromedp.Navigate(v.base + path))
-	v.awaitElement("main h1")
-	v.eventually("the width is known", func() error { // not while the page loads again
+	v.eventually(fmt.Sprintf("/%s fits into %d pixels", path, width), func() error { // the page may be loading again
 		pixels, err := v.Overflow()
 		if pixels > 0 {
-			v.t.Errorf("/%s is %d pixels wider than a window of %d", path, pixels, width)
+			return fmt.Errorf("it is %d pixels wider", pixels)
 		}
 		return err
 	})
+}
+
+// checkPages opens all pages and the given ones in windows of several widths. It ends with the overview.
+func (v *visitor) checkPages(more ...string) {
+	v.t.Helper()
+	for _, path := range append([]string{"queues", "queues?by=error", "messages", "databases", "requests"}, more...) {
+		v.open(path, 800)
+		v.checkWidth(path, 1440)
+	}
+	v.open("", 390)
+	v.checkWidth("", 800)
+	v.checkWidth("", 1440)
 }
 
 // takePicture writes a picture of the page if the test was asked to.
@@ -174,6 +192,7 @@ func TestConsole(t *testing.T) {
 	b := startBoundary(t, 5*time.Minute, map[string]string{"failover-after": "3s"})
 	v := b.visitConsole()
 	v.awaitText("#steps", "Send a test message")
+	v.checkPages()
 
 	b.cli("database", "add", "DB2", "--copy", "a=maildir:"+b.copyDir("DB2", "a"), "--copy", "b=maildir:"+b.copyDir("DB2", "b"))
 	b.cli("directory", "domain", "add", "sales.test", "--any-mailbox", "--database", "DB2")
@@ -183,25 +202,18 @@ func TestConsole(t *testing.T) {
 	defer b.sendInBackground(b.newSender(0, 3, 50*time.Millisecond))()
 
 	v.awaitText("#flow", "DB2") // the page was open all the time
-	for _, path := range []string{"", "queues", "queues?by=error", "messages", "databases", "requests"} {
-		for _, width := range []int64{1440, 800} {
-			v.open(path, width)
-		}
-	}
-	v.open("", 390)
-	v.open("", 1440)
+	v.checkPages()
 	v.awaitText("#flow", "DB1")
 	v.takePicture("overview")
-	v.checkProblems()
 
 	v.searchMessage()
 	v.updateRows()
 	v.suspendQueue()
 	v.openDialogInTab()
 	v.activateCopy()
-	v.checkProblems()
 	v.watchMembers()
 	v.watchMailboxServers()
+	v.checkProblems()
 	v.watchFrozenMembers()
 	v.openTabs()
 }
@@ -218,6 +230,8 @@ func (v *visitor) searchMessage() {
 	v.awaitText("main tbody", "Invoice 3 for December")
 	v.press("j", kb.Enter)
 	v.awaitText("#life", "Accepted by")
+	v.checkWidth("messages/ID", 800)
+	v.checkWidth("messages/ID", 1440)
 	v.takePicture("message")
 }
 
@@ -263,18 +277,21 @@ func (v *visitor) suspendQueue() {
 	v.awaitText("#queues-list", "Suspend…")
 }
 
-// activateCopy activates another copy of a database after its preview.
+// activateCopy activates another copy of a database after its preview, with the keyboard.
 func (v *visitor) activateCopy() {
 	v.t.Helper()
 	v.open("databases", 1440)
-	v.call(`a[href*="/DB2/activate?copy=b"]`, "click()")
+	v.call(`a[href*="/DB2/activate?copy=b"]`, "focus()")
+	v.press(kb.Enter)
 	v.awaitText("dialog", "deliveries since")
 	v.receiveLatePreview()
 	v.call("dialog input[name=reason]", `value = "the mailbox server gets a new disk"`)
 	v.takePicture("activate")
-	v.call("dialog [data-go]", "click()")
+	v.call("dialog [data-go]", "focus()")
+	v.press(kb.Enter)
 	v.awaitText("#databases-list", "copy b is active")
 	v.awaitActiveCopy("DB2", "b")
+	v.checkPages("requests/1")
 }
 
 // evaluate runs JavaScript in the page, and returns the resulting text.
@@ -362,6 +379,7 @@ func (v *visitor) watchMailboxServers() {
 	restore()
 	restore = v.removeCopy("DB1", "a")
 	v.awaitText("#headline", "DB1 gets no mail")
+	v.checkPages()
 	restore()
 	v.awaitText("#headline", "Mail flows")
 }
@@ -388,7 +406,11 @@ func (v *visitor) watchMembers() {
 	v.awaitText("#headline", "m1 is down")
 	v.awaitText("#members", "No contact")
 	v.takePicture("member-down")
+	v.checkPages()
+	v.open("queues", 1440)
 	v.kill(v.Members[1])
+	v.awaitText("#outdated", "m3 has no contact with a majority")
+	v.checkPages()
 	v.awaitText("#headline", "Mail has stopped: m3 cannot reach m1 or m2")
 	v.awaitText("#answers", "systemctl restart mailraft")
 	if text, err := v.Text("#members"); err != nil || strings.Contains(text, "Drain") {
