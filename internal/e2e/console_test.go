@@ -135,10 +135,13 @@ func (v *visitor) checkWidth(path string, width int64) {
 	if err := v.Resize(width, 900); err != nil {
 		v.t.Fatal(err)
 	}
-	v.eventually(fmt.Sprintf("/%s fits into %d pixels", path, width), func() error { // the page may be loading again
+	v.eventually("the width is known", func() error { // not while the page loads again
+		if err := v.check(fmt.Sprintf("innerWidth === %d", width)); err != nil {
+			return err
+		}
 		pixels, err := v.Overflow()
 		if pixels > 0 {
-			return fmt.Errorf("it is %d pixels wider", pixels)
+			v.t.Errorf("/%s is %d pixels wider than a window of %d", path, pixels, width)
 		}
 		return err
 	})
@@ -211,6 +214,7 @@ func TestConsole(t *testing.T) {
 	v.suspendQueue()
 	v.openDialogInTab()
 	v.activateCopy()
+	v.showLongWords()
 	v.watchMembers()
 	v.watchMailboxServers()
 	v.checkProblems()
@@ -230,8 +234,6 @@ func (v *visitor) searchMessage() {
 	v.awaitText("main tbody", "Invoice 3 for December")
 	v.press("j", kb.Enter)
 	v.awaitText("#life", "Accepted by")
-	v.checkWidth("messages/ID", 800)
-	v.checkWidth("messages/ID", 1440)
 	v.takePicture("message")
 }
 
@@ -292,6 +294,22 @@ func (v *visitor) activateCopy() {
 	v.awaitText("#databases-list", "copy b is active")
 	v.awaitActiveCopy("DB2", "b")
 	v.checkPages("requests/1")
+}
+
+// showLongWords opens the pages of a message whose addresses and subject have no space at which a line could end.
+func (v *visitor) showLongWords() {
+	v.t.Helper()
+	word := strings.Repeat("w", 60)
+	from, to := word+"@"+word+".test", word+"@partner.test"
+	v.eventually("a message is accepted", func() error {
+		return smtp.SendMail(v.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: "+word+word+"\r\n\r\nHello\r\n"))
+	})
+	v.open("messages?q="+from, 800)
+	v.awaitText("main tbody", word)
+	v.press("j", kb.Enter)
+	v.awaitText("#life", "Accepted by")
+	v.checkWidth("messages/ID", 800)
+	v.checkWidth("messages/ID", 1440)
 }
 
 // evaluate runs JavaScript in the page, and returns the resulting text.
