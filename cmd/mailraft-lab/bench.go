@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"mailraft/internal/bench"
@@ -102,9 +101,6 @@ func benchRoundsCommand() *cli.Command {
 func runBenchRounds(c *cli.Context) error {
 	p := bench.Plan{Postfix: c.Bool("postfix"), Rounds: c.Int("rounds"), Time: c.Duration("time"), Warm: c.Duration("warm"),
 		SyncTime: c.Duration("sync-time"), Profiles: c.String("profiles"), Against: c.String("against"), Out: c.App.Writer}
-	if c.IsSet("against") && !strings.Contains(p.Against, "=") {
-		return fmt.Errorf("--against: %q: want NAME=VALUE, such as tracking-hold-time=0", p.Against)
-	}
 	for _, text := range c.StringSlice("load") {
 		cell, err := bench.ParseCell(text)
 		if err != nil {

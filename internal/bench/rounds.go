@@ -210,20 +210,25 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 		s, err := startPostfix(ctx, filepath.Join(p.Dir, "postfix"), "", wrap)
 		started("Postfix", s, err)
 	}
-	startMailraft := func(name, exe string, params map[string]string) {
+	startMailraft := func(name, exe, parameter string) {
 		dir := filepath.Join(p.Dir, fmt.Sprintf("boundary%d", len(all)+len(missing)+1))
-		s, err := startBoundary(ctx, loopback.Options{Dir: dir, Exe: exe, Params: params, Pprof: p.Profiles != "", Wrap: func(int) []string { return wrap }})
+		s, err := startBoundary(ctx, loopback.Options{Dir: dir, Exe: exe, Pprof: p.Profiles != "", Wrap: func(int) []string { return wrap }})
+		if err == nil && parameter != "" {
+			if _, err = s.boundary.CLI(ctx, "config", "set", parameter); err != nil {
+				s.stop()
+			}
+		}
 		started(name, s, err)
 	}
-	if name, value, ok := strings.Cut(p.Against, "="); ok {
-		startMailraft(p.Against, p.Exes[0], map[string]string{name: value})
+	if p.Against != "" {
+		startMailraft(p.Against, p.Exes[0], p.Against)
 	}
 	for _, exe := range p.Exes {
 		name := "mailraft"
 		if len(p.Exes) > 1 {
 			name = filepath.Base(filepath.Dir(exe))
 		}
-		startMailraft(name, exe, nil)
+		startMailraft(name, exe, "")
 	}
 	return all, missing
 }
