@@ -31,14 +31,7 @@ type decider struct {
 	awaitFetch bool
 
 	resubmitted resubmittedIDs
-	planned     *plannedSends            // nil unless this is a dry run
-	homes       map[string]homeOfMailbox // by address; see findDatabase
-}
-
-// homeOfMailbox is the database of a mailbox, if the mailbox exists.
-type homeOfMailbox struct {
-	database string
-	exists   bool
+	planned     *plannedSends // nil unless this is a dry run
 }
 
 // newDecider returns a decider for a request. It refuses if the mailbox that the
@@ -50,7 +43,6 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		now:          now,
 		resolveAgain: t.Params().ShadowResubmitRecipients == "original",
 		awaitFetch:   true,
-		homes:        map[string]homeOfMailbox{},
 	}
 	if r.ResubmitTo != "" {
 		d.resubmitTo, refusal = resolveResubmitTo(t, r.ResubmitTo)
@@ -250,7 +242,7 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 func (d *decider) selectSameRecipients(c *choice) {
 	for _, i := range c.matched {
 		rc := &c.message.Recipients[i]
-		database, ok := d.findDatabase(rc.Address)
+		database, ok := directory.FindDatabase(d, rc.Address)
 		switch {
 		case !ok:
 			c.gone++
@@ -267,17 +259,6 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.addRecipient(tables.Recipient{Address: rc.Address, Original: rc.Original, Database: database, Via: rc.Via}, d.now)
 		}
 	}
-}
-
-// findDatabase returns the database of a mailbox. It remembers the results, because a dry run finds
-// many messages to the same mailboxes.
-func (d *decider) findDatabase(address string) (database string, exists bool) {
-	home, known := d.homes[address]
-	if !known {
-		home.database, home.exists = directory.FindDatabase(d, address)
-		d.homes[address] = home
-	}
-	return home.database, home.exists
 }
 
 // selectResubmitTo sends the message to the one mailbox that the request names,

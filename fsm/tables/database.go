@@ -84,7 +84,7 @@ func (t Tables) Databases() iter.Seq[Database] { return Rows[Database](t, Tab(ta
 // PutDatabase writes a database. If it begins or ceases to be verified, its domains change as well.
 func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
-		t.DirectoryChanged = true
+		t.Known, t.DirectoryChanged = nil, true
 	}
 	t.Put(Tab(tabDatabase).Text(strings.ToLower(d.Name)), d)
 }

@@ -9,11 +9,17 @@ import (
 
 // Domain implements directory.Lookup. All domains of a verified database are verified.
 func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
-	if d, ok = t.StoredDomain(name); ok && d.Kind == directory.Accepted && !d.Verify {
-		db, _ := t.Database(d.Database)
-		d.Verify = db.Verify
+	read := func() (d directory.Domain, ok bool) {
+		if d, ok = t.StoredDomain(name); ok && d.Kind == directory.Accepted && !d.Verify {
+			db, _ := t.Database(d.Database)
+			d.Verify = db.Verify
+		}
+		return d, ok
 	}
-	return d, ok
+	if t.Known == nil {
+		return read()
+	}
+	return lookUp(&t.Known.Names, &t.Known.Names.Domains, name, read)
 }
 
 // StoredDomain returns a domain with its own settings, without those of its database.
@@ -24,13 +30,25 @@ func (t Tables) StoredDomain(name string) (d directory.Domain, ok bool) {
 
 // Mailbox implements directory.Lookup.
 func (t Tables) Mailbox(k string) (m directory.Mailbox, ok bool) {
-	ok = t.Load(Tab(tabDirectory).Byte('m').Text(k), &m)
-	return m, ok
+	read := func() (m directory.Mailbox, ok bool) {
+		ok = t.Load(Tab(tabDirectory).Byte('m').Text(k), &m)
+		return m, ok
+	}
+	if t.Known == nil {
+		return read()
+	}
+	return lookUp(&t.Known.Names, &t.Known.Names.Mailboxes, k, read)
 }
 
 // Group implements directory.Lookup; version 0 is the current one.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
+	if version == 0 && t.Known != nil && t.Known.Names.isKnownNoGroup(k) {
+		return g, false
+	}
 	if version == 0 && !t.Load(Tab(tabDirectory).Byte('G').Text(k), &version) {
+		if t.Known != nil {
+			t.Known.Names.rememberNoGroup(k)
+		}
 		return g, false
 	}
 	var row GroupRow

@@ -6,5 +6,5 @@
 // Most other files define one kind of row, followed by the functions that look it up.
 //
 // Index keys are computed from a row whenever it is saved, so callers never maintain an
-// index. A cache saves work, but changes no result: starts.go.
+// index. Two caches save work, but change no result: directory_cache.go and starts.go.
 package tables

@@ -17,6 +17,7 @@ type Settings struct {
 	Boundary Boundary
 	Members  []Member // by id
 	Stopped  []string // suspended destinations; "" means all
+	Names    directoryCache
 }
 
 // Settings returns the cached settings, or reads them.

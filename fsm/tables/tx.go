@@ -52,7 +52,7 @@ func (t *Tx) Put(k Key, v any) {
 // Set writes a row or an index key. Entries change rows only through Set, Delete and
 // DeleteRange, because these also keep the caches up to date.
 func (t *Tx) Set(k Key, value []byte) {
-	t.noteChange(k)
+	t.forgetSettings(k)
 	if isEarly(k, t.Now()) {
 		t.Starts = nil
 	}
@@ -61,7 +61,7 @@ func (t *Tx) Set(k Key, value []byte) {
 
 // Delete removes a row or an index key.
 func (t *Tx) Delete(k Key) {
-	t.noteChange(k)
+	t.forgetSettings(k)
 	t.Batch.Delete(k)
 }
 
@@ -71,14 +71,15 @@ func (t *Tx) DeleteRange(low, high Key) {
 	t.Batch.DeleteRange(low, high)
 }
 
-// noteChange drops the cached settings if k is one of the rows that they are read from, and
-// records changes of the directory.
-func (t *Tx) noteChange(k Key) {
+// forgetSettings drops the cached settings if k is one of the rows that they are
+// read from.
+func (t *Tx) forgetSettings(k Key) {
 	switch k[1] {
 	case tabDirectory:
-		if k[2] != 'g' && k[2] != 'n' && k[2] != 'r' { // versions of groups, next hops and refused imports lead to no other destination
-			t.DirectoryChanged = true
+		if k[2] == 'g' || k[2] == 'n' || k[2] == 'r' { // versions of groups, next hops and refused imports are not cached
+			return
 		}
+		t.Known, t.DirectoryChanged = nil, true
 	case tabParam, tabBoundary, tabMember, tabQueueStop:
 		t.Known = nil
 	}
