@@ -90,7 +90,9 @@ func (m *Member) trackingSpace(used int64) int64 {
 	if total < 0 || free < 0 { // unknown
 		return math.MaxInt64
 	}
-	return limitTrackingSize(used, total, free-m.cfg.Disk.Medium())
+	// Deleted records are gone for good, so this begins only shortly before mail would be rejected.
+	needed := m.cfg.Disk.Min() + m.cfg.Disk.Min()/2
+	return limitTrackingSize(used, total, free-needed)
 }
 
 // limitTrackingSize returns how many bytes the tracking records may need on a disk. spare is the free space that mail

@@ -11,9 +11,11 @@
 package tracking
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -135,7 +137,10 @@ func (s *Store) Write(records []Record, position []byte) error {
 	})
 }
 
+// addRecords adds the records, and then their terms. The terms are sorted, because Pebble inserts a key faster if it is
+// near the one before, and many records have the same terms.
 func addRecords(b *pebble.Batch, records []Record) error {
+	var terms []key
 	for i := range records {
 		r := &records[i]
 		day, at := dayOf(r.ID), refOf(r.ID)
@@ -144,9 +149,13 @@ func addRecords(b *pebble.Batch, records []Record) error {
 			return err
 		}
 		for _, term := range r.Terms {
-			if err := b.Set(termOf(day, term).ref(at), nil, nil); err != nil {
-				return err
-			}
+			terms = append(terms, append(termOf(day, term), at[:]...))
+		}
+	}
+	slices.SortFunc(terms, func(a, b key) int { return bytes.Compare(a, b) })
+	for _, k := range terms {
+		if err := b.Set(k, nil, nil); err != nil {
+			return err
 		}
 	}
 	return nil

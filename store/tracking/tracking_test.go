@@ -192,7 +192,7 @@ func TestTrim(t *testing.T) {
 		"nothing to delete":        {monday, 1 << 30, 60},
 		"expired days":             {monday.Add(30 * time.Hour), 1 << 30, 42},
 		"all days":                 {monday.Add(96 * time.Hour), 1 << 30, 0},
-		"too large for even a day": {monday, 0, 0},
+		"too large for even a day": {monday, 0, 9},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mustOpen(t, vfs.NewMem())

@@ -12,17 +12,16 @@ import (
 )
 
 // Trim deletes the records of all days that ended before the given time. Then it deletes the
-// oldest days until the store needs at most sizeMax bytes, if necessary also the newest one.
+// oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger, its
+// older half is deleted.
 func (s *Store) Trim(before mail.Time, sizeMax int64) error {
-	var end key // of the deleted days; nil: none
+	var surplus []span
 	err := s.use(func(db *pebble.DB) (err error) {
-		if end, err = findSurplus(db, before, sizeMax); err != nil || end == nil {
-			return err
-		}
-		return db.DeleteRange(day(0).key(), end, pebble.NoSync)
+		surplus, err = findSurplus(db, before, sizeMax)
+		return err
 	})
-	if err == nil && end != nil {
-		err = s.releaseSpace(end)
+	for _, keys := range surplus {
+		err = errors.Join(err, s.deleteSpan(keys))
 	}
 	if err != nil {
 		return fmt.Errorf("delete old tracking records: %w", err)
@@ -30,34 +29,72 @@ func (s *Store) Trim(before mail.Time, sizeMax int64) error {
 	return nil
 }
 
-// findSurplus returns the key after the newest day that must be deleted, or nil if there is no such day.
-func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (key, error) {
+// span is the keys from begin up to, but not including, end.
+type span struct{ begin, end key }
+
+// findSurplus returns the keys that Trim must delete.
+func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span, err error) {
 	days, err := daysOf(db)
 	if err != nil {
 		return nil, err
 	}
 	var size int64
-	for _, d := range days { // the newest first
+	for i, d := range days { // the newest first
 		used, err := db.EstimateDiskUsage(d.key(), (d + 1).key())
 		if err != nil {
 			return nil, err
 		}
-		if size += int64(used); size > sizeMax || d.begin()+dayLength <= before {
-			return (d + 1).key(), nil
+		size += int64(used)
+		switch {
+		case d.begin()+dayLength <= before, i > 0 && size > sizeMax:
+			return append(surplus, span{day(0).key(), (d + 1).key()}), nil
+		case size > sizeMax:
+			if surplus, err = findOlderHalf(db, d, uint64(sizeMax/2)); err != nil {
+				return nil, err
+			}
 		}
 	}
-	return nil, nil
+	return surplus, nil
 }
 
-// releaseSpace rewrites the files that have deleted records before end. Pebble removes only files without any other
-// record at once. If this takes longer than flushTime, Pebble does the rest later.
-func (s *Store) releaseSpace(end key) error {
+// findOlderHalf returns the older half of the records of a day if they need more than sizeMax bytes. Their terms stay
+// until the whole day is deleted.
+func findOlderHalf(db *pebble.DB, d day, sizeMax uint64) ([]span, error) {
+	all := recordsOf(d)
+	if used, err := db.EstimateDiskUsage(all, all.ref(noRef)); err != nil || used <= sizeMax {
+		return nil, err
+	}
+	rows, err := db.NewIter(&pebble.IterOptions{LowerBound: all, UpperBound: all.ref(noRef)})
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	if !rows.First() {
+		return nil, rows.Error()
+	}
+	newest := mustID(d, rows.Key())
+	if !rows.Last() {
+		return nil, rows.Error()
+	}
+	middle := mail.NewID((newest.Time()+mustID(d, rows.Key()).Time())/2+1, 0, 0)
+	if dayOf(middle) != d {
+		return nil, nil // all records are from the last millisecond of the day
+	}
+	return []span{{all.ref(refOf(middle)), all.ref(noRef)}}, nil
+}
+
+// deleteSpan deletes keys, and rewrites the files that have them, because Pebble would keep their space for long. If
+// rewriting takes longer than flushTime, Pebble does the rest later.
+func (s *Store) deleteSpan(keys span) error {
+	if err := s.use(func(db *pebble.DB) error { return db.DeleteRange(keys.begin, keys.end, pebble.NoSync) }); err != nil {
+		return err
+	}
 	if err := s.Flush(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
 	defer cancel()
-	err := s.use(func(db *pebble.DB) error { return db.Compact(ctx, day(0).key(), end, false) })
+	err := s.use(func(db *pebble.DB) error { return db.Compact(ctx, keys.begin, keys.end, false) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil
 	}
