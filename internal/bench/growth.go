@@ -77,7 +77,7 @@ func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
 		return err
 	}
 	steps := []func(context.Context, *safetyNet, *system) error{
-		g.measureStart, g.measureAcceptance, g.measureOverview, g.measureDelivery, g.measureResubmission, g.measureBackup, g.measureReplacement,
+		g.measureStart, g.measureAcceptance, g.measureDelivery, g.measureResubmission, g.measureOverview, g.measureBackup, g.measureReplacement,
 	}
 	for _, step := range steps {
 		if err := step(ctx, &p, s); err != nil {

@@ -2,9 +2,12 @@ package bench
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
@@ -16,34 +19,46 @@ import (
 	"mailraft/internal/loopback"
 )
 
-// The overview is closed and open in turns, so that other work of the member affects both results.
+// The overview is closed and open in turns. A turn counts only if the member does about the same work before and after
+// it, because compactions and the first tracking records need much more time than the overview.
 const (
-	overviewTurn  = 20 * time.Second // includes the parts of the page that are read only every ten seconds
-	overviewTurns = 3
+	overviewTurn     = 15 * time.Second // includes the parts of the page that are read only every ten seconds
+	overviewTurns    = 5
+	overviewTurnsMax = 40
+	steadyShare      = 0.5 // percent of a processor by which the work before and after a turn may differ
 )
 
 // measureOverview measures the additional processor time of a member while a console shows its overview.
 func (g *Growth) measureOverview(ctx context.Context, _ *safetyNet, s *system) error {
-	if err := g.awaitIdle(ctx, s); err != nil {
-		return err
-	}
 	m := s.boundary.Members[0]
-	used := func() time.Duration { return usageOf([]int{m.PID()}).cpu }
+	closed := func() error { return sleep(ctx, overviewTurn) }
+	open := func() error { return watchOverview(ctx, s.boundary.Exe, m) }
 	var shares []float64
-	for range overviewTurns {
-		began := used()
-		if err := sleep(ctx, overviewTurn); err != nil {
-			return err
+	before := math.Inf(1)
+	for turn := 0; len(shares) < overviewTurns; turn++ {
+		if turn == overviewTurnsMax {
+			return errors.New("measure the overview: the member has too much other work")
 		}
-		opened := used()
-		if err := watchOverview(ctx, s.boundary.Exe, m); err != nil {
-			return fmt.Errorf("watch the overview: %w", err)
+		during, errOpen := measureShare(m, open)
+		after, errClosed := measureShare(m, closed)
+		if err := cmp.Or(errOpen, errClosed); err != nil {
+			return fmt.Errorf("measure the overview: %w", err)
 		}
-		closed, open := opened-began, used()-opened
-		shares = append(shares, 100*(open-closed).Seconds()/overviewTurn.Seconds())
+		if math.Abs(after-before) <= steadyShare {
+			shares = append(shares, during-(before+after)/2)
+		}
+		before = after
 	}
-	g.note("open overview of the console while a backlog waits", "% of a processor", false, median(shares))
+	g.note("open overview of the console", "% of a processor", false, median(shares))
 	return nil
+}
+
+// measureShare returns the percentage of a processor that a member uses while f runs.
+func measureShare(m *loopback.Member, f func() error) (float64, error) {
+	pids := []int{m.PID()}
+	began, used := time.Now(), usageOf(pids).cpu
+	err := f()
+	return 100 * (usageOf(pids).cpu - used).Seconds() / time.Since(began).Seconds(), err
 }
 
 // watchOverview runs a console for a member, and reads the updates of the overview for overviewTurn, as a browser does.

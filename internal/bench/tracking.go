@@ -1,13 +1,13 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -59,7 +59,10 @@ func (t *Tracking) Report(ctx context.Context, file string) (err error) {
 	}
 	t.word, t.host = rand.NewZipf(t.rng, 1.1, 5, wordsCount-1), rand.NewZipf(t.rng, 1.2, 3, wordsCount-1)
 	t.results = Growth{Held: t.Counts, Plan: Plan{Out: t.Out}}
-	dir := filepath.Join(t.Dir, "tracking")
+	dir, err := os.MkdirTemp(t.Dir, "mailraft-tracking-")
+	if err != nil {
+		return err
+	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	for i, n := range t.Counts {
 		fmt.Fprintf(t.Out, "%d records\n", n)
@@ -95,7 +98,7 @@ The largest number of records is from %d days, and the smaller ones are from the
 
 %s, %s.
 
-| | |`, busyShare, searchRounds, trackedDays, machine(t.Dir), time.Now().UTC().Format(time.DateOnly))
+| | |`, busyShare, searchRounds, trackedDays, machine(cmp.Or(t.Dir, os.TempDir())), time.Now().UTC().Format(time.DateOnly))
 	t.results.writeTable(out, "records")
 	return out.Close()
 }
