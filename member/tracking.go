@@ -80,8 +80,8 @@ func (m *Member) closeTracker() {
 }
 
 const (
-	trackingShare   = 10       // the tracking records may need one of so many parts of the disk
-	trackingSizeMin = 32 << 20 // bytes that they may need if the disk is nearly full, or in memory if it cannot be used
+	trackingShare   = 10       // the tracking records may use at most 1/trackingShare of the disk
+	trackingSizeMin = 32 << 20 // limit in bytes if the disk is nearly full, or if the records are kept in memory
 )
 
 // trackingSpace implements tracker.Config.SizeMax.
@@ -90,7 +90,7 @@ func (m *Member) trackingSpace(used int64) int64 {
 	if total < 0 || free < 0 { // unknown
 		return math.MaxInt64
 	}
-	// Deleted records are gone for good, so this begins only shortly before mail would be rejected.
+	// Deleted records cannot be restored, so they shrink only shortly before mail would be rejected.
 	needed := m.cfg.Disk.Min() + m.cfg.Disk.Min()/2
 	return limitTrackingSize(used, total, free-needed)
 }

@@ -25,7 +25,7 @@ type Config struct {
 	// Open returns a client for the member with a cluster address, so that the console can continue with members
 	// that it learns from others. If it is nil, only Clients are used.
 	Open func(address string) *api.Client
-	// Members are those that are known at the start. Without them, the console learns others only with its first page.
+	// Members are the members of the boundary at the start, so that the console can use them before its first page.
 	Members []api.MemberInfo
 	// By is the name of the administrator. If the members know the name from a certificate, they use that.
 	By string

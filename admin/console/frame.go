@@ -17,7 +17,7 @@ type frame struct {
 	Boundary, Member, Version string
 	Running                   int // resubmit requests
 	Seen                      *timeText
-	LastContact               *timeText // with a majority; nil while the member has one
+	LastContact               *timeText // last contact of the member with a majority; nil while it has contact
 	Zone                      string
 	Connected                 bool
 }

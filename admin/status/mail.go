@@ -166,7 +166,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Ans
 	if !slices.ContainsFunc(j.st.Flow.Out, isDelayed) {
 		text += " All other mail is delivered."
 	}
-	if len(databases) > 2 { // the word must be short, and the text has the names
+	if len(databases) > 2 { // the answer must be short, and its explanation lists the names
 		names = english.Plural(len(databases), "database", "")
 	}
 	return yesBut("not to "+names, since, text)

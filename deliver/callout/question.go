@@ -191,8 +191,8 @@ func (v *Verifier) askServer(q *question, s *server) {
 //
 // If no such recipient is known, it asks for postmaster, which must exist in every domain (RFC 5321 §4.5.1).
 // It returns unclear if the server refuses that, because many domains have no postmaster nevertheless. Many
-// servers accept postmaster without their user database, so this is not asked if the server has accepted the
-// refused recipient itself a short time ago.
+// servers accept postmaster without their user database, so it does not ask for postmaster if the server
+// has accepted the refused recipient within the last hour.
 func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) result {
 	others := v.Others(q.Recipient, othersMax)
 	v.mu.Lock()

@@ -117,8 +117,8 @@ func (s *server) setAccepted(address string) {
 	s.endFault(domain, missing)
 }
 
-// refusesOnlyQuestions reports whether a next hop that refuses all recipients in questions has accepted mail for the
-// domain since it first refused a message. Many refuse the null reverse-path of questions in this way.
+// refusesOnlyQuestions reports whether a next hop has accepted mail for the domain since it first refused the message.
+// If so, it has not lost its users. It probably refuses all questions because they have the null reverse-path.
 // The caller holds mu.
 func (s *server) refusesOnlyQuestions(q *question) bool {
 	return !q.MustAnswer && s.accepted[domainOf(q.Address)].at.After(q.firstRefusal)

@@ -98,7 +98,7 @@ func (t Transport) ask(r Recipient) *question {
 // findDoubt returns why a recipient may exist although its server has refused a message for it, or "" if the
 // refusal is certain. lastReply is the reply to the attempt before.
 func (t Transport) findDoubt(ctx context.Context, q *question, lastReply string) string {
-	first := findFirstRefusal(lastReply) // the question may be that of another message
+	first := findFirstRefusal(lastReply) // not q.firstRefusal, because messages for the same recipient share a question
 	switch answer := t.Verifier.wait(ctx, q); {
 	case answer == missing && !q.wasAccepted(): // otherwise the mail waits until the state machine forgets the recipient
 		return ""

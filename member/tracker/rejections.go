@@ -20,16 +20,16 @@ import (
 const (
 	rejectedClientsMax    = 10_000 // clients with records of their own in one hour; all others share one
 	rejectedSendersMax    = 20     // senders of a client with a record of their own; all others share one
-	rejectedFurtherMax    = 3000   // records in one hour for further senders of clients
+	rejectedFurtherMax    = 3000   // records in one hour for the second and later senders of all clients
 	rejectedRecipientsMax = 30     // recipients in a record; all others are counted together, without an address
-	rejectedCrowd         = 1000   // records in one hour from which on records get only crowdRecipientsMax, to save memory
+	rejectedCrowd         = 1000   // with more records than this, crowdRecipientsMax applies instead, to save memory
 	crowdRecipientsMax    = 3
 )
 
 // saveTime limits how long an SMTP reply waits for the disk, because mail is more important than its records.
 const saveTime = time.Second
 
-// These are the addresses in records that clients or senders share, because there are too many of them.
+// If there are too many clients or senders, the further ones share a record with these addresses.
 const (
 	OtherClients = "other clients"
 	otherSenders = "other senders"

@@ -31,7 +31,7 @@ type Config struct {
 	Self  mail.MemberID
 	Store *tracking.Store
 	State interface{ View() *tables.View }
-	// SizeMax returns how many bytes the records may need. used is what they need now.
+	// SizeMax returns the size limit of the records in bytes. used is their present size.
 	SizeMax func(used int64) int64
 	// Peers returns the addresses of the other members.
 	Peers func() map[mail.MemberID]string
@@ -60,7 +60,7 @@ type position struct {
 	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // every message up to this one has a record
 	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // time of the state whose outcomes the records have
 	Missing gap       `cbor:"3,keyasint,omitzero"`
-	Active  mail.Time `cbor:"4,keyasint,omitempty"` // no message that was active at Seen is older; zero: unknown
+	Active  mail.Time `cbor:"4,keyasint,omitempty"` // all messages that were active at Seen were accepted at this time or later; zero: unknown
 }
 
 // gap is a part of the history for which this member may lack records.
@@ -85,7 +85,7 @@ func New(c Config) (*Tracker, error) {
 const (
 	followEvery = time.Second
 	flushEvery  = time.Minute      // a crash loses at most the counters of rejected attempts of this time
-	trimEvery   = 10 * time.Second // so that a disk that fills up gets the space before mail is rejected
+	trimEvery   = 10 * time.Second // often, so that space is released before a full disk causes mail to be rejected
 	copyEvery   = 2 * time.Second
 	errorPause  = time.Minute
 	gapMin      = time.Minute // in a shorter time, no member misses anything
@@ -247,7 +247,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 			return w.err
 		}
 	}
-	if hourOf(now) != hourOf(at.Seen) { // an earlier value is still a valid limit
+	if hourOf(now) != hourOf(at.Seen) { // once an hour is enough, because an old value only makes a gap larger
 		at.Active = findOldestActive(v, now)
 	}
 	at.Seen = now
