@@ -119,7 +119,7 @@ func TestDamagedContentIsRepaired(t *testing.T) {
 	}
 }
 
-// wholeContent checks that a member has n contents, and that all of them are intact.
+// wholeContent checks that a member has n contents or more, and that all of them are intact.
 func (h *testBoundary) wholeContent(i, n int) {
 	h.t.Helper()
 	m := h.members[i]
@@ -138,7 +138,7 @@ func (h *testBoundary) wholeContent(i, n int) {
 		r.Close()
 		found++
 	}
-	if found != n {
+	if found < n {
 		h.t.Errorf("%d contents, want %d", found, n)
 	}
 }

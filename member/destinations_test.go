@@ -1,6 +1,9 @@
 package member
 
 import (
+	"errors"
+	"net/smtp"
+	"net/textproto"
 	"slices"
 	"testing"
 
@@ -9,10 +12,9 @@ import (
 
 func TestReportsShowThePresentMail(t *testing.T) {
 	h := newTestBoundary(t, 2)
-	sent := uint64(0)
+	sent, attempts := 0, 0
 	h.until("the reports have the rates", func() bool {
-		h.send(4)
-		sent += 4
+		sent, attempts = sent+4, attempts+h.send(4)
 		accepting, delivering := 0.0, 0.0
 		for _, r := range (host{h.members[0]}).Status(h.ctx).Reports {
 			accepting += r.Accepting
@@ -26,16 +28,26 @@ func TestReportsShowThePresentMail(t *testing.T) {
 		return accepting > 0 && delivering > 0
 	})
 	h.finished()
-	before := h.members[0].countMail() // on a busy machine, some messages were rejected and sent again
-	if h.rcpt(0, "eve@unknown.test") < 500 {
-		t.Error("an unknown domain was accepted")
+	first, second := h.members[0].countMail(), h.members[1].countMail()
+	if n := int(first.Accepted + second.Accepted); n < sent || n > attempts {
+		t.Errorf("counted %d accepted messages, but %d were sent in %d attempts", n, sent, attempts)
 	}
-	sum := h.members[0].countMail()
-	if n := sum.Rejected - before.Rejected; n != 1 {
+	if n := int(first.Delivered + second.Delivered); n < sent || n > attempts {
+		t.Errorf("counted %d deliveries, but %d messages were sent in %d attempts", n, sent, attempts)
+	}
+}
+
+func TestARejectedMessageIsCountedOnce(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	m := h.members[0]
+	var before uint64
+	h.until("a recipient in an unknown domain is rejected", func() bool {
+		before = m.countMail().Rejected // an earlier attempt may have been refused temporarily
+		err := smtp.SendMail(m.ports.Addrs()[0], nil, "s@example.org", []string{"eve@unknown.test"}, nil)
+		reply := (*textproto.Error)(nil)
+		return errors.As(err, &reply) && reply.Code == 550
+	})
+	if n := m.countMail().Rejected - before; n != 1 {
 		t.Errorf("%d rejections, want 1", n)
-	}
-	other := h.members[1].countMail()
-	if sum.Accepted+other.Accepted < sent || sum.Delivered+other.Delivered < sent {
-		t.Errorf("counted %+v and %+v, want %d messages", sum, other, sent)
 	}
 }

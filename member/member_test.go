@@ -53,20 +53,34 @@ func freeAddr(t testing.TB) string {
 func emptyTestBoundary(t *testing.T) *testBoundary {
 	t.Helper()
 	t.Parallel()                                                   // the tests mostly wait
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // enough for a busy machine
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute) // enough for a busy machine
 	t.Cleanup(cancel)
 	return &testBoundary{t: t, ctx: ctx, dir: t.TempDir()}
 }
 
 // newTestBoundary returns a boundary with n running members, a database DB1, and the domain
-// example.test.
+// example.test. Its leases are long enough for a busy machine: a member that has to wait for the
+// processor neither refuses mail nor is taken over.
 func newTestBoundary(t *testing.T, n int, tune ...func(*config.Config)) *testBoundary {
+	t.Helper()
+	return startTestBoundary(t, n, 15*time.Second, tune)
+}
+
+// newShortLeaseBoundary is newTestBoundary for tests that wait for the end of a lease or for a
+// takeover. On a busy machine, both can also happen at any other moment.
+func newShortLeaseBoundary(t *testing.T, n int) *testBoundary {
+	t.Helper()
+	return startTestBoundary(t, n, 3*time.Second, nil)
+}
+
+func startTestBoundary(t *testing.T, n int, takeoverSpan time.Duration, tune []func(*config.Config)) *testBoundary {
 	t.Helper()
 	h := emptyTestBoundary(t)
 	for range n {
 		h.configure(tune...)
 	}
-	if _, err := boundary.Init(h.configs[0], "test", map[string]string{"min-voters": fmt.Sprint(n), "shadow-resubmit-time-span": "3s", "shadow-heartbeat-frequency": "1s"}); err != nil {
+	params := map[string]string{"min-voters": fmt.Sprint(n), "shadow-resubmit-time-span": takeoverSpan.String(), "shadow-heartbeat-frequency": "1s"}
+	if _, err := boundary.Init(h.configs[0], "test", params); err != nil {
 		t.Fatal(err)
 	}
 	h.start(0)
@@ -149,20 +163,26 @@ func (h *testBoundary) any() *Member {
 	return nil
 }
 
+// propose commits a command, and returns when the first running member has applied it.
 func (h *testBoundary) propose(k command.Kind, body any) command.Answer {
 	h.t.Helper()
 	a, err := h.any().Propose(h.ctx, k, body)
+	if err == nil {
+		err = h.any().WaitApplied(h.ctx, a.Index)
+	}
 	if err != nil || a.Refused != nil {
 		h.t.Fatalf("kind %d: %v %v", k, err, a.Refused)
 	}
 	return a
 }
 
+// until waits until f returns true. It pauses longer after a slow call, to leave the processors
+// to the members.
 func (h *testBoundary) until(what string, f func() bool) {
 	h.t.Helper()
-	for !f() {
+	for began := time.Now(); !f(); began = time.Now() {
 		select {
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(20*time.Millisecond + min(4*time.Since(began), 500*time.Millisecond)):
 		case <-h.ctx.Done():
 			h.t.Fatalf("%s: %v", what, h.ctx.Err())
 		}
@@ -181,9 +201,9 @@ func (h *testBoundary) ready() {
 	})
 }
 
-// send sends messages to all running members, and waits until all of them have
-// arrived.
-func (h *testBoundary) send(n int) {
+// send sends n messages to all running members, and waits until all of them have arrived. It
+// returns the number of attempts, which is higher if a member was too busy to answer in time.
+func (h *testBoundary) send(n int) (attempts int) {
 	h.t.Helper()
 	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: n, Sessions: 4, Pause: 50 * time.Millisecond,
 		Recipient: func(n int) string { return fmt.Sprintf("u%d@example.test", n%3) },
@@ -205,16 +225,39 @@ func (h *testBoundary) send(n int) {
 	if len(a.Damaged) > 0 || a.Accepted != n || a.Duplicates > a.Explained {
 		h.t.Errorf("audit: %+v", a)
 	}
+	for _, e := range s.Ledger.Entries() {
+		attempts += e.Attempts
+	}
+	return attempts
 }
 
-// finished waits until all deliveries are recorded in the state.
+// finished waits until all deliveries are recorded in the state of the first running member.
 func (h *testBoundary) finished() {
 	h.t.Helper()
+	h.until("the member has caught up", func() bool { return h.any().catchUp(h.ctx) == nil })
 	h.until("no message is active", func() bool {
 		v := h.any().fsm.View()
 		defer v.Close()
 		for m := range v.Members() {
 			for range v.Active(m.ID) {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// acknowledged waits until the shadow servers have acknowledged all deliveries. A message that was
+// taken over may have been delivered before it got a new shadow server; nobody acknowledges it.
+func (h *testBoundary) acknowledged() {
+	h.t.Helper()
+	isTakeover := func(e tables.Event) bool { return e.Kind == tables.EventTakeover || e.Kind == tables.EventUnshadowed }
+	h.until("the shadow servers have acknowledged all deliveries", func() bool {
+		v := h.any().fsm.View()
+		defer v.Close()
+		for m := range v.Messages(mail.ID{}) {
+			hasLostShadow := !m.Active() && m.Shadow == 0 && slices.ContainsFunc(m.Events, isTakeover)
+			if m.Status != tables.StatusAcknowledged && !hasLostShadow {
 				return false
 			}
 		}
@@ -254,34 +297,14 @@ func TestThreeMembers(t *testing.T) {
 			return resp.StatusCode == http.StatusOK
 		})
 	}
-	h.until("the shadow servers have acknowledged all deliveries", func() bool {
-		v := h.members[0].fsm.View()
-		defer v.Close()
-		for m := range v.Messages([15]byte{}) {
-			if m.Status != tables.StatusAcknowledged {
-				return false
-			}
-		}
-		return true
-	})
+	h.acknowledged()
 
 	// While a member is down, mail is accepted. When it returns, it fetches the content.
 	h.stop(1)
 	h.send(40)
 	h.start(1)
 	h.ready()
-	h.until("the member that was down has all content", func() bool {
-		v := h.members[1].fsm.View()
-		defer v.Close()
-		n := 0
-		for c := range v.Contents([16]byte{}) {
-			n++
-			if _, ok := h.members[1].content.Stat(c.ID); !ok {
-				return false
-			}
-		}
-		return n >= 100 // a client that got no answer in time has sent its message again
-	})
+	h.hasAllContent(1, 100)
 	h.until("the member that was down has counted the deliveries in the Safety Net", func() bool {
 		sums := h.members[1].fsm.Coverage()
 		return sums.Complete() && sums.Total("DB1").Deliveries >= 100 && sums.Total("DB1") == h.members[0].fsm.Coverage().Total("DB1")

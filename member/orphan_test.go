@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/mail"
 )
 
@@ -44,16 +43,7 @@ func (h *testBoundary) expireMail() {
 // emptySafetyNet waits until all messages have expired.
 func (h *testBoundary) emptySafetyNet() {
 	h.t.Helper()
-	h.until("the shadows are acknowledged", func() bool {
-		v := h.members[1].fsm.View()
-		defer v.Close()
-		for m := range v.Messages(mail.ID{}) {
-			if m.Status != tables.StatusAcknowledged {
-				return false
-			}
-		}
-		return true
-	})
+	h.acknowledged()
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1s"}})
 	h.until("the Safety Net is empty", func() bool {
 		v := h.members[1].fsm.View()

@@ -140,15 +140,24 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	if err := h.members[0].verifier.Check(t.Context(), "lmtp://"+server.Addr().String(), "asked.test"); err != nil {
 		t.Error(err)
 	}
-	want(0, "Anna@asked.test", 250)
-	want(0, "anna+lists@asked.test", 250)
-	want(0, "nobody@asked.test", 550)
+	wantAtLast := func(address string, code int) { // a member that has no answer in time lets the client try again
+		t.Helper()
+		got := 0
+		h.until("the mailbox server answers", func() bool { got = h.rcpt(0, address); return got/100 != 4 })
+		if got != code {
+			t.Errorf("%s: got %d, want %d", address, got, code)
+		}
+	}
+	wantAtLast("Anna@asked.test", 250)
+	wantAtLast("anna+lists@asked.test", 250)
+	wantAtLast("nobody@asked.test", 550)
 	want(0, "listed@asked.test", 250)
-	h.until("the other member knows anna", func() bool {
+	h.until("the other member knows anna, also with a detail", func() bool {
 		v := h.members[1].fsm.View()
 		defer v.Close()
-		_, ok := v.KnownRecipient("anna@asked.test")
-		return ok
+		_, isKnown := v.KnownRecipient("anna@asked.test")
+		_, isDetailKnown := v.KnownRecipient("anna+@asked.test")
+		return isKnown && isDetailKnown
 	})
 
 	server.stop()

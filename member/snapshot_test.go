@@ -31,7 +31,8 @@ func (h *testBoundary) logOf(i int) (first, last uint64) {
 	return first, last
 }
 
-// hasAllContent waits until a member has all n contents in the state.
+// hasAllContent waits until a member has all contents in the state, and these are n or more. A
+// client that gets no answer in time sends its message again.
 func (h *testBoundary) hasAllContent(i, n int) {
 	h.t.Helper()
 	h.until("the member has all content", func() bool {
@@ -44,7 +45,7 @@ func (h *testBoundary) hasAllContent(i, n int) {
 			}
 			found++
 		}
-		return found == n
+		return found >= n
 	})
 }
 

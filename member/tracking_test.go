@@ -20,6 +20,12 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(3)
 	h.finished()
+	sent := 0 // more than three if a client has sent its message again
+	v := h.members[0].fsm.View()
+	for range v.Messages(mail.ID{}) {
+		sent++
+	}
+	v.Close()
 	delivered := func(i int) int {
 		found, err := h.members[i].searchOwnTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
 		if err != nil {
@@ -33,11 +39,11 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		return delivered(0)+delivered(1)+delivered(2) == 9
+		return delivered(0)+delivered(1)+delivered(2) == 3*sent
 	})
 	h.emptySafetyNet()
-	if n := delivered(0); n != 3 {
-		t.Errorf("%d of 3 messages are found after they have expired", n)
+	if n := delivered(0); n != sent || n < 3 {
+		t.Errorf("%d of %d messages are found after they have expired", n, sent)
 	}
 
 	h.stop(1)
@@ -45,15 +51,15 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.start(1)
-	h.until("the member has copied the records that it lacks", func() bool { return delivered(1) == 3 })
+	h.until("the member has copied the records that it lacks", func() bool { return delivered(1) == sent })
 	var found api.Tracked
 	h.until("all members answer a search", func() bool {
 		var err error
 		found, err = h.members[1].searchTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
 		return err == nil && len(found.Silent) == 0
 	})
-	if len(found.Items) != 3 {
-		t.Errorf("a search on all members finds %d messages, expected 3", len(found.Items))
+	if len(found.Items) != sent {
+		t.Errorf("a search on all members finds %d messages, expected %d", len(found.Items), sent)
 	}
 }
 
