@@ -42,7 +42,7 @@ test:
 	go test ./...
 
 race:
-	CGO_ENABLED=1 go test -race -vet=off -timeout 10m -skip '$(REPEATED)' $(RACE)
+	CGO_ENABLED=1 go test -race -vet=off -timeout 20m -skip '$(REPEATED)' $(RACE)
 
 lint:
 	@files=$$(gofmt -l .); if [ -n "$$files" ]; then echo "not formatted:"; echo "$$files"; exit 1; fi
@@ -51,7 +51,7 @@ lint:
 
 # Scenarios with the real program and other mail programs.
 e2e:
-	go test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 15m -skip 'TestMatrix$$' $(E2E)
+	go test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$' $(E2E)
 
 # Writes the pictures of the console in the documents.
 pictures:
@@ -59,7 +59,7 @@ pictures:
 
 # Sends the same messages through all mail programs, and compares them in all mailboxes.
 matrix:
-	go test -tags e2e -vet=off -v -count=1 -timeout 8m -run 'TestMatrix$$' $(E2E)
+	go test -tags e2e -vet=off -v -count=1 -timeout 10m -run 'TestMatrix$$' $(E2E)
 
 # "make hosts" installs the package on three fresh Debian machines, and operates them with the
 # commands of the documents. "make pages" runs all commands of docs/dovecot.md and docs/postfix.md

@@ -8,7 +8,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/loopback"
 	"mailraft/internal/postfix"
@@ -19,8 +18,8 @@ import (
 // recipient must get it once, from the boundary with the mailbox.
 func TestTwoBoundaries(t *testing.T) {
 	t.Parallel()
-	west := startWithOptions(t, 2*time.Minute, loopback.Options{Members: 1, Domain: "west.test"})
-	east := startWithOptions(t, 2*time.Minute, loopback.Options{Members: 1, Domain: "east.test"})
+	west := startWithOptions(t, loopback.Options{Members: 1, Domain: "west.test"})
+	east := startWithOptions(t, loopback.Options{Members: 1, Domain: "east.test"})
 	for _, b := range []*boundary{west, east} {
 		b.cli("directory", "domain", "add", "both.test", "--database", "DB1")
 		b.cli("directory", "mailbox", "add", strings.TrimSuffix(b.Domain, ".test")+"@both.test", "--database", "DB1")

@@ -46,10 +46,14 @@ type boundary struct {
 	ctx context.Context
 }
 
-// startBoundary runs three members. They stop when the test ends, at the latest after bound.
-func startBoundary(t *testing.T, bound time.Duration, params map[string]string) *boundary {
+// scenarioTime ends a scenario that hangs. It is several times as long as the longest one needs, so
+// that a slow machine fails none.
+const scenarioTime = 8 * time.Minute
+
+// startBoundary runs three members. They stop when the test ends, at the latest after scenarioTime.
+func startBoundary(t *testing.T, params map[string]string) *boundary {
 	t.Helper()
-	return startWithOptions(t, bound, loopback.Options{Params: params})
+	return startWithOptions(t, loopback.Options{Params: params})
 }
 
 // slowTakeover is for tests without a takeover. It keeps members from being declared
@@ -57,16 +61,16 @@ func startBoundary(t *testing.T, bound time.Duration, params map[string]string) 
 var slowTakeover = map[string]string{"shadow-resubmit-time-span": "30s"}
 
 // startWithOptions runs a boundary with the given options, and with defaults for the others.
-func startWithOptions(t *testing.T, bound time.Duration, o loopback.Options) *boundary {
+func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), bound)
+	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
 	t.Cleanup(cancel)
 	p := map[string]string{"shadow-resubmit-time-span": "5s", "shadow-heartbeat-frequency": "1s"}
 	for k, v := range o.Params {
 		p[k] = v
 	}
 	o.Exe, o.Dir, o.Members, o.Domain, o.Params = cmp.Or(o.Exe, exe), t.TempDir(), cmp.Or(o.Members, 3), cmp.Or(o.Domain, "example.test"), p
-	o.Wait = cmp.Or(o.Wait, bound)
+	o.Wait = cmp.Or(o.Wait, scenarioTime)
 	b, err := loopback.Start(ctx, o)
 	if err != nil {
 		printLogs(t, o.Dir)

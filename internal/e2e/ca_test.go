@@ -62,7 +62,7 @@ func (b *boundary) restartFrontEnd() {
 // member must be rejected with a reason, and must be able to join again.
 func TestCARotate(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{FrontEnd: true})
+	b := startWithOptions(t, loopback.Options{FrontEnd: true})
 	s := b.newSender(0, 4, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	old := b.caInfo().Pin

@@ -21,7 +21,7 @@ var errNotYet = errors.New("not yet")
 // Messages from swaks and from Python's smtplib must be accepted and delivered.
 func TestForeignClients(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, slowTakeover)
+	b := startBoundary(t, slowTakeover)
 	for i, m := range b.Members {
 		host, port, err := net.SplitHostPort(m.SMTP)
 		if err != nil {
@@ -94,7 +94,7 @@ func runCommand(t *testing.T, name string, args ...string) string {
 
 // A member must pass a message of 150 MB on without keeping it in memory.
 func TestLargeMessage(t *testing.T) {
-	b := startBoundary(t, 4*time.Minute, map[string]string{"message-size-max": "200MiB"})
+	b := startBoundary(t, map[string]string{"message-size-max": "200MiB"})
 	warm := b.newSender(1000, 6, 0)
 	warm.Run(b.ctx)
 	b.audit(warm.Ledger)
@@ -148,7 +148,7 @@ func (b *boundary) memorySizes() []int64 {
 // If the mailbox server rejects a recipient, the sender must get a report.
 func TestBounce(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, slowTakeover)
+	b := startBoundary(t, slowTakeover)
 	b.cli("directory", "domain", "add", "nowhere.test", "--any-mailbox", "--database", "DB1")
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+startRejectingServer(t))
 	b.cli("directory", "domain", "set", "nowhere.test", "--database", "DB2")

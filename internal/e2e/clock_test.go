@@ -35,7 +35,7 @@ func newClocks(t *testing.T) *clocks {
 	for i := range 3 {
 		c.writeClock(t, i, 0)
 	}
-	c.boundary = startWithOptions(t, 2*time.Minute, loopback.Options{Exe: binary,
+	c.boundary = startWithOptions(t, loopback.Options{Exe: binary, Params: slowTakeover,
 		Wrap: func(i int) []string { return []string{"env", "MAILRAFT_TEST_CLOCK=" + c.file(i)} }})
 	return c
 }
@@ -119,11 +119,11 @@ func (c *clocks) checkRefusingNextHop() {
 	c.t.Helper()
 	hop, m := "smtp://"+startDeferringServer(c.t), c.Members[0]
 	c.cli("directory", "domain", "add", "partner.test", "--next-hop", hop)
-	if err := smtp.SendMail(m.SMTP, nil, "anna@example.test", []string{"bob@partner.test"}, []byte("Subject: test\r\n\r\n")); err != nil {
-		c.t.Fatal(err)
-	}
+	c.eventually("a message is accepted", func() error {
+		return smtp.SendMail(m.SMTP, nil, "anna@example.test", []string{"bob@partner.test"}, []byte("Subject: test\r\n\r\n"))
+	})
 	c.eventually("the next hop has refused the message", func() error {
-		if out := c.cli("queue", "list"); !strings.Contains(out, "450") {
+		if out := c.cli("queue", "list"); !strings.Contains(out, "450 ") {
 			return errors.New(out)
 		}
 		return nil
@@ -144,7 +144,7 @@ func TestWrongClocks(t *testing.T) {
 	c.audit(delivered.Ledger)
 	lead := c.leader()
 	i := slices.Index(c.Members, lead)
-	c.writeClock(t, (i+1)%3, threeDays)
+	c.setClocks(lead, [3]time.Duration{0, threeDays, 0}, "degraded", "its clock differs by 3d")
 	c.awaitAdvice(lead, "The clock of "+c.Members[(i+1)%3].Name+" is wrong by 3d. Mail flows, because the other clocks agree.", "timedatectl")
 	c.cli("queue", "suspend", "db/DB1", "--reason", "test with wrong clocks")
 	waiting := c.newSender(30, 6, 0)

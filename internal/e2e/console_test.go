@@ -192,7 +192,7 @@ func (b *boundary) sendMail(count int) {
 // An administrator sees each situation in the browser, and controls the boundary with it.
 // It runs alone, because the browser shows an error if a busy machine delays a page for seconds.
 func TestConsole(t *testing.T) {
-	b := startBoundary(t, 5*time.Minute, map[string]string{"failover-after": "3s"})
+	b := startBoundary(t, map[string]string{"failover-after": "3s"})
 	v := b.visitConsole()
 	v.awaitText("#steps", "Send a test message")
 	v.checkPages()
@@ -266,7 +266,8 @@ func (v *visitor) suspendQueue() {
 	v.t.Helper()
 	v.press("g", "q")
 	v.awaitText("#queues-list", "try again later")
-	v.call("#queues-list a[data-dialog]", "focus()")
+	const suspendLink = `#queues-list a[data-dialog][href*="key=relay"]` // other queues come and go
+	v.call(suspendLink, "focus()")
 	v.press(kb.Enter)
 	v.awaitText("dialog", "Nothing is delivered to")
 	v.press("m", "a", "i", "n", "t", "e", "n", "a", "n", "c", "e", kb.Enter)
@@ -274,9 +275,9 @@ func (v *visitor) suspendQueue() {
 	if out := v.cli("queue", "list"); !strings.Contains(out, "suspended") {
 		v.t.Errorf("the queue is not suspended:\n%s", out)
 	}
-	v.call("#queues-list form button", "focus()")
+	v.call(`#queues-list form[action*="/resume"] button`, "focus()")
 	v.press(kb.Enter)
-	v.awaitText("#queues-list", "Suspend…")
+	v.awaitElement(suspendLink)
 }
 
 // activateCopy activates another copy of a database after its preview, with the keyboard.
@@ -304,8 +305,10 @@ func (v *visitor) showLongWords() {
 	v.eventually("a message is accepted", func() error {
 		return smtp.SendMail(v.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: "+word+word+"\r\n\r\nHello\r\n"))
 	})
-	v.open("messages?q="+from, 800)
-	v.awaitText("main tbody", word)
+	v.eventually("the member of the console has applied it", func() error { // results of a search are not live
+		v.open("messages?q="+from, 800)
+		return v.check(fmt.Sprintf(`document.querySelector("main tbody")?.textContent.includes(%q)`, word))
+	})
 	v.press("j", kb.Enter)
 	v.awaitText("#life", "Accepted by")
 	v.checkWidth("messages/ID", 800)

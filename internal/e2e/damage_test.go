@@ -40,7 +40,7 @@ func (b *boundary) verify(m *loopback.Member) (text string, ok bool) {
 // name the remedy, while the others continue.
 func TestDamagedDisk(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 4, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	m := b.Members[2]

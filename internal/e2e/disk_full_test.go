@@ -23,7 +23,7 @@ func TestFullDisks(t *testing.T) {
 		return
 	}
 	runCommand(t, "ip", "link", "set", "lo", "up")
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
 		dir := regexp.MustCompile(`(?m)^dir = "(.*)"`).FindStringSubmatch(text)[1]
 		runCommand(t, "mount", "-t", "tmpfs", "-o", "size=500m", "tmpfs", dir)
 		t.Cleanup(func() { runCommand(t, "umount", dir) })

@@ -24,7 +24,7 @@ var pageUsers = []string{"ann", "bob", "cyd"}
 // updated later. Users must always find all mail, and none of it twice.
 func TestDovecotPage(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, map[string]string{"failover-after": "10s"})
+	b := startBoundary(t, map[string]string{"failover-after": "10s"})
 	p := startDovecotPage(t, b)
 	s := b.newSender(30, 3, 0)
 	s.Recipient = func(n int) string { return pageUsers[n%len(pageUsers)] + "@example.org" }

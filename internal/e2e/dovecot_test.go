@@ -20,7 +20,7 @@ import (
 // Mail for a Dovecot server must be kept while it is down, and delivered afterwards.
 func TestDovecot(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	d := newDovecot(t)
 	d.start()
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
@@ -39,7 +39,7 @@ func TestDovecot(t *testing.T) {
 // not exist is returned as soon as Dovecot knows its users again.
 func TestDovecotLosesItsUsers(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, slowTakeover)
+	b := startBoundary(t, slowTakeover)
 	d := newDovecot(t)
 	d.users = pageUsers
 	d.start()

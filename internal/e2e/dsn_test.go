@@ -18,7 +18,7 @@ import (
 // must be able to read them.
 func TestDeliveryReports(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, slowTakeover)
+	b := startBoundary(t, slowTakeover)
 	b.cli("directory", "domain", "add", "nowhere.test", "--any-mailbox", "--database", "DB1")
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+startRejectingServer(t))
 	b.cli("directory", "domain", "set", "nowhere.test", "--database", "DB2")

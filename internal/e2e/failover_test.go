@@ -120,7 +120,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 		return
 	}
 	h := newHosts(t, 3)
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{
+	b := startWithOptions(t, loopback.Options{
 		Host: hostAddr,
 		Wrap: func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)} },
 		Params: map[string]string{"resubmit-rate": "20/s", "unresponsive-primary-timeout": "3s",
@@ -225,7 +225,7 @@ func (b *boundary) isolateLeader(h *hosts) {
 // have all mail, including the mail that arrived while it was unavailable.
 func TestFailoverAndBack(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, map[string]string{"failover-after": "10s", "replication-slack": "1s"})
+	b := startBoundary(t, map[string]string{"failover-after": "10s", "replication-slack": "1s"})
 	first, second := filepath.Join(b.mailDir(), "DB1", "a"), filepath.Join(b.mailDir(), "DB1", "b")
 	if err := os.MkdirAll(second, 0o755); err != nil {
 		t.Fatal(err)

@@ -26,7 +26,7 @@ import (
 // 5xx, and an idle session must stay open.
 func TestFrontEnd(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{FrontEnd: true})
+	b := startWithOptions(t, loopback.Options{FrontEnd: true})
 	idle, err := smtp.Dial(b.FrontEnd.SMTP)
 	if err != nil {
 		t.Fatal(err)

@@ -22,7 +22,7 @@ import (
 // front end must get no more connections.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{Members: 1})
+	b := startWithOptions(t, loopback.Options{Members: 1})
 	out := startSink(t)
 	b.cli("directory", "domain", "add", "*", "--next-hop", "smtp://"+out.addr)
 	dir := t.TempDir()

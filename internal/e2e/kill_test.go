@@ -15,7 +15,7 @@ import (
 // Each member in turn is killed under load and restarted.
 func TestKillEachMember(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for _, m := range b.Members {
@@ -34,7 +34,7 @@ func TestKillEachMember(t *testing.T) {
 // All members are killed at the same time, as in a power failure.
 func TestKillAllAtOnce(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 10*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for range 3 {
@@ -63,7 +63,7 @@ func TestKillAllAtOnce(t *testing.T) {
 // deliver messages that others have taken over.
 func TestFrozenMember(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	freeze := func(m *loopback.Member) {
@@ -92,7 +92,7 @@ func TestFrozenMember(t *testing.T) {
 // scenarios run at the same time.
 func TestTwentyLeadersKilled(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 8*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	var gaps []time.Duration
@@ -125,7 +125,7 @@ func TestTwentyLeadersKilled(t *testing.T) {
 // permanent error.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for range 2 {
@@ -143,7 +143,7 @@ func TestRollingRestart(t *testing.T) {
 
 // A member misses ten thousand messages and must then fetch the content of all of them.
 func TestFetchMissedMessages(t *testing.T) {
-	b := startBoundary(t, 4*time.Minute, nil)
+	b := startBoundary(t, nil)
 	away := b.Members[1]
 	b.kill(away)
 	s := b.newSender(10_000, 16, 0)

@@ -21,7 +21,7 @@ import (
 // Postfix, Exim, Dovecot and a Maildir. Every message must arrive once in each mailbox and show
 // the same subject, text and attachments, and its signature must be valid.
 func TestMatrix(t *testing.T) {
-	b := startWithOptions(t, 4*time.Minute, loopback.Options{Params: slowTakeover})
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover})
 	m := newMatrix(t, b)
 	var wg sync.WaitGroup
 	for _, name := range m.clients {

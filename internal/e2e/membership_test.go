@@ -67,7 +67,7 @@ func (b *boundary) dropMember(m *loopback.Member) {
 // its messages.
 func TestLostDisk(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for _, m := range []*loopback.Member{b.Members[2], b.leader()} {
@@ -99,7 +99,7 @@ func TestLostDisk(t *testing.T) {
 // Two members join under load. Then two are removed, one of which is down.
 func TestGrowAndShrink(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 5*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for range 2 {
@@ -159,7 +159,7 @@ func TestGrowAndShrink(t *testing.T) {
 // mail again afterwards.
 func TestDrain(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	time.Sleep(2 * time.Second)

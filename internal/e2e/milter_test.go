@@ -34,7 +34,7 @@ func TestMilters(t *testing.T) {
 	f := newFilters(t)
 	f.start(f.opendkim())
 	policy := f.start(f.policyFilter())
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return text + f.toml() }})
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return text + f.toml() }})
 	d := newDovecot(t)
 	d.start()
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)

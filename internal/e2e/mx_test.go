@@ -10,7 +10,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"mailraft/internal/loopback"
 )
@@ -30,7 +29,7 @@ func TestDirectDelivery(t *testing.T) {
 	startNameServer(t, "--mx-host=two.test,dead.hosts.test,10", "--mx-host=two.test,live.hosts.test,20", "--host-record=dead.hosts.test,"+dead, "--host-record=live.hosts.test,"+live,
 		"--host-record=alone.test,"+live, "--dns-rr=null.test,15,000000", "--mx-host=back.test,m1.hosts.test,10", "--host-record=m1.hosts.test,"+hostAddr(0))
 	const port = "2626"
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{
+	b := startWithOptions(t, loopback.Options{
 		Host: hostAddr,
 		Wrap: func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)} },
 		Edit: func(i int, text string) string {

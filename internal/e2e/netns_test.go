@@ -126,7 +126,7 @@ func TestIsolatedPrimary(t *testing.T) {
 
 func startOnHosts(t *testing.T, h *hosts) *boundary {
 	t.Helper()
-	return startWithOptions(t, 3*time.Minute, loopback.Options{
+	return startWithOptions(t, loopback.Options{
 		Host: hostAddr,
 		Wrap: func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)} },
 	})

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/loopback"
 	"mailraft/internal/page"
@@ -28,7 +27,7 @@ type migration struct {
 func newMigration(t *testing.T, edit func(p *page.Page, member string) string) *migration {
 	t.Helper()
 	m := &migration{t: t, Page: page.Read(t, "postfix"), old: newNextHop(t)}
-	m.boundary = startWithOptions(t, 2*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return edit(m.Page, text) }})
+	m.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return edit(m.Page, text) }})
 	host, port, err := net.SplitHostPort(m.Members[1].SMTP)
 	if err != nil {
 		t.Fatal(err)

@@ -37,7 +37,7 @@ func TestPostfixAsNextHop(t *testing.T) {
 	n := newNextHop(t)
 	password := filepath.Join(t.TempDir(), "password")
 	writeText(t, password, "wrong\n", 0o600)
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
 		return text + fmt.Sprintf("\n[deliver.credential.isp]\nuser = \"boundary\"\npassword-file = %q\n", password)
 	}})
 	n.start(b)

@@ -47,7 +47,7 @@ func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Durati
 // measures the time until all messages are redundant again, and until all members have all
 // content. docs/benchmarks.md shows the results.
 func TestRedundancyRestored(t *testing.T) {
-	b := startBoundary(t, 2*time.Minute, nil)
+	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "db/DB1")
 	s := b.newSender(2000, 16, 0)
 	s.Size = func(n int) int { return 500 + n%20_000 }
@@ -90,7 +90,7 @@ func (b *boundary) findMember(name string) (api.MemberInfo, error) {
 func TestMoveMember(t *testing.T) {
 	t.Parallel()
 	const nowhere = "127.0.0.1:1"
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Edit: func(i int, text string) string {
 		if i == 3 {
 			text = strings.Replace(text, "\n\n[http]", fmt.Sprintf("\nadvertise = %q\n\n[http]", nowhere), 1)
 		}

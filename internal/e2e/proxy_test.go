@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/loopback"
 )
@@ -15,7 +14,7 @@ import (
 func TestBehindHAProxy(t *testing.T) {
 	t.Parallel()
 	listen := freePort(t)
-	b := startWithOptions(t, 3*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
 		if i > 0 {
 			return text
 		}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 // changes are commands that need a quorum.
@@ -24,7 +23,7 @@ var changes = []string{
 // The commands that only show something work.
 func TestCommandsWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, map[string]string{"commit-timeout": "3s"})
+	b := startBoundary(t, map[string]string{"commit-timeout": "3s"})
 	m := b.Members[0]
 	run := func(command string) (string, int) {
 		command = strings.ReplaceAll(command, "FILE", filepath.Join(t.TempDir(), "backup"))

@@ -54,7 +54,7 @@ func (b *boundary) awaitCaughtUp(m *loopback.Member) {
 // messages that it had. The others join again. An old directory must not start any more.
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "--all")
 	s := b.newSender(120, 6, 0)
 	s.Run(b.ctx)
@@ -124,7 +124,7 @@ func TestRecover(t *testing.T) {
 // this member only with explicit consent, and must keep the messages in the queue.
 func TestRemoveDeadMember(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "--all")
 	dead, hurt, away := b.Members[0], b.Members[1], b.Members[2]
 	b.kill(away)

@@ -91,7 +91,7 @@ func (b *boundary) shadowOf(recipient string) string {
 func TestSites(t *testing.T) {
 	t.Parallel()
 	sites := []string{"north", "north", "south"}
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{
+	b := startWithOptions(t, loopback.Options{
 		Params: map[string]string{"shadow-resubmit-time-span": "30s"}, // the silent site must not be declared down during the test
 		Edit:   func(i int, text string) string { return fmt.Sprintf("site = %q\n", sites[i]) + text }})
 	b.cli("queue", "suspend", "db/DB1")
@@ -201,7 +201,7 @@ func (b *boundary) awaitIncomplete(noShadow, fewer int) {
 // as possible. Finally the member that accepted them is lost.
 func TestFewerCopies(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, nil)
+	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "db/DB1")
 	first, others := b.Members[0], b.Members[1:]
 	s := b.newSender(10, 2, 0)

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/loopback"
 )
@@ -21,7 +20,7 @@ func TestPostfixOnBothSides(t *testing.T) {
 	t.Parallel()
 	n := newNextHop(t)
 	listen := freePort(t)
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
 		if i > 0 {
 			return text
 		}

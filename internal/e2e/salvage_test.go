@@ -11,7 +11,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"mailraft/mail"
 )
@@ -38,7 +37,7 @@ func (b *boundary) salvage(dir string, args ...string) (l salvageList, code int)
 // once, also those that the recovered boundary had already.
 func TestSalvage(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 4*time.Minute, nil)
+	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "--all")
 	common := b.newSender(15, 3, 0)
 	common.Run(b.ctx)

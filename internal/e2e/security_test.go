@@ -33,7 +33,7 @@ import (
 // listeners on a running boundary.
 func TestUnauthorizedAccess(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, slowTakeover)
+	b := startBoundary(t, slowTakeover)
 	secrets := b.checkTokens()
 	secrets = append(secrets, b.checkClientRights()...)
 	b.checkCertificates()

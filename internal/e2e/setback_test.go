@@ -15,7 +15,7 @@ import (
 // then take part again.
 func TestOldDiskImage(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 3*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 4, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	m := b.Members[2]

@@ -19,7 +19,7 @@ import (
 // be delivered once. Lost mailboxes are refilled from the Safety Net.
 func TestBackup(t *testing.T) {
 	t.Parallel()
-	b := startBoundary(t, 2*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(60, 6, 0)
 	s.Run(b.ctx)
 	b.awaitEmptyQueue()

@@ -48,7 +48,7 @@ func TestSubmission(t *testing.T) {
 	users := filepath.Join(dir, "users")
 	runWithPassword(t, "s3cret", exe, "user", "add", "--file", users, "anna@example.test", "--sender", "sales@example.test")
 	p := ports{freePort(t), freePort(t), freePort(t), freePort(t)}
-	b := startWithOptions(t, 2*time.Minute, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
 		return submissionConfig(i, text, dir, auth.socket, users, p)
 	}})
 	out := startSink(t)

@@ -24,7 +24,7 @@ func TestRollingUpgrade(t *testing.T) {
 	if err := build.Mailraft(next, build.NextRelease...); err != nil {
 		t.Fatal(err)
 	}
-	b := startBoundary(t, 5*time.Minute, nil)
+	b := startBoundary(t, nil)
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for i, m := range b.Members {
