@@ -77,11 +77,14 @@ func TestLongReportsReachTheMember(t *testing.T) {
 	for i := range rejectionsMax {
 		tb.frontend.recordRejection(mail.Trace{Address: "192.0.2.1"}, mail.Envelope{ReversePath: address, Recipients: []string{fmt.Sprint(address, i)}}, "501 5.1.3 malformed address")
 	}
-	tb.frontend.boundaries[0].sendRejections(t.Context())
-	m := tb.members["b1m1"]
-	m.set(func() {
-		if len(m.rejected) != rejectionsMax {
-			t.Errorf("the member got %d of %d rejections", len(m.rejected), rejectionsMax)
-		}
+	m, recipients := tb.members["b1m1"], map[string]bool{}
+	tb.waitUntil("the member has all rejections", func() bool { // a report that takes too long is sent again
+		tb.frontend.boundaries[0].sendRejections(t.Context())
+		m.set(func() {
+			for _, r := range m.rejected {
+				recipients[r.Recipient] = true
+			}
+		})
+		return len(recipients) == rejectionsMax
 	})
 }
