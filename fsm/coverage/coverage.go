@@ -151,9 +151,13 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 	if !isWithin {
 		return sum
 	}
+	sizes := map[mail.ID]int64{} // a message with a thousand recipients has a large row and a thousand deliveries
 	for d := range t.SafetyNet(database, start, end) {
-		m, _ := t.Message(d.ID)
-		sum.add(1, m.Content.Size)
+		if _, ok := sizes[d.ID]; !ok {
+			m, _ := t.Message(d.ID)
+			sizes[d.ID] = m.Content.Size
+		}
+		sum.add(1, sizes[d.ID])
 	}
 	return sum
 }
