@@ -5,12 +5,15 @@ import (
 	"errors"
 	"io"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/mail"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 )
 
@@ -47,22 +50,37 @@ func FuzzApply(f *testing.F) {
 			f.Add(byte(kind), b)
 		}
 	}
+	base := populated(f)
+	base.db.Sync()
 	f.Fuzz(func(t *testing.T, kind byte, body []byte) {
 		if _, ok := handlers[command.Kind(kind)]; !ok || len(body) > command.EntrySizeMax {
 			t.Skip()
 		}
-		m := populated(t)
+		m := base.clone(t)
 		e := append([]byte{kind, command.Version, 0, 0, 0, 0, 0, 0, 0, 0}, body...)
 		command.Stamp(e, m.now)
 		m.apply(e)
 		m.apply(e)
 		m.check()
-		again := newMachine(t)
-		again.f.ApplyBatch(m.log)
+		again := base.clone(t)
+		again.f.ApplyBatch(m.log[len(base.log):])
 		if again.hash() != m.hash() {
 			t.Error("applied in one batch: another state")
 		}
 	})
+}
+
+// clone returns a machine with a copy of the log and of the synced data. This is faster than
+// applying the log again.
+func (m *machine) clone(t testing.TB) *machine {
+	t.Helper()
+	c := &machine{t: t, log: slices.Clone(m.log), now: m.now, heard: m.heard, term: m.term, statuses: map[mail.ID]tables.Status{}}
+	c.open(m.fs.CrashClone(vfs.CrashCloneCfg{}))
+	t.Cleanup(c.close)
+	if index, _ := c.f.Applied(); index != uint64(len(m.log)) {
+		t.Fatalf("the copy has applied %d of %d entries", index, len(m.log))
+	}
+	return c
 }
 
 // populated returns a machine with an active, a held, a finished and a waiting
