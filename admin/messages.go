@@ -99,25 +99,39 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 
 // listEvents returns the history of messages in the order of time. Messages that are selected by ID
 // include their resubmissions.
-func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.Event], error) {
+func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter.Seq[api.Event], silent []string, err error) {
 	s.logAccess(r, "tracking records searched")
+	query := r.URL.Query()
 	selection, err := parseSelection(r, v)
-	if p := (*api.Problem)(nil); errors.As(err, &p) && p.Status == http.StatusNotFound && r.URL.Query().Has("id") {
-		return s.trackedEvents(r)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if len(selection.IDs) == 0 && selection.MessageID == "" {
-		return nil, api.BadRequestf("id or message_id is missing")
-	}
-	if s.Tracking != nil && v.Params().TrackingHoldTime != 0 && hasOnlyMessageID(r.URL.Query()) {
-		// Some of the messages may have expired. Without any record, the state may still have them.
-		if events, err := s.trackedEvents(r); err == nil {
-			return events, nil
-		}
+	var held []api.Event // of messages in the queue or the Safety Net
+	switch p := (*api.Problem)(nil); {
+	case errors.As(err, &p) && p.Status == http.StatusNotFound && query.Has("id"): // it may have expired
+	case err != nil:
+		return nil, nil, err
+	case len(selection.IDs) == 0 && selection.MessageID == "":
+		return nil, nil, api.BadRequestf("id or message_id is missing")
+	default:
+		held = findHeldEvents(v, selection)
 	}
 	var events []api.Event
+	// Several messages can have the same Message-ID, and some of them may have expired.
+	if len(held) == 0 || v.Params().TrackingHoldTime != 0 && hasOnlyMessageID(query) {
+		if events, silent, err = s.findTrackedEvents(r); err != nil {
+			return nil, nil, err
+		}
+	}
+	if len(events) == 0 {
+		events = held
+	}
+	if len(events) == 0 {
+		return nil, nil, explainNoRecord(silent)
+	}
+	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
+	return slices.Values(events), silent, nil
+}
+
+// findHeldEvents returns the events of the selected messages in the queue and the Safety Net.
+func findHeldEvents(v *tables.View, selection *view.Selection) (events []api.Event) {
 	for m := range selection.Messages() {
 		events = append(events, view.Events(m, selection.Names)...)
 		if selection.MessageID != "" {
@@ -127,11 +141,7 @@ func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.S
 			events = append(events, view.Events(x, selection.Names)...)
 		}
 	}
-	if len(events) == 0 {
-		return s.trackedEvents(r)
-	}
-	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
-	return slices.Values(events), nil
+	return events
 }
 
 // hasOnlyMessageID reports whether a query selects messages by nothing else than their Message-ID.

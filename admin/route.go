@@ -32,6 +32,16 @@ type route struct {
 // lists need little memory.
 func listRoute[T any](s *Server, pattern, summary string, query []string,
 	find func(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[T], error)) route {
+	return searchRoute(s, pattern, summary, query, func(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[T], []string, error) {
+		items, err := find(r, v, as)
+		return items, nil, err
+	})
+}
+
+// searchRoute is listRoute for a list that needs other members. find also returns the names of those
+// that did not reply.
+func searchRoute[T any](s *Server, pattern, summary string, query []string,
+	find func(r *http.Request, v *tables.View, as api.AsOf) (items iter.Seq[T], silent []string, err error)) route {
 	if !slices.Contains(query, "limit") {
 		query = append(slices.Clone(query), "limit")
 	}
@@ -41,7 +51,7 @@ func listRoute[T any](s *Server, pattern, summary string, query []string,
 			if err != nil {
 				return err
 			}
-			items, err := find(r, v, as)
+			items, silent, err := find(r, v, as)
 			if err != nil {
 				return err
 			}
@@ -49,7 +59,7 @@ func listRoute[T any](s *Server, pattern, summary string, query []string,
 			if r.Header.Get("Accept") == api.TypeLines {
 				writeLines(w, r, items, limit)
 			} else {
-				writeList(w, r, as, items, limit)
+				writeList(w, r, as, items, limit, silent)
 			}
 			return nil
 		})
@@ -166,7 +176,7 @@ func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T]
 	}
 }
 
-func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items iter.Seq[T], limit int) {
+func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items iter.Seq[T], limit int, silent []string) {
 	w.Header().Set("Content-Type", "application/json")
 	e := newEncoder(w)
 	fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, as.Index, as.Time)
@@ -181,7 +191,12 @@ func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items
 		}
 		writeItem(r, e, item)
 	}
-	fmt.Fprintf(w, "]%s}\n", more)
+	fmt.Fprintf(w, "]%s", more)
+	if len(silent) > 0 {
+		_, _ = io.WriteString(w, `,"silent":`)
+		writeItem(r, e, silent)
+	}
+	_, _ = io.WriteString(w, "}\n")
 }
 
 // writeItem writes an item of a list. If that fails, it aborts the connection, so that the client

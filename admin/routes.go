@@ -25,7 +25,7 @@ func (s *Server) mailRoutes() []route {
 		{pattern: "GET /v1/messages/{id}/content", summary: "Get the content of a message", query: []string{"raw"},
 			media: "message/rfc822", handler: s.serveContent},
 		changeMessages,
-		listRoute(s, "GET /v1/track", "List the history of a message, its resubmissions, or all messages with a Message-ID", append(slices.Clone(api.FilterNames), "administrator"), s.listEvents),
+		searchRoute(s, "GET /v1/track", "List the history of a message, its resubmissions, or all messages with a Message-ID", append(slices.Clone(api.FilterNames), "administrator"), s.listEvents),
 		s.trackingRoute(),
 		listRoute(s, "GET /v1/queues", "List queues", api.FilterNames, s.listQueues),
 		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property", filterAnd("by"), s.summarizeQueues),

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -50,25 +49,22 @@ func (s *Server) logAccess(r *http.Request, what string) {
 	s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), what, "by", o.By, "query", query.Encode())
 }
 
-// trackedEvents returns the events of messages that are in the tracking records only.
-func (s *Server) trackedEvents(r *http.Request) (iter.Seq[api.Event], error) {
+// findTrackedEvents returns the events in the tracking records, and the members that did not reply.
+func (s *Server) findTrackedEvents(r *http.Request) (events []api.Event, silent []string, err error) {
 	query := r.URL.Query()
 	q := api.TrackingQuery{MessageID: query.Get("message_id"), Limit: eventsMessagesMax}
 	if text := query.Get("id"); text != "" {
-		id, err := mail.ParseID(text)
-		if err != nil {
-			return nil, api.BadRequestf("%v", err)
-		}
-		q.ID = id
-	}
-	var found api.Tracked
-	if s.Tracking != nil {
-		var err error
-		if found, err = s.Tracking(r.Context(), q); err != nil {
-			return nil, err
+		if q.ID, err = mail.ParseID(text); err != nil {
+			return nil, nil, api.BadRequestf("%v", err)
 		}
 	}
-	var events []api.Event
+	if s.Tracking == nil {
+		return nil, nil, nil
+	}
+	found, err := s.Tracking(r.Context(), q)
+	if err != nil {
+		return nil, nil, err
+	}
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
@@ -77,14 +73,15 @@ func (s *Server) trackedEvents(r *http.Request) (iter.Seq[api.Event], error) {
 			}
 		}
 	}
-	if len(events) == 0 && len(found.Silent) > 0 {
-		return nil, api.NotFoundf("found no record of a message with this ID or Message-ID, but %s did not reply, and may have one", strings.Join(found.Silent, " and "))
+	return events, found.Silent, nil
+}
+
+// explainNoRecord returns the error for a message that was not found. silent has the members that did not reply.
+func explainNoRecord(silent []string) error {
+	if len(silent) > 0 {
+		return api.NotFoundf("found no record of a message with this ID or Message-ID, but %s did not reply, and may have one", strings.Join(silent, " and "))
 	}
-	if len(events) == 0 {
-		return nil, api.NotFoundf("there is no record of a message with this ID or Message-ID: it was never accepted here, or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
-	}
-	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
-	return slices.Values(events), nil
+	return api.NotFoundf("there is no record of a message with this ID or Message-ID: it was never accepted here, or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
 }
 
 // eventsMessagesMax limits how many messages with the same Message-ID are tracked.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -49,8 +50,12 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 		return api.Tracked{Silent: []string{"m2"}}, nil
 	}
 	c := clientOf(t, s)
-	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) == 0 {
+	queued := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>")
+	if len(queued.Items) == 0 {
 		t.Error("a message in the queue has no events")
+	}
+	if !slices.Equal(queued.Silent, []string{"m2"}) {
+		t.Errorf("the reply names %q as silent, expected m2", queued.Silent)
 	}
 	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
 	if err == nil || !strings.Contains(err.Error(), "m2 did not reply") {

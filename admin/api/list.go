@@ -19,6 +19,8 @@ type List[T any] struct {
 	AsOf
 	Items []T  `json:"items"`
 	More  bool `json:"more,omitempty"` // there are more items than the limit allows
+	// Silent names the members that were asked for items and did not reply. Items may be missing then.
+	Silent []string `json:"silent,omitempty"`
 }
 
 // HeaderIndex is the reply header with the index of the state, for replies that are not
