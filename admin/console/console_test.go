@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 	"mailraft/mail"
 )
 
@@ -28,12 +29,14 @@ type fakeMember struct {
 	replies map[string]any // by method and path
 	orders  []string       // guarded by mu; method, path and body
 	asked   map[string]int // guarded by mu; number of requests by path
+	role    string         // of the client's certificate; empty: it uses the local socket
 }
 
 func (f *fakeMember) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.asked[r.URL.Path]++
+	w.Header().Set(api.HeaderRole, f.role)
 	body, _ := io.ReadAll(r.Body)
 	if r.Method == http.MethodPost && !strings.Contains(string(body), `"dry_run":true`) {
 		f.orders = append(f.orders, r.URL.Path+" "+string(body))
@@ -313,6 +316,25 @@ func TestAddressWorksOnce(t *testing.T) {
 	c.browser.Jar, _ = cookiejar.New(nil)
 	if code, _ := c.get(address); code != http.StatusForbidden {
 		t.Errorf("the second use of an address: HTTP status %d", code)
+	}
+}
+
+func TestOnlyTheRoleClientIsOfferedActions(t *testing.T) {
+	for role, mayAct := range map[string]bool{tables.RoleClient: true, tables.RoleReader: false} {
+		t.Run(role, func(t *testing.T) {
+			member := newFakeMember()
+			member.role = role
+			c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}, By: "anna"})
+			if _, text := c.get(c.base + "/queues"); strings.Contains(text, "Suspend…") != mayAct {
+				t.Errorf("the page offers to suspend a queue: %t", !mayAct)
+			}
+			base, _ := url.Parse(c.base + "/")
+			token := formToken(c.browser.Jar.Cookies(base)[0].Value) // the pages of a reader have no form
+			c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil)
+			if orders := member.takeOrders(); (len(orders) > 0) != mayAct {
+				t.Errorf("the member got the orders %q", orders)
+			}
+		})
 	}
 }
 
