@@ -42,9 +42,21 @@ func dayIn(k key) day { return day(binary.BigEndian.Uint16(k)) }
 
 func recordsOf(d day) key { return append(d.key(), 'r') }
 
+// termKey is the key of a term of a record. It is an array, because a batch has thousands of them.
+type termKey [termLength + len(ref{})]byte
+
+const termLength = 2 + 1 + 5 // day, 't' and hash
+
+func newTermKey(d day, term string, at ref) (k termKey) {
+	binary.BigEndian.PutUint64(k[:], uint64(d)<<48|'t'<<40|xxhash.Sum64String(term)>>24)
+	copy(k[termLength:], at[:])
+	return k
+}
+
+// termOf returns the beginning of the keys of all records of a day that have a term.
 func termOf(d day, term string) key {
-	hash := binary.BigEndian.AppendUint64(nil, xxhash.Sum64String(term))
-	return append(append(d.key(), 't'), hash[:5]...)
+	k := newTermKey(d, term, ref{})
+	return k[:termLength]
 }
 
 // ref appends a reference to a copy of k.

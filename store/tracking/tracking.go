@@ -30,7 +30,7 @@ import (
 // Record describes one message.
 type Record struct {
 	ID    mail.ID  // the records are sorted by the time in it
-	Terms []string // Search finds the record by each of them
+	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
 }
 
@@ -140,7 +140,7 @@ func (s *Store) Write(records []Record, position []byte) error {
 // addRecords adds the records, and then their terms. The terms are sorted, because Pebble inserts a key faster if it is
 // near the one before, and many records have the same terms.
 func addRecords(b *pebble.Batch, records []Record) error {
-	var terms []key
+	terms := make([]termKey, 0, 16*len(records)) // most records have fewer
 	for i := range records {
 		r := &records[i]
 		day, at := dayOf(r.ID), refOf(r.ID)
@@ -149,12 +149,13 @@ func addRecords(b *pebble.Batch, records []Record) error {
 			return err
 		}
 		for _, term := range r.Terms {
-			terms = append(terms, append(termOf(day, term), at[:]...))
+			terms = append(terms, newTermKey(day, term, at))
 		}
 	}
-	slices.SortFunc(terms, func(a, b key) int { return bytes.Compare(a, b) })
-	for _, k := range terms {
-		if err := b.Set(k, nil, nil); err != nil {
+	slices.SortFunc(terms, func(a, b termKey) int { return bytes.Compare(a[:], b[:]) })
+	terms = slices.Compact(terms)
+	for i := range terms {
+		if err := b.Set(terms[i][:], nil, nil); err != nil {
 			return err
 		}
 	}
