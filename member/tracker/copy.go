@@ -18,7 +18,8 @@ type copyRequest struct {
 // copyReply has the next records. There are no more if it is empty.
 type copyReply struct {
 	Records []copiedRecord `cbor:"1,keyasint,omitempty"`
-	// Complete means that the member itself lacks no records of the gap.
+	// Complete means that the member itself has missed no records of the gap. It may have deleted the
+	// oldest ones for lack of space.
 	Complete bool `cbor:"2,keyasint,omitempty"`
 }
 
@@ -72,9 +73,9 @@ type copier struct {
 	asked map[mail.MemberID]bool
 }
 
-// copyGap copies the records of the present gap. It asks all other members, unless one has all
-// records, because after an outage each may have recorded a different part. The gap stays until all of
-// them have replied.
+// copyGap copies the records of the present gap. It asks all other members, because after an outage
+// each may have recorded a different part. After one that has missed nothing, it asks only for older
+// records than this one has. The gap stays until all of them have replied.
 func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 	t.mu.Lock()
 	missing := t.at.Missing
@@ -90,59 +91,64 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 		if c.asked[id] {
 			continue
 		}
-		complete, err := t.copyFrom(ctx, addr, missing)
+		rest, err := t.copyFrom(ctx, addr, c.gap)
 		if err != nil {
 			t.Logger.Debug("cannot copy tracking records, will retry", "member", id, "error", err)
 			waiting = true
 			continue
 		}
-		if c.asked[id] = true; complete {
-			waiting = false
-			break
-		}
+		t.shrinkGap(c.gap, rest)
+		c.gap, c.asked[id] = rest, true
 	}
 	if !waiting {
-		t.endGap(missing)
+		t.shrinkGap(c.gap, gap{})
 	}
 }
 
-// endGap records that no records of a gap are missing any more. It does nothing if the gap has grown.
-func (t *Tracker) endGap(copied gap) {
+// shrinkGap records that only the rest of a gap is still missing. It does nothing if the gap has grown.
+func (t *Tracker) shrinkGap(copied, rest gap) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at := t.at
 	if at.Missing != copied {
 		return
 	}
-	at.Missing = gap{}
+	at.Missing = rest
 	if err := t.store(nil, at); err != nil {
-		t.Logger.Warn("cannot record that the tracking records are complete, will retry", "error", err)
+		t.Logger.Warn("cannot record which tracking records were copied, will retry", "error", err)
 	}
 }
 
-// copyFrom copies the records of a gap from one member. It returns whether that member lacks none.
-func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) (complete bool, err error) {
+// copyFrom copies the records of a gap from one member. It returns the part of the gap for which other
+// members may have further records.
+func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) (rest gap, err error) {
+	rest, isComplete := missing, true // each reply tells it only for the part that was requested
 	for {
-		request, err := tables.Enc.Marshal(copyRequest{missing})
+		request, err := tables.Enc.Marshal(copyRequest{rest})
 		if err != nil {
-			return false, err
+			return missing, err
 		}
 		b, err := t.Copy(ctx, addr, request)
 		if err != nil {
-			return false, err
+			return missing, err
 		}
 		var r copyReply
 		if err := tables.Dec.Unmarshal(b, &r); err != nil {
-			return false, fmt.Errorf("decode tracking records: %w", err)
+			return missing, fmt.Errorf("decode tracking records: %w", err)
 		}
+		isComplete = isComplete && r.Complete
 		if len(r.Records) == 0 {
-			return r.Complete, nil
+			break
 		}
-		missing.Before = r.Records[len(r.Records)-1].ID
+		rest.Before = r.Records[len(r.Records)-1].ID
 		if err := t.storeCopies(ctx, r.Records); err != nil {
-			return false, err
+			return missing, err
 		}
 	}
+	if !isComplete {
+		return missing, nil
+	}
+	return rest, nil
 }
 
 // storeCopies stores the copied records that this member lacks.

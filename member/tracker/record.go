@@ -12,26 +12,78 @@ import (
 	"mailraft/store/tracking"
 
 	"github.com/emersion/go-message/charset"
+	"github.com/fxamacker/cbor/v2"
 )
 
 // NewRecord returns the tracking record of a message. It has the fields that describe what
 // happened, and nothing about content, copies and protection.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
-	if !subjects {
-		m.Fields.Subject = ""
-	}
-	m.Fields.Date, m.Trace.Helo, m.Trace.By = "", "", ""
-	kept := tables.Message{ID: m.ID, Content: mail.Content{Size: m.Content.Size}, Envelope: m.Envelope, Trace: m.Trace, Fields: m.Fields,
-		Accepted: m.Accepted, Primary: m.Primary, Status: m.Status, Recipients: m.Recipients, Events: m.Events,
-		Finished: m.Finished, Parent: m.Parent, Origin: m.Origin, Request: m.Request}
-	r := tracking.Record{ID: m.ID, Terms: termsOf(m)}
-	kept.Reduce()
-	body, err := tables.Enc.Marshal(&kept)
+	reduced := *m
+	reduced.Events = slices.Clone(m.Events)
+	reduced.Reduce()
+	row, err := tables.Enc.Marshal(&reduced)
 	if err != nil {
-		return r, fmt.Errorf("encode the tracking record of %s: %w", r.ID, err)
+		return tracking.Record{}, fmt.Errorf("encode message %s: %w", m.ID, err)
 	}
-	r.Body = body
-	return r, nil
+	kept, err := decodeRow(m.ID, row)
+	if err != nil {
+		return tracking.Record{}, err
+	}
+	return kept.record(subjects)
+}
+
+// keptRow is the part of a message row that a record keeps. Its field numbers are those of
+// tables.Message, so tables.DecodeMessage reads a record. Recipients and events stay encoded, because
+// each member records each message, and decoding and encoding them again would take a third longer.
+type keptRow struct {
+	id         mail.ID
+	Content    mail.Content    `cbor:"2,keyasint"`
+	Envelope   mail.Envelope   `cbor:"3,keyasint"`
+	Trace      mail.Trace      `cbor:"4,keyasint"`
+	Fields     mail.Fields     `cbor:"5,keyasint"`
+	Accepted   mail.Time       `cbor:"6,keyasint,omitempty"`
+	Primary    mail.MemberID   `cbor:"7,keyasint"`
+	Status     tables.Status   `cbor:"9,keyasint,omitempty"`
+	Finished   mail.Time       `cbor:"10,keyasint,omitempty"`
+	Recipients cbor.RawMessage `cbor:"11,keyasint"`
+	Events     cbor.RawMessage `cbor:"13,keyasint,omitempty"`
+	Origin     mail.ID         `cbor:"14,keyasint,omitzero"`
+	Parent     mail.ID         `cbor:"15,keyasint,omitzero"`
+	Request    uint64          `cbor:"22,keyasint,omitempty"`
+}
+
+// decodeRow decodes the row of a message in the state, or the body of a record.
+func decodeRow(id mail.ID, row []byte) (*keptRow, error) {
+	kept := &keptRow{id: id}
+	if err := tables.Dec.Unmarshal(row, kept); err != nil {
+		return nil, fmt.Errorf("decode message %s: %w", id, err)
+	}
+	return kept, nil
+}
+
+// record returns the tracking record, after it has removed the details that are not kept.
+func (k *keptRow) record(subjects bool) (tracking.Record, error) {
+	if !subjects {
+		k.Fields.Subject = ""
+	}
+	k.Content = mail.Content{Size: k.Content.Size}
+	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
+	var outcomes []struct { // with the field numbers of tables.Recipient
+		Address string                `cbor:"1,keyasint"`
+		State   tables.RecipientState `cbor:"5,keyasint"`
+	}
+	if err := tables.Dec.Unmarshal(k.Recipients, &outcomes); err != nil {
+		return tracking.Record{}, fmt.Errorf("decode the recipients of %s: %w", k.id, err)
+	}
+	m := tables.Message{ID: k.id, Envelope: k.Envelope, Trace: k.Trace, Fields: k.Fields, Origin: k.Origin, Request: k.Request}
+	for _, o := range outcomes {
+		m.Recipients = append(m.Recipients, tables.Recipient{Address: o.Address, State: o.State})
+	}
+	body, err := tables.Enc.Marshal(k)
+	if err != nil {
+		return tracking.Record{}, fmt.Errorf("encode the tracking record of %s: %w", k.id, err)
+	}
+	return tracking.Record{ID: k.id, Terms: termsOf(&m), Body: body}, nil
 }
 
 // The kinds of terms.
@@ -47,15 +99,18 @@ const (
 	termOrigin    = "g:" // resubmissions: the ID of the original message
 )
 
-// termsOf returns the terms by which a search finds a message.
+// termsOf returns the terms by which a search finds a message. Some may be repeated.
 func termsOf(m *tables.Message) []string {
-	terms := append(addressTerms(termSender, m.Envelope.ReversePath), termID+m.ID.String())
+	terms := append(make([]string, 0, 16), termID+m.ID.String()) // most messages have fewer
+	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
-		terms = append(terms, addressTerms(termRecipient, address)...)
+		terms = appendAddress(terms, termRecipient, address)
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		terms = append(terms, addressTerms(termRecipient, r.Address)...)
+		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
+			terms = appendAddress(terms, termRecipient, r.Address)
+		}
 		terms = append(terms, termOutcome+r.State.String())
 	}
 	terms = append(terms, termClient+m.Trace.Address)
@@ -71,15 +126,14 @@ func termsOf(m *tables.Message) []string {
 	for _, word := range subjectWords(m.Fields.Subject) {
 		terms = append(terms, termSubject+word)
 	}
-	slices.Sort(terms)
-	return slices.Compact(terms)
+	return terms
 }
 
-// addressTerms returns the terms for an address and its domain. The null reverse-path has the
+// appendAddress appends the terms for an address and its domain. The null reverse-path has the
 // term of an empty address.
-func addressTerms(kind, address string) []string {
+func appendAddress(terms []string, kind, address string) []string {
 	address = strings.ToLower(address)
-	terms := []string{kind + address}
+	terms = append(terms, kind+address)
 	if at := strings.LastIndexByte(address, '@'); at >= 0 {
 		terms = append(terms, kind+address[at:])
 	}

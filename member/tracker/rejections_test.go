@@ -41,7 +41,12 @@ func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, re
 	return recipients, len(found), attempts
 }
 
+// It runs in virtual time, because Reject waits for the disk for a second at most.
 func TestACrashLosesNoRejectedClientOrRecipient(t *testing.T) {
+	synctest.Test(t, crashAfterEachRejection)
+}
+
+func crashAfterEachRejection(t *testing.T) {
 	b := newBoundary(t)
 	rng := rand.New(rand.NewPCG(1, 2))
 	disk := vfs.NewCrashableMem()

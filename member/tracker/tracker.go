@@ -11,7 +11,6 @@ package tracker
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -224,29 +223,16 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	t.mu.Lock()
 	at := t.at
 	t.mu.Unlock()
-	w := writer{tracker: t, ctx: ctx, subjects: p.TrackingSubjects, began: time.Now()}
+	w := writer{tracker: t, view: v, ctx: ctx, subjects: p.TrackingSubjects, began: time.Now()}
 	for id := range v.FinishedBetween(at.Seen, now) {
 		if bytes.Compare(id[:], at.Created[:]) > 0 {
 			continue // follows below
 		}
-		if m, ok := v.Message(id); ok { // also if other recipients are pending, so that it is found by this result
-			w.add(m, at)
-		}
+		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
 	}
-	w.addPinned(v, at, now)
-	w.addAged(v, at, now.Add(-p.SafetyNetHoldTime))
-	for m := range v.Messages(at.Created) {
-		if m.ID != at.Created {
-			at.Created = m.ID
-			w.add(m, at)
-			if m.Request == 0 && !m.Origin.IsZero() {
-				w.addOrigin(v, m, at)
-			}
-		}
-		if w.err != nil {
-			return w.err
-		}
-	}
+	w.addPinned(at, now)
+	w.addAged(at, now.Add(-p.SafetyNetHoldTime))
+	at = w.addCreated(at)
 	if hourOf(now) != hourOf(at.Seen) { // once an hour is enough, because an old value only makes a gap larger
 		at.Active = findOldestActive(v, now)
 	}
@@ -267,97 +253,6 @@ func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 	return oldest
 }
 
-// writer writes records in batches.
-type writer struct {
-	tracker  *Tracker
-	ctx      context.Context
-	subjects bool
-	began    time.Time // of the present batch
-	batch    []tracking.Record
-	err      error // the first one; after it, nothing is written
-}
-
-const batchMax = 200 // records
-
-// add adds the record of a message. at is the position that the records have reached with it.
-func (w *writer) add(m *tables.Message, at position) {
-	if w.err != nil {
-		return
-	}
-	r, err := NewRecord(m, w.subjects)
-	if err != nil {
-		w.err = err
-		return
-	}
-	if w.batch = append(w.batch, r); len(w.batch) >= batchMax {
-		w.write(at)
-		w.err = cmp.Or(w.err, yieldProcessor(w.ctx, w.began))
-		w.began = time.Now()
-	}
-}
-
-// addPinned adds the messages that were delivered since the last call, and that are kept for a resubmit request
-// after their hold time. FinishedBetween does not return them.
-func (w *writer) addPinned(v *tables.View, at position, now mail.Time) {
-	if !v.Any(tables.Tab(tables.TabPinned)) {
-		return
-	}
-	for d := range v.Databases() {
-		for x := range v.SafetyNet(d.Name, at.Seen, now+1) {
-			if m, ok := v.Message(x.ID); ok && m.KeptFor != 0 {
-				w.add(m, at)
-			}
-		}
-	}
-}
-
-// addAged adds the messages that are kept for a resubmit request after their hold time, and whose last recipient was
-// relayed or has failed since the last call. No index has the times of such outcomes.
-func (w *writer) addAged(v *tables.View, at position, expired mail.Time) {
-	t := w.tracker
-	if !v.Any(tables.Tab(tables.TabPinned)) {
-		t.aged = nil
-		return
-	}
-	aged := findAged(v, expired)
-	for id := range t.aged {
-		if m, ok := v.Message(id); ok && !aged[id] {
-			w.add(m, at)
-		}
-	}
-	if t.aged == nil { // this member may have been down when the message finished
-		for id := range v.Ids(tables.Tab(tables.TabPinned)) {
-			if m, ok := v.Message(id); ok && m.Finished >= at.Seen {
-				w.add(m, at)
-			}
-		}
-	}
-	t.aged = aged
-}
-
-// findAged returns the active messages that were accepted before the given time. There are few, because older messages
-// are usually delivered or returned.
-func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
-	aged := map[mail.ID]bool{}
-	for member := range v.Members() {
-		for id := range v.Ids(tables.Tab(tables.TabOwner).Mem(member.ID)) {
-			if id.Time() >= before {
-				break
-			}
-			aged[id] = true
-		}
-	}
-	return aged
-}
-
-// addOrigin adds the message that the notice m is about, because it has a new event. This can be after its last
-// outcome.
-func (w *writer) addOrigin(v *tables.View, m *tables.Message, at position) {
-	if origin, ok := v.Message(m.Origin); ok {
-		w.add(origin, at)
-	}
-}
-
 // yieldProcessor waits four times as long as the work since began has taken. So recording uses at most
 // a fifth of one processor, because mail is more urgent.
 func yieldProcessor(ctx context.Context, began time.Time) error {
@@ -374,19 +269,6 @@ func pause(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-// write writes the batch, and the position that is reached with it.
-func (w *writer) write(at position) {
-	if w.err != nil {
-		return
-	}
-	t := w.tracker
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at.Missing = t.at.Missing
-	w.err = t.store(w.batch, at)
-	w.batch = w.batch[:0]
 }
 
 // store writes records and a position. The caller must hold t.mu.

@@ -1,6 +1,7 @@
 package tracker
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -195,6 +196,52 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 	}
 }
 
+// countingState counts how often single rows are read.
+type countingState struct {
+	*boundary
+	reads int
+}
+
+func (s *countingState) View() *tables.View {
+	v := s.boundary.View()
+	v.Tables.Reader = countingReader{v.Tables.Reader, &s.reads}
+	return v
+}
+
+type countingReader struct {
+	state.Reader
+	reads *int
+}
+
+func (r countingReader) Get(key []byte) ([]byte, bool) {
+	if bytes.HasPrefix(key, tables.Tab(tables.TabMessage)) {
+		*r.reads++
+	}
+	return r.Reader.Get(key)
+}
+
+func TestAMessageWithManyOutcomesIsReadOnce(t *testing.T) {
+	b := newBoundary(t)
+	counted := &countingState{boundary: b}
+	tr := newTracker(t, counted, 1)
+	id := b.accept("all@example.org", "")
+	follow(t, tr)
+	for i := range 20 {
+		b.apply(func(t *tables.Tx) {
+			e := t.Open(id)
+			e.Recipients = append(e.Recipients, tables.Recipient{Address: fmt.Sprintf("u%d@example.org", i), Database: "DB1", State: tables.Delivered, Done: t.Now()})
+			t.Save(e)
+		})
+	}
+	follow(t, tr)
+	if counted.reads != 1 {
+		t.Errorf("the message was read %d times", counted.reads)
+	}
+	if got := search(t, tr, api.TrackingQuery{Recipient: "u19@example.org"}); len(got) != 1 {
+		t.Errorf("a search for its last recipient found %q", got)
+	}
+}
+
 func TestADeliveryIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
@@ -275,6 +322,80 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 	}
 	if b, err := old.HandleCopy(mustEncode(t, copyRequest{gap{Before: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
 		t.Errorf("a member does not return its records: %v", err)
+	}
+}
+
+func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
+	b := newBoundary(t)
+	small, large := b.newTracker(1), b.newTracker(2)
+	for _, recipient := range []string{"anna@example.org", "bob@example.org"} {
+		b.at.Time = b.at.Time.Add(24 * time.Hour)
+		id := b.accept(recipient, "")
+		b.deliver(id)
+		for _, tr := range []*Tracker{small, large} {
+			follow(t, tr)
+			tr.copyGap(t.Context(), &copier{})
+		}
+		b.expire(id)
+	}
+	if err := small.Store.Trim(b.at.Time, 1<<30); err != nil {
+		t.Fatal(err)
+	}
+
+	fresh := b.newTracker(3, small, large)
+	follow(t, fresh)
+	ask, isLargeDown := fresh.Copy, true
+	fresh.Copy = func(ctx context.Context, addr string, request []byte) ([]byte, error) {
+		if isLargeDown && addr == large.Self.String() {
+			return nil, errors.New("down")
+		}
+		return ask(ctx, addr, request)
+	}
+	var c copier
+	fresh.copyGap(t.Context(), &c)
+	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
+		t.Errorf("from the member with the small disk, it has copied %q", got)
+	}
+	isLargeDown = false
+	fresh.copyGap(t.Context(), &c)
+	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
+		t.Errorf("from both members, it has copied %q", got)
+	}
+	if missing := fresh.at.Missing; missing != (gap{}) {
+		t.Errorf("it still asks for %+v", missing)
+	}
+}
+
+func TestAMemberThatLacksRecentRecordsDoesNotEndTheGapOfAnother(t *testing.T) {
+	b := newBoundary(t)
+	running := b.newTracker(1)
+	returned := b.newTracker(2, running)
+	pass := func(recipient string, present ...*Tracker) {
+		for range 10 {
+			b.at.Time = b.at.Time.Add(12 * time.Hour)
+			b.apply(func(*tables.Tx) {})
+			for _, tr := range present {
+				follow(t, tr)
+				tr.copyGap(t.Context(), &copier{})
+			}
+		}
+		id := b.accept(recipient, "")
+		b.deliver(id)
+		for _, tr := range present {
+			follow(t, tr)
+		}
+		b.expire(id)
+	}
+	pass("anna@example.org", running, returned)
+	pass("bob@example.org", running, returned)
+	pass("carl@example.org", running)
+	follow(t, returned)
+
+	fresh := b.newTracker(3, returned)
+	follow(t, fresh)
+	rest, err := fresh.copyFrom(t.Context(), returned.Self.String(), fresh.at.Missing)
+	if err != nil || rest != fresh.at.Missing {
+		t.Errorf("other members would be asked for %+v (%v), expected %+v", rest, err, fresh.at.Missing)
 	}
 }
 

@@ -1,0 +1,151 @@
+package tracker
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"time"
+
+	"mailraft/fsm/tables"
+	"mailraft/mail"
+	"mailraft/store/tracking"
+)
+
+// writer writes the records of one state in batches.
+type writer struct {
+	tracker  *Tracker
+	view     *tables.View
+	ctx      context.Context
+	subjects bool
+	began    time.Time // of the present batch
+	batch    []tracking.Record
+	added    map[mail.ID]bool // see addOnce
+	err      error            // the first one; after it, nothing is written
+}
+
+const (
+	batchMax = 200    // records
+	addedMax = 10_000 // messages that addOnce remembers
+)
+
+// addCreated adds the messages after at.Created, and returns the position that is reached with them.
+func (w *writer) addCreated(at position) position {
+	for key, row := range w.view.Scan(tables.Tab(tables.TabMessage).Id(at.Created), tables.Tab(tables.TabMessage).End()) {
+		if tables.LastID(key) == at.Created {
+			continue
+		}
+		at.Created = tables.LastID(key)
+		m := w.add(at.Created, row, at)
+		if w.err != nil {
+			break
+		}
+		if isNotice := m.Request == 0 && !m.Origin.IsZero(); isNotice {
+			w.addOnce(m.Origin, at) // it has a new event, which can be after its last outcome
+		}
+	}
+	return at
+}
+
+// addOnce adds a message that exists, unless it has done so lately. The indexes have a message once for each
+// recipient, so a message to a large group would otherwise be recorded a thousand times.
+func (w *writer) addOnce(id mail.ID, at position) {
+	if w.added[id] {
+		return
+	}
+	if w.added == nil || len(w.added) == addedMax {
+		w.added = map[mail.ID]bool{}
+	}
+	w.added[id] = true
+	if row, ok := w.view.Get(tables.Tab(tables.TabMessage).Id(id)); ok {
+		w.add(id, row, at)
+	}
+}
+
+// add adds the record of a message row, and returns what it keeps of the row, or nil after an error. at is the
+// position that the records have reached with it.
+func (w *writer) add(id mail.ID, row []byte, at position) (kept *keptRow) {
+	if w.err != nil {
+		return nil
+	}
+	if kept, w.err = decodeRow(id, row); w.err != nil {
+		return nil
+	}
+	var r tracking.Record
+	if r, w.err = kept.record(w.subjects); w.err != nil {
+		return nil
+	}
+	if w.batch = append(w.batch, r); len(w.batch) >= batchMax {
+		w.write(at)
+		w.err = cmp.Or(w.err, yieldProcessor(w.ctx, w.began))
+		w.began = time.Now()
+	}
+	return kept
+}
+
+// addPinned adds the messages that were delivered since the last call, and that are kept for a resubmit request
+// after their hold time. FinishedBetween does not return them.
+func (w *writer) addPinned(at position, now mail.Time) {
+	v := w.view
+	if !v.Any(tables.Tab(tables.TabPinned)) {
+		return
+	}
+	for d := range v.Databases() {
+		for x := range v.SafetyNet(d.Name, at.Seen, now+1) {
+			if bytes.Compare(x.ID[:], at.Created[:]) <= 0 { // otherwise addCreated adds it
+				w.addOnce(x.ID, at)
+			}
+		}
+	}
+}
+
+// addAged adds the messages that are kept for a resubmit request after their hold time, and whose last recipient was
+// relayed or has failed since the last call. No index has the times of such outcomes.
+func (w *writer) addAged(at position, expired mail.Time) {
+	t, v := w.tracker, w.view
+	if !v.Any(tables.Tab(tables.TabPinned)) {
+		t.aged = nil
+		return
+	}
+	aged := findAged(v, expired)
+	for id := range t.aged {
+		if !aged[id] {
+			w.addOnce(id, at)
+		}
+	}
+	if t.aged == nil { // this member may have been down when the message finished
+		for id := range v.Ids(tables.Tab(tables.TabPinned)) {
+			if m, ok := v.Message(id); ok && m.Finished >= at.Seen {
+				w.addOnce(id, at)
+			}
+		}
+	}
+	t.aged = aged
+}
+
+// findAged returns the active messages that were accepted before the given time. There are few, because older messages
+// are usually delivered or returned.
+func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
+	aged := map[mail.ID]bool{}
+	for member := range v.Members() {
+		for id := range v.Ids(tables.Tab(tables.TabOwner).Mem(member.ID)) {
+			if id.Time() >= before {
+				break
+			}
+			aged[id] = true
+		}
+	}
+	return aged
+}
+
+// write writes the batch, and the position that is reached with it.
+func (w *writer) write(at position) {
+	if w.err != nil {
+		return
+	}
+	t := w.tracker
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	at.Missing = t.at.Missing
+	w.err = t.store(w.batch, at)
+	w.batch = w.batch[:0]
+}
