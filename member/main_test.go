@@ -35,5 +35,5 @@ func chooseParallelism() int {
 	if ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		return 4
 	}
-	return 12
+	return 20
 }
