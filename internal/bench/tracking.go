@@ -38,6 +38,7 @@ type Tracking struct {
 type search struct {
 	name  string
 	terms [][]string
+	id    mail.ID // of a record that is read as well; may be zero
 }
 
 const (
@@ -120,6 +121,7 @@ func (t *Tracking) write(ctx context.Context, dir string, from, n int) error {
 		if t.searches == nil {
 			t.chooseSearches(r)
 		}
+		r.IsFirst = true
 		if batch = append(batch, r); len(batch) == 200 || i == n-1 {
 			if err := s.Write(batch, []byte{}); err != nil {
 				return err
@@ -174,10 +176,13 @@ func (t *Tracking) chooseSearches(r tracking.Record) {
 	}
 	frequent := []string{"w:" + t.words[0]}
 	t.searches = []search{
-		{"address of one in 20 messages", [][]string{{"r:busy@example.org"}}}, {"address with few messages", rare("s:")},
-		{"Message-ID", rare("m:")}, {"queue ID", rare("i:")}, {"frequent word", [][]string{frequent}},
-		{"two frequent words and an address", [][]string{frequent, {"w:" + t.words[1]}, {"r:busy@example.org"}}},
-		{"word that no subject has", [][]string{{"w:none"}}},
+		{name: "address of one in 20 messages", terms: [][]string{{"r:busy@example.org"}}},
+		{name: "address with few messages", terms: rare("s:")},
+		{name: "Message-ID", terms: rare("m:")},
+		{name: "queue ID", terms: [][]string{{"g:" + r.ID.String()}}, id: r.ID}, // its resubmissions, and the message itself
+		{name: "frequent word", terms: [][]string{frequent}},
+		{name: "two frequent words and an address", terms: [][]string{frequent, {"w:" + t.words[1]}, {"r:busy@example.org"}}},
+		{name: "word that no subject has", terms: [][]string{{"w:none"}}},
 	}
 }
 
@@ -186,7 +191,7 @@ func (t *Tracking) search(dir string) error {
 	for _, x := range t.searches {
 		var times []float64
 		for range searchRounds {
-			took, err := searchCold(dir, x.terms)
+			took, err := searchCold(dir, x)
 			if err != nil {
 				return err
 			}
@@ -198,7 +203,7 @@ func (t *Tracking) search(dir string) error {
 }
 
 // searchCold returns the time of a search after the file cache was dropped and the store was opened.
-func searchCold(dir string, terms [][]string) (time.Duration, error) {
+func searchCold(dir string, x search) (time.Duration, error) {
 	if err := os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0); err != nil {
 		return 0, fmt.Errorf("drop cached files: %w", err)
 	}
@@ -208,7 +213,10 @@ func searchCold(dir string, terms [][]string) (time.Duration, error) {
 	}
 	const wanted = 50
 	began, n := time.Now(), 0
-	err = s.Search(tracking.Query{Terms: terms}, func(tracking.Record) bool { n++; return n < wanted })
+	err = s.Search(tracking.Query{Terms: x.terms}, func(tracking.Record) bool { n++; return n < wanted })
+	if err == nil && !x.id.IsZero() {
+		_, err = s.Get(x.id)
+	}
 	took := time.Since(began)
 	return took, errors.Join(err, s.Close())
 }

@@ -162,7 +162,7 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 	began := time.Now()
 	var records []tracking.Record
 	for _, x := range copies {
-		m, err := tables.DecodeMessage(x.ID, x.Body)
+		copied, err := decodeRow(x.ID, x.Body)
 		if err != nil {
 			return err
 		}
@@ -170,13 +170,14 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 		if err != nil {
 			return err
 		}
-		if own != nil && (!own.Active() || m.Active()) {
+		if own != nil && (!own.Active() || copied.Status < tables.StatusFinished) {
 			continue
 		}
-		r, err := NewRecord(m, p.TrackingSubjects)
+		r, err := copied.record(p.TrackingSubjects)
 		if err != nil {
 			return err
 		}
+		r.IsFirst = own == nil
 		records = append(records, r)
 	}
 	if err := t.Store.Write(records, nil); err != nil {

@@ -75,7 +75,7 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	if err := tables.Dec.Unmarshal(k.Recipients, &outcomes); err != nil {
 		return tracking.Record{}, fmt.Errorf("decode the recipients of %s: %w", k.id, err)
 	}
-	m := tables.Message{ID: k.id, Envelope: k.Envelope, Trace: k.Trace, Fields: k.Fields, Origin: k.Origin, Request: k.Request}
+	m := tables.Message{Envelope: k.Envelope, Trace: k.Trace, Fields: k.Fields, Origin: k.Origin, Request: k.Request}
 	for _, o := range outcomes {
 		m.Recipients = append(m.Recipients, tables.Recipient{Address: o.Address, State: o.State})
 	}
@@ -88,7 +88,7 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 
 // The kinds of terms.
 const (
-	termID        = "i:"
+	termID        = "i:" // not stored, because the store finds a record by its ID
 	termSender    = "s:"
 	termRecipient = "r:"
 	termClient    = "c:"
@@ -101,7 +101,7 @@ const (
 
 // termsOf returns the terms by which a search finds a message. Some may be repeated.
 func termsOf(m *tables.Message) []string {
-	terms := append(make([]string, 0, 16), termID+m.ID.String()) // most messages have fewer
+	terms := make([]string, 0, 16) // most messages have fewer
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
 		terms = appendAddress(terms, termRecipient, address)

@@ -61,7 +61,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		return found, nil
 	}
 	var damaged error
-	err = t.Store.Search(tracking.Query{Terms: wanted, Since: hourOf(q.Start), Before: before}, func(r tracking.Record) bool {
+	err = t.searchStore(q.ID, tracking.Query{Terms: wanted, Since: hourOf(q.Start), Before: before}, func(r tracking.Record) bool {
 		m, ok := v.Message(r.ID) // its record may be older
 		if ok && bytes.Compare(r.ID[:], recorded[:]) > 0 {
 			return true // recorded a moment ago, so it was found above
@@ -74,6 +74,28 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		return add(m) && ctx.Err() == nil
 	})
 	return found, errors.Join(err, damaged, ctx.Err())
+}
+
+// searchStore calls yield with the records that may meet a query, the newest first. If an ID is given, these are its
+// resubmissions, and then its own record. yield must check the terms.
+func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.Record) bool) error {
+	if id.IsZero() {
+		return t.Store.Search(q, yield)
+	}
+	q.Terms = [][]string{{termOrigin + id.String()}}
+	wantsMore := true
+	err := t.Store.Search(q, func(r tracking.Record) bool {
+		wantsMore = r.ID == id || yield(r) // another term of the record can have the same hash
+		return wantsMore
+	})
+	if err != nil || !wantsMore || !q.Before.IsZero() && bytes.Compare(id[:], q.Before[:]) >= 0 {
+		return err
+	}
+	body, err := t.Store.Get(id)
+	if body != nil {
+		yield(tracking.Record{ID: id, Body: body})
+	}
+	return err
 }
 
 // find returns the recorded message with an ID, or nil if there is none.
@@ -113,7 +135,7 @@ func meetsAll(m *tables.Message, wanted [][]string) bool {
 	if len(wanted) == 0 {
 		return true
 	}
-	terms := termsOf(m)
+	terms := append(termsOf(m), termID+m.ID.String())
 	return !slices.ContainsFunc(wanted, func(alternatives []string) bool {
 		return !slices.ContainsFunc(alternatives, func(term string) bool { return slices.Contains(terms, term) })
 	})

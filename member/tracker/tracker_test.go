@@ -196,6 +196,36 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 	}
 }
 
+func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	original, _, again := b.accept("anna@example.org", ""), b.accept("other@example.org", ""), b.accept("again@example.org", "")
+	b.apply(func(t *tables.Tx) {
+		e := t.Open(again)
+		e.Origin, e.Request = original, 1
+		t.Save(e)
+	})
+	b.deliver(original)
+	b.deliver(again)
+	follow(t, tr)
+	b.expire(again)
+	b.expire(original)
+	for name, c := range map[string]struct {
+		q    api.TrackingQuery
+		want []string
+	}{
+		"only the ID":         {api.TrackingQuery{ID: original}, []string{"again@example.org delivered", "anna@example.org delivered"}},
+		"with a recipient":    {api.TrackingQuery{ID: original, Recipient: "anna@example.org"}, []string{"anna@example.org delivered"}},
+		"with another result": {api.TrackingQuery{ID: original, Result: "failed"}, nil},
+		"with a later start":  {api.TrackingQuery{ID: original, Start: again.Time()}, []string{"again@example.org delivered"}},
+		"with an earlier end": {api.TrackingQuery{ID: original, End: original.Time()}, nil},
+	} {
+		if got := search(t, tr, c.q); !slices.Equal(got, c.want) {
+			t.Errorf("%s: %q, expected %q", name, got, c.want)
+		}
+	}
+}
+
 // countingState counts how often single rows are read.
 type countingState struct {
 	*boundary

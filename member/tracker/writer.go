@@ -35,7 +35,7 @@ func (w *writer) addCreated(at position) position {
 			continue
 		}
 		at.Created = tables.LastID(key)
-		m := w.add(at.Created, row, at)
+		m := w.add(at.Created, row, at, true)
 		if w.err != nil {
 			break
 		}
@@ -57,13 +57,13 @@ func (w *writer) addOnce(id mail.ID, at position) {
 	}
 	w.added[id] = true
 	if row, ok := w.view.Get(tables.Tab(tables.TabMessage).Id(id)); ok {
-		w.add(id, row, at)
+		w.add(id, row, at, false)
 	}
 }
 
 // add adds the record of a message row, and returns what it keeps of the row, or nil after an error. at is the
 // position that the records have reached with it.
-func (w *writer) add(id mail.ID, row []byte, at position) (kept *keptRow) {
+func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *keptRow) {
 	if w.err != nil {
 		return nil
 	}
@@ -74,6 +74,7 @@ func (w *writer) add(id mail.ID, row []byte, at position) (kept *keptRow) {
 	if r, w.err = kept.record(w.subjects); w.err != nil {
 		return nil
 	}
+	r.IsFirst = isFirst
 	if w.batch = append(w.batch, r); len(w.batch) >= batchMax {
 		w.write(at)
 		w.err = cmp.Or(w.err, yieldProcessor(w.ctx, w.began))

@@ -1,6 +1,7 @@
 package tracking
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -11,11 +12,14 @@ import (
 
 // All keys of a day begin with its number, so that deleting a day is one operation:
 //
-//	day 'r' ref        a record
-//	day 't' hash ref   a term of the record
+//	day 'r' ref           a record
+//	day 't' hash ref...   a term, and one or more records of the same slot that have it
 //
 // The hash of a term has five bytes. Two terms of a day can have the same one, so Search may
 // return a record that does not have the term.
+//
+// Mail that arrives in a burst has most terms in common. Sharing their keys makes a record cheapest when a
+// member is busiest. The references are in the key, so that no write replaces those of an earlier one.
 type key []byte
 
 // Both keys are greater than all keys of days.
@@ -42,21 +46,12 @@ func dayIn(k key) day { return day(binary.BigEndian.Uint16(k)) }
 
 func recordsOf(d day) key { return append(d.key(), 'r') }
 
-// termKey is the key of a term of a record. It is an array, because a batch has thousands of them.
-type termKey [termLength + len(ref{})]byte
+// term is the beginning of the keys of a term in a day. It is an array, so that it can be the key of a map.
+type term [2 + 1 + 5]byte
 
-const termLength = 2 + 1 + 5 // day, 't' and hash
-
-func newTermKey(d day, term string, at ref) (k termKey) {
-	binary.BigEndian.PutUint64(k[:], uint64(d)<<48|'t'<<40|xxhash.Sum64String(term)>>24)
-	copy(k[termLength:], at[:])
-	return k
-}
-
-// termOf returns the beginning of the keys of all records of a day that have a term.
-func termOf(d day, term string) key {
-	k := newTermKey(d, term, ref{})
-	return k[:termLength]
+func termOf(d day, text string) (t term) {
+	binary.BigEndian.PutUint64(t[:], uint64(d)<<48|'t'<<40|xxhash.Sum64String(text)>>24)
+	return t
 }
 
 // ref appends a reference to a copy of k.
@@ -72,6 +67,13 @@ func refOf(id mail.ID) (r ref) {
 	copy(r[4:], id[10:])
 	return r.invert()
 }
+
+// slot is the beginning of the references of 256 milliseconds.
+type slot [3]byte
+
+func (r ref) slot() slot { return slot(r[:]) }
+
+func compareRefs(a, b ref) int { return bytes.Compare(a[:], b[:]) }
 
 func (r ref) invert() ref {
 	for i := range r {

@@ -164,20 +164,44 @@ var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
 // list has the references of all records with a term, or of all records.
 type list struct {
-	rows   *pebble.Iterator
+	rows   *pebble.Iterator // at the first key after the slot that was read last
 	prefix key
-	at     ref // position; noRef at the end
+	refs   []ref // the rest of this slot, sorted; nil: none was read yet; noRef at the end of the list
 }
 
-// seek moves the list to the first reference that is not before target.
+// seek moves the list to the first reference that is not before target, which is then refs[0].
 func (l *list) seek(target ref) error {
-	if bytes.Compare(l.at[:], target[:]) >= 0 && l.at != (ref{}) {
-		return nil
+	for {
+		i, _ := slices.BinarySearchFunc(l.refs, target, compareRefs)
+		if i < len(l.refs) {
+			l.refs = l.refs[i:]
+			return nil
+		}
+		if err := l.readSlot(target.slot()); err != nil {
+			return err
+		}
 	}
-	l.at = noRef
-	if l.rows.SeekGE(l.prefix.ref(target)) {
-		l.at = ref(l.rows.Key()[len(l.prefix):])
+}
+
+// readSlot reads the next slot with references that is not before from. Its keys can overlap, because a record can be
+// written again.
+func (l *list) readSlot(from slot) error {
+	begin := append(slices.Clip(l.prefix), from[:]...)
+	if l.refs == nil || l.rows.Valid() && bytes.Compare(l.rows.Key(), begin) < 0 {
+		l.rows.SeekGE(begin)
 	}
+	if !l.rows.Valid() {
+		l.refs = []ref{noRef}
+		return l.rows.Error()
+	}
+	copy(begin, l.rows.Key())
+	l.refs = nil
+	for ; l.rows.Valid() && bytes.HasPrefix(l.rows.Key(), begin); l.rows.Next() {
+		for r := range slices.Chunk(l.rows.Key()[len(l.prefix):], len(ref{})) {
+			l.refs = append(l.refs, ref(r))
+		}
+	}
+	slices.SortFunc(l.refs, compareRefs)
 	return l.rows.Error()
 }
 
@@ -202,8 +226,9 @@ func openLists(view *pebble.Snapshot, d day, terms [][]string) (c conditions, er
 	}
 	for _, alternatives := range terms {
 		c = append(c, nil)
-		for _, term := range alternatives {
-			l, err := open(termOf(d, term))
+		for _, text := range alternatives {
+			prefix := termOf(d, text)
+			l, err := open(prefix[:])
 			if err != nil {
 				return c, err
 			}
@@ -243,8 +268,8 @@ func (c conditions) seek(target ref) (ref, error) {
 			if err := l.seek(target); err != nil {
 				return noRef, err
 			}
-			if bytes.Compare(l.at[:], first[:]) < 0 {
-				first = l.at
+			if compareRefs(l.refs[0], first) < 0 {
+				first = l.refs[0]
 			}
 		}
 		if met++; first != target {

@@ -32,6 +32,9 @@ type Record struct {
 	ID    mail.ID  // the records are sorted by the time in it
 	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
+	// IsFirst means that the record is probably written for the first time. This is faster. For a record that is
+	// written again and again, it would need more space each time.
+	IsFirst bool
 }
 
 // Store has the records of one member. All methods may be called concurrently.
@@ -137,29 +140,50 @@ func (s *Store) Write(records []Record, position []byte) error {
 	})
 }
 
-// addRecords adds the records, and then their terms. The terms are sorted, because Pebble inserts a key faster if it is
-// near the one before, and many records have the same terms.
+// addRecords adds the records, and then their terms.
 func addRecords(b *pebble.Batch, records []Record) error {
-	terms := make([]termKey, 0, 16*len(records)) // most records have fewer
 	for i := range records {
 		r := &records[i]
-		day, at := dayOf(r.ID), refOf(r.ID)
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
-		if err := b.Set(recordsOf(day).ref(at), append(value, r.Body...), nil); err != nil {
+		if err := b.Set(recordsOf(dayOf(r.ID)).ref(refOf(r.ID)), append(value, r.Body...), nil); err != nil {
 			return err
 		}
-		for _, term := range r.Terms {
-			terms = append(terms, newTermKey(day, term, at))
-		}
 	}
-	slices.SortFunc(terms, func(a, b termKey) int { return bytes.Compare(a[:], b[:]) })
-	terms = slices.Compact(terms)
-	for i := range terms {
-		if err := b.Set(terms[i][:], nil, nil); err != nil {
+	for _, k := range makeTermKeys(records) {
+		if err := b.Set(k, nil, nil); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// makeTermKeys returns the keys of the terms of records. They are sorted, because Pebble inserts a key faster if it is
+// near the one before.
+func makeTermKeys(records []Record) (keys []key) {
+	type place struct {
+		term term
+		slot slot
+	}
+	shared := make(map[place]int, 2*len(records)) // position in keys
+	for i := range records {
+		r := &records[i]
+		day, at := dayOf(r.ID), refOf(r.ID)
+		for _, text := range r.Terms {
+			p := place{termOf(day, text), at.slot()}
+			n, ok := shared[p]
+			if !ok || !r.IsFirst {
+				n, keys = len(keys), append(keys, append(make(key, 0, len(p.term)+len(at)), p.term[:]...))
+			}
+			if !ok && r.IsFirst {
+				shared[p] = n
+			}
+			if !bytes.HasSuffix(keys[n], at[:]) { // a record can repeat a term
+				keys[n] = append(keys[n], at[:]...)
+			}
+		}
+	}
+	slices.SortFunc(keys, func(a, b key) int { return bytes.Compare(a, b) })
+	return keys
 }
 
 // Position returns the position that was stored last. It is nil in a new store.

@@ -125,6 +125,57 @@ func TestSearchFindsAllRecordsOfDistantDays(t *testing.T) {
 	}
 }
 
+// Records that are written together share keys. Later writes of some of them overlap with these.
+func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
+	s := mustOpen(t, vfs.NewMem())
+	defer s.Close()
+	rng := rand.New(rand.NewPCG(1, 2))
+	randomTerm := func() string { return fmt.Sprint("t", rng.IntN(1+rng.IntN(30))) }
+	records, at := make([]Record, 2000), monday.Add(18*time.Hour-5*time.Second) // midnight is among them
+	for i := range records {
+		at += mail.Time(rng.IntN(1 + rng.IntN(40)))
+		records[i] = Record{ID: mail.NewID(at, uint64(1+i), 0), Terms: []string{randomTerm(), randomTerm(), randomTerm()}, Body: fmt.Append(nil, i), IsFirst: true}
+	}
+	batches := slices.Collect(slices.Chunk(slices.Clone(records), 70))
+	for range 30 {
+		var again []Record
+		for i := rng.IntN(len(records)); i < len(records) && len(again) < 20; i += 1 + rng.IntN(3) {
+			records[i].Terms, records[i].IsFirst = append(slices.Clip(records[i].Terms), randomTerm()), rng.IntN(2) == 0
+			again = append(again, records[i])
+		}
+		batches = append(batches, again)
+	}
+	for _, batch := range batches {
+		if err := s.Write(batch, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 100 {
+		a, b, c, before := randomTerm(), randomTerm(), randomTerm(), rng.IntN(len(records))
+		var want []string
+		for _, r := range slices.Backward(records[:before]) {
+			if slices.Contains(r.Terms, a) && (slices.Contains(r.Terms, b) || slices.Contains(r.Terms, c)) {
+				want = append(want, string(r.Body))
+			}
+		}
+		if got := search(t, s, Query{Terms: [][]string{{a}, {b, c}}, Before: records[before].ID}); !slices.Equal(got, want) {
+			t.Fatalf("%s and (%s or %s) before record %d: %s, expected %s", a, b, c, before, got, want)
+		}
+	}
+}
+
+func TestOnlyFirstWritesShareKeys(t *testing.T) {
+	for isFirst, want := range map[bool]int{true: 1, false: 3} {
+		var records []Record
+		for i := range uint64(3) {
+			records = append(records, Record{ID: mail.NewID(monday, 1+i, 0), Terms: []string{"all"}, IsFirst: isFirst})
+		}
+		if keys := makeTermKeys(records); len(keys) != want {
+			t.Errorf("IsFirst %t: %d keys, expected %d", isFirst, len(keys), want)
+		}
+	}
+}
+
 func TestGetReturnsTheLatestRecord(t *testing.T) {
 	s := mustOpen(t, vfs.NewMem())
 	defer s.Close()
