@@ -20,6 +20,7 @@ type List[T any] struct {
 	Items []T  `json:"items"`
 	More  bool `json:"more,omitempty"` // there are more items than the limit allows
 	// Silent names the members that were asked for items and did not reply. Items may be missing then.
+	// A reply with one item per line has neither this field nor More.
 	Silent []string `json:"silent,omitempty"`
 }
 

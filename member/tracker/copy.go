@@ -18,9 +18,7 @@ type copyRequest struct {
 // copyReply has the next records. There are no more if it is empty.
 type copyReply struct {
 	Records []copiedRecord `cbor:"1,keyasint,omitempty"`
-	// Complete means that the member itself has missed no records of the gap. It may have deleted the
-	// oldest ones for lack of space.
-	Complete bool `cbor:"2,keyasint,omitempty"`
+	// Field 2 is not used any more.
 }
 
 type copiedRecord struct {
@@ -36,10 +34,7 @@ func (t *Tracker) HandleCopy(request []byte) ([]byte, error) {
 	if err := tables.Dec.Unmarshal(request, &q); err != nil {
 		return nil, mail.Replyf(501, "5.5.4", "malformed request for tracking records")
 	}
-	t.mu.Lock()
-	own, hasBegun := t.at.Missing, t.at.Seen != 0
-	t.mu.Unlock()
-	r := copyReply{Complete: hasBegun && (own.Before.IsZero() || own.Before.Time() < q.Gap.Since || own.Since > q.Gap.Before.Time())}
+	var r copyReply
 	size := 0
 	err := t.Store.Search(tracking.Query{Since: q.Gap.Since, Before: q.Gap.Before}, func(x tracking.Record) bool {
 		if !isRejection(x.ID) {
@@ -73,9 +68,8 @@ type copier struct {
 	asked map[mail.MemberID]bool
 }
 
-// copyGap copies the records of the present gap. It asks all other members, because after an outage
-// each may have recorded a different part. After one that has missed nothing, it asks only for older
-// records than this one has. The gap stays until all of them have replied.
+// copyGap copies the records of the present gap. It asks all other members, because each of them may have
+// been down, or have deleted old records for lack of space. The gap stays until all of them have replied.
 func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 	t.mu.Lock()
 	missing := t.at.Missing
@@ -91,64 +85,55 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 		if c.asked[id] {
 			continue
 		}
-		rest, err := t.copyFrom(ctx, addr, c.gap)
-		if err != nil {
+		if err := t.copyFrom(ctx, addr, missing); err != nil {
 			t.Logger.Debug("cannot copy tracking records, will retry", "member", id, "error", err)
 			waiting = true
 			continue
 		}
-		t.shrinkGap(c.gap, rest)
-		c.gap, c.asked[id] = rest, true
+		c.asked[id] = true
 	}
 	if !waiting {
-		t.shrinkGap(c.gap, gap{})
+		t.endGap(missing)
 	}
 }
 
-// shrinkGap records that only the rest of a gap is still missing. It does nothing if the gap has grown.
-func (t *Tracker) shrinkGap(copied, rest gap) {
+// endGap records that no records of a gap are missing any more. It does nothing if the gap has grown.
+func (t *Tracker) endGap(copied gap) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at := t.at
 	if at.Missing != copied {
 		return
 	}
-	at.Missing = rest
+	at.Missing = gap{}
 	if err := t.store(nil, at); err != nil {
-		t.Logger.Warn("cannot record which tracking records were copied, will retry", "error", err)
+		t.Logger.Warn("cannot record that the tracking records are complete, will retry", "error", err)
 	}
 }
 
-// copyFrom copies the records of a gap from one member. It returns the part of the gap for which other
-// members may have further records.
-func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) (rest gap, err error) {
-	rest, isComplete := missing, true // each reply tells it only for the part that was requested
+// copyFrom copies the records of a gap from one member.
+func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error {
 	for {
-		request, err := tables.Enc.Marshal(copyRequest{rest})
+		request, err := tables.Enc.Marshal(copyRequest{missing})
 		if err != nil {
-			return missing, err
+			return err
 		}
 		b, err := t.Copy(ctx, addr, request)
 		if err != nil {
-			return missing, err
+			return err
 		}
 		var r copyReply
 		if err := tables.Dec.Unmarshal(b, &r); err != nil {
-			return missing, fmt.Errorf("decode tracking records: %w", err)
+			return fmt.Errorf("decode tracking records: %w", err)
 		}
-		isComplete = isComplete && r.Complete
 		if len(r.Records) == 0 {
-			break
+			return nil
 		}
-		rest.Before = r.Records[len(r.Records)-1].ID
+		missing.Before = r.Records[len(r.Records)-1].ID
 		if err := t.storeCopies(ctx, r.Records); err != nil {
-			return missing, err
+			return err
 		}
 	}
-	if !isComplete {
-		return missing, nil
-	}
-	return rest, nil
 }
 
 // storeCopies stores the copied records that this member lacks.

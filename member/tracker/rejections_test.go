@@ -41,7 +41,7 @@ func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, re
 	return recipients, len(found), attempts
 }
 
-// It runs in virtual time, because Reject waits for the disk for a second at most.
+// This test runs in virtual time, because Reject waits for the disk for a second at most.
 func TestACrashLosesNoRejectedClientOrRecipient(t *testing.T) {
 	synctest.Test(t, crashAfterEachRejection)
 }

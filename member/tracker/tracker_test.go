@@ -358,6 +358,7 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 	b := newBoundary(t)
 	small, large := b.newTracker(1), b.newTracker(2)
+	late := b.accept("late@example.org", "")
 	for _, recipient := range []string{"anna@example.org", "bob@example.org"} {
 		b.at.Time = b.at.Time.Add(24 * time.Hour)
 		id := b.accept(recipient, "")
@@ -371,6 +372,9 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 	if err := small.Store.Trim(b.at.Time, 1<<30); err != nil {
 		t.Fatal(err)
 	}
+	b.deliver(late) // its record is older than the deleted one
+	follow(t, small)
+	b.expire(late)
 
 	fresh := b.newTracker(3, small, large)
 	follow(t, fresh)
@@ -383,49 +387,16 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 	}
 	var c copier
 	fresh.copyGap(t.Context(), &c)
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
+	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from the member with the small disk, it has copied %q", got)
 	}
 	isLargeDown = false
 	fresh.copyGap(t.Context(), &c)
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
+	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from both members, it has copied %q", got)
 	}
 	if missing := fresh.at.Missing; missing != (gap{}) {
 		t.Errorf("it still asks for %+v", missing)
-	}
-}
-
-func TestAMemberThatLacksRecentRecordsDoesNotEndTheGapOfAnother(t *testing.T) {
-	b := newBoundary(t)
-	running := b.newTracker(1)
-	returned := b.newTracker(2, running)
-	pass := func(recipient string, present ...*Tracker) {
-		for range 10 {
-			b.at.Time = b.at.Time.Add(12 * time.Hour)
-			b.apply(func(*tables.Tx) {})
-			for _, tr := range present {
-				follow(t, tr)
-				tr.copyGap(t.Context(), &copier{})
-			}
-		}
-		id := b.accept(recipient, "")
-		b.deliver(id)
-		for _, tr := range present {
-			follow(t, tr)
-		}
-		b.expire(id)
-	}
-	pass("anna@example.org", running, returned)
-	pass("bob@example.org", running, returned)
-	pass("carl@example.org", running)
-	follow(t, returned)
-
-	fresh := b.newTracker(3, returned)
-	follow(t, fresh)
-	rest, err := fresh.copyFrom(t.Context(), returned.Self.String(), fresh.at.Missing)
-	if err != nil || rest != fresh.at.Missing {
-		t.Errorf("other members would be asked for %+v (%v), expected %+v", rest, err, fresh.at.Missing)
 	}
 }
 

@@ -19,7 +19,7 @@ type writer struct {
 	subjects bool
 	began    time.Time // of the present batch
 	batch    []tracking.Record
-	added    map[mail.ID]bool // see addOnce
+	added    map[mail.ID]bool // the messages that addOnce has added lately
 	err      error            // the first one; after it, nothing is written
 }
 
@@ -46,8 +46,8 @@ func (w *writer) addCreated(at position) position {
 	return at
 }
 
-// addOnce adds a message that exists, unless it has done so lately. The indexes have a message once for each
-// recipient, so a message to a large group would otherwise be recorded a thousand times.
+// addOnce adds a message if it exists, and skips it if this writer has added it lately. The indexes have a message
+// once for each recipient, so a message to a large group would otherwise be recorded a thousand times.
 func (w *writer) addOnce(id mail.ID, at position) {
 	if w.added[id] {
 		return
@@ -83,8 +83,8 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	return kept
 }
 
-// addPinned adds the messages that were delivered since the last call, and that are kept for a resubmit request
-// after their hold time. FinishedBetween does not return them.
+// addPinned adds the messages that were delivered since the last call, if any message is kept for a resubmit request
+// after its hold time. FinishedBetween does not return such messages.
 func (w *writer) addPinned(at position, now mail.Time) {
 	v := w.view
 	if !v.Any(tables.Tab(tables.TabPinned)) {

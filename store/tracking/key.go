@@ -18,8 +18,8 @@ import (
 // The hash of a term has five bytes. Two terms of a day can have the same one, so Search may
 // return a record that does not have the term.
 //
-// Mail that arrives in a burst has most terms in common. Sharing their keys makes a record cheapest when a
-// member is busiest. The references are in the key, so that no write replaces those of an earlier one.
+// Mail that arrives in a burst has most terms in common. Shared keys reduce the work for each record under
+// load. The references are in the key, so that no write replaces those of an earlier one.
 type key []byte
 
 // Both keys are greater than all keys of days.

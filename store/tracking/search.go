@@ -166,7 +166,9 @@ var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 type list struct {
 	rows   *pebble.Iterator // at the first key after the slot that was read last
 	prefix key
-	refs   []ref // the rest of this slot, sorted; nil: none was read yet; noRef at the end of the list
+	// refs has the remaining references of that slot, sorted. It is nil before the first slot is read, and has only
+	// noRef at the end of the list.
+	refs []ref
 }
 
 // seek moves the list to the first reference that is not before target, which is then refs[0].

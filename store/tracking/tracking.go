@@ -32,8 +32,8 @@ type Record struct {
 	ID    mail.ID  // the records are sorted by the time in it
 	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
-	// IsFirst means that the record is probably written for the first time. This is faster. For a record that is
-	// written again and again, it would need more space each time.
+	// IsFirst lets the record share the keys of its terms with other records, which is faster. Set it only for the
+	// first write of a record: a later write does not replace shared keys, so each one could need more space.
 	IsFirst bool
 }
 
@@ -183,7 +183,7 @@ func makeTermKeys(records []Record) (keys []key) {
 		}
 	}
 	slices.SortFunc(keys, func(a, b key) int { return bytes.Compare(a, b) })
-	return keys
+	return slices.CompactFunc(keys, func(a, b key) bool { return bytes.Equal(a, b) })
 }
 
 // Position returns the position that was stored last. It is nil in a new store.

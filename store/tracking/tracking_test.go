@@ -168,11 +168,19 @@ func TestOnlyFirstWritesShareKeys(t *testing.T) {
 	for isFirst, want := range map[bool]int{true: 1, false: 3} {
 		var records []Record
 		for i := range uint64(3) {
-			records = append(records, Record{ID: mail.NewID(monday, 1+i, 0), Terms: []string{"all"}, IsFirst: isFirst})
+			records = append(records, Record{ID: mail.NewID(monday, 1+i, 0), Terms: []string{"all", "all"}, IsFirst: isFirst})
 		}
 		if keys := makeTermKeys(records); len(keys) != want {
 			t.Errorf("IsFirst %t: %d keys, expected %d", isFirst, len(keys), want)
 		}
+	}
+}
+
+// Records on disk are found only as long as the key of a term stays the same.
+func TestKeyOfATerm(t *testing.T) {
+	keys := makeTermKeys([]Record{{ID: mail.NewID(monday, 7, 1), Terms: []string{"r:anna@example.org"}}})
+	if got, want := fmt.Sprintf("%x", keys), "[5148742703032243feb668fffffff8fffe]"; got != want {
+		t.Errorf("the keys are %s, expected %s", got, want)
 	}
 }
 
