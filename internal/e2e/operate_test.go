@@ -5,9 +5,15 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
-	"time"
+
+	"mailraft/mail"
+	"mailraft/member/config"
+	"mailraft/member/datadir"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // startGuide creates a boundary on three of n hosts. Members are taken over after a few seconds.
@@ -62,11 +68,7 @@ func TestOperateMembers(t *testing.T) {
 	g.play("Change the addresses of all members at once", map[string]string{"shows the new addresses": `(?s)10\.77\.0\.4:8025.*10\.77\.1\.4:8025.*10\.77\.2\.4:8025`})
 	retry(t, g.checkHealthy)
 
-	var images []string
-	for _, h := range g.hosts {
-		images = append(images, h.copyRunningDisk())
-		time.Sleep(3 * time.Second) // the others record how much of the log each member has
-	}
+	images := g.copyDisksInTurn()
 	for i, h := range g.hosts {
 		h.stopService()
 		h.replaceDisk(images[i])
@@ -83,6 +85,45 @@ func TestOperateMembers(t *testing.T) {
 	g.hosts[3].launch()
 	g.hosts[3].awaitRefusal()
 	g.play("Stop the copy of a member", map[string]string{"names the host of the copy": `a copy of this member at 10\.77\.3\.2 was refused`})
+}
+
+// copyDisksInTurn returns an image of each running member. Each image has recorded that the members before it had
+// a longer log than their images have, so the members can notice that they were set back.
+func (g *guide) copyDisksInTurn() (images []string) {
+	g.at.t.Helper()
+	ends := map[mail.MemberID]uint64{} // of the logs in the images
+	for _, h := range g.hosts {
+		retry(h.t, func() error {
+			image := h.copyRunningDisk()
+			dir := h.openImage(image)
+			defer dir.Close()
+			for id, end := range ends {
+				if m := dir.FSM.Settings().Member(id); m.Commit <= end {
+					return fmt.Errorf("host %d has recorded entry %d for %s, whose image ends at %d", h.i, m.Commit, m.Name, end)
+				}
+			}
+			end, err := dir.Log.LastIndex()
+			images, ends[dir.Identity.ID] = append(images, image), end
+			return err
+		})
+	}
+	return images
+}
+
+// openImage opens a copy of an image of this host, so that the image stays as it is.
+func (h *guideHost) openImage(image string) *datadir.Offline {
+	h.t.Helper()
+	c, err := config.Load(h.configFile())
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	c.Dir = filepath.Join(h.t.TempDir(), "lib")
+	runCommand(h.t, "cp", "-a", image, c.Dir)
+	dir, err := datadir.OpenOffline(&c, hclog.NewNullLogger(), func(err error) { h.t.Error(err) })
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return dir
 }
 
 // copyMember starts to use the configuration and the disk of another member.
