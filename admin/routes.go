@@ -102,7 +102,7 @@ func (s *Server) boundaryRoutes() []route {
 		orderRoute(s, "POST /v1/state/hash", "Compare the state of all members", s.compareStates),
 		orderRoute(s, "POST /v1/salvage", "Find the messages of a data directory that the boundary has never received", s.findStranded),
 		{pattern: "POST " + api.PathSalvaged, summary: "Accept such a message; the body is a command in CBOR and the content", reply: api.Salvaged{}, handler: s.acceptSalvaged},
-		{pattern: "POST /v1/snapshot", summary: "Save a backup with all mail", query: []string{"stale"}, media: api.TypeBackup, handler: s.serveBackup},
+		{pattern: "POST /v1/snapshot", summary: "Save a backup with all mail", query: []string{"stale", "administrator"}, media: api.TypeBackup, handler: s.serveBackup},
 	}
 }
 

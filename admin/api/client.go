@@ -105,9 +105,11 @@ func (c *Client) Open(ctx context.Context, path string, q url.Values, accept str
 }
 
 // Save returns a backup as a stream. The caller must close it. With stale, the member saves
-// its state even if it cannot find out whether that is the latest.
-func (c *Client) Save(ctx context.Context, stale bool) (io.ReadCloser, error) {
-	return c.send(ctx, http.MethodPost, "/v1/snapshot", url.Values{"stale": {strconv.FormatBool(stale)}}, nil, TypeBackup)
+// its state even if it cannot find out whether that is the latest. The member logs the name of the
+// administrator, or the one in the client's certificate.
+func (c *Client) Save(ctx context.Context, administrator string, stale bool) (io.ReadCloser, error) {
+	q := url.Values{"stale": {strconv.FormatBool(stale)}, "administrator": {administrator}}
+	return c.send(ctx, http.MethodPost, "/v1/snapshot", q, nil, TypeBackup)
 }
 
 // Upload sends body and decodes the JSON reply into v.

@@ -60,7 +60,7 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 
 func saveBackup(c *cli.Context) error {
 	return askMember(1, 1, func(s *session) error {
-		body, err := s.client.Save(s.Context.Context, s.Bool("stale"))
+		body, err := s.client.Save(s.Context.Context, currentUser(), s.Bool("stale"))
 		if err != nil {
 			return err
 		}
