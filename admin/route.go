@@ -38,8 +38,8 @@ func listRoute[T any](s *Server, pattern, summary string, query []string,
 	})
 }
 
-// searchRoute is listRoute for a list that needs other members. find also returns the names of those
-// that did not reply.
+// searchRoute returns a route like listRoute, for a list whose items come from several members. find also
+// returns the names of the members that did not reply.
 func searchRoute[T any](s *Server, pattern, summary string, query []string,
 	find func(r *http.Request, v *tables.View, as api.AsOf) (items iter.Seq[T], silent []string, err error)) route {
 	if !slices.Contains(query, "limit") {

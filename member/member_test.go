@@ -66,8 +66,8 @@ func newTestBoundary(t *testing.T, n int, tune ...func(*config.Config)) *testBou
 	return startTestBoundary(t, n, 15*time.Second, tune)
 }
 
-// newShortLeaseBoundary is newTestBoundary for tests that wait for the end of a lease or for a
-// takeover. On a busy machine, both can also happen at any other moment.
+// newShortLeaseBoundary returns a boundary like newTestBoundary, with leases of one second. Use it only
+// to wait for a takeover, because on a busy machine such leases also end by accident.
 func newShortLeaseBoundary(t *testing.T, n int) *testBoundary {
 	t.Helper()
 	return startTestBoundary(t, n, 3*time.Second, nil)
@@ -247,8 +247,8 @@ func (h *testBoundary) finished() {
 	})
 }
 
-// acknowledged waits until the shadow servers have acknowledged all deliveries. A message that was
-// taken over may have been delivered before it got a new shadow server; nobody acknowledges it.
+// acknowledged waits until the shadow servers have acknowledged all deliveries. It skips messages that
+// were delivered after a takeover and before they got a new shadow server, because no member acknowledges these.
 func (h *testBoundary) acknowledged() {
 	h.t.Helper()
 	isTakeover := func(e tables.Event) bool { return e.Kind == tables.EventTakeover || e.Kind == tables.EventUnshadowed }

@@ -140,7 +140,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	if err := h.members[0].verifier.Check(t.Context(), "lmtp://"+server.Addr().String(), "asked.test"); err != nil {
 		t.Error(err)
 	}
-	wantAtLast := func(address string, code int) { // a member that has no answer in time lets the client try again
+	wantAfterRetries := func(address string, code int) { // the member replies 450 if the mailbox server is slow
 		t.Helper()
 		got := 0
 		h.until("the mailbox server answers", func() bool { got = h.rcpt(0, address); return got/100 != 4 })
@@ -148,9 +148,9 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 			t.Errorf("%s: got %d, want %d", address, got, code)
 		}
 	}
-	wantAtLast("Anna@asked.test", 250)
-	wantAtLast("anna+lists@asked.test", 250)
-	wantAtLast("nobody@asked.test", 550)
+	wantAfterRetries("Anna@asked.test", 250)
+	wantAfterRetries("anna+lists@asked.test", 250)
+	wantAfterRetries("nobody@asked.test", 550)
 	want(0, "listed@asked.test", 250)
 	h.until("the other member knows anna, also with a detail", func() bool {
 		v := h.members[1].fsm.View()

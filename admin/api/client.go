@@ -105,8 +105,8 @@ func (c *Client) Open(ctx context.Context, path string, q url.Values, accept str
 }
 
 // Save returns a backup as a stream. The caller must close it. With stale, the member saves
-// its state even if it cannot find out whether that is the latest. The member logs the name of the
-// administrator, or the one in the client's certificate.
+// its state even if it cannot find out whether that is the latest. The member logs the request with
+// the name in the client's certificate, or with administrator if the client uses the local socket.
 func (c *Client) Save(ctx context.Context, administrator string, stale bool) (io.ReadCloser, error) {
 	q := url.Values{"stale": {strconv.FormatBool(stale)}, "administrator": {administrator}}
 	return c.send(ctx, http.MethodPost, "/v1/snapshot", q, nil, TypeBackup)

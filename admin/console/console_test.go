@@ -29,7 +29,7 @@ type fakeMember struct {
 	replies map[string]any // by method and path
 	orders  []string       // guarded by mu; method, path and body
 	asked   map[string]int // guarded by mu; number of requests by path
-	role    string         // of the client's certificate; empty: it uses the local socket
+	role    string         // the role in the client's certificate, or empty for the local socket
 }
 
 func (f *fakeMember) ServeHTTP(w http.ResponseWriter, r *http.Request) {

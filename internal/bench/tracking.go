@@ -38,7 +38,7 @@ type Tracking struct {
 type search struct {
 	name  string
 	terms [][]string
-	id    mail.ID // of a record that is read as well; may be zero
+	id    mail.ID // if it is not zero, the search also reads the record with this ID
 }
 
 const (

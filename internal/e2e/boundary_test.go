@@ -46,8 +46,8 @@ type boundary struct {
 	ctx context.Context
 }
 
-// scenarioTime ends a scenario that hangs. It is several times as long as the longest one needs, so
-// that a slow machine fails none.
+// scenarioTime limits how long a scenario may run. It is much longer than any scenario needs, so that
+// tests do not fail on a slow machine.
 const scenarioTime = 8 * time.Minute
 
 // startBoundary runs three members. They stop when the test ends, at the latest after scenarioTime.

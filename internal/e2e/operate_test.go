@@ -87,11 +87,11 @@ func TestOperateMembers(t *testing.T) {
 	g.play("Stop the copy of a member", map[string]string{"names the host of the copy": `a copy of this member at 10\.77\.3\.2 was refused`})
 }
 
-// copyDisksInTurn returns an image of each running member. Each image has recorded that the members before it had
-// a longer log than their images have, so the members can notice that they were set back.
+// copyDisksInTurn returns an image of each running member. It repeats each copy until its state shows that
+// the members before it had more log entries than their images. Only then can they notice that they were set back.
 func (g *guide) copyDisksInTurn() (images []string) {
 	g.at.t.Helper()
-	ends := map[mail.MemberID]uint64{} // of the logs in the images
+	ends := map[mail.MemberID]uint64{} // the last log index in the image of each member
 	for _, h := range g.hosts {
 		retry(h.t, func() error {
 			image := h.copyRunningDisk()

@@ -28,7 +28,7 @@ const (
 	addedMax = 10_000 // messages that addOnce remembers
 )
 
-// addCreated adds the messages after at.Created, and returns the position that is reached with them.
+// addCreated adds the messages that were created after at.Created, and returns the new position.
 func (w *writer) addCreated(at position) position {
 	for key, row := range w.view.Scan(tables.Tab(tables.TabMessage).Id(at.Created), tables.Tab(tables.TabMessage).End()) {
 		if tables.LastID(key) == at.Created {
@@ -61,8 +61,8 @@ func (w *writer) addOnce(id mail.ID, at position) {
 	}
 }
 
-// add adds the record of a message row, and returns what it keeps of the row, or nil after an error. at is the
-// position that the records have reached with it.
+// add adds the record of a message to the batch, and writes the batch together with the position at if it is full.
+// It returns the decoded row. The caller must check w.err before it uses the row.
 func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *keptRow) {
 	if w.err != nil {
 		return nil
