@@ -2,11 +2,11 @@
 export CGO_ENABLED ?= 0
 
 # Packages with concurrent goroutines.
-RACE = ./cluster/... ./store/... ./smtpd/... ./deliver/... ./admin/... ./member/...
+RACE = ./cluster/... ./store/... ./smtpd/... ./frontend/... ./deliver/... ./admin/... ./member/...
 # Tests that the race detector skips, because they repeat one thing thousands of times.
 REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections
 FUZZTIME ?= 30s
-E2E = ./internal/e2e/...
+E2E = ./e2e/...
 
 .PHONY: build pictures licenses lab test race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls ci
 
@@ -24,7 +24,7 @@ packages: export ARCHITECTURES ?= amd64 arm64
 packages: export FORMATS ?= deb rpm tar.gz image
 packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 packages:
-	internal/package/build.sh
+	cmd/mailraft/packaging/build.sh
 
 # Writes a container image for "docker load" and "podman load" to bin/packages.
 image:
@@ -32,31 +32,33 @@ image:
 
 # Prints the licenses of everything that is linked into the program. The packages contain them.
 licenses:
-	@go run ./internal/package/licenses
+	@go -C lab run ./licenses
 
 # Benchmarks and fault tests. The lab compiles the mailraft binary that it starts.
 lab:
-	go build -o bin/mailraft-lab ./cmd/mailraft-lab
+	go -C lab build -o ../bin/mailraft-lab .
 
 test:
 	go test ./...
+	go -C lab test ./...
 
 race:
 	CGO_ENABLED=1 go test -race -vet=off -timeout 20m -skip '$(REPEATED)' $(RACE)
 
 lint:
 	@files=$$(gofmt -l .); if [ -n "$$files" ]; then echo "not formatted:"; echo "$$files"; exit 1; fi
-	go vet -tags e2e ./...
-	go tool staticcheck -tags e2e ./...
+	go vet ./...
+	go -C lab vet -tags e2e ./...
+	go -C lab tool staticcheck -tags e2e mailraft/...
 
 # Scenarios with the real program and other mail programs.
 e2e:
-	go test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies' $(E2E)
 
 # Kills a Dovecot whose replica is behind, brings it back, and audits the mailboxes of 30 users.
 # It needs both cores, so it does not run beside other scenarios. Requires root.
 failover:
-	go test -tags e2e -vet=off -v -count=1 -timeout 15m -run TestMailboxServerDies ./internal/e2e $(FAILOVERFLAGS)
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run TestMailboxServerDies ./e2e $(FAILOVERFLAGS)
 
 # Dovecot 2.4 needs the libraries of Debian 13, so tests run it in a tree of its own.
 DOVECOT24 ?= /var/cache/mailraft-dovecot24
@@ -70,11 +72,11 @@ $(DOVECOT24):
 
 # Writes the pictures of the console in the documents.
 pictures:
-	go test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$' ./internal/e2e -pictures $(CURDIR)/docs/pictures
+	go -C lab test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$' ./e2e -pictures $(CURDIR)/docs/pictures
 
 # Sends the same messages through all mail programs, and compares them in all mailboxes.
 matrix:
-	go test -tags e2e -vet=off -v -count=1 -timeout 10m -run 'TestMatrix$$' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 10m -run 'TestMatrix$$' $(E2E)
 
 # "make hosts" installs the package on three fresh Debian machines, and operates them with the
 # commands of the documents. "make pages" runs the commands of docs/dovecot.md and docs/postfix.md
@@ -83,15 +85,15 @@ matrix:
 hosts: HOSTTEST = TestPackage
 pages: HOSTTEST = TestPages
 hosts pages:
-	trap 'internal/hosts/debian-hosts down' EXIT; \
-		go test -tags e2e -vet=off -v -count=1 -timeout 30m -run '$(HOSTTEST)$$' ./internal/hosts
+	trap 'lab/hosts/debian-hosts down' EXIT; \
+		go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run '$(HOSTTEST)$$' ./hosts
 
 # Fails over real mailbox servers. On fresh machines, it follows docs/dovecot.md with Debian 12
 # (Dovecot 2.3) and Debian 13 (Dovecot 2.4), and counts the commands. It also follows docs/cyrus.md.
 # It runs "make failover" with Dovecot 2.4. Requires root.
 mailboxes: | $(DOVECOT24)
 	$(MAKE) failover FAILOVERFLAGS='-dovecot24 $(DOVECOT24)'
-	go test -tags e2e -vet=off -v -count=1 -timeout 15m -run 'TestCyrus$$' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run 'TestCyrus$$' $(E2E)
 	$(MAKE) hosts HOSTTEST='TestMailboxesOnDebian1[23]'
 
 # Simulates members in virtual time while disks, networks and clocks fail. A failed seed prints
@@ -100,7 +102,7 @@ SEEDS ?= 20
 SOAKTIME ?= 1h
 
 sim:
-	SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 30m -v -run 'TestSeeds$$' ./internal/simulation
+	SIM_SEEDS=$(SEEDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
 # filling disks requires root.
@@ -127,11 +129,11 @@ powercut-ci: lab
 
 # Removes safety checks from the source, one at a time. Their tests must fail.
 controls:
-	go test -count=1 -timeout 15m -run 'TestControls$$' . -controls
+	go -C lab test -count=1 -timeout 15m ./controls -controls
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_FIRST=$$(date +%s) go test -count=1 -timeout 0 -v -run 'TestSeeds$$' ./internal/simulation
+	SIM_TIME=$(SOAKTIME) SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 # Compares mailraft with Postfix, and writes docs/benchmarks.md. Needs root and a quarter of an hour.

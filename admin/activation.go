@@ -14,7 +14,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (a api.Activation, err error) {

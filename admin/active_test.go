@@ -4,14 +4,14 @@ import (
 	"errors"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 )
 
 func TestActiveCopy(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	a := get[api.ActiveCopy](t, c, "/v1/databases/db1/active", "after", "0", "wait", "5m")
 	if a.Database != "DB1" || a.Activation != 1 || a.Copy != "a" || a.Address != "lmtp://127.0.0.1:24" || a.Index != b.Index {
@@ -36,7 +36,7 @@ func TestActiveCopy(t *testing.T) {
 }
 
 func TestPollEndsWhenDatabaseIsRemovedOrMemberStops(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "x", Addr: "maildir:/x"}}})
 	s := newServer(b)
 	c := clientOf(t, s)

@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // addressChange adds, changes or removes a mailbox or a group.

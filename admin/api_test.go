@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func query(kv ...string) url.Values {
@@ -50,7 +50,7 @@ func post[T any](t *testing.T, c *api.Client, path string, q url.Values, body an
 }
 
 func TestFilters(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	delivered, deferred, ready, suspended := b.AcceptSamples()
 	c := newClient(t, b)
 	for _, tt := range []struct {
@@ -108,11 +108,11 @@ func TestFilters(t *testing.T) {
 }
 
 func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
-	few := b.Accept(2, "ann@client.test", 1000, "bob@example.test", boundarytest.OnlyM1)
+	few := b.Accept(2, "ann@client.test", 1000, "bob@example.test", admintest.OnlyM1)
 	for _, state := range []string{"without-shadow", "fewer-copies"} {
 		list := get[api.List[api.Message]](t, c, "/v1/messages", "state", state).Items
 		if len(list) != 1 || list[0].ID != few || !list[0].FewerCopies {
@@ -123,7 +123,7 @@ func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
 	if st.Queue.NoShadow != 1 || st.Queue.Fewer != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
 		t.Errorf("status: %s %q %+v", st.Health, st.Reasons, st.Queue)
 	}
-	b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: boundarytest.M2, Index: b.Index}}})
+	b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: admintest.M2, Index: b.Index}}})
 	b.Must(command.KindProtect, command.Limit{Rows: 10})
 	st = get[api.Status](t, c, "/v1/status")
 	if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "without-shadow,fewer-copies").Items); n != 0 || st.Health != "healthy" {
@@ -132,7 +132,7 @@ func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
 }
 
 func TestErrors(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	_, _, ready, _ := b.AcceptSamples()
 	c := newClient(t, b)
 	all := api.MessageOrder{All: true}
@@ -204,7 +204,7 @@ func TestErrors(t *testing.T) {
 			t.Errorf("%s %v %+v: got %+v, want %d %q", tt.path, tt.q, tt.body, err, tt.status, tt.text)
 		}
 	}
-	b.NoQuorum, b.Member.Away = true, map[mail.MemberID]mail.Duration{boundarytest.M3: 75_000}
+	b.NoQuorum, b.Member.Away = true, map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	var p *api.Problem
 	err := c.Post(t.Context(), "/v1/messages/retry", nil, all, new(any))
 	if !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable || p.Code != 421 || !strings.Contains(p.Text, "m3 has not answered for 1m15s; start them") {
@@ -213,7 +213,7 @@ func TestErrors(t *testing.T) {
 }
 
 func TestShowAndTrack(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	delivered, _, _, _ := b.AcceptSamples()
 	b.Content[mail.ContentID{15: 1}] = strings.Repeat("x", 1000)
 	c := newClient(t, b)
@@ -260,12 +260,12 @@ func TestShowAndTrack(t *testing.T) {
 }
 
 // checkQuarantined checks a message that a milter changed and put into quarantine.
-func checkQuarantined(t *testing.T, b *boundarytest.Boundary, c *api.Client) {
+func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 	t.Helper()
 	b.Content[mail.ContentID{15: 9}] = "Bcc: y\r\nSubject: x\r\n\r\nbody\r\n"
 	id := b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
 		Content:  mail.Content{ID: mail.ContentID{15: 9}, Size: 28, NotAfter: b.Now.Add(10 * time.Minute)},
-		Envelope: mail.Envelope{Recipients: []string{"eve@example.test"}}, Primary: boundarytest.M1, Holders: []mail.MemberID{boundarytest.M1, boundarytest.M2},
+		Envelope: mail.Envelope{Recipients: []string{"eve@example.test"}}, Primary: admintest.M1, Holders: []mail.MemberID{admintest.M1, admintest.M2},
 		Overlay:    &mail.Overlay{Edits: []mail.Edit{{At: 1, Text: "X-Spam: yes\r\nX-Score: 9\r\n"}}, Omit: []string{"Bcc"}, Grown: 17},
 		Quarantine: "looks odd", Filtered: []string{"rspamd: 2 header changes"},
 	}}).ID
@@ -287,7 +287,7 @@ func checkQuarantined(t *testing.T, b *boundarytest.Boundary, c *api.Client) {
 }
 
 func TestChangeMessages(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	delivered, deferred, ready, suspended := b.AcceptSamples()
 	c := newClient(t, b)
 	order := func(op string, q url.Values, o api.MessageOrder) api.Change {
@@ -317,7 +317,7 @@ func TestChangeMessages(t *testing.T) {
 }
 
 func TestQueues(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	c := newClient(t, b)
 	list := get[api.List[api.Queue]](t, c, "/v1/queues").Items
@@ -346,7 +346,7 @@ func TestQueues(t *testing.T) {
 }
 
 func TestParameters(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	value := func(name string) string {
 		for _, p := range get[api.List[api.Parameter]](t, c, "/v1/parameters").Items {
@@ -375,7 +375,7 @@ func TestParameters(t *testing.T) {
 }
 
 func TestDatabases(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	add := func(o api.DatabaseOrder) api.Change {
 		t.Helper()
@@ -398,7 +398,7 @@ func TestDatabases(t *testing.T) {
 }
 
 func TestDirectoryAndImport(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	doc := api.Document{
 		Databases: []api.DocumentDatabase{{Name: "DB1", Copies: []api.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:25"}, {Name: "b", Addr: "maildir:/b"}}},
@@ -466,7 +466,7 @@ func TestDirectoryAndImport(t *testing.T) {
 }
 
 func TestLargeChangesAreDivided(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	var doc api.Document
 	for i := range objectsPerEntry + 50 {
@@ -480,7 +480,7 @@ func TestLargeChangesAreDivided(t *testing.T) {
 
 // An address that moves to another mailbox must never be unknown, even if the list is long.
 func TestAddressesMoveInOneLogEntry(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	box := func(name string, aliases ...string) api.DocumentMailbox { // without aliases, the existing ones stay
 		return api.DocumentMailbox{Address: name + "@example.test", Database: "DB1", Aliases: aliases}
@@ -515,7 +515,7 @@ func TestAddressesMoveInOneLogEntry(t *testing.T) {
 }
 
 func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"postmaster@example.test"}}}}})
 	exported := get[api.ExportedDocument](t, c, "/v1/directory").Document
@@ -562,7 +562,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 }
 
 func TestBoundaryEndpoints(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	if got := post[api.Token](t, c, "/v1/tokens", nil, api.TokenOrder{Uses: 2}); got.Token != "token-member-2-1h0m0s" {
 		t.Errorf("token: %+v", got)
@@ -617,7 +617,7 @@ func TestSocket(t *testing.T) {
 }
 
 func TestIncompleteListIsAnError(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	c := newClient(t, b)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -628,7 +628,7 @@ func TestIncompleteListIsAnError(t *testing.T) {
 }
 
 func TestDryRunReturnsTheSameErrorAsTheChange(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	c := newClient(t, b)
 	remove := func(dry bool) string {
@@ -644,7 +644,7 @@ func TestDryRunReturnsTheSameErrorAsTheChange(t *testing.T) {
 }
 
 func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []string{"DB8"}})
@@ -661,7 +661,7 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 
 // The console asks every second, so its requests must not count the queue each time.
 func TestRecentStatusReusesNumbersOfQueue(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	count := func(q ...string) int { return get[api.Status](t, c, "/v1/status", q...).Queue.Messages }
 	for n, want := range []int{0, 0} {

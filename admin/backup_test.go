@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/internal/boundarytest"
+	"mailraft/admin/admintest"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -18,7 +18,7 @@ func (emptyBackup) Save(context.Context, io.Writer) error { return nil }
 
 func TestABackupIsLoggedWithTheNameOfTheAdministrator(t *testing.T) {
 	var out bytes.Buffer
-	s := newServer(boundarytest.New(t))
+	s := newServer(admintest.New(t))
 	s.Logger, s.Backup = hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Error}), emptyBackup{}
 	body, err := clientOf(t, s).Save(t.Context(), "ann", false)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func (s *Server) describeCoverage(_ *http.Request, v *tables.View, as api.AsOf) (api.CoverageList, error) {

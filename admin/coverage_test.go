@@ -4,15 +4,15 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.1:25"}, {Name: "c", Addr: "lmtp://127.0.0.1:26"}}})
 	deliver := func(n byte) {
@@ -48,7 +48,7 @@ func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
 }
 
 func TestCoverageSaysThatDeliveriesAreNotCountedYet(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Coverage().Reset()
 	if list := get[api.CoverageList](t, c, "/v1/safetynet/coverage"); !list.Counting || len(list.Items) != 0 {

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 func showDomain(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Domain], error) {

@@ -9,11 +9,11 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.DirectoryOrder) (plan, error) {

@@ -15,7 +15,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // State is the replicated state as this member has applied it.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The functions below describe objects in the items of a change. An object whose description stays

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // importDirectory carries out an import. If it needs the consent of an administrator, that is

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // importAddresses plans the import of a list that may be imported again and again. It removes what

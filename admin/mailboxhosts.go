@@ -11,7 +11,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // hostPlan moves databases away from a mailbox server before its maintenance, and back afterwards.

@@ -7,16 +7,16 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Removing a dead member may lose mail, which requires the consent of the administrator.
 func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	var ids []mail.ID
 	for n := range byte(3) {
 		id := b.Accept(n+1, "a@client.test", 100, "bob@example.test")
@@ -45,8 +45,8 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 	if _, err := remove(api.MemberOrder{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still deliver mail") {
 		t.Errorf("member that is up: %v", err)
 	}
-	b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M3, Term: 1})
-	b.Must(command.KindTakeover, command.MemberChange{Member: boundarytest.M3, Rows: 10})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
+	b.Must(command.KindTakeover, command.MemberChange{Member: admintest.M3, Rows: 10})
 	var ch api.Change
 	if err := c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberOrder{}, &ch); status(err) != http.StatusForbidden {
 		t.Errorf("member that is down, without dead: %v", err)
@@ -72,14 +72,14 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 	}
 	v := b.View()
 	defer v.Close()
-	if f, ok := v.Former(boundarytest.M3); !ok || f.How != tables.HowRemoved {
+	if f, ok := v.Former(admintest.M3); !ok || f.How != tables.HowRemoved {
 		t.Errorf("former: %+v", f)
 	}
 }
 
 // With one of three members down, a change to another one must not stop all mail or the boundary.
 func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	do := func(op string, o api.MemberOrder) string {
 		o.DryRun = true
@@ -97,7 +97,7 @@ func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
 			t.Errorf("%s while all are up: %s", o.op, err)
 		}
 	}
-	b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M3, Term: 1})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	for _, o := range []struct {
 		op, want string
 		api.MemberOrder

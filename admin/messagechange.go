@@ -9,10 +9,10 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including

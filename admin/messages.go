@@ -13,7 +13,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func (s *Server) listMessages(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Message], error) {

@@ -22,7 +22,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster/enroll"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write docs/openapi.json")

@@ -11,7 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // problemFromReply returns the problem for a command that the state machine refused. The HTTP

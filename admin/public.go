@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/limit"
+	"mailraft/internal/limit"
 
 	"github.com/hashicorp/go-hclog"
 )

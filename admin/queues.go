@@ -11,10 +11,10 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Queue], error) {

@@ -7,17 +7,17 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 
 	"github.com/hashicorp/go-hclog"
 )
 
 func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	var out bytes.Buffer
-	s := newServer(boundarytest.New(t))
+	s := newServer(admintest.New(t))
 	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true})
 	c := clientOf(t, s)
 	by := api.Order{By: "root", Reason: "ticket 7"}
@@ -25,7 +25,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Proposer.Propose(t.Context(), command.KindTermStart, command.TermStart{Term: 2, Leader: boundarytest.M1}); err != nil {
+	if _, err := s.Proposer.Propose(t.Context(), command.KindTermStart, command.TermStart{Term: 2, Leader: admintest.M1}); err != nil {
 		t.Fatal(err)
 	}
 	known := uint64(0) // index of the last event
@@ -88,7 +88,7 @@ func TestLongValuesAreShortenedToTheirDifference(t *testing.T) {
 
 // If a later step of a change fails, the events name only the objects that were changed before.
 func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Must(command.KindUseFormat, command.UseFormat{Format: tables.FormatEvents})
 	var ids []string
 	for n := range byte(3) {

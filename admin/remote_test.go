@@ -7,13 +7,13 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 )
 
 func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	for _, c := range []struct {
 		role, method, path string
 		refused            bool
@@ -64,7 +64,7 @@ func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
 }
 
 func TestMailboxServersCanOnlyReport(t *testing.T) {
-	s := newServer(boundarytest.New(t))
+	s := newServer(admintest.New(t))
 	h := s.Remote(clients(tables.RoleMailbox))
 	for _, r := range s.routes() {
 		method, path, _ := strings.Cut(r.pattern, " ")
@@ -90,7 +90,7 @@ func (c clients) Renew(*http.Request, []byte) (any, error) { return nil, nil }
 
 // Replies of mail servers contain addresses, which a monitoring system must not see.
 func TestMonitorsSeeNoAddresses(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Member.Unusable = []api.Unusable{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
 	seen := map[string]string{}
 	for _, role := range []string{tables.RoleReader, tables.RoleMonitor} {
@@ -108,7 +108,7 @@ func TestMonitorsSeeNoAddresses(t *testing.T) {
 
 // The socket in /run/mailraft is for the group of the service, and needs no certificate.
 func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Member.Unusable = []api.Unusable{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
 	for _, c := range []struct {
 		method, path string

@@ -8,17 +8,17 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 const reportPath = "/v1/databases/DB1/report"
 
-func addCopy(b *boundarytest.Boundary, c tables.Copy) {
+func addCopy(b *admintest.Boundary, c tables.Copy) {
 	c.Addr = "lmtp://" + c.Name + ".example.test:24"
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{c}})
 }
@@ -28,14 +28,14 @@ func replicationOf(t *testing.T, c *api.Client) *api.Replication {
 	return get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item.Copies[1].Replication
 }
 
-func statusSeenBy(b *boundarytest.Boundary, role string) string {
+func statusSeenBy(b *admintest.Boundary, role string) string {
 	w := httptest.NewRecorder()
 	newServer(b).Remote(clients(role)).ServeHTTP(w, httptest.NewRequest("GET", "/v1/status", http.NoBody))
 	return w.Body.String()
 }
 
 func TestReportsNeedBothNamesOnlyWithMoreThanTwoCopies(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
 	incomplete := []api.CopyReport{{}, {Copy: "b"}, {From: "a"}}
@@ -60,7 +60,7 @@ func TestReportsNeedBothNamesOnlyWithMoreThanTwoCopies(t *testing.T) {
 }
 
 func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
 	good, bad := api.CopyReport{DataThrough: at(b.Now)}, api.CopyReport{}
@@ -104,7 +104,7 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 		{"there never was a report", 0, false, 5 * time.Hour, 7 * time.Hour, "no report has told for 7h which mail it has"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b := boundarytest.New(t)
+			b := admintest.New(t)
 			client := newClient(t, b)
 			pass := func(d time.Duration) {
 				b.Pass(d)
@@ -130,7 +130,7 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 
 // A copy that is asked by IMAP gets no duplicates. It can still lack mail that the Safety Net has released.
 func TestCopyWithIMAPIsReportedOnlyWhenItIsStale(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	addCopy(b, tables.Copy{Name: "b", IMAP: "imaps://b.example.test"})
 	if s := statusSeenBy(b, tables.RoleReader); strings.Contains(s, "copy b") {
@@ -143,7 +143,7 @@ func TestCopyWithIMAPIsReportedOnlyWhenItIsStale(t *testing.T) {
 }
 
 func TestCopyThatIsKnownToBeBehindIsNotAdvisedToBeLive(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	addCopy(b, tables.Copy{Name: "b", DataThrough: b.Now})
 	b.Pass(7 * time.Hour)
 	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "copy b is stale") || strings.Contains(s, "--replication live") {

@@ -13,7 +13,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // listRequests returns the open resubmit requests. With all=true, it includes those that have

@@ -8,30 +8,30 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // advance lets a request send all mail that it can send now.
-func advance(b *boundarytest.Boundary, id uint64) {
+func advance(b *admintest.Boundary, id uint64) {
 	for b.Must(command.KindAdvance, command.Advance{Request: id, Rows: 64}).More {
 	}
 }
 
 func TestRequests(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	delivered, _, _, _ := b.AcceptSamples()
 	c := newClient(t, b)
-	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.AddRequestOrder{Database: "db1", Start: at(boundarytest.Start),
+	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.AddRequestOrder{Database: "db1", Start: at(admintest.Start),
 		Order: api.Order{By: "op", Reason: "T-1"}, CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
 	if made.ID != "1" || made.Index != b.Index {
 		t.Fatalf("made %+v", made)
 	}
 	r := get[api.OneRequest](t, c, "/v1/requests/1")
-	if r.State != "running" || r.Database != "DB1" || r.Start != boundarytest.Start || r.End != b.Now+1 || r.By != "op" || r.Reason != "T-1" ||
+	if r.State != "running" || r.Database != "DB1" || r.Start != admintest.Start || r.End != b.Now+1 || r.By != "op" || r.Reason != "T-1" ||
 		r.CorrelationID != "x" || r.Rate != 7 || !slices.Equal(r.Unresponsive, []string{"m3"}) || r.Progress != 0 || r.Index != b.Index {
 		t.Errorf("added: %+v", r)
 	}
@@ -82,11 +82,11 @@ func TestRequests(t *testing.T) {
 }
 
 func TestShadowRequestReplacesLostPrimarySafetyNet(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
-	b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M1, Term: 1})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M1, Term: 1})
 	b.Now = b.Now.Add(5 * time.Minute)
-	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: boundarytest.Start})
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start})
 	advance(b, 1)
 	c := newClient(t, b)
 	r := get[api.OneRequest](t, c, "/v1/requests/1")
@@ -100,8 +100,8 @@ func TestShadowRequestReplacesLostPrimarySafetyNet(t *testing.T) {
 }
 
 func TestRequestErrors(t *testing.T) {
-	b := boundarytest.New(t)
-	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: boundarytest.Start - 1000})
+	b := admintest.New(t)
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start - 1000})
 	c := newClient(t, b)
 	before := b.Index
 	for _, tt := range []struct {
@@ -146,7 +146,7 @@ func TestRequestErrors(t *testing.T) {
 }
 
 func TestActivate(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: b.Now - 60_000}}})
 	c := newClient(t, b)
@@ -201,13 +201,13 @@ func TestActivate(t *testing.T) {
 }
 
 func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	b.Pass(72 * time.Hour)
 	held := b.Now.Add(-48 * time.Hour)
 	c := newClient(t, b)
-	o := api.AddRequestOrder{Database: "DB1", Start: at(boundarytest.Start + 60_000), Order: api.Order{DryRun: true}}
-	want := []api.RequestGap{{Start: boundarytest.Start + 60_000, End: held}}
+	o := api.AddRequestOrder{Database: "DB1", Start: at(admintest.Start + 60_000), Order: api.Order{DryRun: true}}
+	want := []api.RequestGap{{Start: admintest.Start + 60_000, End: held}}
 	p := post[api.AddedRequest](t, c, "/v1/requests", nil, o)
 	if !slices.Equal(p.Plan.Gaps, want) || p.ID != "" || p.Plan.Partial {
 		t.Errorf("planned: %+v", p.Plan)
@@ -225,7 +225,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 
 // Progress depends on the number of deliveries, which may be distributed unevenly over time.
 func TestProgressCountsDeliveries(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
 	for i := range byte(5) { // one per minute, with a pause of five hours
 		if i == 3 {
@@ -234,7 +234,7 @@ func TestProgressCountsDeliveries(t *testing.T) {
 		b.Report(b.Accept(i, "ann@client.test", 1000, "bob@example.test"), ok)
 	}
 	b.Now = b.Now.Add(9 * time.Minute)
-	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: boundarytest.Start - 3_600_000})
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start - 3_600_000})
 	c := newClient(t, b)
 	for i, want := range []float64{0.2, 0.4, 0.6, 0.8, 1} {
 		b.Must(command.KindAdvance, command.Advance{Request: 1, Rows: 1})

@@ -11,7 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // heldDelivery is a delivery in the Safety Net, with the disk space that is counted for it.

@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -28,11 +28,11 @@ func moment(text string) api.Moment {
 
 func at(t mail.Time) api.Moment { return moment(t.String()) }
 
-func newServer(b *boundarytest.Boundary) *Server {
+func newServer(b *admintest.Boundary) *Server {
 	return New(Config{State: b, Proposer: b, Contents: b, Host: b, Boundary: b, CA: b, Logger: hclog.NewNullLogger()})
 }
 
-func newClient(t *testing.T, b *boundarytest.Boundary) *api.Client {
+func newClient(t *testing.T, b *admintest.Boundary) *api.Client {
 	t.Helper()
 	return clientOf(t, newServer(b))
 }
@@ -80,7 +80,7 @@ func (r *statusRecorder) WriteHeader(status int) {
 
 // A member may lag behind when a client asks for an object that was created a moment ago.
 func TestMissingObjectIsSearchedInCurrentState(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	s := newServer(b)
 	s.CatchUp = func(context.Context) error {
 		b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:25"}}})
@@ -93,7 +93,7 @@ func TestMissingObjectIsSearchedInCurrentState(t *testing.T) {
 }
 
 func TestMissingObjectIsUncertainWithoutQuorum(t *testing.T) {
-	s := newServer(boundarytest.New(t))
+	s := newServer(admintest.New(t))
 	s.CatchUp = func(context.Context) error { return context.DeadlineExceeded }
 	err := clientOf(t, s).Get(t.Context(), "/v1/messages/"+(mail.ID{}).String(), nil, nil)
 	if p := (*api.Problem)(nil); !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable {
@@ -102,8 +102,8 @@ func TestMissingObjectIsUncertainWithoutQuorum(t *testing.T) {
 }
 
 func TestParametersThatPreventMailAreReported(t *testing.T) {
-	b := boundarytest.New(t)
-	b.Must(command.KindMemberSet, command.MemberSet{Member: boundarytest.M3, Says: &tables.Says{SMTP: "127.0.0.1:2525", Site: "south"}})
+	b := admintest.New(t)
+	b.Must(command.KindMemberSet, command.MemberSet{Member: admintest.M3, Says: &tables.Says{SMTP: "127.0.0.1:2525", Site: "south"}})
 	c := newClient(t, b)
 	for preference, want := range map[string]string{"remote-only": "", "local-only": "m3 will accept no mail"} {
 		order := api.ParameterOrder{Set: map[string]string{"shadow-message-preference": preference}}

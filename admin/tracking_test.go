@@ -8,18 +8,18 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 
 	"github.com/hashicorp/go-hclog"
 )
 
 func TestSearchesInTrackingRecordsAreLogged(t *testing.T) {
 	var out bytes.Buffer
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	s := newServer(b)
 	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true, Level: hclog.Error})
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) {
@@ -43,7 +43,7 @@ func TestSearchesInTrackingRecordsAreLogged(t *testing.T) {
 }
 
 func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) {
@@ -64,7 +64,7 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 }
 
 func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) { return found, nil }
 	b.Must(command.KindUseFormat, command.UseFormat{Format: tables.FormatUse})
@@ -78,7 +78,7 @@ func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
 
 // Programs such as jq cannot iterate over null.
 func TestTrackedMessagesHaveNoNullLists(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) { return found, nil }
 	if found := get[api.Tracked](t, clientOf(t, s), "/v1/tracking"); found.Items == nil {

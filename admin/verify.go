@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // InventoryFunc returns a folder of each message that a mailbox in a copy has, by queue id. It includes all

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Clock provides the two times that the package needs.

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // agreement is the largest difference between clocks that agree.

@@ -9,7 +9,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // HandleLease answers a lease request from another member.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // requestLease sends a request to n in the name of a member.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // epoch is a period in which this member knows the same leader.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // LeaseMax is the longest lease. A new leader does not know the leases of the previous one,

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 const second = time.Second

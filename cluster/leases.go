@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // withMargin returns how long the leader waits for the end of a lease. The clocks of two

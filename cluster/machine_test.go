@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Kinds of entries of the test machine. The body has one or two numbers.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Bootstrap creates the first configuration of a new boundary.

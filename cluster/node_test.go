@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {

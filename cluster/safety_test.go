@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // declareMembers declares members down and up, like the leader's duties in package leader.

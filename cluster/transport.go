@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // guardedTransport is the transport that Raft uses. For each peer, it records when the last

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // answering is a transport. Its peers answer in a given term.

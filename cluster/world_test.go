@@ -16,7 +16,7 @@ import (
 
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // world is a boundary in one process and in virtual time. Disks are in memory, the network

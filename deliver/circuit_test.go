@@ -3,7 +3,7 @@ package deliver
 import (
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestUnassignedMaildirIsReportedUntilMailIsDelivered(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Job is one message for one destination, with the recipients that are due. If it has

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/deliver/dsn"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // addNotices queues a message with pending notices of all kinds.

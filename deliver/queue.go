@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Queue is the due work of this member.

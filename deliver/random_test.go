@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Servers, the lease and reports fail at random for a while. In the end each recipient has exactly

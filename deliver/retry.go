@@ -4,7 +4,7 @@ import (
 	"hash/fnv"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // schedule has the waits after the first failed attempt, the second, and so on. The last one

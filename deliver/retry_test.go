@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func wantAbout(t *testing.T, got, want time.Duration) {

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestRefusalsThatBlameTheServer(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"io"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Transport hands messages over to a kind of destination. It returns one answer for each

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 type fakeProber struct{ Transport }

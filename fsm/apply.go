@@ -9,7 +9,7 @@ import (
 	"mailraft/fsm/queue"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
 )

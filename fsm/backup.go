@@ -8,7 +8,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // WriteBackup writes the state in the format of a snapshot, but without the private

@@ -3,7 +3,7 @@ package fsm
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // changeCA applies CAChange.

@@ -10,11 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // checkCoverage compares the sums of the Safety Net with a full count. After a restart and after a

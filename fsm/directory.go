@@ -3,10 +3,10 @@ package fsm
 import (
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // changeDirectory applies Directory: it removes and writes objects, all or none. New

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"strings"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Objects that are in use are removed only if the command forces it. The administrator gets a

@@ -9,7 +9,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // dump shows a part of the state: a message by name, or a table.

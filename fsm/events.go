@@ -6,7 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // recordEvents writes the events that the present entry has caused into one row. Most of them are

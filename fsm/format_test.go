@@ -6,9 +6,9 @@ import (
 	"os"
 	"testing"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 
 	"github.com/hashicorp/raft"
 )

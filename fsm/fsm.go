@@ -7,7 +7,7 @@ import (
 
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 
 	"github.com/hashicorp/go-hclog"

@@ -6,7 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // addToken applies TokenAdd. It also removes expired tokens.

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2/vfs"

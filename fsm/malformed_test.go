@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
 )

@@ -10,7 +10,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // setParameters applies Configure. It sets all of the parameters, or none.

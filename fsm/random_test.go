@@ -12,12 +12,12 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // world creates random commands, including absurd ones, and remembers what was

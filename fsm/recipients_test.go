@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // recipientAnswers records answers: recipients accept ADDRESS…; recipients refuse ADDRESS…;

@@ -5,8 +5,8 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Malformed submissions are refused before anything else is checked.

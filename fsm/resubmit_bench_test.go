@@ -11,7 +11,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2/vfs"

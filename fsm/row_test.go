@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Values that a row omits are restored when it is read, and rows that omit nothing

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what the scripts put out into them")

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // tables.Starts never hides due work, whatever happens to the queues.

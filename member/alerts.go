@@ -13,8 +13,8 @@ import (
 	"mailraft/admin"
 	"mailraft/admin/api"
 	"mailraft/deliver"
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/member/queue"
 

@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/backup"
 	"mailraft/fsm/command"
 	"mailraft/internal/ledger"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/recovery"
+	"mailraft/store/backup"
 )
 
 // oneWithMail returns a boundary with one member, which has delivered some messages

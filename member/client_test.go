@@ -17,7 +17,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 )
 

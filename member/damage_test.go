@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/store/raftlog"

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 

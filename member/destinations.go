@@ -9,9 +9,9 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/deliver"
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // describeDeliveries returns the destinations to which this member delivers at present, and those that

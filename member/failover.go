@@ -10,7 +10,7 @@ import (
 	"mailraft/cluster/leader"
 	"mailraft/cluster/pki"
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/resubmit"
 )
 

@@ -17,7 +17,7 @@ import (
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 var rewrite = flag.Bool("rewrite", false, "create the data directory for this format, if it does not exist yet")

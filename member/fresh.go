@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"mailraft/cluster"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // leaderRetry is how long a member waits before it asks for the leader again.

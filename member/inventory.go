@@ -10,7 +10,7 @@ import (
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/maildir"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // readInventory returns a folder of each message that a mailbox in a copy has, by queue id. It includes all

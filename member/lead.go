@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // TransferLeader makes another member the leader: the given one, or the one with the

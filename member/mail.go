@@ -10,7 +10,7 @@ import (
 	"mailraft/deliver/maildir"
 	"mailraft/deliver/remote"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"

@@ -20,7 +20,7 @@ import (
 	"mailraft/deliver/callout"
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/mx"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/member/boundary"
 	"mailraft/member/config"

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/milter"
 )
 

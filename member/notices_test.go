@@ -18,7 +18,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 )
 

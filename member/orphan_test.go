@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // sweep deletes old content on all members, as if the time were later by ahead.

@@ -10,7 +10,7 @@ import (
 
 	"mailraft/deliver/mx"
 	"mailraft/deliver/remote"
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // newTransport returns the transport for SMTP and LMTP.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 )
 
 // Next hops get their settings by address, and hosts of the boundary are recognised.

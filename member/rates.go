@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"mailraft/cluster"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/rates"
 )

@@ -8,10 +8,10 @@ import (
 
 	"mailraft/deliver/callout"
 	"mailraft/deliver/remote"
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/member/queue"
 )
 

@@ -11,11 +11,11 @@ import (
 	"testing"
 
 	"mailraft/deliver/callout"
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // mailboxes is an LMTP server that knows some recipients, and stores no mail.

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"mailraft/fsm/command"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Each reason why a member cannot accept mail has its own reply.

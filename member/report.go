@@ -9,8 +9,8 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/status"
-	"mailraft/limit"
-	"mailraft/mail"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 	"mailraft/member/queue"
 	"mailraft/smtpd/milter"
 )

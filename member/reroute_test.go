@@ -4,9 +4,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // Mail waits for a mailbox that moves, and for one that is removed by mistake. It arrives

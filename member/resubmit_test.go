@@ -11,7 +11,7 @@ import (
 	"mailraft/deliver"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/queue"
 )
 

@@ -16,7 +16,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/cluster"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/queue"
 	"mailraft/member/tracker"

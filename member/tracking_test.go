@@ -11,7 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/smtpd/handover"
 )

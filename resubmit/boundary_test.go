@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // testBoundary implements Boundary in memory. Its members report to a Manager how they

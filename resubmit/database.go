@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // State is the part of the replicated state that a Manager needs, at one moment.

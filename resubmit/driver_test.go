@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // testRequests implements Requests in memory.

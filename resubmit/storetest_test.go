@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // testSite is a boundary whose members run a real Watch. Its copies answer, and treat test

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The pause between two tests of an active copy doubles, so that strangers cannot cause many test messages.

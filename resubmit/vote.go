@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // vote is the finding of one member about one copy. Its times are those of the

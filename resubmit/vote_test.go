@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // All members report suddenly that a copy has been failing for a day.

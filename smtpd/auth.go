@@ -11,8 +11,8 @@ import (
 
 	"github.com/emersion/go-sasl"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 	"mailraft/smtpd/wire"
 )

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // discard is a queue that discards everything.

@@ -5,8 +5,8 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // go-smtp has already decoded the parameters of RFC 3461, and has checked the values of

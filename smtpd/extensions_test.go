@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Many clients declare SMTPUTF8 and 8BITMIME without need. Their mail must still reach

@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 )
 
@@ -265,12 +265,12 @@ func (p *peer) reply() string {
 	}
 }
 
-// checkKnown fails the test if a reply is not in mail/reply. The replies to EHLO and HELO
+// checkKnown fails the test if a reply is not in internal/mail/reply. The replies to EHLO and HELO
 // are not in it.
 func (p *peer) checkKnown(line string) {
 	line = strings.TrimRight(line, "\r\n")
 	if _, ok := reply.Find(line); !ok && !helloReply.MatchString(line) && !strings.HasSuffix(line, milterReply) {
-		p.t.Errorf("this reply is not in mail/reply: %s", line)
+		p.t.Errorf("this reply is not in internal/mail/reply: %s", line)
 	}
 }
 

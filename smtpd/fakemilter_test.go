@@ -13,7 +13,7 @@ import (
 )
 
 // milterReply ends the replies that scripts make milters give. These are not in
-// mail/reply.
+// internal/mail/reply.
 const milterReply = " (filter)"
 
 // fakeMilter is a mail filter that follows rules and records the commands that it

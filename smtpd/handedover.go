@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/handover"
 	"mailraft/smtpd/milter"
 	"mailraft/smtpd/users"

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
 )
 

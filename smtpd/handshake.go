@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/limit"
+	"mailraft/internal/limit"
 	"mailraft/smtpd/wire"
 )
 

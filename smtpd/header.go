@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // fieldMax limits the value of a field, because mail.Fields are part of the log entry.

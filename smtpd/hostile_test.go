@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // hostile is the connection of a client that sends an initial text, and then repeats

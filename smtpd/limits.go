@@ -7,9 +7,9 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/limit"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/wire"
 )
 

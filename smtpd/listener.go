@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/milter"
 	"mailraft/smtpd/wire"
 )

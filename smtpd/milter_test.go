@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/users"
 )
 

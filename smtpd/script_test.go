@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/limit"
-	"mailraft/mail"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/wire"
 )
 

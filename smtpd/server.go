@@ -13,8 +13,8 @@ import (
 	"github.com/emersion/go-smtp"
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/limit"
-	"mailraft/mail"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/handover"
 	"mailraft/smtpd/wire"
 )

@@ -17,7 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 // TestMain checks that all servers have ended their goroutines.

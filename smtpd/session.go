@@ -6,8 +6,8 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
 	"mailraft/smtpd/wire"
 )

@@ -14,7 +14,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/remote"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/wire"
 )
 

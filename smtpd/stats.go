@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/limit"
+	"mailraft/internal/limit"
 )
 
 // Reject is a kind of negative reply. Stage is the command in lower case, or one of

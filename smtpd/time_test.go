@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/limit"
-	"mailraft/mail/reply"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail/reply"
 )
 
 // pipes is a listener for in-memory connections, which work with virtual time.

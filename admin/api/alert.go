@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Alert is a report about the health of the boundary that was sent to the administrators.
 type Alert struct {

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Headline names the worst fault of the boundary in one sentence, or says that mail flows.
 type Headline struct {

@@ -2,7 +2,7 @@ package api
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // CAInfo is the reply of GET /v1/ca.

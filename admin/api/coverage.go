@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // CoverageList is the reply to a request for the coverage of all databases.
 type CoverageList struct {

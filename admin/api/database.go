@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Database describes a mailbox database.

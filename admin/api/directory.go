@@ -1,9 +1,9 @@
 package api
 
 import (
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // The objects of the directory and the copies of databases have the same JSON in the API and

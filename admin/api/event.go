@@ -2,7 +2,7 @@ package api
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // BoundaryEvent is something that happened to the boundary, or that an administrator did. The

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // FilterNames are the query parameters that select messages. They are the same in all

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Flow shows where mail comes from and goes to at this moment.
 type Flow struct {

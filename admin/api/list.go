@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // One is the reply to a request for one object.
 type One[T any] struct {

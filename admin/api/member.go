@@ -2,7 +2,7 @@ package api
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // MemberInfo describes a member.

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // MemberStatus describes the state of the member that replies.
 type MemberStatus struct {

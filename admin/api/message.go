@@ -2,7 +2,7 @@ package api
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Message describes a message.

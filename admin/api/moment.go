@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Moment is a point in time as people write it: in RFC 3339, or as the time that has passed

@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Queue has the messages for one destination.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Replication tells how well a passive copy follows the active one.

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Request describes a resubmit request. The counts do not include its shadow requests.
 type Request struct {

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Delivery is one delivery in the Safety Net that can be repeated.
 type Delivery struct {

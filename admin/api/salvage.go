@@ -2,7 +2,7 @@ package api
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // SalvageOrder describes a data directory that is out of use, and its undelivered messages.

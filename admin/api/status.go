@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Status is the reply of GET /v1/status.

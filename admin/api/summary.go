@@ -6,7 +6,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // WriteSummary writes the headline, the answers to the three questions, the remedies, and the health with

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // TrackingQuery selects messages in the tracking records. Empty fields select all. Case

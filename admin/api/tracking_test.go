@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Without an error, a typing mistake looks as if there was no mail.

@@ -1,6 +1,6 @@
 package api
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // MailboxCheck compares the deliveries to a mailbox that are in the Safety Net with what a copy has. The list
 // ends early if ten mailboxes in a row cannot be read.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // throughOptions are the times up to which an administrator may say that a copy is complete.

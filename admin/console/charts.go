@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // chart shows one value of the last hour. The browser gets the numbers too, so that it can show each minute.

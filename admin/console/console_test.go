@@ -20,7 +20,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // fakeMember answers requests of the API with fixed documents, and remembers the changes.

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // planQueue suspends, resumes or retries a queue.

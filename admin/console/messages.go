@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // messagesPage has the results of a search, the newest first.

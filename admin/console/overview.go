@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // overview answers whether mail flows, and shows what to do if it does not.

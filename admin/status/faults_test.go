@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The headline must name the fault, and the first remedy must be what an experienced administrator would
@@ -18,62 +18,62 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, c := range []struct {
 		fault    string
-		do       func(*boundarytest.Boundary)
+		do       func(*admintest.Boundary)
 		value    string
 		headline string
 		on       string
 		command  string
 	}{
-		{"a member was killed", func(b *boundarytest.Boundary) {
-			b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 8_000}
+		{"a member was killed", func(b *admintest.Boundary) {
+			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, api.ValueWarn, "Member m3 is down. Mail still flows, but no other member may fail.", "mx3.test", "systemctl restart mailraft"},
-		{"a disk is full", func(b *boundarytest.Boundary) {
+		{"a disk is full", func(b *admintest.Boundary) {
 			b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB", Command: "df -h /var/lib/mailraft"},
 				{Name: "pressure", Reason: "back pressure is high: disk: 524288000 bytes are free, high begins below 1073741824", Command: listQueues}}
 			b.Member.Pressure = api.Pressure{Level: api.PressureHigh, Resources: []api.Resource{{Name: "disk", Value: 500 << 20, Level: api.PressureHigh, Medium: 2 << 30, High: 1 << 30}}}
 		}, api.ValueWarn, "m1 accepts no mail, because its disk is full. m2 and m3 still do.", "mx1.test", "df -h"},
-		{"the disk of another member is full", func(b *boundarytest.Boundary) {
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{boundarytest.M2: {Refusal: "disk: 524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}
+		{"the disk of another member is full", func(b *admintest.Boundary) {
+			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M2: {Refusal: "disk: 524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}
 		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", "df -h"},
-		{"a mailbox server accepts connections, but hangs", func(b *boundarytest.Boundary) {
+		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
 			b.Member.Unusable = []api.Unusable{{Name: "DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
 		}, api.ValueNo, "DB1 has accepted no mail for 20m: 451 4.4.2 no answer for 5m", "127.0.0.1", "systemctl restart dovecot"},
-		{"the only mailbox server does not answer", func(b *boundarytest.Boundary) { b.SetHealth("DB1", "a", false) },
+		{"the only mailbox server does not answer", func(b *admintest.Boundary) { b.SetHealth("DB1", "a", false) },
 			api.ValueNo, "DB1 gets no mail, because its only server 127.0.0.1 does not answer.", "127.0.0.1", "systemctl restart dovecot"},
-		{"a certificate has expired", func(b *boundarytest.Boundary) {
+		{"a certificate has expired", func(b *admintest.Boundary) {
 			b.Member.SMTPCerts = []api.Certificate{{File: "/etc/mailraft/mx.pem", NotBefore: b.Now.Add(-91 * day), NotAfter: b.Now.Add(-day)}}
 		}, api.ValueWarn, "The SMTP certificate of m1 has expired. Clients that check it send no mail.", "mx1.test", "certbot renew"},
-		{"the certificate of another member has expired", func(b *boundarytest.Boundary) {
+		{"the certificate of another member has expired", func(b *admintest.Boundary) {
 			m2 := api.MemberStatus{Name: "m2", SMTPCerts: []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-day)}}}
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{boundarytest.M2: {Problems: ProblemsOf(&m2, "mx2.test", b.Now)}}
+			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M2: {Problems: ProblemsOf(&m2, "mx2.test", b.Now)}}
 		}, api.ValueWarn, "The SMTP certificate of m2 has expired. Clients that check it send no mail.", "mx2.test", "certbot renew"},
-		{"a majority is lost", func(b *boundarytest.Boundary) {
+		{"a majority is lost", func(b *admintest.Boundary) {
 			b.Member.Leader, b.Member.Peers, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
-			b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M2: 75_000, boundarytest.M3: 90_000}
+			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
 		}, api.ValueNo, "Mail has stopped: m1 cannot reach m2 or m3, and needs one of them.", "mx2.test", "systemctl restart mailraft"},
-		{"a clock is wrong", func(b *boundarytest.Boundary) { b.Member.Peers[1].ClockOffset = 3 * 24 * 3600 * 1000 },
+		{"a clock is wrong", func(b *admintest.Boundary) { b.Member.Peers[1].ClockOffset = 3 * 24 * 3600 * 1000 },
 			api.ValueWarn, "The clock of m3 is wrong by 3d. Mail flows, because the other clocks agree.", "mx3.test", "timedatectl"},
-		{"a queue was suspended and forgotten", func(b *boundarytest.Boundary) {
+		{"a queue was suspended and forgotten", func(b *admintest.Boundary) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true, By: "anna", Reason: "storage upgrade"})
 			b.Pass(3 * day)
 		}, api.ValueNo, "The queue db/DB1 has been suspended for 3d by anna, and mail waits: storage upgrade.", "", "mailraft queue resume db/DB1"},
-		{"a next hop refuses mail", func(b *boundarytest.Boundary) {
+		{"a next hop refuses mail", func(b *admintest.Boundary) {
 			b.Member.Unusable = []api.Unusable{{Name: "smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
 		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
-		{"a database has no healthy copy", func(b *boundarytest.Boundary) {
+		{"a database has no healthy copy", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB2", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2.test:24"}}})
 			b.SetHealth("DB2", "a", false)
 			b.SetHealth("DB2", "b", false)
 		}, api.ValueWarn, "DB2 gets no mail, because none of its copies answers: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},
-		{"a disk has damaged content", func(b *boundarytest.Boundary) {
+		{"a disk has damaged content", func(b *admintest.Boundary) {
 			b.Member.Refill = api.Refill{Damaged: 2, Repaired: 2}
 			b.Member.Scrub = api.Scrub{Found: 2, LastFound: "content 12: wrong checksum", LastAt: b.Now.Add(-time.Hour)}
 		}, api.ValueWarn, "The disk of m1 has damaged stored messages. All of them were replaced from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
-			b := boundarytest.New(t)
+			b := admintest.New(t)
 			c.do(b)
 			st := currentStatus(t, b)
 			if want := (api.Headline{Value: c.value, Text: c.headline}); st.Headline != want {
@@ -91,9 +91,9 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 
 // A remedy that may lose mail is the last one.
 func TestDangerousRemedyIsLast(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Member.Leader = 0
-	b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M2: 75_000, boundarytest.M3: 90_000}
+	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
 	b.Member.Faults = []string{"a", "b", "c"}
 	st := currentStatus(t, b)
 	for i, a := range st.Actions {
@@ -105,9 +105,9 @@ func TestDangerousRemedyIsLast(t *testing.T) {
 
 // If there are many problems, each of them has its most likely remedy in the status.
 func TestEachProblemHasRemedy(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.SetHealth("DB1", "a", false)
-	b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 8_000}
+	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 	b.Member.SMTPCerts = []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-time.Hour)}}
 	b.Member.Peers[0].ClockOffset = 60_000
 	var commands []string
@@ -137,12 +137,12 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 
 // Without a leader, a member knows only its own connections and an old state.
 func TestOldStateIsNotReportedAsPresent(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	b.SetHealth("DB1", "a", false)
-	b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M2, Term: 1})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1})
 	b.Member.Leader, b.Member.StateAge = 0, 60_000
-	b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 75_000}
+	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	b.Member.Silent = b.Member.Away
 	st := currentStatus(t, b)
 	for _, text := range st.Reasons {
@@ -167,7 +167,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 }
 
 func TestAnswerSaysSinceWhenItHolds(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	r := newReporter(b)
 	since := func() mail.Time {
 		v := b.View()

@@ -5,14 +5,14 @@ import (
 	"reflect"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestFlow(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	report := func(m mail.MemberID, accepting float64, out ...api.Outflow) {
 		if b.Member.Reports == nil {
 			b.Member.Reports = map[mail.MemberID]api.MemberReport{}
@@ -39,7 +39,7 @@ func TestFlow(t *testing.T) {
 		{"its health check fails", func() { report(1, 0); b.SetHealth("DB1", "a", false) }, []api.Outflow{db1(0, "down", "connection refused")}},
 		{"healthy again", func() { b.SetHealth("DB1", "a", true) }, []api.Outflow{db1(0, "up", "")}},
 		{"mail is sent again", func() {
-			b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: boundarytest.Start})
+			b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start})
 			report(1, 0, api.Outflow{Queue: "resubmit/DB1", Rate: 700})
 		}, []api.Outflow{db1(0, "up", ""), {Queue: "resubmit/DB1", Rate: 700, State: "again", Note: "request 1"}}},
 		{"suspended", func() { report(1, 0); b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true}) }, []api.Outflow{db1(0, "suspended", "")}},
@@ -53,9 +53,9 @@ func TestFlow(t *testing.T) {
 }
 
 func TestFlowOfMembers(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Member.Reports = map[mail.MemberID]api.MemberReport{1: {Accepting: 20.04, DiskFree: 5, DiskTotal: 7, Sessions: 3}, 2: {Refusal: "disk: full"}}
-	b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M3, Term: 1})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	st := currentStatus(t, b)
 	want := []api.Inflow{{Member: "m1", Rate: 20, State: "up"}, {Member: "m2", State: "stopped"}, {Member: "m3", State: "down"}}
 	if !reflect.DeepEqual(st.Flow.In, want) {

@@ -6,10 +6,10 @@ import (
 	"net/http/httptest"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -23,7 +23,7 @@ func fetch(h http.Handler, path string) (int, string) {
 }
 
 func TestHealth(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	h := newReporter(b).Health()
 	bad := api.Check{Name: "disk", Reason: "1 GiB free, below 2 GiB"}
@@ -52,7 +52,7 @@ func TestHealth(t *testing.T) {
 }
 
 func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	r := newReporter(b)
 	r.CatchUp = func(context.Context) error { return context.DeadlineExceeded }
@@ -63,11 +63,11 @@ func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
 	}
 }
 
-func newReporter(b *boundarytest.Boundary) *Reporter {
+func newReporter(b *admintest.Boundary) *Reporter {
 	return &Reporter{State: b, Host: b, CA: b, Logger: hclog.NewNullLogger()}
 }
 
-func currentStatus(t *testing.T, b *boundarytest.Boundary) api.Status {
+func currentStatus(t *testing.T, b *admintest.Boundary) api.Status {
 	v := b.View()
 	defer v.Close()
 	return newReporter(b).Status(t.Context(), v)
@@ -75,7 +75,7 @@ func currentStatus(t *testing.T, b *boundarytest.Boundary) api.Status {
 
 // A web page can make its own name lead to our address, and read what the browser gets.
 func TestMetricsAreServedOnlyForOwnNames(t *testing.T) {
-	r := newReporter(boundarytest.New(t))
+	r := newReporter(admintest.New(t))
 	r.Names = []string{"m1.example.org"}
 	h := r.Health()
 	for _, c := range []struct {

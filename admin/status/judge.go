@@ -8,7 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // problem is a fault of the boundary with its remedies.

@@ -6,15 +6,15 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestHealthJudgement(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	for _, tt := range []struct {
 		name string
 		do   func()
@@ -49,8 +49,8 @@ func TestHealthJudgement(t *testing.T) {
 		{"all clocks were ahead", func() { b.Member.TimeAhead = 3600 * 1000 }, "degraded"},
 		{"and time has caught up", func() { b.Member.TimeAhead = 0 }, "healthy"},
 		{"the leader is silent", func() { b.Member.Peers, b.Member.TimeTrusted = nil, false }, "degraded"},
-		{"one member down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M3, Term: 1}) }, "degraded"},
-		{"two members down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: boundarytest.M2, Term: 1}) }, "critical"},
+		{"one member down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1}) }, "degraded"},
+		{"two members down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1}) }, "critical"},
 		{"no leader", func() { b.Member.Leader = 0 }, "critical"},
 	} {
 		tt.do()
@@ -64,57 +64,57 @@ func TestAnswers(t *testing.T) {
 	full := api.Check{Name: "disk", Reason: "1 GiB free", Command: "df -h /data"}
 	refuses := api.MemberReport{Refusal: "disk: 1 GiB free"}
 	reports := func(m1, m2, m3 api.MemberReport) map[mail.MemberID]api.MemberReport {
-		return map[mail.MemberID]api.MemberReport{boundarytest.M1: m1, boundarytest.M2: m2, boundarytest.M3: m3}
+		return map[mail.MemberID]api.MemberReport{admintest.M1: m1, admintest.M2: m2, admintest.M3: m3}
 	}
 	ready := api.MemberReport{}
 	for _, tt := range []struct {
 		name      string
-		do        func(*boundarytest.Boundary)
+		do        func(*admintest.Boundary)
 		health    string
 		accepted  string
 		delivered string
 		protected string
 	}{
-		{"healthy", func(*boundarytest.Boundary) {}, "healthy", "Yes", "Yes", "Yes"},
-		{"this member refuses mail", func(b *boundarytest.Boundary) { b.Checks[1] = full }, "degraded", "Yes, but not on m1", "Yes", "Yes"},
-		{"another member refuses mail", func(b *boundarytest.Boundary) { b.Member.Reports = reports(ready, refuses, ready) }, "degraded", "Yes, but not on m2", "Yes", "Yes"},
-		{"all members refuse mail", func(b *boundarytest.Boundary) {
+		{"healthy", func(*admintest.Boundary) {}, "healthy", "Yes", "Yes", "Yes"},
+		{"this member refuses mail", func(b *admintest.Boundary) { b.Checks[1] = full }, "degraded", "Yes, but not on m1", "Yes", "Yes"},
+		{"another member refuses mail", func(b *admintest.Boundary) { b.Member.Reports = reports(ready, refuses, ready) }, "degraded", "Yes, but not on m2", "Yes", "Yes"},
+		{"all members refuse mail", func(b *admintest.Boundary) {
 			b.Checks[1] = full
 			b.Member.Reports = reports(refuses, refuses, refuses)
 		}, "critical", "No", "Yes", "Yes"},
-		{"all members have a closed listener", func(b *boundarytest.Boundary) {
+		{"all members have a closed listener", func(b *admintest.Boundary) {
 			closed := api.MemberReport{Refusal: "SMTP listener :25 is closed"}
 			b.Member.Reports = reports(closed, closed, closed)
 		}, "critical", "No", "Yes", "Yes"},
-		{"the leader has failed, but is not known to be down", func(b *boundarytest.Boundary) {
-			b.Member.Leader, b.Member.Peers, b.Checks[0] = boundarytest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
-			b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 8_000}
+		{"the leader has failed, but is not known to be down", func(b *admintest.Boundary) {
+			b.Member.Leader, b.Member.Peers, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
+			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, "critical", "No", "Yes", "Yes, but"},
-		{"the leader has failed, and another member reports it", func(b *boundarytest.Boundary) {
+		{"the leader has failed, and another member reports it", func(b *admintest.Boundary) {
 			noQuorum := api.MemberReport{Refusal: "quorum: no lease"}
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{boundarytest.M1: noQuorum, boundarytest.M3: noQuorum}
+			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
 		}, "critical", "No", "Yes", "Yes"},
-		{"one database is dead, and the other one is suspended", func(b *boundarytest.Boundary) {
+		{"one database is dead, and the other one is suspended", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx2.test:24"}}})
 			b.SetHealth("DB1", "a", true)
 			b.SetHealth("DB2", "a", false)
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 		}, "critical", "Yes", "No", "Yes"},
-		{"a member is silent", func(b *boundarytest.Boundary) {
-			b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 75_000}
+		{"a member is silent", func(b *admintest.Boundary) {
+			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 		}, "degraded", "Yes", "Yes", "Yes, but"},
-		{"two members are silent, and there is no leader", func(b *boundarytest.Boundary) {
+		{"two members are silent, and there is no leader", func(b *admintest.Boundary) {
 			b.Member.Leader, b.Member.StateAge = 0, 80_000
-			b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M2: 75_000, boundarytest.M3: 75_000}
+			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
 		}, "critical", "No", "No", "Yes, but"},
-		{"a message is overdue", func(b *boundarytest.Boundary) {
+		{"a message is overdue", func(b *admintest.Boundary) {
 			b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 			b.Pass(overdueMax)
 		}, "critical", "Yes", "No", "Yes"},
-		{"a stranger takes no mail", func(b *boundarytest.Boundary) { b.Member.Unusable = []api.Unusable{{Name: "mx:example.org"}} }, "degraded", "Yes", "Yes", "Yes"},
+		{"a stranger takes no mail", func(b *admintest.Boundary) { b.Member.Unusable = []api.Unusable{{Name: "mx:example.org"}} }, "degraded", "Yes", "Yes", "Yes"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			b := boundarytest.New(t)
+			b := admintest.New(t)
 			tt.do(b)
 			st := currentStatus(t, b)
 			if st.Health != tt.health {
@@ -130,8 +130,8 @@ func TestAnswers(t *testing.T) {
 }
 
 func TestSilentMemberIsNamed(t *testing.T) {
-	b := boundarytest.New(t)
-	b.Member.Away = map[mail.MemberID]mail.Duration{boundarytest.M3: 75_000}
+	b := admintest.New(t)
+	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	st := currentStatus(t, b)
 	if !slices.Contains(st.Reasons, "m3: no answer for 1m15s") {
 		t.Errorf("reasons: %q", st.Reasons)
@@ -142,13 +142,13 @@ func TestSilentMemberIsNamed(t *testing.T) {
 }
 
 func TestNoticesAboutMembersAreReported(t *testing.T) {
-	b := boundarytest.New(t)
-	b.Member.Notices = []api.Notice{{Member: boundarytest.M3, Name: "m3", Text: "does not vote until it has caught up"}}
+	b := admintest.New(t)
+	b.Member.Notices = []api.Notice{{Member: admintest.M3, Name: "m3", Text: "does not vote until it has caught up"}}
 	st := currentStatus(t, b)
 	if st.Health != "degraded" || !slices.Contains(st.Reasons, "m3: does not vote until it has caught up") {
 		t.Errorf("%s, reasons: %q", st.Health, st.Reasons)
 	}
-	if i := slices.IndexFunc(st.Members, func(m api.MemberInfo) bool { return m.ID == boundarytest.M3 }); len(st.Members[i].Notices) != 1 {
+	if i := slices.IndexFunc(st.Members, func(m api.MemberInfo) bool { return m.ID == admintest.M3 }); len(st.Members[i].Notices) != 1 {
 		t.Errorf("the member has %d notices", len(st.Members[i].Notices))
 	}
 }
@@ -161,7 +161,7 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 	}{{2, false}, {3, true}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.up + 1, VotersUp: c.up},
 			Members: []api.MemberInfo{{Name: "m1", State: "up", Role: "leader"}, {Name: "m2", State: "down", Role: "voter"}},
-			Member:  api.MemberStatus{Leader: boundarytest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
+			Member:  api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
 		judge(&st, facts{minVoters: 3})
 		remove := func(a api.Action) bool { return a.Command == "mailraft boundary remove m2" }
 		if slices.ContainsFunc(st.Actions, remove) != c.want {
@@ -176,7 +176,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 		want        string
 	}{{3, 3, ""}, {2, 3, "2 voters, fewer than min-voters (3)"}, {1, 3, "UNPROTECTED: one voter"}, {1, 1, ""}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.voters, VotersUp: c.voters, Tolerance: (c.voters - 1) / 2},
-			Member: api.MemberStatus{Leader: boundarytest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
+			Member: api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
 		judge(&st, facts{minVoters: c.min})
 		if text := strings.Join(st.Reasons, "; "); (c.want == "") != (st.Health == "healthy") || !strings.Contains(text, c.want) {
 			t.Errorf("%d voters of %d: %s, %s", c.voters, c.min, st.Health, text)
@@ -188,7 +188,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 }
 
 func TestDatabaseJudgement(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	stop := func(op string, copies ...tables.Copy) {
 		b.Must(command.KindDatabase, command.DatabaseChange{Op: op, Name: "DB1", Copies: copies, Reason: "upgrade"})

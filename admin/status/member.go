@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Problems of a member that are reported only after some time, or some time in advance.

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // memory knows since when the answers hold. After a start, this is unknown until an answer changes.

@@ -9,7 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/prometheus/client_golang/prometheus"
 )

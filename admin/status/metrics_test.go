@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/fsm/command"
-	"mailraft/internal/boundarytest"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -14,10 +14,10 @@ import (
 )
 
 func TestMetrics(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	b.SetHealth("DB1", "a", true)
-	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: boundarytest.Start})
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start})
 	extra := prometheus.NewCounter(prometheus.CounterOpts{Name: "mailraft_smtp_received_messages_total", Help: "x"})
 	extra.Add(5)
 	s := newReporter(b)
@@ -67,7 +67,7 @@ func TestMetricsIncludeRaftLibrary(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	s := newReporter(b)
 	s.Metrics = []prometheus.Collector{sink}
 

@@ -8,7 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A scan reads every active message, which takes microseconds per message. Programs request the status and the

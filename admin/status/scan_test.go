@@ -5,11 +5,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/internal/boundarytest"
+	"mailraft/admin/admintest"
 )
 
 func TestScanIsBounded(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.AcceptSamples()
 	v := b.View()
 	defer v.Close()
@@ -49,7 +49,7 @@ func TestScansUseLittleProcessorTime(t *testing.T) {
 }
 
 func TestOnlyLongQueueIsNotCountedForEachStatus(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	for _, long := range []bool{false, true} {
 		var s scans
 		v := b.View()

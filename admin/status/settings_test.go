@@ -4,9 +4,9 @@ import (
 	"slices"
 	"testing"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestDifferentSettings(t *testing.T) {
@@ -23,8 +23,8 @@ func TestDifferentSettings(t *testing.T) {
 		{"a value", settings("1/s"), settings("2/s"), settings("1/s"), []string{"the members have different settings: rate is 1/s on m1, m3, and 2/s on m2"}},
 		{"an item", settings("1/s", "a", "b"), settings("1/s", "b"), settings("1/s", "b"), []string{"the members have different settings: networks lacks a on m2, m3"}},
 	} {
-		b := boundarytest.New(t)
-		b.Member.Reports = map[mail.MemberID]api.MemberReport{boundarytest.M1: c.m1, boundarytest.M2: c.m2, boundarytest.M3: c.m3}
+		b := admintest.New(t)
+		b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: c.m1, admintest.M2: c.m2, admintest.M3: c.m3}
 		if got := currentStatus(t, b).Reasons; !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
@@ -33,11 +33,11 @@ func TestDifferentSettings(t *testing.T) {
 
 // The status of each member has the problems of all members, and each problem once.
 func TestProblemsOfOthers(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	b.Member.Faults = []string{"a file is missing"}
 	self := []string{"m1: a file is missing"}
 	b.Member.FrontendProblems = []string{"front end f1: all SMTP sessions are in use"}
-	b.Member.Reports = map[mail.MemberID]api.MemberReport{boundarytest.M1: {Problems: []api.MemberProblem{{Text: self[0]}}}, boundarytest.M2: {Problems: []api.MemberProblem{{Text: "m2: its certificate expires"}}}}
+	b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: {Problems: []api.MemberProblem{{Text: self[0]}}}, admintest.M2: {Problems: []api.MemberProblem{{Text: "m2: its certificate expires"}}}}
 	st := currentStatus(t, b)
 	if want := []string{"m1: a file is missing", "front end f1: all SMTP sessions are in use", "m2: its certificate expires"}; !slices.Equal(st.Reasons, want) {
 		t.Errorf("got %q, want %q", st.Reasons, want)

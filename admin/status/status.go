@@ -10,7 +10,7 @@ import (
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"

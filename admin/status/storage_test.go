@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/boundarytest"
 )
 
 func TestCopyThatSeemsToStoreNothing(t *testing.T) {
@@ -26,7 +26,7 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		{"several mailboxes", api.Suspicion{Several: true}, suspicionMin, "No", faultStoresNothing, []string{"activate DB1 --copy b", "--test-mailbox"}},
 		{"the test message", api.Suspicion{TestRefused: true}, time.Second, "No", faultStoresNothing, nil},
 	} {
-		b := boundarytest.New(t)
+		b := admintest.New(t)
 		b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2:24", Live: true}}})
 		b.SetHealth("DB1", "a", true)
 		b.SetHealth("DB1", "b", true)

@@ -9,7 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Databases returns descriptions of all databases.

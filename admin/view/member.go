@@ -7,7 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Members describes all members, in the order of their names. self is the status of the member

@@ -5,7 +5,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // FindMessage returns a message, or an error with the possible reasons why it is missing.

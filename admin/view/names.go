@@ -3,7 +3,7 @@ package view
 import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // AsOf returns the index and time of a state.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // QueueName returns the full name of a queue, such as "db/DB1". A database stands for the queue of its

@@ -6,7 +6,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Request describes a resubmit request.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestHasLapsed(t *testing.T) {

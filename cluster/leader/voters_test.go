@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"mailraft/cluster"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Voters may change only if a majority of the new ones has the content of all messages. Content

@@ -7,7 +7,7 @@ import (
 	"io"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Types of frames. A frame has the length of the rest (4 bytes), the type (1 byte), the

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestInvalidRequestsEndTheConnection(t *testing.T) {

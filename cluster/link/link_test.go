@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // pipeListener accepts in-memory connections, which work in virtual time.

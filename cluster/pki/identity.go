@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Roles of a certificate. A member can connect to members, and a front end can request

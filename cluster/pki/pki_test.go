@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 var (

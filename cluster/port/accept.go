@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/limit"
+	"mailraft/internal/limit"
 )
 
 // acceptConnections accepts connections until the port closes. After an error, it waits and

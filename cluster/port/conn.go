@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"mailraft/cluster/pki"
-	"mailraft/limit"
+	"mailraft/internal/limit"
 )
 
 // ErrRefused means that the peer has refused the connection after the TLS handshake. The

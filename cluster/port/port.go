@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/cluster/pki"
-	"mailraft/limit"
+	"mailraft/internal/limit"
 )
 
 // The protocols of the port, as used in ALPN.

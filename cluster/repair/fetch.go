@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"mailraft/cluster/replica"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // missingContent is a content that this member should have, but does not.

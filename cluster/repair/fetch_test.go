@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func rowID(n byte) mail.ID { return mail.NewID(mail.Time(n), uint64(n), 0) }

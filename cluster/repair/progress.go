@@ -3,7 +3,7 @@ package repair
 import (
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // survey counts all missing content, for the progress in status. It runs beside the

@@ -20,7 +20,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 
 	"github.com/hashicorp/go-hclog"

@@ -15,7 +15,7 @@ import (
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 	"mailraft/store/state"
 

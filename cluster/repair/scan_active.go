@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // activeScan checks all active messages after a start, in several steps. It runs

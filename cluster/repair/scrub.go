@@ -8,7 +8,7 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
 )

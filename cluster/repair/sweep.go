@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ErrNoMajority reports that too few voters have a content.

@@ -3,7 +3,7 @@ package replica
 import (
 	"io"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
 

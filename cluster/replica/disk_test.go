@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // memoryDisk is a Disk in memory that can be slow or fail.

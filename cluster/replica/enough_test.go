@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Member 3 is the only one that can be the shadow server. The others store every

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Kinds of frames. A frame has four bytes for the length of the rest, one byte for

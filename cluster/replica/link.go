@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // offer queues a sealed frame for every peer that takes part. A peer without room

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // replaceB closes member b and serves the next connection to it by the test. Its

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // sharedPull is the transfer of one content, for all callers that wait for it. It

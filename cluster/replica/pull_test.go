@@ -14,7 +14,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Serve accepts connections from peers, receives their uploads, and answers their

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // testPeer is a peer of a receiving member, played by the test.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"net"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // servePulls answers the pulls of one connection, one after the other. A peer

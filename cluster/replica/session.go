@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // session is one connection to a peer for uploads. It has a queue of frames,

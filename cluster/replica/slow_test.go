@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func smallQueues(c *Config) { c.QueueSize, c.ShareSize = 1<<20, 256<<10 }

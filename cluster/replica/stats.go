@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // counters has counts since New.

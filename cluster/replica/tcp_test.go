@@ -13,7 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
 

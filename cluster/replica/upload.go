@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Upload writes one content to the own disk and sends it to all peers. Write,

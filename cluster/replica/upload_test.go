@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestAllMembersGetTheSameBytes(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 

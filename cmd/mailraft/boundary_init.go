@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 
 	"github.com/urfave/cli/v2"

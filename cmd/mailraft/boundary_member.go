@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"

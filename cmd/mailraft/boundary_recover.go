@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/recovery"
 
 	"github.com/dustin/go-humanize/english"

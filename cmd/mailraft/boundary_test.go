@@ -15,11 +15,11 @@ import (
 
 	"mailraft/admin"
 	"mailraft/admin/api"
-	"mailraft/directory"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/store/state"
 

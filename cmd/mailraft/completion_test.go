@@ -9,9 +9,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// internal/package/mailraft.bash completes all commands and flags.
+// cmd/mailraft/packaging/mailraft.bash completes all commands and flags.
 func TestCompletionScript(t *testing.T) {
-	const path = "../../internal/package/mailraft.bash"
+	const path = "packaging/mailraft.bash"
 	old, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

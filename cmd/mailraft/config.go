@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 
 	"github.com/urfave/cli/v2"

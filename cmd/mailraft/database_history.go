@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

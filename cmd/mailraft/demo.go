@@ -14,9 +14,9 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/internal/loopback"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

@@ -10,7 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/console"
-	"mailraft/internal/loopback"
+	"mailraft/cmd/mailraft/loopback"
 
 	"github.com/urfave/cli/v2"
 )

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/dovecot"
 	"mailraft/member/boundary"
+	"mailraft/resubmit/dovecot"
 
 	"github.com/urfave/cli/v2"
 )

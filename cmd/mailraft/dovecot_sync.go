@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/dovecot"
-	"mailraft/mail"
+	"mailraft/internal/mail"
+	"mailraft/resubmit/dovecot"
 
 	"github.com/urfave/cli/v2"
 )

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
-	"mailraft/smtpd/frontend"
+	"mailraft/frontend"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

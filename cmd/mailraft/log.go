@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sys/unix"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"mailraft/deliver/mailbox"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/urfave/cli/v2"

@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	"mailraft/deliver/maildir"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

@@ -16,7 +16,7 @@ import (
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )

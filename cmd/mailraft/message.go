@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"

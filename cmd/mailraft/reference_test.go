@@ -18,7 +18,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/salvage"
 
 	"github.com/dustin/go-humanize/english"

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/backup"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
+	"mailraft/store/backup"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"syscall"
 
-	"mailraft/smtpd/frontend"
+	"mailraft/frontend"
 )
 
 // systemd keeps the listening sockets of a service while it restarts, if the unit sets

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member"
 
 	"github.com/dustin/go-humanize"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"golang.org/x/sys/unix"
 )

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // checkMax limits the time of Check, because an administrator waits for it.

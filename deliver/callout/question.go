@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // question asks for one recipient. All clients that name the recipient meanwhile wait for it.

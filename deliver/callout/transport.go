@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Transport delivers with another transport, and returns mail only if the refusal of a recipient is certain:

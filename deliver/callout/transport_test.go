@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // refusing is a transport that refuses all mail.

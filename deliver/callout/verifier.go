@@ -17,9 +17,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/directory"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Config contains what a Verifier needs from its member.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/directory"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // site is a mailbox server, and the members that share its answers. Its methods stand for a member.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	queue "mailraft/mail"
+	queue "mailraft/internal/mail"
 )
 
 var encodedStatus = regexp.MustCompile(`message/(global-)?delivery-status\r\nContent-Transfer-Encoding: [^78].*`)

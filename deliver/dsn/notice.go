@@ -12,7 +12,7 @@ import (
 
 	"github.com/emersion/go-message"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Notice is the content of a notice.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/emersion/go-message"
 
-	queue "mailraft/mail"
+	queue "mailraft/internal/mail"
 )
 
 func newNotice() *Notice {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // DelayedSubject is the subject of a notice with delayed recipients, but no failed ones.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // fakeServer is an IMAP server in memory. All its users see the same folders.

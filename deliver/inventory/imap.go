@@ -17,7 +17,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 	"github.com/emersion/go-sasl"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Inventory lists the recent messages of a mailbox.

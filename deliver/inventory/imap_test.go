@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func read(t *testing.T) (Inventory, error) {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Reader reads inventories, and remembers which servers fail. Its methods can be called at the same time.

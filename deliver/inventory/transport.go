@@ -6,7 +6,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/callout"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Transport delivers with another transport, but skips recipients whose mailboxes have the message already.

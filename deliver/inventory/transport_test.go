@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // site is a copy that has message 1, and a transport that asks it.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // startServer runs a server on a loopback port until the test ends. dir is the directory of

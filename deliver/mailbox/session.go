@@ -12,7 +12,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/maildir"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // session is the session of one connection. go-smtp calls its methods one after the other,

@@ -8,7 +8,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/remote"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 type nopCloser struct{ *bytes.Reader }

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // clockSlop is the time by which the clock of the mailbox server may be behind.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // writeRenamed writes a message under a name without a queue id, as dsync does.

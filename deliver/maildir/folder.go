@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ownerFile is in the folder of each mailbox and contains its address. If it exists, the folder

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // folderNameMax is less than the 255 bytes that file systems allow.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestFolderName(t *testing.T) {

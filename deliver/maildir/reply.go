@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // copyError is an error that affects all mailboxes of the copy.

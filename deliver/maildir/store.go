@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Options configure a Store.

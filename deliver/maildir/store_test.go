@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func newStore(dir string) *Store { return New(Options{Dir: dir, Host: "mx.example.test"}) }

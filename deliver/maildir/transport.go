@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Scheme begins the address of a copy that is a directory.

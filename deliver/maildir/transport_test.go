@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 type readSeekNopCloser struct{ io.ReadSeeker }

@@ -22,7 +22,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // fakeDNS is a DNS resolver. Its records map "NAME TYPE" to lines of a zone file, or to one of

@@ -7,7 +7,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Ask asks a server whether it accepts mail for a recipient, and returns its reply to RCPT. It sends no

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // replySizeMax limits the bytes between two writes. An LMTP server may send a hundred replies

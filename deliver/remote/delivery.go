@@ -13,7 +13,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // delivery is one attempt to deliver a message. It usually takes one transaction, from MAIL

@@ -5,7 +5,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // encodeAddresses parses each address and encodes it again, so that no part of it can be

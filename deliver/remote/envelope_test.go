@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"mailraft/deliver"
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 func TestDetailIsSentOnlyIfConfigured(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // script replaces replies of a fakeServer. The keys are "connect", a command in upper case,

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // hosts records the state of each host that MX records name, by address and port. Queues are

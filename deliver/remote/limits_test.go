@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 func makeRecipients(n int) (to []string) {

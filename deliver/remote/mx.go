@@ -7,8 +7,8 @@ import (
 	"net"
 
 	"mailraft/deliver"
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // hostsTried limits the addresses that one delivery tries, because each of them can take

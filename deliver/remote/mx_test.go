@@ -12,7 +12,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/mx"
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // newResolver returns a resolver that knows the given records.

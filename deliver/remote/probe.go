@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // Probe implements deliver.Prober. It opens a new connection, waits for the greeting, and

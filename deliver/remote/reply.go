@@ -10,7 +10,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // serverReply returns the reply that an error of go-smtp contains. It returns false if the

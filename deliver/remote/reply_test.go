@@ -3,7 +3,7 @@ package remote
 import (
 	"testing"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 func TestPermanentRefusalsThatAreNotMeant(t *testing.T) {

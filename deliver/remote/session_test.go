@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // transportWith returns a transport that uses the same settings for all addresses.

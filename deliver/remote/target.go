@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // target is a server with the settings for its address. It is parsed from an address, which

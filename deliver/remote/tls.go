@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // tlsConfig returns the TLS settings for a target. The certificate is verified only if the

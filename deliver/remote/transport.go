@@ -13,8 +13,8 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/mx"
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Transport delivers by LMTP and SMTP. It implements deliver.Transport and deliver.Prober.

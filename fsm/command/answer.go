@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Answer is the result of applying a command. The member that proposed the command

@@ -2,7 +2,7 @@ package command
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // CAChange replaces the CA of the boundary in three steps, so that members always

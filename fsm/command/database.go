@@ -2,7 +2,7 @@ package command
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // DatabaseChange changes a mailbox database or its copies.

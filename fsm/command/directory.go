@@ -1,8 +1,8 @@
 package command
 
 import (
-	"mailraft/directory"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 )
 
 // Directory adds, replaces and removes objects of the directory, all or none.

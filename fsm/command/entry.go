@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Kind is the first byte of a log entry. It determines the type of the body. Logs on

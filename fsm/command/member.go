@@ -2,7 +2,7 @@ package command
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // TokenAdd creates an invitation to join. The state contains only the hash of the

@@ -2,7 +2,7 @@ package command
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Accept accepts a message. It is queued on its primary server, which delivers it, and

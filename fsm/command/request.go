@@ -1,7 +1,7 @@
 package command
 
 import (
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender and

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Sums has the sums of all databases.

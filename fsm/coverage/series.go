@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sort"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // series has the deliveries to one database.

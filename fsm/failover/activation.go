@@ -6,7 +6,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Activate applies the command Activate. Answer.Text names the resubmit request, and

@@ -11,7 +11,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // addCopies adds copies to a database. The first copy that a database ever has becomes

@@ -6,7 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Database applies DatabaseChange. Answer.Text has the warnings for the operator, one on

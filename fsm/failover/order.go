@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // InOrder returns the copies of a database in the order in which they should be activated.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestOrderOfCopies(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // reportCopies records that copies were filled from another one, as reported by the system

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // FromExchange translates a setting with the name of a parameter in Exchange Server,

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Params are the parameters of the boundary. They are part of the replicated state, so

@@ -3,11 +3,11 @@ package queue
 import (
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Accept applies the command Accept. If the submission was answered before, that answer

@@ -5,7 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // bounceMessage returns a message to its sender. Its pending recipients are marked as

@@ -3,7 +3,7 @@ package queue
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A member is drained before it is removed, or before longer maintenance. It gets no new

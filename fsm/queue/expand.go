@@ -1,10 +1,10 @@
 package queue
 
 import (
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // A group may have more members than one log entry can add. Then the message is expanded

@@ -2,7 +2,7 @@ package queue
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A finished message has up to two holders, which can send it again: the primary server has it

@@ -3,11 +3,11 @@ package queue
 import (
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Besides failures, a sender is notified of delays, and on request of successful

@@ -3,7 +3,7 @@ package queue
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // destinationMax is the longest name of a destination, in bytes. The name becomes part of a

@@ -2,7 +2,7 @@ package queue
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // faultsMax is how many attempts in a row may end in a fault: they crash the member, or fail

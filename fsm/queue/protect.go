@@ -5,7 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Protect applies the command Protect. It repairs the next active messages that have no

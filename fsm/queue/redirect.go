@@ -3,10 +3,10 @@ package queue
 import (
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // An operator can redirect pending recipients to another address, or to the database that

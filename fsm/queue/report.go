@@ -8,7 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each

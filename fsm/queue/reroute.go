@@ -1,10 +1,10 @@
 package queue
 
 import (
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Queued mail follows the directory. If a mailbox moves to another database, or a domain

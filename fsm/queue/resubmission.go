@@ -3,9 +3,9 @@ package queue
 import (
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Package safetynet creates resubmissions. The functions here update their requests while

@@ -2,7 +2,7 @@ package queue
 
 import (
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ChooseShadow returns the shadow server for a message of the primary server: one of the

@@ -5,7 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A member repeats Accept until it knows the result, and the client may get a temporary

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Mail that an open request still has to send must not expire. Creating a request

@@ -4,11 +4,11 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Plan is the result of a dry run: a request as it would end if it ran now, in no

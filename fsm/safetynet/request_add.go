@@ -3,10 +3,10 @@ package safetynet
 import (
 	"strings"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Each activation of a database copy makes a request for the mail that this copy

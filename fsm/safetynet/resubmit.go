@@ -7,7 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A resubmit request sends mail again that was delivered before, for example

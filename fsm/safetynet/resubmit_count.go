@@ -5,7 +5,7 @@ import (
 
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // count adds a choice to the counts of a request. The outcomes of the new message

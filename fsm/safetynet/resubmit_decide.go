@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"slices"
 
-	"mailraft/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // A decider decides about the deliveries that a request's scan finds: which member

@@ -6,7 +6,7 @@ import (
 
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The scan of a resubmit request goes through the index of the Safety Net: one

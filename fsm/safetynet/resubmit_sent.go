@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A request sends a message to each recipient once, and not while another request is

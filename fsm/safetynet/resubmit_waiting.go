@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // nextServable returns the first wait of a request that is over. It returns false

@@ -3,7 +3,7 @@ package tables
 import (
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Boundary is the row about the boundary as a whole.

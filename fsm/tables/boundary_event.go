@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // BoundaryEvent is something that happened to the boundary, or an object that an administrator has

@@ -1,7 +1,7 @@
 package tables
 
 import (
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // CARotation is an exchange of the boundary's CA that is not finished.

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // contentRow counts the messages that have a content. The content ID is in the key.

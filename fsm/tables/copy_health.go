@@ -3,7 +3,7 @@ package tables
 import (
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // CopyRecord is the health of a database copy. A copy has none before it was probed

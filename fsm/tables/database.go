@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Database is a mailbox database.

@@ -3,7 +3,7 @@ package tables
 import (
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // History is the history of a mailbox database. It is kept when the database is

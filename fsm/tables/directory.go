@@ -3,8 +3,8 @@ package tables
 import (
 	"iter"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Domain implements directory.Lookup. All domains of a verified database are verified.

@@ -3,7 +3,7 @@ package tables
 import (
 	"sync"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // directoryCache remembers the results of lookups in the directory, because most

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Senders can ask for a DSN about a success (RFC 3461 §5.2), and are told about

@@ -3,7 +3,7 @@ package tables
 import (
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Event is one entry in the history of a message.

@@ -3,7 +3,7 @@ package tables
 import (
 	"iter"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Former is a member that was removed, replaced or lost. Its certificates are

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Frontend is a front end, or a client of the API, that may connect. Its certificate

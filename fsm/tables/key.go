@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The letters of the tables. The key of a replicated row is 'r', the letter of its

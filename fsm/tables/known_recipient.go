@@ -4,7 +4,7 @@ import (
 	"iter"
 	"strings"
 
-	"mailraft/directory"
+	"mailraft/internal/directory"
 )
 
 // RecipientTotals describes the table of remembered recipients.

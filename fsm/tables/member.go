@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Member is a member of the boundary, or a retired one that something still refers

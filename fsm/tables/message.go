@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Message is the row of a message: everything that the boundary knows about it,

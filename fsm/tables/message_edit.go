@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Edit is a message that the current entry changes. Save writes it.

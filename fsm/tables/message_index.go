@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cespare/xxhash/v2"
 )

@@ -3,7 +3,7 @@ package tables
 import (
 	"iter"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Message returns a message. It returns an empty one and false if there is none.

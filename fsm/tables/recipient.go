@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Recipient is one delivery of a message. The categorizer sets its destination when

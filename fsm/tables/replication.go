@@ -3,7 +3,7 @@ package tables
 import (
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Replication is what reports have said about a copy at its present address.

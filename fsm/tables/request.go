@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strconv"
 
-	"mailraft/directory"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Request is a resubmit request: an order to send mail from the Safety Net again

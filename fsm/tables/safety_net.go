@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Delivery is one delivery in the Safety Net that can be resubmitted.

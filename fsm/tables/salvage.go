@@ -3,7 +3,7 @@ package tables
 import (
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Stranded is an undelivered message that another history of the boundary has accepted. It

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/params"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Settings are the rows that nearly every entry and every client command needs. They

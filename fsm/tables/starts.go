@@ -6,7 +6,7 @@ import (
 	"iter"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Starts remembers, for indexes that are sorted by time, up to which time they are

@@ -1,6 +1,6 @@
 package tables
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Status is where a message is in its life. The numbers are stored: never change them.
 // TestRandomCommands checks that no other transitions happen than those listed here.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"iter"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 )
 

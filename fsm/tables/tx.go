@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 
 	"github.com/hashicorp/go-hclog"

@@ -3,7 +3,7 @@ package tables
 import (
 	"fmt"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Verify reads all replicated rows, and calls bad for each error that it finds: rows

@@ -16,7 +16,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster/enroll"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )

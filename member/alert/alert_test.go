@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	ours "mailraft/mail"
+	ours "mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )

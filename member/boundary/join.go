@@ -10,7 +10,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/fsm"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 )

@@ -11,7 +11,7 @@ import (
 	"mailraft/cluster/port"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ErrFormer reports a member that was removed from the boundary or replaced.

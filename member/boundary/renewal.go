@@ -9,7 +9,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Renew renews the certificate of a front end or of an API client. The state

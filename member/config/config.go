@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/ingress"
 
 	"github.com/BurntSushi/toml"

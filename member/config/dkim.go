@@ -14,7 +14,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // DKIM is the private key of a domain (RFC 6376), with which this member signs its notices. The key

@@ -18,7 +18,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 )
 

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // InFlight is a file that records which messages are being delivered. If the process crashes, the

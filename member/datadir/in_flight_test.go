@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Only a process that has crashed leaves reports about the messages that it was

@@ -11,7 +11,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/content"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"

@@ -15,7 +15,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/port"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
 	"github.com/hashicorp/go-hclog"

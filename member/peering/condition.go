@@ -12,7 +12,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/cluster/port"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
 	"github.com/dustin/go-humanize/english"

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 func TestDecide(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/fsm"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
 	"github.com/hashicorp/go-hclog"

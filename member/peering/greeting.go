@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/fxamacker/cbor/v2"
 )

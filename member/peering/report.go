@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/cluster/pki"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Notice describes an unusual condition of a member to an operator.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"strconv"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 )
 

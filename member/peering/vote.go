@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
 	"github.com/hashicorp/raft"

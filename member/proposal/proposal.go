@@ -11,7 +11,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Node sends an encoded command to the leader. It returns the encoded answer of the

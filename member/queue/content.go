@@ -9,7 +9,7 @@ import (
 
 	"mailraft/cluster/replica"
 	"mailraft/deliver"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Open implements deliver.Source. It opens this member's copy of the content. If that

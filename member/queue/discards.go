@@ -5,7 +5,7 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // runShadowHeartbeat acknowledges discards at the interval of the parameter

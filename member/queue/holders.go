@@ -5,7 +5,7 @@ import (
 
 	"mailraft/cluster/replica"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Holders decides which members must have stored the content of a message before the

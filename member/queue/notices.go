@@ -9,7 +9,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // pendingNotices returns the reports that the sender of a message must still receive,

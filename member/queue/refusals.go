@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // results counts the messages that Commit has accepted and refused in the last minute.

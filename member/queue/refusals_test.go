@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 func TestRefusalIsReportedWhileItPrevails(t *testing.T) {

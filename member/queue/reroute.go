@@ -8,7 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 const (

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/directory"
 	"mailraft/fsm"
 	"mailraft/fsm/params"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Schedule implements deliver.Queue. It selects the messages that this member must

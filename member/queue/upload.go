@@ -11,8 +11,8 @@ import (
 	"mailraft/cluster"
 	"mailraft/cluster/replica"
 	"mailraft/fsm/command"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/resubmit"
 	"mailraft/smtpd"
 )

@@ -7,8 +7,8 @@ import (
 
 	"mailraft/cluster/replica"
 	"mailraft/fsm"
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2/vfs"

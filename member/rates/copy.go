@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // known has a bit for each minute of a ring that a member has.

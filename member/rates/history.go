@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"mailraft/cluster"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )

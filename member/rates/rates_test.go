@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // minutesKept is the number of minutes in a ring.

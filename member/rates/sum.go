@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // steps are the possible intervals between two values, in minutes.

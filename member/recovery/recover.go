@@ -11,7 +11,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/store/raftlog"

@@ -5,7 +5,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 )
 

@@ -7,13 +7,13 @@ import (
 	"math/rand/v2"
 	"os"
 
-	"mailraft/backup"
 	"mailraft/cluster/enroll"
 	"mailraft/fsm/command"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
+	"mailraft/store/backup"
 	"mailraft/store/content"
 
 	"github.com/cockroachdb/pebble/v2/vfs"

@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/backup"
 	"mailraft/cluster/repair"
 	"mailraft/cluster/replica"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
+	"mailraft/store/backup"
 	"mailraft/store/content"
 
 	"github.com/hashicorp/go-hclog"

@@ -5,7 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
 )

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 )
 

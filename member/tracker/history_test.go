@@ -6,18 +6,18 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
-	"mailraft/internal/boundarytest"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
-const m1, m2, m3 = boundarytest.M1, boundarytest.M2, boundarytest.M3
+const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
 
 // track returns everything that "mailraft message track" shows of a message, except the events of its shadow
 // after the last outcome.
-func track(t *testing.T, b *boundarytest.Boundary, tr *Tracker, id mail.ID) string {
+func track(t *testing.T, b *admintest.Boundary, tr *Tracker, id mail.ID) string {
 	t.Helper()
 	found, err := tr.Search(t.Context(), api.TrackingQuery{ID: id, Limit: 10})
 	if err != nil || len(found) != 1 {
@@ -36,7 +36,7 @@ func track(t *testing.T, b *boundarytest.Boundary, tr *Tracker, id mail.ID) stri
 }
 
 func TestTrackingSaysTheSameAfterTheHoldTime(t *testing.T) {
-	b := boundarytest.New(t)
+	b := admintest.New(t)
 	old := newTracker(t, b, m1)
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
 	later := mail.Outcome{Result: mail.Deferred, Next: b.Now.Add(time.Hour), Reply: mail.Reply{Code: 451, Text: "busy"}, Copy: "a", Activation: 1}

@@ -8,7 +8,7 @@ import (
 	"unicode"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 
 	"github.com/emersion/go-message/charset"

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // sampleMessage returns a delivered message, with only the fields that a record keeps.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 )
 

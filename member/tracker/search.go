@@ -9,7 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 )
 

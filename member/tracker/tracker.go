@@ -19,7 +19,7 @@ import (
 
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 
 	"github.com/hashicorp/go-hclog"

@@ -13,7 +13,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/store/state"
 	"mailraft/store/tracking"
 

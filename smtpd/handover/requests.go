@@ -1,6 +1,6 @@
 package handover
 
-import "mailraft/mail"
+import "mailraft/internal/mail"
 
 // Requests of a front end to a member. The names are those of the request and the reply,
 // which are JSON. Members and front ends of different versions work together, so fields

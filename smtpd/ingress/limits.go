@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/limit"
-	"mailraft/mail"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 	"mailraft/smtpd"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/limit"
+	"mailraft/internal/limit"
 )
 
 func TestLimits(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd"
 	"mailraft/smtpd/milter"
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // change is a change that a filter requests at the end of a message.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // fakeFilter is a filter program at the other end of a pipe. It answers each command

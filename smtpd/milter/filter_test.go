@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // FuzzChanges requests random changes from two filters. The resulting overlay must be

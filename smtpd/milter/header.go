@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // editedHeader is the header of a message with the changes of all filters so far.

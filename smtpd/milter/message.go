@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"strings"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Limits of the header that filters get, in bytes. Longer fields are shortened, because

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // peer is one filter from the view of one SMTP session: the connection, and what

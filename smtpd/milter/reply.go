@@ -4,8 +4,8 @@ import (
 	"strconv"
 	"strings"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // replyMax limits the text of a filter's reply, in bytes, so that it fits on one line.

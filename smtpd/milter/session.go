@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Session is one SMTP client's session at all filters of a listener. The filters are

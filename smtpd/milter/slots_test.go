@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 // A client must not be able to block a filter for all others by opening many

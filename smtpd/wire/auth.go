@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Exchange is an authentication with a SASL mechanism (RFC 4422). Next gets the response

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/handover"
 )
 

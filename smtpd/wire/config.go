@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Bare is the policy for a message that contains NUL, or CR or LF outside a CRLF pair.

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/limit"
-	"mailraft/mail"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 )
 
 // Conn is the connection of a client as go-smtp sees it. All methods except Kill and

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 // prepare does everything that comes before the greeting: it reads the PROXY header, and

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // chopped is a connection whose input arrives in pieces of the given size. After the

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 // input buffers data from the network. It has a buffer of 2 KiB for commands. While a

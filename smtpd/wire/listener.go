@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Listener is a net.Listener that returns a *Conn for each connection.

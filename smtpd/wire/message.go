@@ -4,8 +4,8 @@ import (
 	"io"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // Message reads the content of a message that is sent by DATA or BDAT.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/mail"
-	"mailraft/mail/reply"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 )
 
 // replies buffers replies to the client. They are sent together before the next network

@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 	"mailraft/smtpd/handover"
 )
 

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"mailraft/mail/reply"
+	"mailraft/internal/mail/reply"
 )
 
 // startImplicitTLS performs the handshake if the connection begins with TLS and the

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ReadThrough reads the contents of the first sealed segment whose number is at least

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // newCheckDir returns a file system with a segment and its index. An empty index name means

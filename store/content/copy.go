@@ -3,7 +3,7 @@ package content
 import (
 	"fmt"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // copier copies contents to a segment of its own. So old contents stay together, and

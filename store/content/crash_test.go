@@ -13,7 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // ledger records the sizes of all contents, which of them were acknowledged, and which are

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The index of a sealed segment is a separate file. It contains blocks of entries sorted by

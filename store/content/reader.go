@@ -11,7 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Reader reads one content. It keeps at most one record in memory. Its segments stay open,

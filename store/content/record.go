@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // A segment file consists of a header and records without gaps. A record consists of a

@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Options configure a store.

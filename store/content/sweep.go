@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // livePercent is the share of needed content in a segment below which a sweep copies this

@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // table is the set of sealed segments, sorted by number. It never changes, so it can be

@@ -6,7 +6,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Writer is an upload of one content. It is for one goroutine.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"

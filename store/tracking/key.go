@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cespare/xxhash/v2"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2"
 )

@@ -19,7 +19,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable/block"

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"sync"
 
-	"mailraft/mail"
+	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2"
 )

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // The formats of files.

@@ -13,7 +13,7 @@ import (
 
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
-	"mailraft/mail"
+	"mailraft/internal/mail"
 )
 
 // Boundary is a CA for tests.

@@ -1,0 +1,242 @@
+// Package admintest provides a boundary for tests of the HTTP API. It has a real
+// state machine with three members that are up. The test writes the log entries, and
+// sets everything else that a member provides in fields.
+package admintest
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/fsm"
+	"mailraft/fsm/command"
+	"mailraft/fsm/coverage"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/store/state"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Boundary is a boundary of the members M1, M2 and M3. It has everything that the API needs of
+// M1, which is the leader.
+type Boundary struct {
+	t     *testing.T
+	f     *fsm.FSM
+	mu    sync.Mutex
+	Index uint64    // of the last log entry
+	Now   mail.Time // time of the next log entry
+
+	CAExpires  mail.Time
+	NoQuorum   bool // proposals fail
+	Member     api.MemberStatus
+	Checks     []api.Check
+	Hashes     []api.MemberHash
+	OnlyCopies []api.Unheld // returned by Unheld
+	Content    map[mail.ContentID]string
+	AfterEntry func(*tables.View) // called after each log entry, unless it is nil
+}
+
+// Start is the time when a boundary is created.
+var Start = mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))
+
+// The members of a boundary. M1 is the leader.
+const M1, M2, M3 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3)
+
+// New returns a boundary with the mailbox database DB1, which accepts mail for example.test.
+func New(t *testing.T) *Boundary {
+	t.Helper()
+	fatal := func(err error) { panic(err) }
+	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := &Boundary{t: t, f: fsm.New(db, fatal, hclog.NewNullLogger()), Now: Start, Content: map[mail.ContentID]string{}}
+	t.Cleanup(func() { b.f.Close(); db.Close() })
+	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: M1, Term: 4, CommitIndex: 99,
+		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30,
+		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Left: 3 << 30},
+			{Name: "memory", Value: -1, Level: api.PressureNormal}}},
+		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour),
+		Peers: []api.PeerStatus{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
+	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
+	b.createBoundary()
+	return b
+}
+
+func (b *Boundary) createBoundary() {
+	b.Must(command.KindFound, command.Found{Boundary: "b1", Name: "test", First: tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"}})
+	var c raft.Configuration
+	for _, id := range []mail.MemberID{M1, M2, M3} {
+		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id.String()), Address: "x"})
+	}
+	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
+	b.Must(command.KindToken, command.TokenAdd{Role: "member", Until: b.Now.Add(time.Hour), Uses: 9})
+	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M2, Name: "m2"}})
+	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M3, Name: "m3"}})
+	for i, id := range []mail.MemberID{M1, M2, M3} {
+		b.Must(command.KindMemberUp, command.MemberChange{Member: id, Addr: fmt.Sprintf("127.0.0.1:%d", i+1), SMTP: "127.0.0.1:2525", Host: fmt.Sprintf("mx%d.test", i+1), Site: "north"})
+	}
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
+	b.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}}})
+}
+
+func (b *Boundary) apply(l *raft.Log) command.Answer {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.Index++
+	l.Index, l.Term = b.Index, 1
+	a, err := command.DecodeAnswer(b.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
+	if err != nil {
+		b.t.Error(err)
+	}
+	return a
+}
+
+// Must commits a command, and fails the test if it is refused.
+func (b *Boundary) Must(k command.Kind, body any) command.Answer {
+	b.t.Helper()
+	a, err := b.Propose(b.t.Context(), k, body)
+	if err != nil || a.Refused != nil {
+		b.t.Fatalf("kind %d: %v %v", k, err, a.Refused)
+	}
+	return a
+}
+
+// OnlyM1 can be the last recipient of Accept. It means that only M1 has the content.
+const OnlyM1 = "only m1"
+
+// Accept adds a message with the primary server M1. Its time is a minute after the last log
+// entry. n must be different for each message.
+func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID {
+	b.t.Helper()
+	b.Now = b.Now.Add(time.Minute)
+	holders := []mail.MemberID{M1, M2, M3}
+	if to[len(to)-1] == OnlyM1 {
+		holders, to = holders[:1], to[:len(to)-1]
+	}
+	s := mail.Submission{Content: mail.Content{ID: mail.ContentID{15: n}, Size: size, Sum: 7, NotAfter: b.Now.Add(10 * time.Minute)},
+		Envelope: mail.Envelope{ReversePath: from, Recipients: to}, Primary: M1, Holders: holders,
+		Trace:  mail.Trace{Helo: "client.test", Address: "192.0.2.1", By: "m1.test", Protocol: "ESMTP"},
+		Fields: mail.Fields{MessageID: fmt.Sprintf("<%d@client.test>", n), Subject: "hello"}}
+	return b.Must(command.KindAccept, command.Accept{Submission: s}).ID
+}
+
+// Report commits the results of a delivery by M1.
+func (b *Boundary) Report(id mail.ID, o ...mail.Outcome) {
+	b.t.Helper()
+	b.Now = b.Now.Add(time.Second)
+	b.Must(command.KindReport, command.Report{Member: M1, Reports: []mail.Report{{ID: id, Outcomes: o}}})
+}
+
+// SetHealth reports that a majority of the members finds a copy healthy or dead.
+func (b *Boundary) SetHealth(database, copy string, healthy bool) {
+	b.t.Helper()
+	v := b.View()
+	d, _ := v.Database(database)
+	v.Close()
+	for _, c := range d.Copies {
+		if c.Name == copy {
+			h := command.CopyHealth{Database: database, Copy: copy, Addr: c.Addr, Healthy: healthy}
+			if !healthy {
+				h.Text = "connection refused"
+			}
+			b.Must(command.KindHealth, command.Health{Term: 1, Copies: []command.CopyHealth{h}})
+		}
+	}
+}
+
+// Pass lets time pass. There is a log entry at least every nine minutes, so the boundary never
+// seems to have lost its quorum.
+func (b *Boundary) Pass(d time.Duration) {
+	for end := b.Now.Add(d); b.Now < end; {
+		b.Now = min(b.Now.Add(9*time.Minute), end)
+		b.Must(command.KindTick, command.Tick{})
+	}
+}
+
+// AcceptSamples adds one message of each kind that the API distinguishes.
+func (b *Boundary) AcceptSamples() (delivered, deferred, ready, suspended mail.ID) {
+	delivered = b.Accept(1, "ann@client.test", 1000, "bob@example.test", "cy@example.test")
+	b.Report(delivered,
+		mail.Outcome{Recipient: 0, Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1},
+		mail.Outcome{Recipient: 1, Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1})
+	deferred = b.Accept(2, "ann@client.test", 5<<20, "dan@example.test")
+	b.Report(deferred, mail.Outcome{Recipient: 0, Result: mail.Deferred, Next: b.Now.Add(time.Hour), Copy: "a", Activation: 1,
+		Reply: mail.Reply{Code: 451, Enhanced: "4.3.0", Text: "mailbox busy"}})
+	ready = b.Accept(3, "", 2000, "eve@example.test")
+	suspended = b.Accept(4, "fay@other.test", 3000, "bob@example.test")
+	b.Must(command.KindMessage, command.MessageChange{Op: "suspend", IDs: []mail.ID{suspended}})
+	return delivered, deferred, ready, suspended
+}
+
+// The methods below implement the interfaces of package admin.
+
+func (b *Boundary) View() *tables.View { return b.f.View() }
+
+func (b *Boundary) Changed() <-chan struct{} { return b.f.Changed() }
+
+func (b *Boundary) Coverage() *coverage.Sums { return b.f.Coverage() }
+
+func (b *Boundary) Try(entries [][]byte) []command.Answer { return b.f.Try(entries) }
+
+func (b *Boundary) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+	if b.NoQuorum {
+		return command.Answer{}, fmt.Errorf("propose: %w", context.DeadlineExceeded)
+	}
+	e, err := command.Encode(k, body)
+	if err != nil {
+		return command.Answer{}, err
+	}
+	command.Stamp(e, b.Now)
+	a := b.apply(&raft.Log{Type: raft.LogCommand, Data: e})
+	if b.AfterEntry != nil {
+		v := b.f.View()
+		defer v.Close()
+		b.AfterEntry(v)
+	}
+	return a, nil
+}
+
+type closer struct{ io.ReadSeeker }
+
+func (closer) Close() error { return nil }
+
+func (b *Boundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
+	s, ok := b.Content[id]
+	if !ok {
+		return nil, fmt.Errorf("no peer has %s", id)
+	}
+	return closer{bytes.NewReader([]byte(s))}, nil
+}
+
+func (b *Boundary) Unheld(context.Context, mail.MemberID) ([]api.Unheld, error) {
+	return b.OnlyCopies, nil
+}
+
+func (b *Boundary) Status(context.Context) api.MemberStatus { return b.Member }
+
+func (b *Boundary) Ready() []api.Check { return b.Checks }
+
+func (b *Boundary) NewCA() (command.CAChange, error) {
+	return command.CAChange{Op: tables.CARotate, Pin: "new", WasPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
+}
+
+func (b *Boundary) CAEnd(der []byte) (string, mail.Time) { return string(der), b.CAExpires }
+
+func (b *Boundary) TransferLeader(_ context.Context, to mail.MemberID) (mail.MemberID, error) {
+	return to, nil
+}
+
+func (b *Boundary) NewToken(_ context.Context, o api.TokenOrder) (string, error) {
+	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.Uses, o.Life.Std()), nil
+}
+
+func (b *Boundary) StateHash(context.Context) ([]api.MemberHash, error) { return b.Hashes, nil }

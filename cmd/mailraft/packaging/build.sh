@@ -1,0 +1,57 @@
+#!/bin/sh
+# Writes packages and archives to bin/packages. "make packages" sets the variables, and runs this
+# script in the root of the source tree.
+set -eu
+umask 022 # the packages have the permissions of these files
+: "$VERSION" "$GOTOOLCHAIN" "$NFPM" "$ARCHITECTURES" "$FORMATS"
+
+here=cmd/mailraft/packaging
+out=bin/packages
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # makes packages of the same commit identical
+export SOURCE_DATE_EPOCH
+
+# build_program compiles mailraft, and fails if another version of Go was used.
+build_program() {
+	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.release=$VERSION" -o "$STAGE/mailraft" ./cmd/mailraft
+	built=$(go version "$STAGE/mailraft")
+	case $built in
+	*": $GOTOOLCHAIN") ;;
+	*)
+		echo "$built, but packages need $GOTOOLCHAIN; check GOTOOLCHAIN and GOENV" >&2
+		exit 1
+		;;
+	esac
+}
+
+# write_manual converts the list of commands, which is generated from the program, to a manual page.
+write_manual() {
+	{
+		printf '%% mailraft 8\n\n# NAME\n\nmailraft - replicated mail queue\n\n'
+		sed -E -e '/^<!--/d' -e 's/<br>/\n\n/' -e 's/\[([^]]+)\]\([^)]*\)/\1/g' docs/commands.md
+	} >"$out/manual.md"
+	go run github.com/cpuguy83/go-md2man/v2 -in "$out/manual.md" -out "$out/mailraft.8"
+	gzip -9n "$out/mailraft.8"
+	rm "$out/manual.md"
+}
+
+rm -rf $out
+mkdir -p $out
+write_manual
+go -C lab run ./licenses >$out/copyright
+for ARCH in $ARCHITECTURES; do
+	name=mailraft-$VERSION-linux-$ARCH
+	STAGE=$out/$name
+	export ARCH STAGE
+	mkdir "$STAGE"
+	build_program
+	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-dovecot.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
+	for format in $FORMATS; do
+		case $format in
+		tar.gz) tar -C $out --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n >"$STAGE.tar.gz" ;;
+		image) go -C lab run ./image "$STAGE" "$ARCH" "$VERSION" >"$out/mailraft-$VERSION-image-$ARCH.tar" ;;
+		*) go run "$NFPM" package --config $here/nfpm.yaml --packager "$format" --target $out ;;
+		esac
+	done
+done
+rm $out/mailraft.8.gz $out/copyright
+ls -l $out

@@ -1,0 +1,73 @@
+# Content of the .deb and .rpm packages. build.sh sets the variables.
+name: mailraft
+arch: ${ARCH}
+platform: linux
+version: ${VERSION}
+section: mail
+maintainer: mailraft maintainers <postmaster@localhost>
+description: |
+  Replicated mail queue
+  mailraft accepts mail on several servers, and answers 250 only after a majority
+  of them has stored the message. It delivers by LMTP or SMTP.
+
+contents:
+  - src: ${STAGE}/mailraft
+    dst: /usr/bin/mailraft
+    expand: true
+  - src: ${STAGE}/mailraft.service
+    dst: /usr/lib/systemd/system/mailraft.service
+    expand: true
+  - src: ${STAGE}/mailraft-frontend.service
+    dst: /usr/lib/systemd/system/mailraft-frontend.service
+    expand: true
+  - src: ${STAGE}/mailraft-dovecot.service
+    dst: /usr/lib/systemd/system/mailraft-dovecot.service
+    expand: true
+  - src: ${STAGE}/mailraft-restart.service
+    dst: /usr/lib/systemd/system/mailraft-restart.service
+    expand: true
+  - src: cmd/mailraft/packaging/certbot-hook.sh
+    dst: /etc/letsencrypt/renewal-hooks/deploy/mailraft
+    type: config
+    file_info:
+      mode: 0755
+  - src: cmd/mailraft/packaging/needrestart.conf
+    dst: /etc/needrestart/conf.d/mailraft.conf
+    type: config
+    file_info:
+      mode: 0644
+  - src: ${STAGE}/mailraft-import@.service
+    dst: /usr/lib/systemd/system/mailraft-import@.service
+    expand: true
+  - src: ${STAGE}/mailraft-import@.timer
+    dst: /usr/lib/systemd/system/mailraft-import@.timer
+    expand: true
+  - src: ${STAGE}/mailraft.toml
+    dst: /usr/share/mailraft/mailraft.toml
+    expand: true
+  - src: ${STAGE}/mailraft.8.gz
+    dst: /usr/share/man/man8/mailraft.8.gz
+    expand: true
+  - src: ${STAGE}/mailraft.bash
+    dst: /usr/share/bash-completion/completions/mailraft
+    expand: true
+  - src: ${STAGE}/copyright
+    dst: /usr/share/doc/mailraft/copyright
+    expand: true
+  - src: ${STAGE}/mailraft-alerts.yaml
+    dst: /usr/share/doc/mailraft/monitoring/mailraft-alerts.yaml
+    expand: true
+  - src: ${STAGE}/mailraft-dashboard.json
+    dst: /usr/share/doc/mailraft/monitoring/mailraft-dashboard.json
+    expand: true
+
+scripts:
+  postinstall: cmd/mailraft/packaging/postinstall.sh
+  preremove: cmd/mailraft/packaging/preremove.sh
+  postremove: cmd/mailraft/packaging/postremove.sh
+
+overrides:
+  deb:
+    depends: [passwd, procps]
+  rpm:
+    depends: [shadow-utils, util-linux]

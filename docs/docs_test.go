@@ -1,0 +1,366 @@
+// Package docs_test compares the documents with the code, and writes their generated parts.
+package docs_test
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/BurntSushi/toml"
+
+	"mailraft/frontend"
+	"mailraft/fsm/params"
+	"mailraft/internal/structure"
+	"mailraft/member/config"
+)
+
+// TestMain changes to the root of the repository, because the documents name files from there.
+func TestMain(m *testing.M) {
+	if err := os.Chdir(".."); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
+
+var (
+	rfcInCode  = regexp.MustCompile(`RFC ?(\d{3,5})\b`)
+	rfcInTable = regexp.MustCompile(`(?m)^\| (\d{3,5}) \|`)
+)
+
+// docs/rfc.md must have a row for every RFC that the code names.
+func TestRFCsAreListed(t *testing.T) {
+	known := map[string]bool{}
+	standards, _, _ := strings.Cut(read(t, "docs/rfc.md"), indexMark)
+	for _, m := range rfcInTable.FindAllStringSubmatch(standards, -1) {
+		known[m[1]] = true
+	}
+	for _, f := range structure.ReadTree(t) {
+		for _, m := range rfcInCode.FindAllStringSubmatch(f.Text, -1) {
+			if !known[m[1]] {
+				t.Errorf("%s names RFC %s, which docs/rfc.md does not list", f.Path, m[1])
+				known[m[1]] = true
+			}
+		}
+	}
+}
+
+const indexMark = "<!-- made by go test ./docs -run TestRFCIndex -rewrite -->\n"
+
+var indexLine = regexp.MustCompile(`(?m)^\| (\d{3,5}) \| (.*) \|$`)
+
+// The last part of docs/rfc.md lists the packages that name each RFC.
+func TestRFCIndex(t *testing.T) {
+	const path = "docs/rfc.md"
+	places := map[string][]string{}
+	for _, f := range structure.ReadTree(t) {
+		if f.IsTest {
+			continue
+		}
+		for _, m := range rfcInCode.FindAllStringSubmatch(f.Text, -1) {
+			if !slices.Contains(places[m[1]], f.Dir) {
+				places[m[1]] = append(places[m[1]], f.Dir)
+			}
+		}
+	}
+	head, listed, ok := strings.Cut(read(t, path), indexMark)
+	if !ok {
+		t.Fatalf("%s: no line %s", path, indexMark)
+	}
+	if *rewrite {
+		text := head + indexMark + "\n| RFC | packages |\n|---|---|\n"
+		numbers := slices.SortedFunc(maps.Keys(places), func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) })
+		for _, n := range numbers {
+			slices.Sort(places[n])
+			text += "| " + n + " | `" + strings.Join(places[n], "`, `") + "` |\n"
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	for _, m := range indexLine.FindAllStringSubmatch(listed, -1) {
+		for _, dir := range strings.Split(m[2], ", ") {
+			if dir = strings.Trim(dir, "`"); !slices.Contains(places[m[1]], dir) {
+				t.Errorf("%s: package %s does not name RFC %s", path, dir, m[1])
+			}
+		}
+		delete(places, m[1])
+	}
+	for n, dirs := range places {
+		t.Errorf("%s: no line for RFC %s, which is named in %q; run: go test ./docs -run TestRFCIndex -rewrite", path, n, dirs)
+	}
+}
+
+var (
+	requirement = regexp.MustCompile(`(?m)^(?:require)?\s+(\S+) v\S+( // indirect)?$`)
+	tool        = regexp.MustCompile(`(?m)^(?:tool)?\s+([a-z]\S*/\S*)$`)
+	listed      = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
+)
+
+// docs/dependencies.md must give a reason for every module and tool that is used, and for no
+// others.
+func TestDependenciesAreListed(t *testing.T) {
+	text := read(t, "go.mod") + read(t, "lab/go.mod")
+	var modules []string
+	need := map[string]bool{}
+	for _, m := range requirement.FindAllStringSubmatch(text, -1) {
+		modules = append(modules, m[1])
+		if m[2] == "" && m[1] != structure.Module {
+			need[m[1]] = true
+		}
+	}
+	if len(modules) < 10 {
+		t.Fatalf("read only %q from go.mod", modules)
+	}
+	owner := func(imp string) string {
+		best := ""
+		for _, m := range modules {
+			if structure.IsWithin(imp, m) && len(m) > len(best) {
+				best = m
+			}
+		}
+		return best
+	}
+	for _, m := range tool.FindAllStringSubmatch(text, -1) {
+		need[owner(m[1])] = true
+	}
+	for _, f := range structure.ReadTree(t) {
+		for _, imp := range f.Imports {
+			if o := owner(imp); o != "" && o != structure.Module {
+				need[o] = true
+			}
+		}
+	}
+	have := map[string]bool{}
+	for _, m := range listed.FindAllStringSubmatch(read(t, "docs/dependencies.md"), -1) {
+		have[m[1]] = true
+	}
+	for m := range need {
+		if !have[m] {
+			t.Errorf("docs/dependencies.md has no reason for %s", m)
+		}
+	}
+	for m := range have {
+		if !need[m] {
+			t.Errorf("docs/dependencies.md gives a reason for %s, which is not used", m)
+		}
+	}
+}
+
+// docs/parameters.md lists all parameters of package fsm/params.
+func TestParametersDocument(t *testing.T) {
+	var b strings.Builder
+	b.WriteString("\n| Parameter | Meaning | Default | Allowed | In Exchange |\n|---|---|---|---|---|\n")
+	for _, d := range params.Parameters {
+		exchange := d.Exchange
+		if d.ExchangeName != "" {
+			exchange = "`" + d.ExchangeName + "`, " + d.Exchange
+		}
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", d.Name, d.Doc, d.Default, d.Allowed(), exchange)
+	}
+	checkGenerated(t, "docs/parameters.md", b.String())
+}
+
+// Every key of the configuration files must occur in a sample in the documents, and the samples
+// must not have unknown keys.
+func TestKeysAreDocumented(t *testing.T) {
+	samples := regexp.MustCompile("(?s)\n```(?:toml)?\n(.*?)\n```")
+	for _, c := range []struct {
+		config any
+		docs   []string
+	}{
+		{&config.Config{}, []string{"docs/configure.md", "docs/install.md"}},
+		{&frontend.Config{}, []string{"docs/frontend.md", "docs/configure.md"}},
+	} {
+		var all strings.Builder
+		for _, name := range c.docs {
+			for _, sample := range samples.FindAllStringSubmatch(read(t, name), -1) {
+				all.WriteString(sample[1] + "\n")
+				if !strings.Contains(sample[0], "```toml") {
+					continue
+				}
+				meta, err := toml.Decode(sample[1], c.config)
+				if err != nil || name == c.docs[0] && len(meta.Undecoded()) > 0 {
+					t.Errorf("%s: %v, unknown keys %v:\n%s", name, err, meta.Undecoded(), sample[1])
+				}
+			}
+		}
+		for _, key := range keysOf(reflect.TypeOf(c.config)) {
+			if !regexp.MustCompile(`(?m)^[# ]*` + key + ` *=`).MatchString(all.String()) {
+				t.Errorf("%s: no sample has the key %s", c.docs[0], key)
+			}
+		}
+	}
+}
+
+// The configuration file in packages must be valid when "boundary init" has set the empty values.
+func TestPackagedConfiguration(t *testing.T) {
+	d, err := config.LoadDraft("cmd/mailraft/packaging/mailraft.toml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.Complete(); !errors.Is(err, config.ErrNoMember) {
+		t.Errorf("got %v, want %v", err, config.ErrNoMember)
+	}
+	for _, err := range []error{d.Set("name", "m1"), d.Set("hostname", "mx1.example.org"), d.Set("cluster.listen", "192.0.2.11:8025")} {
+		if err != nil {
+			t.Error(err)
+		}
+	}
+	c, err := d.Complete()
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := []string{c.Name, c.Hostname, c.Cluster.Listen}
+	if want := []string{"m1", "mx1.example.org", "192.0.2.11:8025"}; !slices.Equal(got, want) {
+		t.Errorf("the values are %q, want %q", got, want)
+	}
+}
+
+// The values that docs/configure.md shows as defaults must be the defaults.
+func TestDefaultsAreDocumented(t *testing.T) {
+	text := read(t, "docs/configure.md")
+	defaults := config.Config{Name: "m1", Dir: "/var/lib/mailraft", Cluster: config.Cluster{Listen: "192.0.2.11:8025"}}
+	if err := defaults.Complete(); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		heading string
+		part    func(*config.Config) any
+	}{
+		{"All settings", func(c *config.Config) any {
+			c.Pressure.MemoryMax = "" // depends on the machine
+			return []any{c.LogLevel, c.LogJSON, c.Socket, c.HTTP, c.Disk, c.Log, c.Content,
+				c.Pressure.MemoryMedium, c.Pressure.MemoryHigh, c.Pressure.QueueMedium, c.Pressure.QueueHigh}
+		}},
+		{"Limits of SMTP", func(c *config.Config) any { return c.SMTP.Limits.Bounds() }},
+	} {
+		_, section, _ := strings.Cut(text, "\n## "+c.heading+"\n")
+		_, sample, _ := strings.Cut(section, "\n```")
+		_, sample, _ = strings.Cut(sample, "\n")
+		sample, _, _ = strings.Cut(sample, "\n```")
+		documented := config.Config{Name: "m1", Dir: "/var/lib/mailraft", Cluster: config.Cluster{Listen: "192.0.2.11:8025"}}
+		if _, err := toml.Decode(sample, &documented); err != nil {
+			t.Fatalf("%s: %v", c.heading, err)
+		}
+		if err := documented.Complete(); err != nil {
+			t.Fatalf("%s: %v", c.heading, err)
+		}
+		if got, want := fmt.Sprintf("%+v", c.part(&documented)), fmt.Sprintf("%+v", c.part(&defaults)); got != want { // as text, because an empty list is equal to none
+			t.Errorf("%s: documented are\n%s\nbut the defaults are\n%s", c.heading, got, want)
+		}
+	}
+}
+
+// keysOf returns the TOML keys of a type, including those of nested types.
+func keysOf(t reflect.Type) (keys []string) {
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Map:
+		return keysOf(t.Elem())
+	case reflect.Struct:
+	default:
+		return nil
+	}
+	for f := range t.Fields() {
+		key, ok := f.Tag.Lookup("toml")
+		if !ok || key == "-" {
+			continue
+		}
+		below := keysOf(f.Type)
+		if len(below) == 0 {
+			keys = append(keys, key)
+		}
+		keys = append(keys, below...)
+	}
+	return keys
+}
+
+var (
+	fence = regexp.MustCompile("(?s)```.*?```")
+	link  = regexp.MustCompile(`\]\(([^)#\s]+)(?:#[^)]*)?\)`)
+)
+
+// Links between files of the repository must have an existing target.
+func TestLinks(t *testing.T) {
+	for _, p := range documents(t) {
+		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(read(t, p), ""), -1) {
+			if strings.Contains(m[1], "://") || strings.HasPrefix(m[1], "mailto:") {
+				continue
+			}
+			if _, err := os.Stat(filepath.Join(filepath.Dir(p), m[1])); err != nil {
+				t.Errorf("%s links to %s: %v", p, m[1], err)
+			}
+		}
+	}
+}
+
+var goPath = regexp.MustCompile("`((?:cmd|member|smtpd|deliver|resubmit|admin|cluster|fsm|store|frontend|lab|internal)(?:/[a-z0-9]+)*)`")
+
+// Packages that the documents name must exist.
+func TestNamedPackagesExist(t *testing.T) {
+	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/flow.md"} {
+		var named []string
+		for _, m := range goPath.FindAllStringSubmatch(read(t, p), -1) {
+			named = append(named, m[1])
+		}
+		slices.Sort(named)
+		for _, dir := range slices.Compact(named) {
+			if _, err := os.Stat(dir); err != nil {
+				t.Errorf("%s names the package %s: %v", p, dir, err)
+			}
+		}
+	}
+}
+
+// The samples must have CRLF line ends, independently of git's configuration.
+func TestSampleMail(t *testing.T) {
+	samples, err := filepath.Glob("testdata/mail/*.eml")
+	if err != nil || len(samples) < 12 {
+		t.Fatalf("%d samples (%v)", len(samples), err)
+	}
+	for _, p := range samples {
+		text := read(t, p)
+		if bare := strings.ReplaceAll(text, "\r\n", ""); strings.ContainsAny(bare, "\r\n\x00") {
+			t.Errorf("%s has a bare CR or LF, or a NUL", p)
+		}
+		if !strings.HasSuffix(text, "\r\n") {
+			t.Errorf("%s does not end with CRLF", p)
+		}
+	}
+}
+
+func documents(t *testing.T) []string {
+	t.Helper()
+	var all []string
+	err := filepath.WalkDir(".", func(p string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && p != "." && strings.HasPrefix(d.Name(), ".") {
+			return filepath.SkipDir
+		}
+		if strings.HasSuffix(p, ".md") {
+			all = append(all, p)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func read(t *testing.T, p string) string {
+	t.Helper()
+	b, err := os.ReadFile(p)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}

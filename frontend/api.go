@@ -1,0 +1,181 @@
+package frontend
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/pprof"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/smtpd/handover"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+// Status describes the state of a front end. It is the response to GET /v1/frontend.
+type Status struct {
+	Name         string           `json:"name"`
+	Site         string           `json:"site"`
+	Hostname     string           `json:"hostname"`
+	State        string           `json:"state"` // ready, draining, drained, not-ready
+	Reason       string           `json:"reason,omitempty"`
+	SMTP         []string         `json:"smtp"`
+	HTTP         string           `json:"http"`
+	Faults       []string         `json:"faults,omitempty"` // files and listeners that do not work
+	Uptime       mail.Duration    `json:"uptime"`
+	Sessions     int              `json:"sessions"`
+	Transactions int              `json:"transactions"`
+	Received     int64            `json:"received"` // messages accepted since the start
+	Boundaries   []BoundaryStatus `json:"boundaries"`
+}
+
+// BoundaryStatus describes a boundary and its members, as known to the front end.
+type BoundaryStatus struct {
+	Name         string         `json:"name"`     // in the configuration
+	Boundary     string         `json:"boundary"` // id of the boundary
+	CertNotAfter mail.Time      `json:"certificate_not_after"`
+	Members      []MemberStatus `json:"members"`
+}
+
+// MemberStatus describes a member, as known to the front end.
+type MemberStatus struct {
+	Name         string    `json:"name"`
+	Address      string    `json:"address"` // of its cluster port
+	Site         string    `json:"site"`
+	Ready        bool      `json:"ready"`            // it accepts mail
+	Reason       string    `json:"reason,omitempty"` // otherwise the reason
+	Heard        mail.Time `json:"heard,omitzero"`   // last answer to a poll
+	Transactions int       `json:"transactions"`     // open ones of this front end
+	Others       int       `json:"others"`           // open ones of other clients
+	Streams      int       `json:"streams"`          // idle connections
+	Handed       int64     `json:"handed"`           // transactions handed over since the start
+	Version      string    `json:"version,omitempty"`
+}
+
+// RouteStatus describes where mail for a recipient goes. It is the response to GET
+// /v1/route.
+type RouteStatus struct {
+	Address  string      `json:"address"`
+	Boundary string      `json:"boundary,omitempty"` // empty if no boundary accepts the recipient
+	Reply    *mail.Reply `json:"reply,omitempty"`    // to RCPT, if no boundary accepts the recipient
+	Verdicts []Verdict   `json:"verdicts"`
+}
+
+// socketHandler returns the handler for the command line.
+func (f *Frontend) socketHandler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /v1/frontend", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, f.Status()) })
+	mux.HandleFunc("GET /v1/route", f.getRoute)
+	for op, drained := range map[string]bool{"drain": true, "undrain": false} {
+		mux.HandleFunc("POST /v1/frontend/"+op, func(w http.ResponseWriter, _ *http.Request) {
+			f.setDrained(drained)
+			f.log.Info("operator request", "operation", op)
+			writeJSON(w, http.StatusOK, f.Status())
+		})
+	}
+	return mux
+}
+
+func writeJSON(w http.ResponseWriter, code int, doc any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(doc) // fails only if the client has gone
+}
+
+func (f *Frontend) getRoute(w http.ResponseWriter, r *http.Request) {
+	text := r.URL.Query().Get("address")
+	a, err := mail.ParseAddress(text)
+	if err != nil || a.Domain == "" {
+		writeJSON(w, http.StatusBadRequest, map[string]any{"error": map[string]any{"status": 400, "text": fmt.Sprintf("%q is not a mail address", text)}})
+		return
+	}
+	found := f.lookUp(r.Context(), handover.Client{Relay: r.URL.Query().Get("relay") == "true"}, a, nil, true)
+	s := RouteStatus{Address: a.String(), Verdicts: found.verdicts}
+	if found.boundary != nil {
+		s.Boundary = found.boundary.cfg.Name
+	} else {
+		s.Reply = found.refusal()
+	}
+	writeJSON(w, http.StatusOK, s)
+}
+
+// Status returns the current state.
+func (f *Frontend) Status() Status {
+	c := f.smtp.Counts()
+	s := Status{
+		Name:         f.cfg.Name,
+		Site:         f.cfg.Site,
+		Hostname:     f.cfg.Hostname,
+		State:        "ready",
+		SMTP:         f.ports.Addrs(),
+		HTTP:         f.cfg.HTTP.Listen,
+		Faults:       f.faults.List(),
+		Uptime:       mail.Duration(time.Since(f.started).Milliseconds()),
+		Sessions:     c.Open,
+		Transactions: c.Transactions,
+		Received:     c.Received,
+	}
+	switch err := f.Ready(); {
+	case f.draining.Load() && c.Transactions == 0:
+		s.State = "drained"
+	case f.draining.Load():
+		s.State = "draining"
+	case err != nil:
+		s.State, s.Reason = "not-ready", reasonText(err)
+	}
+	for _, b := range f.boundaries {
+		s.Boundaries = append(s.Boundaries, b.status())
+	}
+	return s
+}
+
+func (b *boundary) status() BoundaryStatus {
+	s := BoundaryStatus{Name: b.cfg.Name, Boundary: b.identity.Boundary, CertNotAfter: mail.At(b.identity.current().Cert.Leaf.NotAfter)}
+	for _, m := range b.sortedMembers() {
+		s.Members = append(s.Members, m.status())
+	}
+	slices.SortStableFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Name, b.Name) })
+	return s
+}
+
+func (m *member) status() MemberStatus {
+	s := MemberStatus{Name: m.name(), Address: m.addr, Site: m.site(), Ready: true}
+	if err := m.checkReady(time.Now()); err != nil {
+		s.Ready, s.Reason = false, reasonText(err)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s.Transactions, s.Others, s.Streams, s.Handed, s.Version = len(m.busy), m.foreignLoad, len(m.idle), m.transactions, m.state.Version
+	if !m.lastAnswer.IsZero() {
+		s.Heard = mail.At(m.lastAnswer)
+	}
+	return s
+}
+
+// healthHandler returns the handler for load balancers and monitoring. It is open to
+// everybody who can connect, so it changes nothing.
+func (f *Frontend) healthHandler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := f.Ready(); err != nil {
+			http.Error(w, strings.TrimSpace("[-]smtp "+reasonText(err)), http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, "ok")
+	})
+	reg := prometheus.NewRegistry()
+	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collector{f})
+	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}))
+	if f.cfg.HTTP.Pprof {
+		mux.HandleFunc("/debug/pprof/", pprof.Index)
+		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	}
+	return mux
+}

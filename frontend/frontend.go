@@ -1,0 +1,279 @@
+package frontend
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"mailraft/admin"
+	"mailraft/cluster/enroll"
+	"mailraft/internal/mail/reply"
+	"mailraft/smtpd"
+	"mailraft/smtpd/ingress"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// Frontend is a running front end.
+type Frontend struct {
+	cfg        Config
+	log        hclog.Logger
+	boundaries []*boundary // in the order of the configuration
+	smtp       *smtpd.Server
+	ports      *ingress.Ports
+	httpPorts  []*admin.Port
+	faults     *admin.Faults
+	counters   counters
+	started    time.Time
+	draining   atomic.Bool
+
+	ctx     context.Context
+	cancel  context.CancelFunc
+	work    sync.WaitGroup
+	closers []func() // called in reverse order
+}
+
+// counters count events since the start.
+type counters struct {
+	retries   atomic.Int64 // attempts to use a member that failed before the client had an answer
+	abandoned atomic.Int64 // transactions that ended because their member failed
+
+	// Messages whose reply was lost, by the outcome found afterwards.
+	foundAccepted    atomic.Int64
+	foundNotAccepted atomic.Int64
+	uncertain        atomic.Int64 // not found: the message may be delivered twice
+}
+
+// Start starts a front end: its connections to the members, its SMTP listeners, its
+// health listener and the socket for the command line. Listeners that cannot be opened now are
+// tried again later.
+func Start(c Config, log hclog.Logger) (_ *Frontend, err error) {
+	f := &Frontend{cfg: c, log: log, started: time.Now()}
+	f.faults = &admin.Faults{Find: f.findFaults, Logger: log}
+	f.ctx, f.cancel = context.WithCancel(context.Background())
+	defer func() {
+		if err != nil {
+			f.cancel()
+			f.close()
+		}
+	}()
+	for _, step := range []func() error{f.openDir, f.openBoundaries, f.openSMTP} {
+		if err := step(); err != nil {
+			return nil, err
+		}
+	}
+	for _, b := range f.boundaries {
+		f.work.Go(func() { b.run(f.ctx) })
+	}
+	f.openHTTP()
+	f.awaitMember()
+	f.faults.Update() // opens the listeners
+	f.cfg.Sockets.Close()
+	f.work.Go(func() { f.faults.Run(f.ctx) })
+	return f, nil
+}
+
+// awaitMember waits until a member accepts mail, so that the first clients do not get 421. It gives up when all
+// members have had time to answer.
+func (f *Frontend) awaitMember() {
+	for begun := time.Now(); f.Ready() != nil && !f.draining.Load() && time.Since(begun) < pollTimeout; {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (f *Frontend) onClose(c func()) { f.closers = append(f.closers, c) }
+
+func (f *Frontend) close() {
+	for _, c := range slices.Backward(f.closers) {
+		c()
+	}
+	f.work.Wait()
+}
+
+// openDir locks the directory, because two processes must not renew the same
+// certificates, and reads whether the front end is drained.
+func (f *Frontend) openDir() error {
+	release, err := enroll.LockDir(f.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	f.onClose(release)
+	_, err = os.Stat(filepath.Join(f.cfg.Dir, drainedFile))
+	f.draining.Store(err == nil)
+	return nil
+}
+
+func (f *Frontend) openBoundaries() error {
+	for _, c := range f.cfg.Boundaries {
+		b, err := openBoundary(c, &f.cfg, f.log.Named(c.Name))
+		if err != nil {
+			return err
+		}
+		b.problems = f.findProblems
+		f.boundaries = append(f.boundaries, b)
+	}
+	return nil
+}
+
+// findProblems describes for the members what administrators must know.
+func (f *Frontend) findProblems() []string {
+	problems := f.faults.List()
+	if text := f.smtp.Shortage().String(); text != "" {
+		problems = append(slices.Clone(problems), "all SMTP sessions are in use (smtp.limits.sessions-max): "+text)
+	}
+	return problems
+}
+
+func (f *Frontend) openSMTP() error {
+	s := &f.cfg.SMTP
+	log := f.log.Named("smtp")
+	users := s.OpenUsers(log)
+	f.smtp = smtpd.New(smtpd.Config{
+		Hostname:      f.cfg.Hostname,
+		DefaultDomain: s.DefaultDomain,
+		ASCII:         s.ASCII(),
+		Gate:          f,
+		Relay:         f,
+		Users:         users,
+		SizeMax:       f.messageSizeMax,
+		Rejected:      f.recordRejection,
+		Limits:        s.Limits.Bounds(),
+		Logger:        log,
+	})
+	f.onClose(f.closeSMTP)
+	f.ports = &ingress.Ports{Certificates: &ingress.Certificates{Log: log}, Users: users, Sockets: f.cfg.Sockets, Serve: func(l net.Listener, d smtpd.Listener) {
+		f.work.Go(func() { f.logServeError("SMTP", f.smtp.Serve(l, d)) })
+	}}
+	f.ports.Use(s)
+	return nil
+}
+
+// findFaults opens the listeners that are closed, and describes those that do not work.
+func (f *Frontend) findFaults() []string {
+	faults := f.ports.Check()
+	for _, p := range f.httpPorts {
+		if fault := p.Check(); fault != "" {
+			faults = append(faults, fault)
+		}
+	}
+	return faults
+}
+
+// ClosedPorts returns why an SMTP listener is closed, and how many are.
+func (f *Frontend) ClosedPorts() (why string, n int) { return f.ports.Closed() }
+
+func (f *Frontend) closeSMTP() {
+	if err := f.smtp.Close(); err != nil {
+		f.log.Error("closing the SMTP server failed", "error", err)
+	}
+}
+
+// logServeError logs that a listener has failed while the front end runs.
+func (f *Frontend) logServeError(listener string, err error) {
+	if err != nil && f.ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
+		f.log.Error("listener failed", "listener", listener, "error", err)
+	}
+}
+
+// openHTTP prepares the socket for the command line and the health listener.
+func (f *Frontend) openHTTP() {
+	socket := f.serveHTTP("socket", &http.Server{
+		Handler:           f.socketHandler(),
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		ErrorLog:          f.log.Named("socket").StandardLogger(nil),
+	})
+	health := f.serveHTTP("health", admin.PublicServer(f.healthHandler(), f.log.Named("health")))
+	f.httpPorts = []*admin.Port{
+		{Name: "the socket for commands", Listen: func() (net.Listener, error) { return admin.Listen(f.cfg.Socket, 0o600) }, Serve: socket},
+		{Name: "the HTTP listener", Listen: func() (net.Listener, error) { return net.Listen("tcp", f.cfg.HTTP.Listen) }, Serve: health},
+	}
+}
+
+// serveHTTP returns a function that serves a listener until the front end stops.
+func (f *Frontend) serveHTTP(listener string, srv *http.Server) func(net.Listener) {
+	f.onClose(func() { _ = srv.Close() })
+	return func(l net.Listener) {
+		f.work.Go(func() {
+			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+				f.logServeError(listener, err)
+			}
+		})
+	}
+}
+
+// messageSizeMax returns the largest message size that any boundary accepts, in
+// bytes. It returns 0 if a boundary has no limit, or if its limit is not known yet.
+// The member then checks the size.
+func (f *Frontend) messageSizeMax() int64 {
+	largest := int64(0)
+	for _, b := range f.boundaries {
+		n := b.messageSizeMax.Load()
+		if n == 0 {
+			return 0
+		}
+		largest = max(largest, n)
+	}
+	return largest
+}
+
+// Ready implements smtpd.Gate. It returns nil if at least one member of any boundary
+// accepts mail.
+func (f *Frontend) Ready() error {
+	if f.draining.Load() {
+		return reply.Drained.Reply()
+	}
+	var err error
+	for _, b := range f.boundaries {
+		if _, err = b.chooseMember(nil); err == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+// drainedFile exists while the front end is drained, so that it stays drained after a
+// restart.
+const drainedFile = "drained"
+
+func (f *Frontend) setDrained(drained bool) {
+	f.draining.Store(drained)
+	path := filepath.Join(f.cfg.Dir, drainedFile)
+	var err error
+	if drained {
+		err = enroll.WriteFile(path, nil)
+	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if err != nil {
+		f.log.Error("cannot save whether the front end is drained; a restart may change it", "drained", drained, "error", err)
+	}
+}
+
+// stopTimeout limits how long Stop waits for open transactions. New clients wait for the same time.
+const stopTimeout = 5 * time.Second
+
+// Stop accepts no new transactions, waits for the open ones, and stops the front end. Clients that connect
+// meanwhile are served by the next front end if Config.Sockets is set. Otherwise they get 421.
+func (f *Frontend) Stop() {
+	if err := f.ports.Leave(); err != nil {
+		f.log.Warn("cannot keep the SMTP listeners open for the next start; clients may get errors meanwhile", "error", err)
+	}
+	f.draining.Store(true)
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	defer cancel()
+	if err := f.smtp.Drain(ctx); err != nil {
+		f.log.Warn("SMTP sessions were aborted because they did not end in time", "error", err)
+	}
+	f.closeSMTP()
+	f.cancel()
+	f.close()
+}

@@ -1,0 +1,272 @@
+package frontend
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
+	"mailraft/smtpd"
+	"mailraft/smtpd/handover"
+)
+
+const (
+	// hedgeTimeout limits the wait for the first reply if another member can be
+	// asked instead.
+	hedgeTimeout = 3 * time.Second
+	attemptsMax  = 5
+	resetTimeout = 2 * time.Second
+)
+
+// transaction hands a client's transaction over to a member.
+//
+// The front end answers MAIL itself, and sends it to the member together with the
+// first RCPT. Until the client has the reply to that RCPT, the transaction can move to
+// another member without the client noticing.
+type transaction struct {
+	frontend *Frontend
+	client   handover.Client
+	mail     string // the MAIL command
+
+	boundary *boundary // nil until the first recipient decides
+	stream   *stream   // nil if there is no connection to a member
+	failed   []*member // members that have not answered
+
+	hasSender    bool        // the member has accepted MAIL
+	hasRecipient bool        // the member has accepted a recipient
+	unanswered   []string    // commands sent to the member whose reply was not read yet
+	startReply   *mail.Reply // reply to startMessage; nil if it was not read yet
+	inMessage    bool        // the member waits for the message or its end
+	answered     bool        // the member has answered the message
+	refusal      *mail.Reply // reply to all further commands; nil if the transaction can continue
+}
+
+// Begin implements smtpd.Relay. With a single boundary it connects to a member. With
+// several ones, the first recipient decides on the boundary.
+func (f *Frontend) Begin(ctx context.Context, c handover.Client, mailCommand string) (smtpd.Transaction, error) {
+	t := &transaction{frontend: f, client: c, mail: mailCommand}
+	if len(f.boundaries) > 1 {
+		return t, nil
+	}
+	t.boundary = f.boundaries[0]
+	if err := t.connect(ctx, false); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// connect acquires a stream to a member of the boundary. If that fails, it tries other
+// members.
+func (t *transaction) connect(ctx context.Context, newConnection bool) error {
+	for range attemptsMax {
+		m, err := t.boundary.chooseMember(t.failed)
+		if err != nil {
+			return err
+		}
+		if t.stream, err = m.acquireStream(ctx, newConnection); err == nil {
+			return nil
+		}
+		t.frontend.log.Info("cannot connect to a member, trying another one", "member", m.name(), "address", m.addr, "session", t.client.Session, "error", err)
+		t.frontend.counters.retries.Add(1)
+		t.failed = append(t.failed, m)
+	}
+	return reply.NoMember.Reply()
+}
+
+// Rcpt implements smtpd.Transaction.
+func (t *transaction) Rcpt(ctx context.Context, to smtpd.Recipient) error {
+	switch {
+	case t.refusal != nil:
+		return t.refusal
+	case t.startReply != nil: // the member expects the message, but the client has sent RCPT
+		return t.abandon(errOutOfStep)
+	}
+	if t.boundary == nil {
+		b, err := t.frontend.findBoundary(ctx, t.client, to.To)
+		if err != nil {
+			return err
+		}
+		t.boundary = b
+	}
+	r, err := t.sendRecipient(ctx, to)
+	if err != nil {
+		return err
+	}
+	switch {
+	case r.Code/100 == 2:
+		t.hasRecipient = true
+		return nil
+	case t.stream == nil: // the member has not seen the recipient
+		return r
+	case r == t.refusal || !r.Permanent() || len(t.frontend.boundaries) == 1:
+		return smtpd.Forwarded{Reply: r}
+	}
+	return t.tryOtherBoundary(ctx, to, r)
+}
+
+// sendRecipient sends a recipient to the member, and returns the reply. With the first
+// recipient it sends the sender, and changes the member if there is no answer.
+func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*mail.Reply, error) {
+	if t.hasSender {
+		r, err := t.exchange(replyTimeout, recipientCommands(to)...)
+		if err != nil {
+			return nil, t.abandon(err)
+		}
+		return r, nil
+	}
+	var last error
+	for attempt := range attemptsMax {
+		if t.stream == nil {
+			if err := t.connect(ctx, attempt > 1); err != nil {
+				return nil, err
+			}
+		}
+		r, err := t.sendEnvelope(to, attempt == attemptsMax-1)
+		if err == nil {
+			return r, nil
+		}
+		last = err
+		m := t.stream.member
+		t.frontend.counters.retries.Add(1)
+		t.frontend.log.Info("a member did not answer, trying again", "member", m.name(), "session", t.client.Session, "error", err)
+		if t.stream.unused {
+			t.failed = append(t.failed, m)
+		} // else the member may only have closed an idle connection
+		t.discardStream()
+	}
+	return nil, t.abandon(last)
+}
+
+// sendEnvelope sends the client's identity, MAIL and the first RCPT in one write, and
+// returns the reply to RCPT. If the member rejects MAIL, it returns that reply. It
+// returns an error if the member has not answered, or closes the connection.
+func (t *transaction) sendEnvelope(to smtpd.Recipient, lastAttempt bool) (*mail.Reply, error) {
+	timeout := replyTimeout
+	if !lastAttempt && t.boundary.hasOtherMember(append(slices.Clone(t.failed), t.stream.member)) {
+		timeout = hedgeTimeout
+	}
+	clientReply, err := t.exchange(timeout, append([]string{t.client.Line(), t.mail}, recipientCommands(to)...)...)
+	if err != nil {
+		return nil, err
+	}
+	mailReply, err := t.readReply(timeout)
+	if err != nil {
+		return nil, err
+	}
+	rcptReply, err := t.readReply(timeout)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.readEarlyStart(rcptReply, timeout); err != nil {
+		return nil, err
+	}
+	switch {
+	case clientReply.Code != 250:
+		t.frontend.log.Error("a member does not accept transactions from this front end", "member", t.stream.member.name(), "reply", clientReply.String())
+		t.refusal = reply.MemberRefused.Reply()
+		t.discardStream() // the member may have accepted MAIL without knowing the client
+		return t.refusal, nil
+	case mailReply.Code != 250:
+		t.refusal = mailReply
+		return t.refusal, nil
+	}
+	t.hasSender = true
+	return rcptReply, nil
+}
+
+// readEarlyStart reads the reply to startMessage if the message follows this recipient
+// immediately. If the member does not accept messages now, another member can still be
+// asked, because the client has no reply yet.
+func (t *transaction) readEarlyStart(rcptReply *mail.Reply, timeout time.Duration) error {
+	if len(t.unanswered) != 1 || t.unanswered[0] != startMessage {
+		return nil
+	}
+	r, err := t.readReply(timeout)
+	if err == nil && rcptReply.Code/100 == 2 { // otherwise the member had no recipient, and r says so
+		t.setStartReply(r)
+	}
+	return err
+}
+
+// hasOtherMember reports whether a member outside exclude would accept a message.
+func (b *boundary) hasOtherMember(exclude []*member) bool {
+	m, err := b.chooseMember(exclude)
+	return err == nil && !m.isFull()
+}
+
+// tryOtherBoundary handles a recipient that the current boundary has rejected
+// permanently. If another boundary accepts it, the transaction moves there, unless it
+// already has a recipient. In that case the client has to send another transaction.
+func (t *transaction) tryOtherBoundary(ctx context.Context, to smtpd.Recipient, refusal *mail.Reply) error {
+	found := t.frontend.lookUp(ctx, t.client, to.To, t.boundary, false)
+	switch {
+	case found.boundary != nil && t.hasRecipient:
+		return reply.OtherBoundary.Reply()
+	case found.boundary != nil: // the recipient has moved since its boundary was looked up
+		t.frontend.forgetRoute(to.To)
+		t.End()
+		t.boundary, t.hasSender, t.failed = found.boundary, false, nil
+		r, err := t.sendRecipient(ctx, to)
+		if err != nil {
+			return err
+		}
+		if t.hasRecipient = r.Code/100 == 2; t.hasRecipient {
+			return nil
+		}
+		return smtpd.Forwarded{Reply: r}
+	case found.temporaryRefusal() != nil:
+		return found.temporaryRefusal()
+	}
+	return smtpd.Forwarded{Reply: refusal}
+}
+
+// abandon ends the transaction because its member has failed. No message was accepted,
+// so the client can send it again.
+func (t *transaction) abandon(err error) error {
+	name := ""
+	if t.stream != nil {
+		name = t.stream.member.name()
+	}
+	t.frontend.log.Warn("transaction failed because of its member; the client has to send it again", "member", name, "session", t.client.Session, "error", err)
+	t.frontend.counters.abandoned.Add(1)
+	t.refusal = reply.MemberLost.Reply()
+	t.discardStream()
+	return reply.MemberLost.Reply()
+}
+
+// discardStream closes the connection to the member, because its state is unknown.
+func (t *transaction) discardStream() {
+	if t.stream != nil {
+		t.stream.member.releaseStream(t.stream, false)
+		t.stream = nil
+	}
+	t.hasSender, t.unanswered, t.startReply, t.inMessage = false, nil, nil, false
+}
+
+// End implements smtpd.Transaction. It keeps the stream for the next transaction if
+// possible.
+func (t *transaction) End() {
+	switch {
+	case t.stream == nil:
+	case t.inMessage && !t.answered:
+		t.discardStream()
+	case t.hasSender && !t.answered || len(t.unanswered) > 0:
+		t.stream.member.releaseStream(t.stream, t.reset())
+	default:
+		t.stream.member.releaseStream(t.stream, true)
+	}
+	t.stream, t.unanswered = nil, nil
+}
+
+// reset resets the transaction at the member. It returns false if that fails.
+func (t *transaction) reset() bool {
+	t.stream.addCommand("RSET")
+	t.unanswered = append(t.unanswered, "RSET")
+	for {
+		r, err := t.readReply(resetTimeout)
+		if err != nil || len(t.unanswered) == 0 {
+			return err == nil && r.Code == 250
+		}
+	}
+}

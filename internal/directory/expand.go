@@ -1,0 +1,222 @@
+package directory
+
+import (
+	"mailraft/internal/mail"
+)
+
+const (
+	viaMax    = 16     // groups in Resolved.Via
+	groupsMax = 10_000 // groups of one message, because they are stored with it
+)
+
+// GroupRef is a group to which a message is sent. It is stored with the message until all
+// groups are expanded. The list of groups is a stack: the last one is expanded next, and nested
+// groups come after the one that contains them. Expanded groups stay in the list, so that none
+// is expanded twice.
+type GroupRef struct {
+	Address  string `cbor:"1,keyasint"`           // key of the group
+	Version  uint64 `cbor:"2,keyasint,omitempty"` // version that is being expanded; 0 after that
+	Next     int    `cbor:"3,keyasint,omitempty"` // position of the next member; negative if the group is expanded
+	Original string `cbor:"4,keyasint"`           // recipient in the envelope
+	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has led to a recipient
+}
+
+const expanded = -1
+
+// Expanded reports whether all members of the group were added, so that its version is not needed
+// any more.
+func (g GroupRef) Expanded() bool { return g.Next < 0 }
+
+// Expand continues after Resolve or Expand, with up to limit members. seen reports whether the
+// message already has a recipient with this Resolved.Key. If left is empty, the message is
+// complete.
+//
+// Each group is expanded only once for a message, so a group may contain itself. A recipient of the
+// envelope fails (5.4.6) if it leads only to such groups.
+func Expand(l Lookup, rest []GroupRef, limit int, seen func(key string) bool) (now []Resolved, left []GroupRef) {
+	return newExpansion(l, rest, seen).run(limit)
+}
+
+// expansion expands the groups of one message, depth first.
+type expansion struct {
+	lookup  Lookup
+	seen    func(key string) bool // reports whether an earlier step has returned a recipient
+	found   map[string]bool       // keys of the recipients in now
+	now     []Resolved
+	stack   []GroupRef          // not expanded completely; the last one is next
+	done    []GroupRef          // expanded
+	begun   map[string]string   // by group key: the envelope recipient for which it was expanded
+	reached map[string]bool     // envelope recipients that have led to a recipient
+	lists   map[string][]string // by group key: members of the groups on the stack
+}
+
+func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion {
+	x := &expansion{lookup: l, seen: seen, found: map[string]bool{}}
+	x.makeMaps(rest)
+	for _, g := range rest {
+		if g.Next != 0 {
+			x.begun[g.Address] = g.Original
+		}
+		if g.Reached {
+			x.reached[g.Original] = true
+		}
+		if g.Expanded() {
+			x.done = append(x.done, g)
+		} else {
+			x.stack = append(x.stack, g)
+		}
+	}
+	return x
+}
+
+// makeMaps creates the maps about groups, unless there are none, as in most messages.
+func (x *expansion) makeMaps(groups []GroupRef) {
+	if len(groups) > 0 {
+		x.begun, x.reached, x.lists = map[string]string{}, map[string]bool{}, map[string][]string{}
+	}
+}
+
+// run expands up to limit members. It returns the new recipients and the remaining groups.
+func (x *expansion) run(limit int) ([]Resolved, []GroupRef) {
+	limit = max(limit, 1) // so that callers always make progress
+	for len(x.stack) > 0 && limit > 0 {
+		limit -= x.expandTop(limit)
+	}
+	if len(x.stack) == 0 {
+		return x.now, nil
+	}
+	left := append(x.done, x.stack...)
+	for i := range left {
+		left[i].Reached = x.reached[left[i].Original]
+	}
+	return x.now, left
+}
+
+// expandTop expands the last group of the stack until it ends, it contains another group, or limit
+// members are expanded. It returns the number of members.
+func (x *expansion) expandTop(limit int) int {
+	ref := &x.stack[len(x.stack)-1]
+	if ref.Next == 0 {
+		if owner, ok := x.begun[ref.Address]; ok {
+			// The group is in the envelope, and in an earlier group.
+			x.noteRepeated(ref.Original, owner)
+			x.removeTop(false)
+			return 0
+		}
+		x.begun[ref.Address] = ref.Original
+	}
+	members, ok := x.readMembers(ref)
+	if !ok {
+		x.add(Resolved{Original: ref.Original, Address: ref.Address, Kind: Failed, Via: x.groupsAbove(len(x.stack) - 1),
+			Reply: mail.Replyf(550, "5.1.1", "the group was deleted")})
+		x.reached[ref.Original] = true
+	}
+	via := x.groupsAbove(len(x.stack))
+	looked := 0
+	for ref.Next < len(members) && looked < limit {
+		m := members[ref.Next]
+		ref.Next++
+		looked++
+		if x.addMember(m, ref.Original, via) {
+			return looked
+		}
+	}
+	if ref.Next >= len(members) {
+		x.removeTop(true)
+	}
+	return looked
+}
+
+// addMember adds a member of a group to the recipients. If it is a group itself, addMember puts it
+// on the stack and returns true.
+func (x *expansion) addMember(text, original string, via []string) bool {
+	r := Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
+	if a, err := mail.ParseAddress(text); err == nil {
+		if owner, ok := x.begun[Key(a)]; ok { // first, because a lookup reads all members
+			x.noteRepeated(original, owner)
+			return false
+		}
+		var g *Group
+		if r, g = resolveAddress(x.lookup, a); g != nil {
+			if len(x.begun) < groupsMax {
+				x.stack = append(x.stack, GroupRef{Address: g.Key(), Version: g.Version, Original: original})
+				x.lists[g.Key()] = g.Members
+				return true
+			}
+			r = Resolved{Address: g.Key(), Kind: Failed,
+				Reply: mail.Replyf(550, "5.2.4", "the message reaches more than %d groups", groupsMax)}
+		}
+	}
+	r.Original, r.Via = original, via
+	x.reached[original] = true
+	x.add(r)
+	return false
+}
+
+// noteRepeated notes that an envelope recipient leads to a group that was already expanded for
+// another one, called owner. Then it has reached the same recipients. If it is the owner itself,
+// the group contains itself, and leads to nobody new.
+func (x *expansion) noteRepeated(original, owner string) {
+	if owner != original && x.reached[owner] {
+		x.reached[original] = true
+	}
+}
+
+// removeTop removes the last group of the stack. If it was the last one of an envelope recipient
+// that has led to no recipient, that one fails.
+func (x *expansion) removeTop(keep bool) {
+	i := len(x.stack) - 1
+	ref := x.stack[i]
+	x.stack = x.stack[:i]
+	delete(x.lists, ref.Address)
+	if keep {
+		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
+	}
+	if i > 0 && x.stack[i-1].Original == ref.Original || x.reached[ref.Original] {
+		return
+	}
+	x.add(Resolved{Original: ref.Original, Address: ref.Address, Kind: Failed,
+		Reply: mail.Replyf(550, "5.4.6", "the group has no members except itself")})
+}
+
+// readMembers returns the members of a group. If its version was deleted, readMembers begins again
+// with the current one. Members that were already added are then ignored.
+func (x *expansion) readMembers(ref *GroupRef) ([]string, bool) {
+	if list, ok := x.lists[ref.Address]; ok {
+		return list, true
+	}
+	g, ok := x.lookup.Group(ref.Address, ref.Version)
+	if !ok {
+		if g, ok = x.lookup.Group(ref.Address, 0); !ok {
+			return nil, false
+		}
+		ref.Version, ref.Next = g.Version, 0
+	}
+	x.lists[ref.Address] = g.Members
+	return g.Members, true
+}
+
+// groupsAbove returns Resolved.Via for the present envelope recipient: its groups among the first n of
+// the stack.
+func (x *expansion) groupsAbove(n int) []string {
+	original := x.stack[len(x.stack)-1].Original
+	first := n
+	for first > 0 && x.stack[first-1].Original == original {
+		first--
+	}
+	var via []string
+	for _, g := range x.stack[first:min(n, first+viaMax)] {
+		via = append(via, g.Address)
+	}
+	return via
+}
+
+// add adds a recipient unless the message already has it.
+func (x *expansion) add(r Resolved) {
+	key := r.Key()
+	if x.found[key] || x.seen != nil && x.seen(key) {
+		return
+	}
+	x.found[key] = true
+	x.now = append(x.now, r)
+}

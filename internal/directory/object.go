@@ -1,0 +1,219 @@
+// Package directory is the categorizer: it finds out where the mail for each recipient goes. That
+// is a mailbox database, the next hop to another mail system, or nowhere.
+//
+// It defines domains, mailboxes, groups and next hops, but does not store them: callers provide a
+// Lookup. It runs while a log entry is applied, so it uses no clock, no I/O, no random numbers
+// and no map order.
+//
+// Large groups are expanded in several steps: Resolve begins, and Expand continues until nothing
+// is left. The result does not depend on the size of the steps.
+package directory
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"mailraft/internal/mail"
+)
+
+// DomainKind is the role of the boundary for a domain. The numbers are stored, so they must not
+// change.
+type DomainKind uint8
+
+// The kinds of domain.
+const (
+	Accepted DomainKind = 1 // the directory has its mailboxes and groups
+	Relay    DomainKind = 2 // mail from any client goes to its next hop
+)
+
+var domainKinds = [...]string{Accepted: "accepted", Relay: "relay"}
+
+// String returns the kind in lower case.
+func (k DomainKind) String() string {
+	if int(k) >= len(domainKinds) {
+		return ""
+	}
+	return domainKinds[k]
+}
+
+// MarshalText implements encoding.TextMarshaler.
+func (k DomainKind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (k *DomainKind) UnmarshalText(b []byte) error {
+	switch string(b) {
+	case "accepted":
+		*k = Accepted
+	case "relay":
+		*k = Relay
+	default:
+		return fmt.Errorf("kind: %q is neither accepted nor relay", b)
+	}
+	return nil
+}
+
+// DefaultRoute is the name of the domain that applies to all domains that are not in the
+// directory. It is for clients that may relay, and for members of groups. Other clients cannot
+// use it, because the boundary would be an open relay.
+const DefaultRoute = "*"
+
+// Domain is a domain for which the boundary accepts mail, or the default route.
+type Domain struct {
+	Name string     `cbor:"1,keyasint" json:"name"`
+	Kind DomainKind `cbor:"2,keyasint" json:"kind"`
+	// AnyMailbox means that every local part is a mailbox, even if the directory does not list it.
+	AnyMailbox bool `cbor:"3,keyasint,omitempty" json:"any_mailbox,omitempty"`
+	// Database has the mailboxes of an accepted domain that are not listed: all with AnyMailbox,
+	// otherwise only postmaster, which must always exist (RFC 5321 §4.5.1).
+	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
+	NextHop  string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"` // relay: smtp:// or smtps://host:port, mx:, mx:DOMAIN
+	// Verify means that the mailbox server, or the next hop, is asked whether a recipient exists that
+	// the directory does not list. The domain then needs no list.
+	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
+}
+
+// Mailbox is a mailbox in the directory. Its domain is accepted.
+type Mailbox struct {
+	Address  string   `cbor:"1,keyasint" json:"address"` // address to which its mail is delivered
+	Database string   `cbor:"2,keyasint" json:"database"`
+	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // further addresses
+	Sources  []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"` // imports that contain it; empty if an administrator has created it
+}
+
+// Group is one version of a distribution group. If its members change, it gets a new version.
+type Group struct {
+	Address string   `cbor:"1,keyasint" json:"address"`
+	Version uint64   `cbor:"2,keyasint" json:"version"`
+	Members []string `cbor:"3,keyasint" json:"members"`                     // addresses of mailboxes, groups, and recipients in other domains
+	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"` // imports that contain it; empty if an administrator has created it
+}
+
+// Key returns the name by which the domain is stored and found.
+func (d Domain) Key() string { return DomainKey(d.Name) }
+
+// Validate returns an error for the first invalid field. It does not check whether the database
+// exists.
+func (d Domain) Validate() error {
+	switch {
+	case d.Name == DefaultRoute && d.Kind != Relay:
+		return errors.New("kind: the default route is a relay")
+	case d.Name != DefaultRoute && !isValidDomain(d.Name):
+		return fmt.Errorf("name: %q is not a domain name", d.Name)
+	}
+	switch d.Kind {
+	case Accepted:
+		if d.NextHop != "" {
+			return errors.New("next_hop: an accepted domain has none")
+		}
+		return checkName("database", d.Database)
+	case Relay:
+		if d.AnyMailbox {
+			return errors.New("any_mailbox: a relay domain has no mailboxes here")
+		}
+		if d.Database != "" {
+			return errors.New("database: a relay domain has no mailboxes here")
+		}
+		if d.Verify && (d.Name == DefaultRoute || strings.HasPrefix(d.NextHop, MX+":")) {
+			return errors.New("verify: only a next hop with its own address can be asked for recipients, because mail servers of others may block those who ask")
+		}
+		return checkNextHop(d.NextHop)
+	}
+	return fmt.Errorf("kind: %d is neither accepted nor relay", d.Kind)
+}
+
+// Key returns the address by which the mailbox is stored.
+func (m Mailbox) Key() string { return textKey(m.Address) }
+
+// Keys returns the keys of all addresses of the mailbox, its own first. No other object may have
+// one of them.
+func (m Mailbox) Keys() []string {
+	keys := []string{m.Key()}
+	for _, a := range m.Aliases {
+		keys = append(keys, textKey(a))
+	}
+	return keys
+}
+
+// Validate returns an error for the first invalid field.
+func (m Mailbox) Validate() error {
+	if err := checkAddress("address", m.Address); err != nil {
+		return err
+	}
+	known := map[string]bool{m.Key(): true}
+	for i, a := range m.Aliases {
+		field := "aliases[" + strconv.Itoa(i) + "]"
+		if err := checkAddress(field, a); err != nil {
+			return err
+		}
+		if known[textKey(a)] {
+			return fmt.Errorf("%s: %q is used twice", field, a)
+		}
+		known[textKey(a)] = true
+	}
+	return checkName("database", m.Database)
+}
+
+// Key returns the address by which the group is stored.
+func (g Group) Key() string { return textKey(g.Address) }
+
+// Validate returns an error for the first invalid field. A group must have members, because mail to
+// it would disappear otherwise.
+func (g Group) Validate() error {
+	if err := checkAddress("address", g.Address); err != nil {
+		return err
+	}
+	if len(g.Members) == 0 {
+		return errors.New("members: a group has at least one")
+	}
+	for i, m := range g.Members {
+		if err := checkAddress("members["+strconv.Itoa(i)+"]", m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckHome returns an error if a mailbox or a group cannot have an address, because its domain does
+// not exist or belongs to another mail system. find returns a domain by its key.
+func CheckHome(find func(key string) (Domain, bool), address string) error {
+	a, err := mail.ParseAddress(address)
+	if err != nil {
+		return fmt.Errorf("%q is not an address", address)
+	}
+	switch d, ok := find(DomainKey(a.Domain)); {
+	case !ok || a.Domain == DefaultRoute:
+		return fmt.Errorf("%s is not a domain of this boundary; add it first: mailraft directory domain add %s --database NAME", DomainKey(a.Domain), DomainKey(a.Domain))
+	case d.Kind == Relay:
+		return fmt.Errorf("mail for domain %s is relayed to %s, so it has no mailboxes and groups here", d.Name, d.NextHop)
+	}
+	return nil
+}
+
+func checkAddress(field, s string) error {
+	if a, err := mail.ParseAddress(s); err != nil || a.Domain == "" {
+		return fmt.Errorf("%s: %q is not an address", field, s)
+	}
+	return nil
+}
+
+func isValidDomain(s string) bool {
+	a, err := mail.ParseAddress("x@" + s)
+	return err == nil && !strings.HasSuffix(s, ".") && a.Domain != ""
+}
+
+const nameMax = 64
+
+func checkName(field, s string) error {
+	if s == "" || len(s) > nameMax {
+		return fmt.Errorf("%s: a name of 1 to %d characters is needed", field, nameMax)
+	}
+	for i := range len(s) {
+		c := s[i]
+		if c != '-' && c != '_' && c != '.' && (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') {
+			return fmt.Errorf("%s: %q has characters other than letters, digits, dot, - and _", field, s)
+		}
+	}
+	return nil
+}

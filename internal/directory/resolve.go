@@ -1,0 +1,215 @@
+package directory
+
+import (
+	"slices"
+	"strings"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
+)
+
+// Lookup finds the objects of the directory, as of one log index.
+type Lookup interface {
+	Domain(key string) (Domain, bool)
+	Mailbox(key string) (Mailbox, bool)                  // by its address or one of its aliases
+	Group(key string, version uint64) (g Group, ok bool) // version 0 is the current one
+}
+
+// Kind is the kind of destination of a recipient.
+type Kind uint8
+
+// The kinds of destinations.
+const (
+	ToMailbox Kind = 1 // to a mailbox database
+	ToRelay   Kind = 2 // to the next hop of another mail system
+	Failed    Kind = 3 // none; the recipient fails with Reply
+)
+
+var kindNames = [...]string{ToMailbox: "mailbox", ToRelay: "relay", Failed: "failed"}
+
+// String returns the kind in lower case.
+func (k Kind) String() string {
+	if int(k) >= len(kindNames) {
+		return ""
+	}
+	return kindNames[k]
+}
+
+// Resolved is a recipient with its destination.
+type Resolved struct {
+	Original string // recipient in the envelope
+	Address  string // address of the mailbox, or the address in another domain as given
+	Kind     Kind
+	Database string      // ToMailbox
+	NextHop  string      // ToRelay
+	Listed   bool        // ToRelay: the directory has the domain, so the next hop is not that of the default route
+	Reply    *mail.Reply // Failed: the reason
+	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
+}
+
+// Key identifies a recipient within its message: recipients with the same key get one copy. In other
+// domains, the case of the local part may matter (RFC 5321 §2.4). Their keys differ from those of
+// mailboxes, because a mailbox may have the same address as a recipient elsewhere if its domain
+// has moved.
+func (r Resolved) Key() string {
+	if a, err := mail.ParseAddress(r.Address); err == nil && r.Kind == ToRelay {
+		return ">" + mail.Address{Local: a.Local, Domain: DomainKey(a.Domain)}.String()
+	}
+	return textKey(r.Address)
+}
+
+// Resolve finds the destinations of the recipients in an envelope. It expands groups up to limit
+// members. If rest is not empty, continue with Expand. relay means that recipients in the envelope
+// may be in other domains, which use the default route. Otherwise they fail.
+//
+// Each recipient is returned once. If it is in the envelope and in a group, it belongs to the
+// envelope. If it is in several groups, it belongs to the first one.
+func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
+	x := newExpansion(l, nil, nil)
+	var groups []GroupRef
+	named := map[string]bool{}
+	for _, original := range recipients {
+		a, err := mail.ParseAddress(original)
+		if err != nil {
+			x.add(Resolved{Original: original, Address: original, Kind: Failed,
+				Reply: mail.Replyf(553, "5.1.3", "invalid address")})
+			continue
+		}
+		// Groups are large, so each is read only once, however many details a client invents.
+		if base, ok := removeDetail(a); named[Key(a)] || ok && named[Key(base)] && !isListed(l, a) {
+			continue
+		}
+		r, g := resolveAddress(l, a)
+		if g == nil {
+			if _, listed := findDomain(l, a); !listed && !relay {
+				r = Resolved{Address: a.String(), Kind: Failed, Reply: newRelayDenial(a)}
+			}
+			r.Original = original
+			x.add(r)
+			continue
+		}
+		if named[g.Key()] { // by another "+detail"
+			continue
+		}
+		named[g.Key()] = true
+		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original})
+	}
+	slices.Reverse(groups) // the last one is expanded first
+	x.makeMaps(groups)
+	x.stack = groups
+	return x.run(limit)
+}
+
+// resolveAddress returns the destination of an address, without Original and Via, or its group.
+func resolveAddress(l Lookup, a mail.Address) (Resolved, *Group) {
+	d, listed := findDomain(l, a)
+	ok := listed
+	if !listed {
+		d, ok = l.Domain(DefaultRoute)
+	}
+	switch {
+	case !ok || d.Kind != Accepted && d.Kind != Relay:
+		return Resolved{Address: a.String(), Kind: Failed,
+			Reply: mail.Replyf(550, "5.4.4", "no route to domain %s", DomainKey(a.Domain))}, nil
+	case d.Kind == Relay:
+		return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopOf(a), Listed: listed}, nil
+	}
+	return resolveAccepted(l, a, d)
+}
+
+// resolveAccepted resolves an address in an accepted domain. In this order, it looks for a mailbox
+// or alias, a group, the mailbox, alias or group without "+detail", and a mailbox that need not be
+// listed.
+func resolveAccepted(l Lookup, a mail.Address, d Domain) (Resolved, *Group) {
+	keys := []string{Key(a)}
+	if base, ok := removeDetail(a); ok {
+		keys = append(keys, Key(base))
+	}
+	for _, key := range keys {
+		if m, ok := l.Mailbox(key); ok {
+			return newMailboxResult(mail.NormalizeAddress(m.Address), m.Database), nil
+		}
+		if g, ok := l.Group(key, 0); ok {
+			return Resolved{}, &g
+		}
+	}
+	// Every domain must accept mail for postmaster (RFC 5321 §4.5.1). The state machine accepts all
+	// recipients of a verified domain, because their mailbox server was asked before.
+	if d.AnyMailbox || d.Verify || isPostmaster(a) {
+		return newMailboxResult(keys[0], d.Database), nil
+	}
+	return Resolved{Address: a.String(), Kind: Failed,
+		Reply: reply.NoMailbox.Reply()}, nil
+}
+
+func isPostmaster(a mail.Address) bool { return strings.EqualFold(a.Local, "postmaster") }
+
+func newMailboxResult(address, database string) Resolved {
+	return Resolved{Address: address, Kind: ToMailbox, Database: database}
+}
+
+// findDomain returns the domain of an address. It never returns the default route.
+func findDomain(l Lookup, a mail.Address) (Domain, bool) {
+	key := DomainKey(a.Domain)
+	if key == "" || key == DefaultRoute {
+		return Domain{}, false
+	}
+	return l.Domain(key)
+}
+
+// removeDetail returns user@domain for user+detail@domain (RFC 5233). It returns false if there is
+// no detail.
+func removeDetail(a mail.Address) (mail.Address, bool) {
+	i := strings.IndexByte(a.Local, '+')
+	if i <= 0 {
+		return a, false
+	}
+	return mail.Address{Local: a.Local[:i], Domain: a.Domain}, true
+}
+
+// Detail returns the "detail" of user+detail@domain if the address leads to the given mailbox
+// because it belongs to user. Otherwise it returns "". It also does so if the detail would turn
+// the address of the mailbox into that of another one.
+func Detail(l Lookup, address, mailbox string) string {
+	a, err := mail.ParseAddress(address)
+	to, err2 := mail.ParseAddress(mailbox)
+	base, ok := removeDetail(a)
+	if err != nil || err2 != nil || !ok {
+		return ""
+	}
+	detail := a.Local[len(base.Local):]
+	of, listed := l.Mailbox(Key(base))
+	_, itself := l.Mailbox(Key(a))
+	_, other := l.Mailbox(Key(mail.Address{Local: to.Local + detail, Domain: to.Domain}))
+	if !listed || itself || other || of.Key() != Key(to) {
+		return ""
+	}
+	return detail[1:]
+}
+
+// Relocate returns the destination that the directory has now for the address of a recipient that was
+// resolved before. It returns false if there is none, or if the address belongs to a group now. If
+// listed is true, the domain was in the directory, and Relocate does not use the default route: mail of
+// a domain that was removed by mistake must not leave the boundary.
+func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
+	a, err := mail.ParseAddress(address)
+	if err != nil {
+		return r, false
+	}
+	if _, found := findDomain(l, a); listed && !found {
+		return r, false
+	}
+	r, g := resolveAddress(l, a)
+	return r, g == nil && r.Kind != Failed
+}
+
+// FindDatabase returns the database of the mailbox with an address. It returns false if the address
+// does not belong to a mailbox.
+func FindDatabase(l Lookup, address string) (database string, ok bool) {
+	a, err := mail.ParseAddress(address)
+	if err != nil {
+		return "", false
+	}
+	r, g := resolveAddress(l, a)
+	return r.Database, g == nil && r.Kind == ToMailbox
+}

@@ -1,0 +1,75 @@
+package directory
+
+import (
+	"strings"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
+)
+
+// Verify returns nil if RCPT can accept an address, and a *mail.Reply otherwise. It uses the same
+// rules as Resolve. So an accepted address fails later only if the directory has changed, or if
+// it is a group without valid members. relay means that the client may send to other domains.
+func Verify(l Lookup, a mail.Address, relay bool) error {
+	d, ok := findDomain(l, a)
+	switch {
+	case !ok && relay:
+		return verifyOutside(l, a)
+	case !ok:
+		return newRelayDenial(a)
+	case !relay && isRouted(a) && (d.Kind == Relay || !isListed(l, a)):
+		return reply.RouteInAddress.Reply()
+	case d.Kind == Relay:
+		return nil
+	}
+	if r, g := resolveAddress(l, a); g == nil && r.Kind == Failed {
+		return r.Reply
+	}
+	return nil
+}
+
+// FindUnlisted returns the destination of a recipient whose mailbox server must be asked whether it
+// exists. It returns false if the directory knows the answer, because the recipient has a mailbox, an
+// alias or a group there, or if its domain is not verified.
+func FindUnlisted(l Lookup, a mail.Address) (r Resolved, ok bool) {
+	d, ok := findDomain(l, a)
+	if !ok || !d.Verify {
+		return r, false
+	}
+	if d.Kind == Accepted {
+		base, _ := removeDetail(a)
+		if isPostmaster(a) || isListed(l, a) || isListed(l, base) {
+			return r, false
+		}
+	}
+	r, _ = resolveAddress(l, a)
+	return r, true
+}
+
+func newRelayDenial(a mail.Address) *mail.Reply {
+	return reply.Relaying.Reply(DomainKey(a.Domain))
+}
+
+// verifyOutside checks an address in another domain for a client that may relay. Without a default
+// route the reply is temporary, so that the mail waits until an administrator has added one.
+func verifyOutside(l Lookup, a mail.Address) error {
+	if _, ok := l.Domain(DefaultRoute); !ok {
+		return reply.NoRoute.Reply(DomainKey(a.Domain))
+	}
+	return nil
+}
+
+// isRouted reports whether the next hop or the mailbox server may read the local part
+// as another address (RFC 5321 appendix F.2: user%host@relay, host!user@relay). It
+// would then relay the message to that address, because it trusts the members.
+func isRouted(a mail.Address) bool { return strings.ContainsAny(a.Local, "%!@") }
+
+// isListed reports whether the directory has a mailbox, an alias or a group of exactly
+// this address. A mailbox with a "+detail" is not enough, because its server may get the
+// detail too (NextHop.KeepDetail).
+func isListed(l Lookup, a mail.Address) bool {
+	key := Key(a)
+	_, mailbox := l.Mailbox(key)
+	_, group := l.Group(key, 0)
+	return mailbox || group
+}

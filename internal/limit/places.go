@@ -1,0 +1,312 @@
+package limit
+
+import (
+	"container/list"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// Places limits how many connections use a resource at the same time.
+//
+// Some places are reserved for known clients, such as our own users. If there is no free
+// place for a new connection, it takes the place of the one that wastes the most time; see
+// Place.waste. A connection that is being served keeps its place, because its client would
+// otherwise send its request again.
+type Places struct {
+	max, reserved int
+
+	mu       sync.Mutex
+	clients  [2]*list.List // of *Place: strangers and known clients, in the order of their arrival
+	networks map[netip.Prefix]*neighbours
+	shortage Shortage
+}
+
+// neighbours counts the places of a network.
+type neighbours struct {
+	prefix netip.Prefix
+	places int
+}
+
+// Place is the right of one connection to use the resource. The methods of a nil Place do
+// nothing.
+type Place struct {
+	of      *Places
+	known   int // index in Places.clients
+	element *list.Element
+	state   state
+	revoke  func()
+	network *neighbours // nil if it is not known
+	// progress is the time of the last request that has succeeded. While a request is being
+	// received, it advances with the received bytes.
+	progress time.Time
+}
+
+type state int
+
+const (
+	idle      state = iota
+	receiving       // a request has begun, and is not complete
+	serving
+)
+
+const (
+	// normalSpeed is the speed in bytes per second with which a client makes progress as fast
+	// as time passes.
+	normalSpeed = 64 << 10
+	// manyPlaces is the number of connections from a network at which an unfinished request
+	// counts like an idle connection.
+	manyPlaces = 10
+)
+
+// waste returns the time that the connection has wasted, or -1 if its place cannot be taken.
+//
+// The client of an unfinished request would have to send it again. So its time counts less if
+// its network has few connections, and its place is never taken if there are no others. But if
+// the network has many connections, the time counts more, so that a few clients with slow
+// requests cannot keep others out.
+func (pl *Place) waste(now time.Time) time.Duration {
+	wasted := now.Sub(pl.progress)
+	switch {
+	case pl.state == idle:
+		return wasted
+	case pl.state == receiving && pl.network != nil && pl.network.places > 1:
+		return wasted * time.Duration(pl.network.places) / manyPlaces
+	}
+	return -1
+}
+
+// Shortage describes the last period in which new connections found no free place.
+type Shortage struct {
+	Since, Last time.Time
+	Closed      int // slow connections that were closed for new ones
+	Refused     int // new connections that were refused because all others were being served
+}
+
+// String describes the shortage for administrators. It returns "" if there is none.
+func (s Shortage) String() string {
+	if s.Last.IsZero() {
+		return ""
+	}
+	return fmt.Sprintf("since %s, %d idle or slow connections were closed for new ones, and %d new ones were refused", mail.At(s.Since), s.Closed, s.Refused)
+}
+
+// shortageTime is the time without a new connection that lacks a place after which a
+// shortage is over.
+const shortageTime = 10 * time.Minute
+
+// NewPlaces returns places for most connections. Some of them are reserved for known
+// clients.
+func NewPlaces(most, reserved int) *Places {
+	return &Places{max: most, reserved: reserved, clients: [2]*list.List{list.New(), list.New()}, networks: map[netip.Prefix]*neighbours{}}
+}
+
+// Enter returns a place for a new connection, or nil if there is none. revoke is called if
+// another connection takes the place. It must close the connection and not block.
+func (p *Places) Enter(known bool, revoke func()) *Place {
+	place, revoked := p.enter(known, revoke)
+	if revoked != nil {
+		revoked()
+	}
+	return place
+}
+
+func (p *Places) enter(known bool, revoke func()) (place *Place, revoked func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	place = &Place{of: p, revoke: revoke, progress: time.Now()}
+	if known {
+		place.known = 1
+	}
+	strangers, knowns := p.clients[0], p.clients[1]
+	switch {
+	case !known && strangers.Len() >= p.max-p.reserved:
+		revoked = p.revokeSlowest(strangers)
+	case strangers.Len()+knowns.Len() >= p.max:
+		// Strangers never use reserved places, so known clients have at least their share.
+		revoked = p.revokeSlowest(knowns, strangers)
+	default:
+		place.element = p.clients[place.known].PushBack(place)
+		return place, nil
+	}
+	if revoked == nil {
+		return nil, nil
+	}
+	place.element = p.clients[place.known].PushBack(place)
+	return place, revoked
+}
+
+// revokeSlowest takes the place of the connection that wastes the most time. It tries the lists
+// in their order, and returns nil if no place can be taken. The caller holds mu.
+func (p *Places) revokeSlowest(lists ...*list.List) (revoked func()) {
+	now := time.Now()
+	if now.Sub(p.shortage.Last) > shortageTime {
+		p.shortage = Shortage{Since: now}
+	}
+	p.shortage.Last = now
+	for _, l := range lists {
+		if slowest := findSlowest(l, now); slowest != nil {
+			slowest.remove()
+			p.shortage.Closed++
+			return slowest.revoke
+		}
+	}
+	p.shortage.Refused++
+	return nil
+}
+
+// findSlowest returns the place that wastes the most time, or nil if none can be taken.
+func findSlowest(l *list.List, now time.Time) (slowest *Place) {
+	most := time.Duration(-1)
+	for e := l.Front(); e != nil; e = e.Next() {
+		place := e.Value.(*Place)
+		if wasted := place.waste(now); wasted > most {
+			slowest, most = place, wasted
+		}
+	}
+	return slowest
+}
+
+// Close takes all places, and gives no more.
+func (p *Places) Close() {
+	p.mu.Lock()
+	p.max, p.reserved = 0, 0
+	var revoked []func()
+	for _, l := range p.clients {
+		for l.Len() > 0 {
+			place := l.Front().Value.(*Place)
+			place.remove()
+			revoked = append(revoked, place.revoke)
+		}
+	}
+	p.mu.Unlock()
+	for _, revoke := range revoked {
+		revoke()
+	}
+}
+
+// Len returns the number of connections that have a place.
+func (p *Places) Len() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.clients[0].Len() + p.clients[1].Len()
+}
+
+// Shortage returns the present shortage. It is zero if there is none.
+func (p *Places) Shortage() Shortage {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.shortage.Last) > shortageTime {
+		return Shortage{}
+	}
+	return p.shortage
+}
+
+// SetServing says whether the connection is being served. While it is not, another
+// connection can take its place.
+func (pl *Place) SetServing(isServing bool) {
+	if isServing {
+		pl.setState(serving)
+	} else {
+		pl.setState(idle)
+	}
+}
+
+// SetReceiving says that the connection waits for the rest of a request. Another connection can
+// take its place if too many connections of its network are slow.
+func (pl *Place) SetReceiving() { pl.setState(receiving) }
+
+func (pl *Place) setState(s state) {
+	if pl == nil {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	pl.state = s
+}
+
+// SetNetwork says from which network a stranger is.
+func (pl *Place) SetNetwork(prefix netip.Prefix) {
+	if pl == nil || !prefix.IsValid() {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	if pl.element == nil || pl.network != nil {
+		return
+	}
+	pl.network = pl.of.networks[prefix]
+	if pl.network == nil {
+		pl.network = &neighbours{prefix: prefix}
+		pl.of.networks[prefix] = pl.network
+	}
+	pl.network.places++
+}
+
+// RecordProgress is called when a request of the client has succeeded.
+func (pl *Place) RecordProgress() {
+	if pl == nil {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	pl.progress = time.Now()
+}
+
+// RecordInput is called when a part of a request was received.
+func (pl *Place) RecordInput(bytes int) {
+	if pl == nil {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	pl.progress = pl.progress.Add(time.Duration(bytes) * time.Second / normalSpeed)
+	if now := time.Now(); pl.progress.After(now) {
+		pl.progress = now
+	}
+}
+
+// IsKnown reports whether the place counts as that of a known client.
+func (pl *Place) IsKnown() bool { return pl != nil && pl.known == 1 }
+
+// SetKnown is called when a stranger has turned out to be a known client.
+func (pl *Place) SetKnown() {
+	if pl == nil {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	if pl.element != nil && pl.known == 0 {
+		pl.remove()
+		pl.known = 1
+		pl.element = pl.of.clients[1].PushBack(pl)
+	}
+}
+
+// Leave gives the place back. Further calls do nothing.
+func (pl *Place) Leave() {
+	if pl == nil {
+		return
+	}
+	pl.of.mu.Lock()
+	defer pl.of.mu.Unlock()
+	pl.remove()
+}
+
+// remove removes the place from its list and its network. The caller holds mu.
+func (pl *Place) remove() {
+	if pl.element == nil {
+		return
+	}
+	pl.of.clients[pl.known].Remove(pl.element)
+	pl.element = nil
+	if n := pl.network; n != nil {
+		if n.places--; n.places == 0 {
+			delete(pl.of.networks, n.prefix)
+		}
+		pl.network = nil
+	}
+}

@@ -1,0 +1,49 @@
+package limit
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// Rate allows Count events in the time Per. They may all happen at once. The zero Rate
+// means no limit.
+type Rate struct {
+	Count int
+	Per   time.Duration
+}
+
+// ParseRate parses a rate such as "600/1m" or "10/s". The result for "none" is the zero
+// Rate.
+func ParseRate(text string) (Rate, error) {
+	if text == "none" {
+		return Rate{}, nil
+	}
+	count, per, ok := strings.Cut(text, "/")
+	n, err := strconv.Atoi(count)
+	if !ok || err != nil || n < 1 || per == "" {
+		return Rate{}, fmt.Errorf("invalid rate %q: want a rate such as 600/1m, or none", text)
+	}
+	if per[0] < '0' || per[0] > '9' {
+		per = "1" + per
+	}
+	d, err := mail.ParseDuration(per)
+	if err != nil || d <= 0 {
+		return Rate{}, fmt.Errorf("invalid rate %q: %q is not a duration such as 1m", text, per)
+	}
+	return Rate{Count: n, Per: d}, nil
+}
+
+// String returns the rate in the form that ParseRate accepts.
+func (r Rate) String() string {
+	if r.IsZero() {
+		return "none"
+	}
+	return fmt.Sprintf("%d/%s", r.Count, mail.FormatDuration(r.Per))
+}
+
+// IsZero reports whether there is no limit.
+func (r Rate) IsZero() bool { return r == Rate{} }

@@ -1,0 +1,134 @@
+package reply
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+
+	"mailraft/internal/mail"
+)
+
+// Entry defines a reply.
+type Entry struct {
+	Code     int    // RFC 5321 §4.2
+	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354
+	Text     string // format for fmt.Sprintf
+	At       Stage  // of the dialogue
+	When     string // condition, for docs/smtp.md
+
+	// Limit is the setting that this reply enforces, or empty. The metrics count replies by
+	// this name.
+	Limit string
+	// Library has the beginnings of the texts for which clients get this reply instead of that
+	// of the SMTP library. A code before the text is that of the library, if it differs.
+	Library []string
+}
+
+// Stage is the step of the dialogue at which a reply is sent.
+type Stage string
+
+// The stages, in the order of a dialogue.
+const (
+	Connect  Stage = "connect"
+	Any      Stage = "any command"
+	Hello    Stage = "EHLO, HELO"
+	StartTLS Stage = "STARTTLS"
+	Auth     Stage = "AUTH"
+	MailFrom Stage = "MAIL"
+	RcptTo   Stage = "RCPT"
+	Data     Stage = "DATA"
+	Chunk    Stage = "BDAT"
+	Message  Stage = "end of the message"
+	Other    Stage = "other commands"
+)
+
+// Stages contains all stages in order.
+var Stages = []Stage{Connect, Any, Hello, StartTLS, Auth, MailFrom, RcptTo, Data, Chunk, Message, Other}
+
+var table []*Entry
+
+func define(e Entry) *Entry {
+	table = append(table, &e)
+	return &e
+}
+
+// All returns all entries, in no particular order.
+func All() []*Entry { return table }
+
+// Reply returns the reply with its text formatted.
+func (e *Entry) Reply(args ...any) *mail.Reply {
+	return mail.Replyf(e.Code, e.Enhanced, e.Text, args...)
+}
+
+// Find returns the entry for a reply as sent, without CRLF. If several entries match, it returns
+// the one with the longest text.
+func Find(line string) (*Entry, bool) {
+	code, rest, _ := strings.Cut(line, " ")
+	n, err := strconv.Atoi(code)
+	if err != nil {
+		return nil, false
+	}
+	var found *Entry
+	for _, p := range patterns()[n] {
+		if (found == nil || len(p.entry.Text) > len(found.Text)) && p.text.MatchString(rest) {
+			found = p.entry
+		}
+	}
+	return found, found != nil
+}
+
+type pattern struct {
+	entry *Entry
+	text  *regexp.Regexp
+}
+
+var verb = regexp.MustCompile(`%[a-z]`)
+
+var patterns = sync.OnceValue(func() map[int][]pattern {
+	all := map[int][]pattern{}
+	for _, e := range table {
+		text := strings.TrimPrefix(e.Enhanced+" "+e.Text, " ")
+		text = verb.ReplaceAllStringFunc(regexp.QuoteMeta(text), func(v string) string {
+			if v == "%d" {
+				return `-?\d+`
+			}
+			return `.*`
+		})
+		all[e.Code] = append(all[e.Code], pattern{e, regexp.MustCompile(`\A` + text + `\z`)})
+	}
+	return all
+})
+
+// FindLibrary returns the entry that replaces a reply of the SMTP library, or nil if the reply is
+// not one of the library. The text does not include the enhanced code.
+func FindLibrary(code int, text string) *Entry {
+	for _, l := range libraryTexts()[code] {
+		if strings.HasPrefix(text, l.text) {
+			return l.entry
+		}
+	}
+	return nil
+}
+
+type libraryText struct {
+	text  string
+	entry *Entry
+}
+
+// libraryTexts returns the texts of the library by their codes.
+var libraryTexts = sync.OnceValue(func() map[int][]libraryText {
+	all := map[int][]libraryText{}
+	for _, e := range table {
+		for _, l := range e.Library {
+			code, text := e.Code, l
+			if c, rest, ok := strings.Cut(l, " "); ok && len(c) == 3 {
+				if n, err := strconv.Atoi(c); err == nil {
+					code, text = n, rest
+				}
+			}
+			all[code] = append(all[code], libraryText{text, e})
+		}
+	}
+	return all
+})

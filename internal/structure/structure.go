@@ -1,0 +1,119 @@
+// Package structure parses the source of the repository for tests. Its own tests check the allowed
+// imports, the deterministic packages, and the size of lines, functions and files. It runs no other
+// program, so these tests are fast.
+package structure
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// Module is the path of the product's module.
+const Module = "mailraft"
+
+// File is one parsed Go file.
+type File struct {
+	Path, Dir string // relative to the root of the repository, with slashes
+	IsTest    bool
+	Text      string
+	Positions *token.FileSet
+	Syntax    *ast.File
+	Imports   []string
+	Names     map[string]string // import paths by their name in the file
+}
+
+// Locate returns the file and the line of a node, in the form that editors understand.
+func (f *File) Locate(n ast.Node) string {
+	return fmt.Sprintf("%s:%d", f.Path, f.Positions.Position(n.Pos()).Line)
+}
+
+// ReadTree parses every Go file of the product and of the lab.
+func ReadTree(t *testing.T) []*File {
+	t.Helper()
+	tree := os.DirFS(findRoot(t))
+	var files []*File
+	err := fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		isIgnored := strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"
+		if d.IsDir() && isIgnored {
+			return fs.SkipDir
+		}
+		if d.IsDir() || !strings.HasSuffix(name, ".go") {
+			return nil
+		}
+		f, err := parseFile(tree, name)
+		files = append(files, f)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+// findRoot returns the nearest directory at or above the working directory that has a go.mod.
+func findRoot(t *testing.T) string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
+			return dir
+		}
+	}
+	t.Fatal("the working directory is not in a Go module")
+	return ""
+}
+
+func parseFile(tree fs.FS, name string) (*File, error) {
+	text, err := fs.ReadFile(tree, name)
+	if err != nil {
+		return nil, err
+	}
+	f := &File{
+		Path:      name,
+		Dir:       path.Dir(name),
+		IsTest:    strings.HasSuffix(name, "_test.go"),
+		Text:      string(text),
+		Positions: token.NewFileSet(),
+		Names:     map[string]string{},
+	}
+	f.Syntax, err = parser.ParseFile(f.Positions, name, text, parser.ParseComments|parser.SkipObjectResolution)
+	if err != nil {
+		return nil, err
+	}
+	for _, spec := range f.Syntax.Imports {
+		imported, err := strconv.Unquote(spec.Path.Value)
+		if err != nil {
+			return nil, err
+		}
+		f.Imports = append(f.Imports, imported)
+		localName := path.Base(imported)
+		if spec.Name != nil {
+			localName = spec.Name.Name
+		}
+		f.Names[localName] = imported
+	}
+	return f, nil
+}
+
+// IsWithin reports whether the path p is one of the parents, or below one of them.
+func IsWithin(p string, parents ...string) bool {
+	return slices.ContainsFunc(parents, func(parent string) bool {
+		return p == parent || strings.HasPrefix(p, parent+"/")
+	})
+}

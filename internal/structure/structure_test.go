@@ -1,0 +1,257 @@
+package structure
+
+import (
+	"go/ast"
+	"go/token"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// importTable lists the imports that a package and the packages below it may not use
+// outside of tests. not lists forbidden imports. only lists the allowed imports from this
+// module. Each entry includes the packages below it.
+var importTable = []struct {
+	pkg  string
+	but  []string // packages below pkg to which the rule does not apply
+	not  []string
+	only []string
+	why  string
+}{
+	{pkg: "internal/mail", not: []string{"net", "os", "github.com", "golang.org", "go.etcd.io"}, only: []string{"internal/mail"}, why: "all packages use these types, so they depend on nothing"},
+	{pkg: "internal/directory", not: []string{"net/http", "net/smtp", "os", "time", "sync"}, only: []string{"internal/mail"}, why: "deterministic, because it runs while a log entry is applied"},
+	{pkg: "internal", only: []string{"internal"}, why: "the vocabulary and small tools that all other folders share"},
+	{pkg: "store", not: []string{"net", "math/rand"}, only: []string{"store", "internal/mail"}, why: "stores of one member, which can also be read without a running boundary"},
+	{pkg: "store/state", not: []string{raft}, why: "the state does not depend on the log"},
+	{pkg: "store/content", not: []string{raft}, why: "content is replicated outside of the log"},
+	{pkg: "fsm", not: []string{"net", boltdb, bbolt, goSMTP}, only: []string{"fsm", "store", "internal/directory", "internal/mail"}, why: "deterministic, so it uses no network"},
+	{pkg: "fsm/params", only: []string{"internal/mail"}, why: "names, limits and defaults, which do not depend on the tables"},
+	{pkg: "fsm/tables", only: []string{"fsm/params", "internal/directory", "store/state", "internal/mail"}, why: "rows and indexes without rules"},
+	{pkg: "fsm/command", only: []string{"fsm/params", "fsm/tables", "internal/directory", "internal/mail"}, why: "formats of log entries without behaviour"},
+	{pkg: "fsm/coverage", only: []string{"fsm/tables", "internal/mail"}, why: "sums of one member, which nothing in the state may depend on"},
+	{pkg: "fsm/queue", only: []string{"fsm/params", "fsm/tables", "fsm/command", "internal/directory", "internal/mail"}, why: "queued messages, which do not depend on resubmit requests"},
+	{pkg: "fsm/safetynet", only: []string{"fsm/params", "fsm/tables", "fsm/command", "fsm/queue", "internal/directory", "internal/mail"}, why: "delivered messages, which do not change databases"},
+	{pkg: "fsm/failover", only: []string{"fsm/params", "fsm/tables", "fsm/command", "fsm/safetynet", "internal/directory", "internal/mail"}, why: "databases and their copies; creates requests"},
+	{pkg: "cluster", but: []string{"cluster/leader", "cluster/enroll", "cluster/repair"}, not: []string{Module + "/cluster/leader"}, only: []string{"cluster", "store", "internal/limit", "internal/mail"}, why: "consensus does not interpret log entries"},
+	{pkg: "cluster/leader", only: []string{"cluster", "fsm", "resubmit", "internal/mail"}, why: "makes decisions from the replicated state and proposes them"},
+	{pkg: "cluster/repair", only: []string{"cluster", "fsm/command", "fsm/tables", "store/content", "internal/mail"}, why: "reads rows and content, but does not change messages"},
+	{pkg: "cluster/pki", not: []string{raft}, only: []string{"cluster/pki", "internal/mail"}, why: "identities are checked before any other data is available"},
+	{pkg: "cluster/port", not: []string{raft}, only: []string{"cluster/port", "cluster/pki", "internal/limit", "internal/mail"}, why: "distributes connections without reading them"},
+	{pkg: "cluster/link", not: []string{raft}, only: []string{"cluster/link", "cluster/port", "cluster/pki", "internal/mail"}, why: "does not interpret requests"},
+	{pkg: "cluster/transport", only: []string{"cluster/transport", "cluster/port", "cluster/pki", "internal/mail"}, why: "does not interpret the messages of Raft"},
+	{pkg: "cluster/replica", not: []string{raft}, only: []string{"cluster/replica", "cluster/port", "cluster/pki", "store/content", "internal/mail"}, why: "content is replicated outside of the log"},
+	{pkg: "smtpd", only: []string{"smtpd", "internal/limit", "internal/mail"}, why: "needs only a queue that accepts messages"},
+	{pkg: "smtpd/handover", only: []string{"internal/mail"}, why: "definitions that front ends and members share"},
+	{pkg: "frontend", not: []string{raft, Module + "/cluster/transport", Module + "/cluster/replica"}, only: []string{"smtpd", "cluster/pki", "cluster/port", "cluster/link", "cluster/enroll", "admin", "internal/mail"}, why: "stateless, without log and content; it connects to the port of the members"},
+	{pkg: "smtpd/users", not: []string{goSMTP}, only: []string{}, why: "checks passwords independently of SMTP"},
+	{pkg: "smtpd/wire", not: []string{goSMTP}, only: []string{"smtpd/handover", "internal/limit", "internal/mail"}, why: "processes the connection before the SMTP library"},
+	{pkg: "internal/limit", only: []string{"internal/mail"}, why: "does not interpret what it limits"},
+	{pkg: "deliver", only: []string{"deliver", "internal/directory", "internal/limit", "internal/mail"}, why: "needs only a queue with due messages that accepts results"},
+	{pkg: "deliver/callout", not: []string{goSMTP}, only: []string{"deliver", "internal/directory", "internal/mail"}, why: "interprets the replies of mailbox servers, and uses a transport to get them"},
+	{pkg: "resubmit", only: []string{"resubmit", "internal/mail"}, why: "needs only requests and a way to propose changes"},
+	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
+	{pkg: "resubmit/dovecot", not: []string{raft, "net/http"}, only: []string{"internal/mail"}, why: "runs on a mailbox server, and needs only the programs of Dovecot"},
+	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
+	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
+	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/mail"}, why: "reports the status without changing it"},
+	{pkg: "admin/console", only: []string{"admin/api", "internal/mail"}, why: "a client of the API, which can run without a member"},
+	{pkg: "admin", but: []string{"admin/admintest"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP, Module + "/store", Module + "/cluster", Module + "/smtpd", Module + "/deliver", Module + "/resubmit", Module + "/member"}, why: "uses only the interfaces that member provides"},
+	{pkg: "member/alert", only: []string{"cluster/enroll", "admin/api", "internal/mail"}, why: "decides when to send alerts; the member knows where to"},
+	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster/enroll", "cluster/port", "cluster/pki", "cluster/repair", "fsm", "store", "internal/mail"}, why: "works on a data directory, also without a running member"},
+	{pkg: "member/pressure", only: []string{"member/config", "cluster", "resubmit", "internal/mail"}, why: "measures resources; other packages react"},
+	{pkg: "member/proposal", only: []string{"fsm/command", "fsm/tables", "internal/mail"}, why: "uses the log through an interface"},
+	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/mail"}, why: "reads the configuration and starts nothing"},
+	{pkg: "member/boundary", only: []string{"fsm", "cluster", "admin/api", "member/config", "member/datadir", "member/proposal", "internal/mail"}, why: "manages identities and certificates, but no mail"},
+	{pkg: "member/recovery", only: []string{"fsm", "cluster/replica", "cluster/repair", "cluster/enroll", "store", "store/backup", "admin/api", "member/boundary", "member/config", "member/datadir", "internal/mail"}, why: "works on a directory; only the backup needs a running member"},
+	{pkg: "member/tracker", only: []string{"admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/mail"}, why: "reads the state, and never changes it"},
+	{pkg: "member/rates", only: []string{"admin/api", "cluster", "internal/mail"}, why: "stores numbers that the member counts"},
+	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/directory", "resubmit", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
+	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
+	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/maildir", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
+}
+
+// restrictedModules lists the packages that may import a module outside of tests.
+var restrictedModules = []struct {
+	module string
+	in     []string
+	why    string
+}{
+	{raft, []string{"fsm", "cluster", "store/raftlog", "member", "lab", "admin/admintest", "cmd/mailraft/loopback", "internal/ledger"}, "other packages do not depend on the consensus library"},
+	{boltdb, []string{"store/raftlog"}, "only one package accesses the file"},
+	{bbolt, []string{"store/raftlog"}, "only one package accesses the file"},
+	{pebble, []string{"store", "fsm", "member", "lab", "admin/admintest", "cmd/mailraft/loopback", "internal/ledger"}, "other packages use store/state"},
+	{goSMTP, []string{"smtpd", "deliver", "lab", "admin/admintest", "cmd/mailraft/loopback", "internal/ledger"}, "other packages use mail.Reply"},
+	{"github.com/emersion/go-imap", []string{"deliver/inventory", "lab", "admin/admintest", "cmd/mailraft/loopback", "internal/ledger"}, "only one package reads mailboxes by IMAP"},
+	{"github.com/hanwen/go-fuse", []string{"lab/powercut"}, "only a test needs it"},
+	{"github.com/chromedp", []string{"lab/browser", "lab/e2e"}, "only tests need a browser"},
+	{"log", nil, "logging is an hclog.Logger that the caller provides"},
+	{"log/slog", nil, "logging is an hclog.Logger that the caller provides"},
+}
+
+const (
+	raft   = "github.com/hashicorp/raft"
+	boltdb = "github.com/hashicorp/raft-boltdb"
+	bbolt  = "go.etcd.io/bbolt"
+	pebble = "github.com/cockroachdb/pebble"
+	goSMTP = "github.com/emersion/go-smtp"
+)
+
+func TestImports(t *testing.T) {
+	tree := ReadTree(t)
+	for _, f := range tree {
+		if f.IsTest {
+			continue
+		}
+		for _, imp := range f.Imports {
+			for _, rule := range importTable {
+				if !IsWithin(f.Dir, rule.pkg) || IsWithin(f.Dir, rule.but...) {
+					continue
+				}
+				own, ours := strings.CutPrefix(imp, Module+"/")
+				if IsWithin(imp, rule.not...) || ours && rule.only != nil && !IsWithin(own, rule.only...) {
+					t.Errorf("%s imports %s; %s must not: %s", f.Path, imp, rule.pkg, rule.why)
+				}
+			}
+			for _, rule := range restrictedModules {
+				// Compare the whole path, because raft-boltdb is not part of raft, and log/slog is not part of log.
+				if (imp == rule.module || strings.HasPrefix(imp, rule.module+"/v")) && !IsWithin(f.Dir, rule.in...) {
+					t.Errorf("%s imports %s, which is for %q: %s", f.Path, imp, rule.in, rule.why)
+				}
+			}
+		}
+	}
+}
+
+// The state machine must reach the same state on every member and after every replay.
+// Therefore the deterministic packages use no clock, no randomness and no environment.
+var (
+	deterministic = []string{"internal/mail", "internal/directory", "fsm", "store"}
+
+	randomImports = []string{"math/rand", "math/rand/v2", "crypto/rand"}
+	forbidden     = map[string][]string{
+		"time": {"Now", "Since", "Until", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Sleep", "Local", "LoadLocation"},
+		"os":   {"Getenv", "LookupEnv", "Environ", "ExpandEnv", "Hostname", "Getpid", "Getwd"},
+	}
+	exceptions = []struct{ pkg, use, why string }{
+		{"store/raftlog", "time.NewTicker", "the watchdog detects a hanging disk; this does not affect stored data"},
+		{"store/tracking", "time.NewTimer", "limits how often a full disk is tried; this does not affect stored data"},
+	}
+)
+
+func TestDeterministicPackages(t *testing.T) {
+	used := map[string]bool{}
+	for _, f := range ReadTree(t) {
+		if f.IsTest || !IsWithin(f.Dir, deterministic...) {
+			continue
+		}
+		for _, imp := range f.Imports {
+			if slices.Contains(randomImports, imp) {
+				t.Errorf("%s imports %s", f.Path, imp)
+			}
+		}
+		ast.Inspect(f.Syntax, func(n ast.Node) bool {
+			sel, ok := n.(*ast.SelectorExpr)
+			if !ok {
+				return true
+			}
+			x, ok := sel.X.(*ast.Ident)
+			if !ok || !slices.Contains(forbidden[f.Names[x.Name]], sel.Sel.Name) {
+				return true
+			}
+			use := f.Names[x.Name] + "." + sel.Sel.Name
+			for _, e := range exceptions {
+				if e.pkg == f.Dir && e.use == use {
+					used[e.pkg+e.use] = true
+					return true
+				}
+			}
+			t.Errorf("%s: %s", f.Locate(sel), use)
+			return true
+		})
+	}
+	for _, e := range exceptions {
+		if !used[e.pkg+e.use] {
+			t.Errorf("the exception of %s for %s is not needed", e.pkg, e.use)
+		}
+	}
+}
+
+func TestPackageDocs(t *testing.T) {
+	lines := map[string]int{}
+	for _, f := range ReadTree(t) {
+		if f.IsTest {
+			continue
+		}
+		n := 0
+		if f.Syntax.Doc != nil {
+			n = strings.Count(f.Syntax.Doc.Text(), "\n")
+		}
+		lines[f.Dir] = max(lines[f.Dir], n)
+	}
+	for dir, n := range lines {
+		if n < 3 {
+			t.Errorf("%s: the package comment has %d lines; describe in 3 to 15 lines the responsibility of the package and its limits", dir, n)
+		}
+	}
+}
+
+const (
+	funcMax      = 70
+	fileMax      = 500
+	interfaceMax = 3
+)
+
+// largeInterfaces lists the interfaces with more methods, and the reason for each.
+var largeInterfaces = map[string]string{
+	"cluster/replica.Sink": "a writer for content needs all steps from the first byte to the sync",
+	"store/raftlog.Bolt":   "implements both store interfaces of hashicorp/raft",
+}
+
+func TestSizes(t *testing.T) {
+	for _, f := range ReadTree(t) {
+		if f.IsTest {
+			continue
+		}
+		if n := f.Positions.File(f.Syntax.Pos()).LineCount(); n > fileMax {
+			t.Errorf("%s has %d lines; the limit is %d", f.Path, n, fileMax)
+		}
+		ast.Inspect(f.Syntax, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.FuncDecl:
+				if l := f.Positions.Position(n.End()).Line - f.Positions.Position(n.Pos()).Line + 1; l > funcMax {
+					t.Errorf("%s: %s has %d lines; the limit is %d", f.Locate(n), n.Name.Name, l, funcMax)
+				}
+			case *ast.TypeSpec:
+				i, ok := n.Type.(*ast.InterfaceType)
+				if ok && len(i.Methods.List) > interfaceMax && largeInterfaces[f.Dir+"."+n.Name.Name] == "" {
+					t.Errorf("%s: interface %s has %d methods; the limit is %d", f.Locate(n), n.Name.Name, len(i.Methods.List), interfaceMax)
+				}
+			}
+			return true
+		})
+	}
+}
+
+// openAddress matches addresses that accept connections from every network. Only the operator
+// may choose such an address.
+var openAddress = regexp.MustCompile(`0\.0\.0\.0|^\[::\]:|^:\d+$`)
+
+func TestNoOpenListener(t *testing.T) {
+	for _, f := range ReadTree(t) {
+		if f.Path == "internal/structure/structure_test.go" {
+			continue
+		}
+		ast.Inspect(f.Syntax, func(n ast.Node) bool {
+			lit, ok := n.(*ast.BasicLit)
+			if !ok || lit.Kind != token.STRING {
+				return true
+			}
+			if s, err := strconv.Unquote(lit.Value); err == nil && openAddress.MatchString(s) {
+				t.Errorf("%s: %s accepts connections from every network", f.Locate(lit), lit.Value)
+			}
+			return true
+		})
+	}
+}

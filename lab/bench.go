@@ -1,0 +1,200 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"mailraft/lab/bench"
+	"mailraft/lab/build"
+
+	"github.com/urfave/cli/v2"
+)
+
+// Flags that several benchmarks have. See runPlan.
+var (
+	exeFlag = &cli.StringSliceFlag{Name: "exe", Usage: "`PATH` of the mailraft binary to measure; default: compiled from the source tree"}
+	dirFlag = &cli.StringFlag{Name: "dir", Usage: "`DIR` on the disk to measure; default: the system's directory for temporary files"}
+)
+
+func loadFlag() cli.Flag {
+	return &cli.StringFlag{Name: "load", Value: "10KB:50", Usage: "`SIZE:SESSIONS`: size of the messages, and number of sessions at the same time"}
+}
+
+func roundsFlag(n int) cli.Flag {
+	return &cli.IntFlag{Name: "rounds", Value: n, Usage: "number `N` of measurements; the median counts"}
+}
+
+func timeFlag(d time.Duration) cli.Flag {
+	return &cli.DurationFlag{Name: "time", Value: d, Usage: "duration of one measurement"}
+}
+
+func warmFlag() cli.Flag {
+	return &cli.DurationFlag{Name: "warm", Value: time.Second, Usage: "time before each measurement that is not counted"}
+}
+
+func benchCommand() *cli.Command {
+	return &cli.Command{
+		Name: "bench", Usage: "measure how fast mailraft accepts mail",
+		Subcommands: []*cli.Command{benchSMTPCommand(), benchFrontEndCommand(), benchRoundsCommand(), benchRelayCommand(), benchReportCommand(), benchGrowthCommand(), benchTrackingCommand()},
+	}
+}
+
+func benchSMTPCommand() *cli.Command {
+	return &cli.Command{
+		Name: "smtp", Usage: "send mail by SMTP as fast as a server accepts it", ArgsUsage: "HOST:PORT...",
+		Description: "Each session waits for the reply to a message before it sends the next one on the same connection.\nThe content is random. Never use it with a server that delivers to real mailboxes.",
+		Flags: []cli.Flag{
+			loadFlag(), timeFlag(10 * time.Second), warmFlag(),
+			&cli.StringFlag{Name: "to", Value: bench.Recipient, Usage: "`ADDRESS` of the recipient"},
+			&cli.DurationFlag{Name: "every", Usage: "minimum interval between the messages of a session"},
+		},
+		Action: runBenchSMTP,
+	}
+}
+
+func runBenchSMTP(c *cli.Context) error {
+	cell, err := bench.ParseCell(c.String("load"))
+	if err != nil {
+		return fmt.Errorf("--load: %v", err)
+	}
+	if c.NArg() == 0 {
+		return errors.New("missing argument: HOST:PORT of the server")
+	}
+	shown := time.Now()
+	l := bench.Load{Targets: c.Args().Slice(), Sessions: cell.Sessions, Size: cell.Size, Warm: c.Duration("warm"), Time: c.Duration("time"),
+		To: c.String("to"), Every: c.Duration("every"), Progress: func(n int) {
+			if time.Since(shown) > time.Second/4 {
+				shown = time.Now()
+				fmt.Fprintf(c.App.ErrWriter, "\r%d messages ", n)
+			}
+		}}
+	r := l.Run(c.Context)
+	fmt.Fprintf(c.App.ErrWriter, "\r%30s\r", "")
+	fmt.Fprintf(c.App.Writer, "%d messages in %s: %.0f/s, %.1f MB/s; latency p10 %s, p50 %s, p90 %s, p99 %s, longest %s; %d errors\n", r.Messages, r.Time,
+		r.Rate(), r.Rate()*float64(cell.Size)/1e6, r.Percentile(10), r.Percentile(50), r.Percentile(90), r.Percentile(99), r.Percentile(100), r.Errors)
+	if r.Err != nil {
+		return fmt.Errorf("first error: %w", r.Err)
+	}
+	return nil
+}
+
+func benchRoundsCommand() *cli.Command {
+	return &cli.Command{
+		Name: "rounds", Usage: "compare binaries of mailraft, and Postfix, in turns",
+		Description: "Set --exe once for each binary. In the results, a binary has the name of its directory.",
+		Flags: []cli.Flag{
+			exeFlag, dirFlag,
+			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
+			&cli.StringFlag{Name: "against", Usage: "`NAME=VALUE` of a parameter; compares the defaults with it"},
+			&cli.StringSliceFlag{Name: "load", Value: cli.NewStringSlice("10KB:50", "75KB:50"), Usage: "`SIZE:SESSIONS`; can be repeated"},
+			roundsFlag(3), timeFlag(4 * time.Second), warmFlag(),
+			&cli.DurationFlag{Name: "sync-time", Usage: "delay added to each disk sync of all servers, with strace"},
+			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for CPU profiles of the members"},
+		},
+		Action: runBenchRounds,
+	}
+}
+
+func runBenchRounds(c *cli.Context) error {
+	p := bench.Plan{Postfix: c.Bool("postfix"), Rounds: c.Int("rounds"), Time: c.Duration("time"), Warm: c.Duration("warm"),
+		SyncTime: c.Duration("sync-time"), Profiles: c.String("profiles"), Against: c.String("against"), Out: c.App.Writer}
+	for _, text := range c.StringSlice("load") {
+		cell, err := bench.ParseCell(text)
+		if err != nil {
+			return fmt.Errorf("--load: %v", err)
+		}
+		p.Cells = append(p.Cells, cell)
+	}
+	return runPlan(c, &p, func() error {
+		rows, missing := p.Run(c.Context)
+		bench.Table(c.App.Writer, rows)
+		return errors.Join(missing...)
+	})
+}
+
+func benchRelayCommand() *cli.Command {
+	return &cli.Command{
+		Name: "relay", Usage: "compare with Postfix how fast mail is relayed to an SMTP server that discards it",
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "messages", Value: 5000, Usage: "number `N` of messages"},
+			loadFlag(), roundsFlag(3),
+			exeFlag, dirFlag,
+		},
+		Action: func(c *cli.Context) error {
+			cell, err := bench.ParseCell(c.String("load"))
+			if err != nil {
+				return fmt.Errorf("--load: %v", err)
+			}
+			p := bench.Plan{Rounds: c.Int("rounds"), Out: c.App.Writer}
+			return runPlan(c, &p, func() error {
+				all, err := p.Relays(c.Context, c.Int("messages"), cell)
+				fmt.Fprintf(c.App.Writer, "speed relative to Postfix: %.2f\n", bench.RelayRatio(all))
+				return err
+			})
+		},
+	}
+}
+
+// runPlan creates a directory for the plan, sets the binaries that the plan
+// measures, calls run, and removes the directory.
+func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
+	if p.Dir, err = os.MkdirTemp(c.String("dir"), "mailraft-bench-"); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(p.Dir)) }()
+	for _, exe := range c.StringSlice("exe") {
+		if exe, err = filepath.Abs(exe); err != nil {
+			return err
+		}
+		p.Exes = append(p.Exes, exe)
+	}
+	if len(p.Exes) == 0 {
+		p.Exes = []string{filepath.Join(p.Dir, "mailraft")}
+		if err := build.Mailraft(p.Exes[0]); err != nil {
+			return err
+		}
+	}
+	return run()
+}
+
+// benchReportCommand is called by "make bench".
+func benchReportCommand() *cli.Command {
+	return &cli.Command{
+		Name: "report", Usage: "run all benchmarks, also with Postfix, and write the results to a document",
+		Description: "If a benchmark cannot be run, the document has the reason, and the exit code is 1.",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "write", Value: "docs/benchmarks.md", Usage: "`FILE` for the results"},
+			roundsFlag(5), timeFlag(2 * time.Second),
+			exeFlag, dirFlag,
+		},
+		Action: func(c *cli.Context) error {
+			p := bench.Plan{Postfix: true, Rounds: c.Int("rounds"), Warm: 500 * time.Millisecond, Time: c.Duration("time"), Out: c.App.Writer}
+			for _, size := range []int{10 << 10, 75 << 10, 1 << 20} {
+				for _, sessions := range []int{1, 50, 100} {
+					p.Cells = append(p.Cells, bench.Cell{Size: size, Sessions: sessions})
+				}
+			}
+			return runPlan(c, &p, func() error { return p.Report(c.Context, c.App.Version, c.String("write")) })
+		},
+	}
+}
+
+func benchFrontEndCommand() *cli.Command {
+	return &cli.Command{
+		Name: "frontend", Usage: "compare mail that is sent through a front end with mail that is sent to the members",
+		Flags: []cli.Flag{
+			exeFlag, dirFlag,
+			roundsFlag(3), timeFlag(3 * time.Second),
+			&cli.IntFlag{Name: "idle", Value: 10_000, Usage: "number `N` of idle sessions"},
+		},
+		Action: func(c *cli.Context) error {
+			var p bench.Plan
+			return runPlan(c, &p, func() error {
+				return bench.FrontEnd{Exe: p.Exes[0], Dir: p.Dir, Rounds: c.Int("rounds"), Time: c.Duration("time"), Idle: c.Int("idle"), Out: c.App.Writer}.Run(c.Context)
+			})
+		},
+	}
+}

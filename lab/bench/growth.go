@@ -1,0 +1,284 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+)
+
+// Growth measures how results depend on the number of stored messages.
+type Growth struct {
+	Plan       // Exes[0], Dir, Rounds, Warm, Time and Out are used
+	Held []int // numbers of messages, in ascending order
+	Size int   // size of each message in bytes
+
+	series []series
+}
+
+// series has the results of one measurement for each number of messages.
+type series struct {
+	what, unit string
+	linear     bool // may grow in proportion to the number of messages
+	values     []float64
+}
+
+// Report runs the benchmarks, and writes the page.
+func (g *Growth) Report(ctx context.Context, file string) error {
+	began := time.Now()
+	for _, n := range g.Held {
+		fmt.Fprintf(g.Out, "%d stored messages\n", n)
+		if err := g.measureSize(ctx, n); err != nil {
+			return fmt.Errorf("%d stored messages: %w", n, err)
+		}
+	}
+	out, err := os.Create(file)
+	if err != nil {
+		return fmt.Errorf("write the page: %w", err)
+	}
+	g.write(out, began)
+	return out.Close()
+}
+
+func (g *Growth) note(what, unit string, linear bool, value float64) {
+	fmt.Fprintf(g.Out, "  %s: %.4g %s\n", what, value, unit)
+	for i := range g.series {
+		if g.series[i].what == what {
+			g.series[i].values = append(g.series[i].values, value)
+			return
+		}
+	}
+	g.series = append(g.series, series{what, unit, linear, []float64{value}})
+}
+
+// measureSize runs all measurements with n stored messages.
+func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
+	p := safetyNet{Plan: g.Plan, messages: n, size: g.Size}
+	if p.mail, err = newSink(); err != nil {
+		return err
+	}
+	defer p.mail.close()
+	s, err := p.boundary(ctx, fmt.Sprint("held-", n))
+	if err != nil {
+		return err
+	}
+	defer func() {
+		s.stop()
+		err = errors.Join(err, os.RemoveAll(s.boundary.Dir))
+	}()
+	if err := p.fillStores(ctx, s); err != nil {
+		return err
+	}
+	steps := []func(context.Context, *safetyNet, *system) error{
+		g.measureStart, g.measureAcceptance, g.measureDelivery, g.measureResubmission, g.measureOverview, g.measureBackup, g.measureReplacement,
+	}
+	for _, step := range steps {
+		if err := step(ctx, &p, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// measureStart starts all members, kills one and measures its restart.
+func (g *Growth) measureStart(ctx context.Context, _ *safetyNet, s *system) error {
+	for _, m := range s.boundary.Members {
+		if err := m.Start(); err != nil {
+			return err
+		}
+	}
+	if err := s.boundary.Ready(ctx); err != nil {
+		return err
+	}
+	if err := g.awaitIdle(ctx, s); err != nil {
+		return err
+	}
+	m := s.boundary.Members[2]
+	if err := m.Signal(9); err != nil {
+		return err
+	}
+	began := time.Now()
+	if err := errors.Join(m.Start(), s.boundary.Ready(ctx)); err != nil {
+		return err
+	}
+	g.note("start of a member after kill -9", "s", false, time.Since(began).Seconds())
+	g.note("state tables of a member", "MB", true, float64(dirSize(filepath.Join(m.Dir, "state")))/1e6)
+	return nil
+}
+
+const (
+	restTime = 3 * time.Second
+	restWait = 5 * time.Minute
+)
+
+// awaitIdle waits until new members have finished their initial work: they check their content
+// and compact their tables.
+func (g *Growth) awaitIdle(ctx context.Context, s *system) error {
+	syscall.Sync() // write the new files to disk before measuring
+	for _, m := range s.boundary.Members {
+		if err := awaitContent(ctx, s.boundary, m); err != nil {
+			return err
+		}
+	}
+	for range restWait / restTime {
+		was := usageOf(s.pids()).cpu
+		if err := sleep(ctx, restTime); err != nil {
+			return err
+		}
+		if usageOf(s.pids()).cpu-was < restTime/5 {
+			return nil
+		}
+	}
+	fmt.Fprintf(g.Out, "  the members are still busy after %v\n", restWait)
+	return nil
+}
+
+// measureAcceptance measures accepting mail. The queues are suspended, so this leaves a backlog.
+func (g *Growth) measureAcceptance(ctx context.Context, p *safetyNet, s *system) error {
+	row := Row{}
+	for range g.Rounds {
+		run, err := p.measure(ctx, s, Cell{10 << 10, 50})
+		if err != nil {
+			return err
+		}
+		row.Runs = append(row.Runs, run)
+	}
+	g.note("messages of 10 KB accepted in 50 sessions", "per second", false, row.Median(Run.Rate))
+	g.note("processor time of all members per message", "µs", false, row.Median(func(r Run) float64 { return float64(r.CPU.Microseconds()) }))
+	return nil
+}
+
+// measureDelivery resumes the queues, and measures the delivery of the backlog.
+func (g *Growth) measureDelivery(ctx context.Context, p *safetyNet, s *system) error {
+	waiting := p.mail.taken()
+	began := time.Now()
+	if _, err := s.boundary.CLI(ctx, "queue", "resume", "--all"); err != nil {
+		return err
+	}
+	if err := p.awaitEmptyQueue(ctx, s); err != nil {
+		return err
+	}
+	g.note("messages delivered", "per second", false, float64(p.mail.taken()-waiting)/time.Since(began).Seconds())
+	var most int64
+	for _, m := range s.boundary.Members {
+		most = max(most, memoryOf(m.PID()))
+	}
+	g.note("memory of the largest member", "MB", false, float64(most)/1e6)
+	return nil
+}
+
+// measureBackup measures a backup.
+func (g *Growth) measureBackup(ctx context.Context, _ *safetyNet, s *system) error {
+	file := filepath.Join(g.Dir, "backup")
+	began := time.Now()
+	if _, err := s.boundary.CLI(ctx, "snapshot", "save", "--quiet", file); err != nil {
+		return err
+	}
+	g.note("backup of state and content", "s", true, time.Since(began).Seconds())
+	return os.Remove(file)
+}
+
+// measureReplacement measures how long a member needs after the loss of its disk.
+func (g *Growth) measureReplacement(ctx context.Context, _ *safetyNet, s *system) error {
+	m := s.boundary.Members[1]
+	began := time.Now()
+	if err := s.boundary.Replace(ctx, m); err != nil {
+		return err
+	}
+	if err := s.boundary.Ready(ctx); err != nil {
+		return err
+	}
+	g.note("replaced member accepts mail", "s", true, time.Since(began).Seconds())
+	if err := awaitContent(ctx, s.boundary, m); err != nil {
+		return err
+	}
+	g.note("replaced member has all content", "s", true, time.Since(began).Seconds())
+	return nil
+}
+
+// awaitContent waits until a member has the content of all messages.
+func awaitContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) error {
+	for {
+		if all, err := hasContent(ctx, b, m); all && err == nil { // retry errors, because the member can be too busy to answer
+			return nil
+		}
+		if err := sleep(ctx, 200*time.Millisecond); err != nil {
+			return err
+		}
+	}
+}
+
+func hasContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) (bool, error) {
+	s, err := b.Status(ctx, m)
+	if err != nil {
+		return false, err
+	}
+	for _, i := range s.Members {
+		if i.Name == m.Name && i.State == "up" && i.Refill != nil {
+			return i.Refill.Missing == 0 && !i.Refill.Counting, nil
+		}
+	}
+	return false, nil
+}
+
+func (g *Growth) write(w io.Writer, began time.Time) {
+	fmt.Fprintf(w, `# Benchmarks: number of stored messages
+
+This page shows how results depend on the number of messages in the Safety Net. `+"`mailraft-lab bench growth`"+` writes it. The benchmark fills the
+stores of three stopped members with delivered messages of %d bytes, and starts the members. Measurements marked *all* read or write all messages,
+so they may grow in proportion. All others may grow at most logarithmically.
+
+%s, %s.
+
+| | |`, g.Size, machine(g.Dir), began.UTC().Format(time.DateOnly))
+	g.writeTable(w, "messages")
+}
+
+// writeTable writes the results for each number of items. The caller has written the first two columns
+// of the header.
+func (g *Growth) writeTable(w io.Writer, items string) {
+	for _, n := range g.Held {
+		fmt.Fprintf(w, " %s %s |", shortCount(n), items)
+	}
+	fmt.Fprintf(w, "\n|---|---|%s\n", strings.Repeat("--:|", len(g.Held)))
+	for _, s := range g.series {
+		all := ""
+		if s.linear {
+			all = "*all*"
+		}
+		fmt.Fprintf(w, "| %s, %s | %s |", s.what, s.unit, all)
+		for _, v := range s.values {
+			fmt.Fprintf(w, " %s |", formatFigure(v))
+		}
+		fmt.Fprintln(w)
+	}
+}
+
+// formatFigure formats a number with three significant digits.
+func formatFigure(v float64) string {
+	switch {
+	case v >= 100:
+		return fmt.Sprintf("%.0f", v)
+	case v >= 10:
+		return fmt.Sprintf("%.1f", v)
+	}
+	return fmt.Sprintf("%.2f", v)
+}
+
+// shortCount formats a number of messages in short form, such as 100 k.
+func shortCount(n int) string {
+	switch {
+	case n >= 1_000_000 && n%100_000 == 0:
+		return fmt.Sprintf("%g M", float64(n)/1e6)
+	case n >= 1000 && n%100 == 0:
+		return fmt.Sprintf("%g k", float64(n)/1e3)
+	}
+	return fmt.Sprint(n)
+}

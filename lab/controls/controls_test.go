@@ -1,0 +1,87 @@
+// Package controls_test proves that tests can fail: it removes a safety check from the source,
+// and expects the test of that check to notice.
+package controls_test
+
+import (
+	"flag"
+	"os/exec"
+	"path"
+	"strings"
+	"testing"
+
+	"mailraft/lab/build"
+)
+
+var runControls = flag.Bool("controls", false, "run the tests that must fail without their guard, which takes minutes")
+
+// controls lists safety checks in the source, and tests that must fail without them.
+var controls = []struct {
+	edit  build.Edit // removes the safety check
+	tests []string   // in the same package, or in fsm for packages below it
+	harm  string     // consequence that the tests must notice
+}{
+	{build.Edit{File: "store/content/segment.go", Old: "err := f.f.SyncData()", New: "err := error(nil)"},
+		[]string{"TestCrashEverywhere"}, "acknowledged content is lost in a power failure"},
+	{build.Edit{File: "store/raftlog/journal.go", Old: "return j.file.SyncData()", New: "return nil"},
+		[]string{"TestJournalAtEveryCrash"}, "acknowledged entries are lost in a power failure"},
+	{build.Edit{File: "cluster/lease.go", Old: "sent + length", New: "sent + 1000*time.Hour"},
+		[]string{"TestNoLeaseWhileDown", "TestLease"}, "a member delivers while the log has it as down, because its lease never ends"},
+	{build.Edit{File: "cluster/asynclog.go", Old: "return len(a.queue) > 0 && a.queue[0].Index <= index", New: "return false"},
+		[]string{"TestEntryThatTheLeaderHasNotWritten"}, "an entry counts as committed that the leader can lose in a power failure"},
+	{build.Edit{File: "fsm/fsm.go", Old: "if l.Index <= t.At.Index {", New: "if false {"},
+		[]string{"TestScripts"}, "entries are applied twice after a crash"},
+	{build.Edit{File: "fsm/queue/accept.go", Old: "case t.Now() >= s.Content.NotAfter:", New: "case false:"},
+		[]string{"TestScripts"}, "a message is accepted although its content may be deleted"},
+	{build.Edit{File: "store/raftlog/frame.go", Old: "off < journalHalf; {", New: "off < journalHalf-framePage; {"},
+		[]string{"TestLastPageOfTheJournalSurvivesACrash"}, "an acknowledged entry in the last page of the journal is lost in a power failure"},
+	{build.Edit{File: "store/raftlog/store.go", Old: "syncDir(o.FS, filepath.Dir(o.Path)); err != nil", New: "syncDir(o.FS, filepath.Dir(o.Path)); false && err != nil"},
+		[]string{"TestReplacedLogIsNotUsedUntilTheDirectoryIsSynced"}, "a power failure brings back an old log"},
+	{build.Edit{File: "store/content/recover.go", Old: "off += int64(k - len(marker) + 1)", New: "off += int64(k)"},
+		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},
+	{build.Edit{File: "cluster/leader/voters.go", Old: "!r.Stalled && r.Complete >= index", New: "!r.Stalled && r.Active >= index"},
+		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
+
+	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
+	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
+		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
+		[]string{"TestHeartbeatsTakeNoFastPath"}, "hashicorp/raft #695"},
+	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*n.cfg.Timeouts.Election {", New: "if false {"},
+		[]string{"TestTransferThatDoesNotEndStopsTheProcess"}, "hashicorp/raft #696"},
+	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
+		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},
+	{build.Edit{File: "store/raftlog/vote.go", Old: "s.voteTerm, s.voteHeld = val, true\n",
+		New: "s.voteTerm, s.voteHeld = val, true\n_, cand, _ := s.readVote()\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
+		[]string{"TestCrashBetweenTermAndCandidateKeepsTheOldVote"}, "hashicorp/raft #661"},
+	{build.Edit{File: "store/raftlog/match.go", Old: "return true, last >= index, nil", New: "return false, false, nil"},
+		[]string{"TestMatchState"}, "hashicorp/raft #697"},
+}
+
+// Without -controls the test checks only that each edit still matches the source.
+func TestControls(t *testing.T) {
+	for _, c := range controls {
+		t.Run(c.edit.File, func(t *testing.T) {
+			overlay, err := build.Overlay(t.TempDir(), c.edit)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !*runControls {
+				return
+			}
+			for _, test := range c.tests {
+				out, err := exec.Command("go", "-C", "../..", "test", "-vet=off", "-count=1", "-timeout=150s",
+					"-overlay="+overlay, "-run=^"+test+"$", packageOfTests(c.edit.File)).CombinedOutput()
+				if err == nil || !strings.Contains(string(out), "--- FAIL: "+test) && !strings.Contains(string(out), "panic:") {
+					t.Errorf("%s does not fail although %s: %v\n%.3000s", test, c.harm, err, out)
+				}
+			}
+		})
+	}
+}
+
+// packageOfTests returns the package with the tests of a file.
+func packageOfTests(file string) string {
+	if strings.HasPrefix(file, "fsm/") {
+		return "./fsm"
+	}
+	return "./" + path.Dir(file)
+}

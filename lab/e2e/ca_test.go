@@ -1,0 +1,119 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/cmd/mailraft/loopback"
+)
+
+func (b *boundary) caInfo() (i api.CAInfo) {
+	b.t.Helper()
+	if err := json.Unmarshal([]byte(b.cli("boundary", "ca", "show", "-o", "json")), &i); err != nil {
+		b.t.Fatal(err)
+	}
+	return i
+}
+
+// awaitRenewal waits until the new CA issues certificates, and n members and all front ends
+// have one.
+func (b *boundary) awaitRenewal(n int) {
+	b.t.Helper()
+	b.eventually("members renew with the new CA", func() error {
+		i, have := b.caInfo(), 0
+		for _, m := range i.Members {
+			if m.Signer == i.Pin {
+				have++
+			}
+		}
+		late := slices.ContainsFunc(i.Frontends, func(f api.CAMember) bool { return f.Signer != i.Pin })
+		if i.Rotation == nil || !i.Rotation.Used || have < n || late {
+			return fmt.Errorf("%+v", i)
+		}
+		return nil
+	})
+}
+
+// restartFrontEnd restarts the front end, which must then connect with the certificate
+// on its disk. The members accept it only if it was renewed.
+func (b *boundary) restartFrontEnd() {
+	b.t.Helper()
+	b.FrontEnd.Stop()
+	if err := b.FrontEnd.Start(); err != nil {
+		b.t.Fatal(err)
+	}
+	b.eventually("the front end connects with a certificate of the new CA", func() error { return b.FrontEnd.Ready(b.ctx, len(b.Members)) })
+	if refusal := send(b.FrontEnd.SMTP, "sender@example.org", "Subject: after the exchange\r\n\r\nhello\r\n", "frontend@example.test"); refusal != "" {
+		b.t.Error(refusal)
+	}
+	b.awaitMessage("frontend")
+}
+
+// The CA is replaced under load. Then it is replaced again while a member is down. That
+// member must be rejected with a reason, and must be able to join again.
+func TestCARotate(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{FrontEnd: true})
+	s := b.newSender(0, 4, 20*time.Millisecond)
+	stop := b.sendInBackground(s)
+	old := b.caInfo().Pin
+	b.cli("boundary", "ca", "rotate", "--reason", "yearly")
+	b.awaitRenewal(3)
+	b.cli("boundary", "ca", "finish")
+	first := b.caInfo()
+	if first.Rotation != nil || first.Pin == old {
+		t.Errorf("after the exchange: %+v", first)
+	}
+	b.awaitReady()
+	b.restartFrontEnd()
+
+	away := b.Members[2]
+	b.kill(away)
+	b.eventually("the boundary reports m3 as down", func() error {
+		for _, m := range b.members() {
+			if m.Name == away.Name && m.State == "down" {
+				return nil
+			}
+		}
+		return errNotYet
+	})
+	b.cli("boundary", "ca", "rotate")
+	if out, err := b.CLI(b.ctx, "boundary", "ca", "finish"); err == nil || !strings.Contains(err.Error(), "is not ready") {
+		t.Errorf("finished without m3: %v %s", err, out)
+	}
+	b.eventually("all members except m3 trust the new CA", func() error {
+		i := b.caInfo()
+		if n := i.Members; n[0].Behind || n[1].Behind || !n[2].Behind || i.Frontends[0].Behind {
+			return fmt.Errorf("%+v", i)
+		}
+		return nil
+	})
+	b.cli("boundary", "ca", "finish", "--now")
+	b.awaitRenewal(2)
+	b.cli("boundary", "ca", "finish", "--now")
+	b.startMember(away)
+	b.eventually("m3 logs why it is rejected", func() error {
+		text, err := os.ReadFile(filepath.Join(away.Dir, "mailraft.log"))
+		if err == nil && !strings.Contains(string(text), "if the member was down while the CA was replaced, it must join again") {
+			err = errNotYet
+		}
+		return err
+	})
+	if err := b.Replace(b.ctx, away); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitVoters("m1", "m2", "m3")
+	b.awaitReady()
+	stop()
+	b.audit(s.Ledger)
+	b.checkSameState()
+}

@@ -1,0 +1,207 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net/smtp"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/build"
+)
+
+const threeDays = 72 * time.Hour
+
+// clocks is a boundary whose members have adjustable wall clocks.
+type clocks struct {
+	*boundary
+	dir string
+}
+
+func newClocks(t *testing.T) *clocks {
+	t.Helper()
+	c := &clocks{dir: t.TempDir()}
+	binary := filepath.Join(c.dir, "mailraft")
+	if err := build.Mailraft(binary, build.Clock...); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3 {
+		c.writeClock(t, i, 0)
+	}
+	c.boundary = startWithOptions(t, loopback.Options{Exe: binary, Params: slowTakeover,
+		Wrap: func(i int) []string { return []string{"env", "MAILRAFT_TEST_CLOCK=" + c.file(i)} }})
+	return c
+}
+
+func (c *clocks) file(i int) string { return filepath.Join(c.dir, fmt.Sprint(i)) }
+
+func (c *clocks) writeClock(t *testing.T, i int, off time.Duration) {
+	t.Helper()
+	tmp := c.file(i) + ".new"
+	if err := os.WriteFile(tmp, []byte(off.String()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(tmp, c.file(i)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// setClocks sets the clocks of the leader and of the two others, and waits until every member
+// reports the given health. It keeps the leader in office, because the clocks are
+// relative to it.
+func (c *clocks) setClocks(lead *loopback.Member, clocks [3]time.Duration, health, reason string) {
+	c.t.Helper()
+	c.makeLeader(lead)
+	i := slices.Index(c.Members, lead)
+	for k, off := range clocks {
+		c.writeClock(c.t, (i+k)%3, off)
+	}
+	for _, m := range c.Members {
+		c.eventually(fmt.Sprintf("%s reports %s: %q", m.Name, health, reason), func() error {
+			err := c.checkHealth(m, health, reason)
+			if now, err := c.Leader(c.ctx); err == nil && now != lead {
+				_, _ = c.CLI(c.ctx, "boundary", "transfer-leader", lead.Name)
+			}
+			return err
+		})
+	}
+}
+
+func (c *clocks) setAllClocks(off time.Duration) {
+	c.t.Helper()
+	for i := range c.Members {
+		c.writeClock(c.t, i, off)
+	}
+}
+
+// awaitHealth waits until every member reports the given health and reason.
+func (b *boundary) awaitHealth(health, reason string) {
+	b.t.Helper()
+	for _, m := range b.Members {
+		b.eventually(fmt.Sprintf("%s reports %s: %q", m.Name, health, reason), func() error { return b.checkHealth(m, health, reason) })
+	}
+}
+
+func (b *boundary) checkHealth(m *loopback.Member, health, reason string) error {
+	st, err := b.Status(b.ctx, m)
+	if err == nil && (st.Health != health || !strings.Contains(strings.Join(st.Reasons, "; "), reason)) {
+		err = fmt.Errorf("%s: %q", st.Health, st.Reasons)
+	}
+	return err
+}
+
+// countItems returns the number of items in a list.
+func (b *boundary) countItems(args ...string) int {
+	b.t.Helper()
+	return len(strings.Fields(b.cli(append(args, "-o", "id")...)))
+}
+
+// timeAhead returns how far the time of the boundary is ahead of the real time.
+func (b *boundary) timeAhead() time.Duration {
+	b.t.Helper()
+	st, err := b.Status(b.ctx, b.leader())
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return time.Until(st.Time.Std())
+}
+
+// checkRefusingNextHop checks the advice if a next hop has accepted no mail for 20 minutes. All clocks must be three
+// days ahead.
+func (c *clocks) checkRefusingNextHop() {
+	c.t.Helper()
+	hop, m := "smtp://"+startDeferringServer(c.t), c.Members[0]
+	c.cli("directory", "domain", "add", "partner.test", "--next-hop", hop)
+	c.eventually("a message is accepted", func() error {
+		return smtp.SendMail(m.SMTP, nil, "anna@example.test", []string{"bob@partner.test"}, []byte("Subject: test\r\n\r\n"))
+	})
+	c.eventually("the next hop has refused the message", func() error {
+		if out := c.cli("queue", "list"); !strings.Contains(out, "450 ") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	c.setAllClocks(threeDays + 20*time.Minute)
+	c.awaitAdvice(m, hop+" has accepted no mail for 20m", "mailraft queue list")
+	c.cli("message", "delete", "--sender", "anna@example.test")
+	c.awaitAdvice(m, "Mail flows.", "")
+}
+
+// The wall clocks of single members and of all members are wrong. The boundary must follow
+// only a majority, must not expire anything early, and must keep delivering mail.
+func TestWrongClocks(t *testing.T) {
+	t.Parallel()
+	c := newClocks(t)
+	delivered := c.newSender(20, 6, 0)
+	delivered.Run(c.ctx)
+	c.audit(delivered.Ledger)
+	lead := c.leader()
+	i := slices.Index(c.Members, lead)
+	c.setClocks(lead, [3]time.Duration{0, threeDays, 0}, "degraded", "its clock differs by 3d")
+	c.awaitAdvice(lead, "The clock of "+c.Members[(i+1)%3].Name+" is wrong by 3d. Mail flows, because the other clocks agree.", "timedatectl")
+	c.cli("queue", "suspend", "db/DB1", "--reason", "test with wrong clocks")
+	waiting := c.newSender(30, 6, 0)
+	waiting.Count = 10
+
+	for _, step := range []struct {
+		clocks         [3]time.Duration // of the leader and the others
+		health, reason string
+	}{
+		{[3]time.Duration{0, threeDays, 0}, "degraded", "its clock differs by 3d"},
+		{[3]time.Duration{0, threeDays, -threeDays}, "critical", "clocks of a majority do not agree"},
+		{[3]time.Duration{}, "degraded", "queues are suspended"},                             // without this step, the next one would start with two equal clocks
+		{[3]time.Duration{threeDays, 0, 0}, "critical", "clocks of a majority do not agree"}, // the clock of the leader jumps
+		{[3]time.Duration{}, "degraded", "queues are suspended"},
+	} {
+		c.setClocks(lead, step.clocks, step.health, step.reason)
+		waiting.Run(c.ctx)
+		if off := c.timeAhead().Abs(); off > 10*time.Second {
+			t.Fatalf("clocks %+v: time is off by %s", step, off)
+		}
+	}
+	if n := c.countItems("safetynet", "list"); n != 20 {
+		t.Errorf("%d of 20 deliveries are held", n)
+	}
+
+	// All members restart with clocks three days ahead. The queued messages are past their
+	// expiry, but must still be delivered.
+	for _, m := range c.Members {
+		c.kill(m)
+	}
+	c.setAllClocks(threeDays)
+	for _, m := range c.Members {
+		c.startMember(m)
+	}
+	c.awaitReady()
+	c.eventually("the boundary follows the clocks", func() error {
+		if off := c.timeAhead(); off < threeDays-time.Minute {
+			return fmt.Errorf("%s ahead", off)
+		}
+		return nil
+	})
+	if n := c.countItems("message", "list", "--state", "active"); n != 50 {
+		t.Errorf("%d of 50 messages are queued", n)
+	}
+	c.awaitAdvice(c.Members[0], "The queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
+	c.cli("queue", "resume", "db/DB1")
+	c.audit(waiting.Ledger)
+	c.checkRefusingNextHop()
+
+	// The clocks are corrected. The time of the boundary must not go back.
+	c.setAllClocks(0)
+	c.awaitHealth("degraded", "ahead because clocks were set back")
+	last := c.newSender(10, 6, 0)
+	last.Run(c.ctx)
+	c.audit(last.Ledger)
+	if n := c.countItems("message", "list", "--state", "failed,expired"); n != 0 {
+		t.Errorf("%d messages were given up", n)
+	}
+	c.checkSameState()
+}

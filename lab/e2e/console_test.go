@@ -1,0 +1,443 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bufio"
+	"errors"
+	"flag"
+	"fmt"
+	"net/smtp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/lab/browser"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+// pictures is for "make pictures".
+var pictures = flag.String("pictures", "", "write pictures of the console to this `directory`")
+
+// visitor is an administrator who uses the console in a browser.
+type visitor struct {
+	*boundary
+	*browser.Browser
+	base string // address of the overview
+}
+
+// visitConsole runs "mailraft console" as a remote administrator, and opens it in a browser.
+func (b *boundary) visitConsole() *visitor {
+	b.t.Helper()
+	dir := filepath.Join(b.t.TempDir(), "identity")
+	address := b.clusterAddr(b.Members[0])
+	token := strings.TrimSpace(b.cli("boundary", "token", "--role", "client", "-o", "id"))
+	if out, code := b.runRemote(dir, token, "boundary", "enroll", "--name", "anna", "--token", "-", address); code != 0 {
+		b.t.Fatalf("enroll: %s", out)
+	}
+	cmd := exec.CommandContext(b.ctx, b.Exe, "console", "--addr", address, "--identity", dir)
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	lines := bufio.NewScanner(out)
+	lines.Scan()
+	key, ok := strings.CutPrefix(lines.Text(), "Console: ")
+	if !ok {
+		b.t.Fatalf("the console prints %q", lines.Text())
+	}
+	v := &visitor{boundary: b}
+	if v.Browser, err = browser.Start(b.ctx); err != nil {
+		b.t.Fatal(err)
+	}
+	v.do(chromedp.Navigate(key))
+	v.awaitElement("#headline")
+	if v.base, err = browser.Read(v.Browser, chromedp.Location()); err != nil {
+		b.t.Fatal(err)
+	}
+	return v
+}
+
+func (v *visitor) do(actions ...chromedp.Action[chromedp.Void]) {
+	v.t.Helper()
+	if err := v.Run(actions...); err != nil {
+		v.t.Fatal(err)
+	}
+}
+
+// press sends keys to the page, as an administrator without a mouse.
+func (v *visitor) press(keys ...string) {
+	v.t.Helper()
+	v.eventually("the script handles keys", func() error { return v.check(`document.querySelector("body > dialog")`) })
+	for _, k := range keys {
+		v.do(chromedp.KeyEvent(k))
+	}
+}
+
+// awaitText waits until an element contains a text, without reloading the page.
+func (v *visitor) awaitText(selector, want string) {
+	v.t.Helper()
+	v.eventually(fmt.Sprintf("%s contains %q", selector, want), func() error {
+		text, err := v.Text(selector)
+		if err == nil && !strings.Contains(text, want) {
+			err = errors.New(text)
+		}
+		return err
+	})
+}
+
+// check returns an error unless a JavaScript expression is true.
+func (v *visitor) check(expression string) error {
+	isTrue, err := browser.Read(v.Browser, chromedp.Evaluate[bool]("!!("+expression+")"))
+	if err == nil && !isTrue {
+		err = fmt.Errorf("%s is false", expression)
+	}
+	return err
+}
+
+func (v *visitor) awaitElement(selector string) {
+	v.t.Helper()
+	v.eventually(selector+" is visible", func() error {
+		return v.check(fmt.Sprintf(`document.querySelector(%q)?.checkVisibility()`, selector))
+	})
+}
+
+// call calls a method of an element as soon as the element exists, in one script, because a live region can replace
+// the element at any time.
+func (v *visitor) call(selector, method string) {
+	v.t.Helper()
+	v.eventually(selector+" exists", func() error {
+		return v.check(fmt.Sprintf(`(e => { if (e) e.%s; return e; })(document.querySelector(%q))`, method, selector))
+	})
+}
+
+// open opens a page in a window of the given width, and checks that nothing is cut off or broken.
+func (v *visitor) open(path string, width int64) {
+	v.t.Helper()
+	v.do(chromedp.Navigate(v.base + path))
+	v.awaitElement("main h1")
+	v.checkWidth(path, width)
+}
+
+// checkWidth changes the width of the window, and checks that the open page fits into it.
+func (v *visitor) checkWidth(path string, width int64) {
+	v.t.Helper()
+	if err := v.Resize(width, 900); err != nil {
+		v.t.Fatal(err)
+	}
+	v.eventually("the width is known", func() error { // not while the page loads again
+		if err := v.check(fmt.Sprintf("innerWidth === %d", width)); err != nil {
+			return err
+		}
+		pixels, err := v.Overflow()
+		if pixels > 0 {
+			v.t.Errorf("/%s is %d pixels wider than a window of %d", path, pixels, width)
+		}
+		return err
+	})
+}
+
+// checkPages opens all pages and the given ones in windows of several widths. It ends with the overview.
+func (v *visitor) checkPages(more ...string) {
+	v.t.Helper()
+	for _, path := range append([]string{"queues", "queues?by=error", "messages", "databases", "requests"}, more...) {
+		v.open(path, 800)
+		v.checkWidth(path, 1440)
+	}
+	v.open("", 390)
+	v.checkWidth("", 800)
+	v.checkWidth("", 1440)
+}
+
+// takePicture writes a picture of the page if the test was asked to.
+func (v *visitor) takePicture(name string) {
+	v.t.Helper()
+	if *pictures == "" {
+		return
+	}
+	if err := v.Screenshot(filepath.Join(*pictures, name+".png")); err != nil {
+		v.t.Error(err)
+	}
+}
+
+func (v *visitor) checkProblems() {
+	v.t.Helper()
+	for _, p := range v.Problems() {
+		v.t.Errorf("the console of the browser has an error: %s", p)
+	}
+}
+
+// sendMail sends messages to the databases, and some to a next hop that refuses them.
+func (b *boundary) sendMail(count int) {
+	b.t.Helper()
+	for i := range count {
+		to := fmt.Sprintf("user%d@%s", i%7, []string{"example.test", "example.test", "sales.test", "partner.test"}[i%4])
+		text := fmt.Sprintf("From: Anna <anna@sender.test>\r\nTo: %s\r\nSubject: Invoice %d for December\r\nMessage-ID: <%d@sender.test>\r\n\r\nHello\r\n", to, i, i)
+		b.eventually("a message is accepted", func() error {
+			return smtp.SendMail(b.Members[i%len(b.Members)].SMTP, nil, "anna@sender.test", []string{to}, []byte(text))
+		})
+	}
+}
+
+// An administrator sees each situation in the browser, and controls the boundary with it.
+// It runs alone, because the browser shows an error if a busy machine delays a page for seconds.
+func TestConsole(t *testing.T) {
+	b := startBoundary(t, map[string]string{"failover-after": "3s"})
+	v := b.visitConsole()
+	v.awaitText("#steps", "Send a test message")
+	v.checkPages()
+
+	b.cli("database", "add", "DB2", "--copy", "a=maildir:"+b.copyDir("DB2", "a"), "--copy", "b=maildir:"+b.copyDir("DB2", "b"))
+	b.cli("directory", "domain", "add", "sales.test", "--any-mailbox", "--database", "DB2")
+	b.cli("directory", "domain", "add", "partner.test", "--next-hop", "smtp://"+startDeferringServer(t))
+	b.sendMail(80)
+	b.awaitHealthyCopy("DB2", "b")
+	defer b.sendInBackground(b.newSender(0, 3, 50*time.Millisecond))()
+
+	v.awaitText("#flow", "DB2") // the page was open all the time
+	v.checkPages()
+	v.awaitText("#flow", "DB1")
+	v.takePicture("overview")
+
+	v.searchMessage()
+	v.updateRows()
+	v.suspendQueue()
+	v.openDialogInTab()
+	v.activateCopy()
+	v.showLongWords()
+	v.watchMembers()
+	v.watchMailboxServers()
+	v.checkProblems()
+	v.watchFrozenMembers()
+	v.openTabs()
+}
+
+// copyDir returns the directory with the mailboxes of a database copy.
+func (b *boundary) copyDir(database, copy string) string {
+	return filepath.Join(b.mailDir(), database, copy)
+}
+
+// searchMessage finds a message with the keyboard only.
+func (v *visitor) searchMessage() {
+	v.t.Helper()
+	v.press("/", "i", "n", "v", "o", "i", "c", "e", " ", "3", kb.Enter)
+	v.awaitText("main tbody", "Invoice 3 for December")
+	v.press("j", kb.Enter)
+	v.awaitText("#life", "Accepted by")
+	v.takePicture("message")
+}
+
+// updateRows changes the order of a list while a button in it has the focus. The button must keep its meaning.
+func (v *visitor) updateRows() {
+	v.t.Helper()
+	v.evaluate(`import(document.querySelector("script[type=module]").src).then(script => window.updateRegion = script.updateRegion); ""`)
+	v.eventually("the script is imported", func() error { return v.check("window.updateRegion") })
+	focused := v.evaluate(`(() => {
+		const row = name => "<tr><td><a href=/NAME>NAME</a><form action=/NAME/resume><button>Resume</button></form></td></tr>".replaceAll("NAME", name);
+		const list = document.createElement("div"), show = (...names) => updateRegion(list, "<table><tbody>" + names.map(row).join("") + "</tbody></table>");
+		document.querySelector("main").append(list);
+		show("a", "b", "c");
+		const button = list.querySelector("[action='/b/resume'] button"), seen = [];
+		button.focus();
+		for (const names of [["b", "c"], ["c", "b"], ["d", "c", "a", "b"], ["a"]]) {
+			show(...names);
+			seen.push(list.innerText.replace(/Resume|\s/g, "") + ":" + (document.activeElement.closest("form")?.getAttribute("action") ?? "none"));
+		}
+		list.remove();
+		return seen.join(" ");
+	})()`)
+	if want := "bc:/b/resume cb:/b/resume dcab:/b/resume a:none"; focused != want {
+		v.t.Errorf("rows and focus after each change: %s, want %s", focused, want)
+	}
+}
+
+// suspendQueue suspends and resumes a queue with the keyboard only.
+func (v *visitor) suspendQueue() {
+	v.t.Helper()
+	v.press("g", "q")
+	v.awaitText("#queues-list", "try again later")
+	const suspendLink = `#queues-list a[data-dialog][href*="key=relay"]` // other queues come and go
+	v.call(suspendLink, "focus()")
+	v.press(kb.Enter)
+	v.awaitText("dialog", "Nothing is delivered to")
+	v.press("m", "a", "i", "n", "t", "e", "n", "a", "n", "c", "e", kb.Enter)
+	v.awaitText("#queues-list", "suspended by anna: maintenance")
+	if out := v.cli("queue", "list"); !strings.Contains(out, "suspended") {
+		v.t.Errorf("the queue is not suspended:\n%s", out)
+	}
+	v.call(`#queues-list form[action*="/resume"] button`, "focus()")
+	v.press(kb.Enter)
+	v.awaitElement(suspendLink)
+}
+
+// activateCopy activates another copy of a database after its preview, with the keyboard.
+func (v *visitor) activateCopy() {
+	v.t.Helper()
+	v.open("databases", 1440)
+	v.call(`a[href*="/DB2/activate?copy=b"]`, "focus()")
+	v.press(kb.Enter)
+	v.awaitText("dialog", "deliveries since")
+	v.receiveLatePreview()
+	v.call("dialog input[name=reason]", `value = "the mailbox server gets a new disk"`)
+	v.takePicture("activate")
+	v.call("dialog [data-go]", "focus()")
+	v.press(kb.Enter)
+	v.awaitText("#databases-list", "copy b is active")
+	v.awaitActiveCopy("DB2", "b")
+	v.checkPages("requests/1")
+}
+
+// showLongWords opens the pages of a message whose addresses and subject have no space at which a line could end.
+func (v *visitor) showLongWords() {
+	v.t.Helper()
+	word := strings.Repeat("w", 60)
+	from, to := word+"@"+word+".test", word+"@partner.test"
+	v.eventually("a message is accepted", func() error {
+		return smtp.SendMail(v.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: "+word+word+"\r\n\r\nHello\r\n"))
+	})
+	v.eventually("the member of the console has applied it", func() error { // results of a search are not live
+		v.open("messages?q="+from, 800)
+		return v.check(fmt.Sprintf(`document.querySelector("main tbody")?.textContent.includes(%q)`, word))
+	})
+	v.press("j", kb.Enter)
+	v.awaitText("#life", "Accepted by")
+	v.checkWidth("messages/ID", 800)
+	v.checkWidth("messages/ID", 1440)
+}
+
+// evaluate runs JavaScript in the page, and returns the resulting text.
+func (v *visitor) evaluate(script string) (text string) {
+	v.t.Helper()
+	v.eventually("the page runs a script", func() (err error) { // not while it loads again
+		text, err = browser.Read(v.Browser, chromedp.Evaluate[string](script))
+		return err
+	})
+	return text
+}
+
+// chooseOption selects an option of the first list in the dialog or in the page.
+const chooseOption = `{ const list = document.querySelector("form[data-preview] select"); list.value = %q; list.dispatchEvent(new Event("input", { bubbles: true })); "" }`
+
+// openDialogInTab opens a dialog as a page of its own, which must update its preview as well.
+func (v *visitor) openDialogInTab() {
+	v.t.Helper()
+	v.do(chromedp.Navigate(v.base + "databases/DB2/activate?copy=b"))
+	v.awaitElement("main form[data-preview]")
+	v.evaluate(fmt.Sprintf(chooseOption, "2d"))
+	v.awaitText("main code", "--data-through 2d")
+}
+
+// receiveLatePreview changes a value of a dialog twice. The first preview arrives last, and must not be shown.
+func (v *visitor) receiveLatePreview() {
+	v.t.Helper()
+	v.evaluate(`{ const real = fetch; window.fetch = async (...request) => {
+		window.fetch = real;
+		const reply = await real(...request);
+		return new Promise(resolve => window.release = () => resolve(reply));
+	}; "" }`)
+	v.evaluate(fmt.Sprintf(chooseOption, "2d"))
+	v.eventually("the first preview is on its way", func() error {
+		if v.evaluate(`typeof release`) != "function" {
+			return errors.New("no request")
+		}
+		return nil
+	})
+	v.evaluate(fmt.Sprintf(chooseOption, "1d"))
+	v.awaitText("dialog code", "--data-through 1d")
+	v.evaluate(`release(); ""`)
+	v.do(chromedp.Sleep(200 * time.Millisecond)) // for a page that shows it by mistake
+	if text, err := v.Text("dialog code"); err != nil || !strings.Contains(text, "1d") {
+		v.t.Errorf("the dialog shows the preview of an earlier value: %s %v", text, err)
+	}
+	v.evaluate(fmt.Sprintf(chooseOption, ""))
+	v.awaitElement("dialog [data-go]:enabled")
+}
+
+// openTabs opens more pages than the browser has connections to the console, which must not exclude the next one.
+func (v *visitor) openTabs() {
+	v.t.Helper()
+	v.evaluate(`window.tabs = Array.from({ length: 8 }, () => window.open("queues")); ""`)
+	v.eventually("all tabs are loaded", func() error {
+		if n := v.evaluate("String(tabs.filter(tab => tab.document.readyState === 'complete' && tab.document.querySelector('main h1')).length)"); n != "8" {
+			return errors.New("only " + n)
+		}
+		return nil
+	})
+}
+
+// watchFrozenMembers keeps the overview open while all members hang, but their connections stay open.
+func (v *visitor) watchFrozenMembers() {
+	v.t.Helper()
+	signal := func(s syscall.Signal) {
+		for _, m := range v.Members {
+			if err := m.Signal(s); err != nil {
+				v.t.Fatal(err)
+			}
+		}
+	}
+	signal(syscall.SIGSTOP)
+	v.awaitText("[data-offline] [data-lost]", "No news")
+	signal(syscall.SIGCONT)
+	v.awaitText("body:not([data-offline]) #headline", "Mail flows")
+}
+
+// watchMailboxServers keeps the overview open while the copies of databases fail.
+func (v *visitor) watchMailboxServers() {
+	v.t.Helper()
+	restore := v.removeCopy("DB2", "b")
+	v.awaitText("#headline", "DB2 runs on copy a")
+	v.awaitText("#events", "DB2 was activated on copy a")
+	restore()
+	restore = v.removeCopy("DB1", "a")
+	v.awaitText("#headline", "DB1 gets no mail")
+	v.checkPages()
+	restore()
+	v.awaitText("#headline", "Mail flows")
+}
+
+// removeCopy makes a copy of a database fail until restore is called.
+func (v *visitor) removeCopy(database, copy string) (restore func()) {
+	v.t.Helper()
+	dir := v.copyDir(database, copy)
+	rename := func(from, to string) {
+		if err := os.Rename(from, to); err != nil {
+			v.t.Fatal(err)
+		}
+	}
+	rename(dir, dir+"-away")
+	return func() { rename(dir+"-away", dir) }
+}
+
+// watchMembers keeps the overview open while members die, also the one that the console talks to.
+func (v *visitor) watchMembers() {
+	v.t.Helper()
+	v.open("", 1440)
+	v.awaitText("#seen", "seen from m1")
+	v.kill(v.Members[0])
+	v.awaitText("#headline", "m1 is down")
+	v.awaitText("#members", "No contact")
+	v.takePicture("member-down")
+	v.checkPages()
+	v.open("queues", 1440)
+	v.kill(v.Members[1])
+	v.awaitText("#outdated", "m3 has no contact with a majority")
+	v.checkPages()
+	v.awaitText("#headline", "Mail has stopped: m3 cannot reach m1 or m2")
+	v.awaitText("#answers", "systemctl restart mailraft")
+	if text, err := v.Text("#members"); err != nil || strings.Contains(text, "Drain") {
+		v.t.Errorf("without a quorum, the page offers changes: %v\n%s", err, text)
+	}
+	v.startMember(v.Members[0])
+	v.startMember(v.Members[1])
+	v.awaitText("#members", "Drain")
+}

@@ -1,0 +1,263 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"net"
+	"net/textproto"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// The check in Sieve must discard a delivery only if it is repeated, and the user has the same message.
+func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
+	t.Parallel()
+	d := startWithSettings(t, "namespace inbox {\n inbox = yes\n separator = /\n}\n"+
+		"namespace team {\n type = public\n separator = /\n prefix = Team/\n location = maildir:DIR/mail/team\n}\n")
+	d.mustSetUp()
+	anna, bert := pageUsers[0], pageUsers[1]
+	stamp := func(n int, repeated bool) string {
+		return string(mail.Stamp{ID: mail.NewID(mail.At(d.created), 1, n), Activation: 1, Repeated: repeated}.Field())
+	}
+	save := func(user, folder, header string) {
+		cmd := exec.Command("doveadm", "-c", d.config(), "save", "-u", user, "-m", folder)
+		cmd.Stdin = strings.NewReader(header + "Subject: old\r\n\r\nbody\r\n")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("doveadm save: %v\n%s", err, out)
+		}
+	}
+	d.doveadm("mailbox", "create", "-u", anna, "Archive/2026", "Expunged", "Team/all")
+	save(anna, "INBOX", stamp(1, false))
+	save(anna, "Archive/2026", stamp(2, false))
+	save(anna, "Expunged", stamp(3, true))
+	save(anna, "Team/all", stamp(4, false))
+	save(bert, "INBOX", stamp(5, false))
+	save(anna, "INBOX", stamp(0, false)+stamp(6, false))
+	quoted := strings.TrimSpace(strings.TrimPrefix(stamp(7, false), mail.StampField+":"))
+	save(anna, "INBOX", stamp(0, false)+mail.StampField+`: "},{"hdr.x-mailraft-id":"`+quoted+"\r\n")
+	save(anna, "INBOX", "Received: by mx1 with ESMTP id "+quoted+"\r\nMessage-ID: <"+quoted+">\r\n")
+	save(anna, "Expunged", stamp(8, false))
+	d.doveadm("flags", "add", "-u", anna, mail.TwinKeyword, "mailbox", "Expunged", "uid", "2")
+
+	check := func(name, header string, wantStored bool) {
+		d.deliver(anna, header+"Subject: "+name+"\r\n\r\nbody\r\n")
+		if isStored := d.doveadm("search", "-u", anna, "subject", name) != ""; isStored != wantStored {
+			t.Errorf("%s: stored is %v, want %v", name, isStored, wantStored)
+		}
+	}
+	check("in the inbox", stamp(1, true), false)
+	check("in a subfolder", stamp(2, true), false)
+	check("deleted by the user", stamp(3, true), false)
+	check("not marked as repeated", stamp(1, false), true)
+	check("repeated only in a lower field", stamp(9, false)+stamp(1, true), true)
+	check("in a public folder", stamp(4, true), true)
+	check("with another user", stamp(5, true), true)
+	check("in a lower field of another message", stamp(6, true), true)
+	check("quoted in other fields", stamp(7, true), true)
+	check("put away as a twin", stamp(8, true), true)
+	if err := os.Chmod(d.config(), 0); err != nil {
+		t.Fatal(err)
+	}
+	check("doveadm fails", stamp(2, true), true)
+}
+
+// ownSettings are those of an administrator who uses everything that the setup needs.
+const ownSettings = `
+doveadm_password = their-secret
+mail_plugins = quota
+namespace mine {
+  inbox = yes
+  prefix = INBOX.
+}
+protocol imap {
+  mail_plugins = $mail_plugins imap_quota
+}
+protocol pop3 {
+  plugin {
+    lazy_expunge = INBOX.Downloaded
+  }
+}
+plugin {
+  quota = maildir
+  quota_rule = *:storage=1G
+  quota_rule2 = INBOX.Trash:storage=+100M
+  sieve_before = DIR/etc/spam.sieve
+  sieve_plugins = sieve_imapsieve
+  sieve_global_extensions = +editheader
+  sieve_execute_bin_dir = DIR/etc
+}
+`
+
+func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
+	t.Parallel()
+	d := startWithSettings(t, ownSettings)
+	_, port, _ := net.SplitHostPort(d.sync)
+	before := d.readSettings()
+	if out := d.mustSetUp("--dry-run", "--doveadm-port", port); !strings.Contains(out, "+ !include_try") || d.readSettings() != before {
+		t.Fatalf("the dry run has changed the settings, or does not show the change:\n%s", out)
+	}
+	if out := d.mustSetUp("--doveadm-port", port); strings.Contains(out, "their-secret") {
+		t.Errorf("the password is printed:\n%s", out)
+	}
+	for _, c := range []struct{ protocol, name, want string }{
+		{"doveadm", "doveadm_password", "their-secret"},
+		{"doveadm", "mail_plugins", "quota"},
+		{"imap", "mail_plugins", "quota imap_quota lazy_expunge"},
+		{"imap", "plugin/lazy_expunge", "INBOX.Expunged"},
+		{"pop3", "plugin/lazy_expunge", "INBOX.Downloaded"},
+		{"imap", "plugin/quota_rule2", "INBOX.Trash:storage=+100M"},
+		{"imap", "plugin/quota_rule3", "INBOX.Expunged:ignore"},
+		{"lmtp", "mail_plugins", "quota sieve"},
+		{"lmtp", "plugin/sieve_before", d.dir + "/etc/spam.sieve"},
+		{"lmtp", "plugin/sieve_before2", d.dir + "/mailraft/mailraft.sieve"},
+		{"lmtp", "plugin/sieve_plugins", "sieve_imapsieve sieve_extprograms"},
+		{"lmtp", "plugin/sieve_global_extensions", "+editheader +vnd.dovecot.execute"},
+		{"lmtp", "plugin/sieve_execute_bin_dir", d.dir + "/etc"},
+	} {
+		got := strings.TrimSpace(runCommand(t, "doveconf", "-c", d.config(), "-f", "protocol="+c.protocol, "-hP", c.name))
+		if got != c.want {
+			t.Errorf("%s for %s is %q, want %q", c.name, c.protocol, got, c.want)
+		}
+	}
+	if out := d.mustSetUp(); !strings.Contains(out, "0 files to change") {
+		t.Errorf("a second run without flags changes something:\n%s", out)
+	}
+}
+
+func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
+	t.Parallel()
+	d := startWithSettings(t, "")
+	checkRefusal := func(want string, flags ...string) {
+		t.Helper()
+		before := d.readSettings()
+		if out, err := d.setUp("", flags...); err == nil || !strings.Contains(out, want) || d.readSettings() != before {
+			t.Errorf("setup %v: %v; want a refusal with %q and no change:\n%s", flags, err, want, out)
+		}
+	}
+	_, imap, _ := net.SplitHostPort(d.imap)
+	checkRefusal("address already in use", "--doveadm-port", imap)
+
+	d.doveadm("mailbox", "create", "-u", pageUsers[1], "Expunged")
+	d.deliver(pageUsers[1], "Subject: keep this\r\n\r\nbody\r\n")
+	d.doveadm("move", "-u", pageUsers[1], "Expunged", "mailbox", "INBOX", "all")
+	checkRefusal(pageUsers[1] + " has mail in a folder Expunged")
+
+	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
+	checkRefusal("nothing was changed", "--reuse-expunged")
+	if files, _ := filepath.Glob(d.dir + "/mailraft/*"); len(files) > 0 {
+		t.Errorf("files are left: %q", files)
+	}
+}
+
+func TestDovecotSetupSharesTheSecret(t *testing.T) {
+	t.Parallel()
+	first, second := startWithSettings(t, ""), startWithSettings(t, "")
+	_, port, _ := net.SplitHostPort(second.sync)
+	words := strings.Fields(second.mustSetUp("--doveadm-port", port))
+	secret := words[len(words)-1]
+	if info, err := os.Stat(second.dir + "/mailraft/secret.conf"); err != nil || info.Mode() != 0o600 {
+		t.Fatalf("the file with the secret: %v, %v", info, err)
+	}
+	second.stop()
+	second.start() // writes dovecot.conf without our line, as an upgrade of Dovecot may
+	if out := second.mustSetUp(); !strings.HasSuffix(out, secret+"\n") {
+		t.Errorf("the secret has changed:\n%s", out)
+	}
+	flags := []string{"--peer", second.sync, "--database", "DB1", "--copy", "a", "--peer-copy", "b", "--addr", "127.0.0.1:1", "--identity", t.TempDir()}
+	retry(t, func() error { // until the second server has opened its port
+		if out, _ := first.setUp("wrong\n", flags...); !strings.Contains(out, "the secret is wrong") {
+			return fmt.Errorf("with a wrong secret: %s", out)
+		}
+		return nil
+	})
+	if out, _ := first.setUp(secret+"\nno token\n", flags...); !strings.Contains(out, "not a join token") {
+		t.Fatalf("with the right secret, the token is not read:\n%s", out)
+	}
+	first.doveadm("sync", "-u", pageUsers[0], "tcp:"+second.sync)
+}
+
+// unpreparedDovecot is a running Dovecot on which a test runs "mailraft dovecot setup".
+type unpreparedDovecot struct {
+	*dovecot
+	created time.Time
+}
+
+func startWithSettings(t *testing.T, settings string) unpreparedDovecot {
+	t.Helper()
+	d := newDovecot(t)
+	d.users = slices.Clone(pageUsers)
+	writeText(t, d.dir+"/etc/local.conf", strings.ReplaceAll(settings, "DIR", d.dir), 0o644)
+	d.start()
+	return unpreparedDovecot{dovecot: d, created: time.Now()}
+}
+
+func (d unpreparedDovecot) config() string { return d.dir + "/dovecot.conf" }
+
+func (d unpreparedDovecot) readSettings() string {
+	return runCommand(d.t, "doveconf", "-c", d.config(), "-nP")
+}
+
+func (d unpreparedDovecot) doveadm(args ...string) string {
+	d.t.Helper()
+	return runCommand(d.t, "doveadm", append([]string{"-c", d.config()}, args...)...)
+}
+
+func (d unpreparedDovecot) setUp(input string, flags ...string) (string, error) {
+	_, port, _ := net.SplitHostPort(d.addr)
+	cmd := exec.Command(exe, append([]string{"dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", port}, flags...)...)
+	cmd.Stdin = strings.NewReader(input)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// mustSetUp returns when Dovecot uses the new settings.
+func (d unpreparedDovecot) mustSetUp(flags ...string) string {
+	d.t.Helper()
+	countReloads := func() int {
+		log, _ := os.ReadFile(d.dir + "/dovecot.log") // no log means no reload
+		return strings.Count(string(log), "reloading configuration")
+	}
+	before := countReloads()
+	out, err := d.setUp("", flags...)
+	if err != nil {
+		d.t.Fatalf("setup: %v\n%s", err, out)
+	}
+	retry(d.t, func() error {
+		if !slices.Contains(flags, "--dry-run") && countReloads() == before {
+			return fmt.Errorf("%w: Dovecot has not reloaded", errNotYet)
+		}
+		return nil
+	})
+	return out
+}
+
+// deliver delivers a message by LMTP.
+func (d unpreparedDovecot) deliver(user, message string) {
+	d.t.Helper()
+	c, err := textproto.Dial("tcp", d.addr)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	defer c.Close()
+	_, _, err = c.ReadResponse(220)
+	for _, line := range []string{"LHLO test", "MAIL FROM:<a@example.test>", "RCPT TO:<" + user + ">", "DATA", message + "."} {
+		if err == nil {
+			err = c.PrintfLine("%s", line)
+		}
+		code, text := 0, ""
+		if err == nil {
+			code, text, err = c.ReadResponse(0)
+		}
+		if err != nil || code >= 400 {
+			d.t.Fatalf("%s: %d %s, %v", line, code, text, err)
+		}
+	}
+}

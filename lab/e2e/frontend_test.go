@@ -1,0 +1,164 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/smtp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/ledger"
+)
+
+// Three kinds of clients use only the front end, while each member in turn is killed,
+// frozen or drained. Every message that got a 250 must be delivered, no client may get a
+// 5xx, and an idle session must stay open.
+func TestFrontEnd(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{FrontEnd: true})
+	idle, err := smtp.Dial(b.FrontEnd.SMTP)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer idle.Close()
+	if err := idle.Hello("idle.invalid"); err != nil {
+		t.Fatal(err)
+	}
+	own := b.newSender(0, 6, 20*time.Millisecond)
+	own.Targets = []string{b.FrontEnd.SMTP}
+	by := startRelay(t, b, b.FrontEnd.SMTP)
+	postfix := b.newSender(0, 2, 50*time.Millisecond)
+	postfix.Targets = []string{by.Addr}
+	source := newSource(b, b.FrontEnd.SMTP)
+	stops := []func(){b.sendInBackground(own), b.sendInBackground(postfix), source.stop}
+	b.disturbMembers()
+	for _, stop := range stops {
+		stop()
+	}
+	if err := idle.Noop(); err != nil {
+		t.Errorf("the idle session: %v", err)
+	}
+	for _, l := range []*ledger.Ledger{own.Ledger, postfix.Ledger} {
+		if refusals := l.Refusals(); len(refusals) > 0 {
+			t.Errorf("a client got a permanent error: %q", refusals[0])
+		}
+		b.audit(l)
+	}
+	if log := by.Log(); bytes.Contains([]byte(log), []byte("status=bounced")) {
+		t.Errorf("Postfix got a permanent error:\n%s", log)
+	}
+	source.audit()
+	b.checkSameState()
+}
+
+// disturbMembers kills the first member, freezes the second for a while, and drains the third.
+func (b *boundary) disturbMembers() {
+	b.t.Helper()
+	killed, frozen, drained := b.Members[0], b.Members[1], b.Members[2]
+	time.Sleep(time.Second)
+	b.kill(killed)
+	time.Sleep(2 * time.Second)
+	b.startMember(killed)
+	b.awaitReady()
+	for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT} {
+		if err := frozen.Signal(sig); err != nil {
+			b.t.Fatal(err)
+		}
+		if sig == syscall.SIGSTOP {
+			time.Sleep(7 * time.Second) // long enough for the front end to avoid it
+		}
+	}
+	b.awaitReady()
+	for _, op := range []string{"drain", "undrain"} {
+		b.cli("boundary", op, drained.Name)
+		time.Sleep(2 * time.Second)
+	}
+	b.awaitReady()
+}
+
+// source runs Postfix's smtp-source repeatedly. smtp-source does not retry rejected
+// messages, and prints the replies.
+type source struct {
+	b      *boundary
+	cancel context.CancelFunc
+	done   chan struct{}
+	output bytes.Buffer // complete when done is closed
+}
+
+func newSource(b *boundary, to string) *source {
+	ctx, cancel := context.WithCancel(b.ctx)
+	s := &source{b: b, cancel: cancel, done: make(chan struct{})}
+	go func() {
+		defer close(s.done)
+		for ctx.Err() == nil {
+			cmd := exec.Command("smtp-source", "-v", "-A", "-s", "4", "-m", "40", "-l", "3000", "-f", "source@far.test", "-t", "source@example.test", to)
+			cmd.Stderr = &s.output
+			_ = cmd.Run() // it fails when a connection fails
+			time.Sleep(200 * time.Millisecond)
+		}
+	}()
+	return s
+}
+
+func (s *source) stop() { s.cancel(); <-s.done }
+
+var (
+	queuedAs   = regexp.MustCompile(`<<< 250 2\.0\.0 Ok: queued as (\w+)`)
+	receivedAs = regexp.MustCompile(`(?s)^.{0,1000}?\sid (\w+)`)
+	permanent  = regexp.MustCompile(`<<< 5\d\d.*`)
+)
+
+// audit waits until the mailbox has a message for every 250 that smtp-source got.
+func (s *source) audit() {
+	s.b.t.Helper()
+	if refusal := permanent.Find(s.output.Bytes()); refusal != nil {
+		s.b.t.Errorf("smtp-source got a permanent error: %q", refusal)
+	}
+	acked := queuedAs.FindAllSubmatch(s.output.Bytes(), -1)
+	if len(acked) == 0 {
+		s.b.t.Error("smtp-source never got a 250")
+	}
+	s.b.eventually("all of smtp-source's mail arrives", func() error {
+		there, err := readQueueIDs(filepath.Join(s.b.mailDir(), "DB1", "a", "source"))
+		lost := 0
+		for _, id := range acked {
+			if !there[string(id[1])] {
+				lost++
+			}
+		}
+		if lost > 0 {
+			err = fmt.Errorf("%d of %d are missing", lost, len(acked))
+		}
+		return err
+	})
+}
+
+// readQueueIDs returns the queue IDs of the messages in a mailbox.
+func readQueueIDs(dir string) (map[string]bool, error) {
+	ids := map[string]bool{}
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() || filepath.Base(filepath.Dir(path)) != "new" {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if m := receivedAs.FindSubmatch(text); m != nil {
+			ids[string(m[1])] = true
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			err = nil
+		}
+		return err
+	})
+	return ids, err
+}

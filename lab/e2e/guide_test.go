@@ -1,0 +1,398 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/lab/page"
+)
+
+// guide runs the commands in the documents as they are printed, on simulated hosts. It replaces
+// only names, addresses and paths, and plays the program systemctl.
+type guide struct {
+	*page.Page
+	t       *testing.T
+	token   string // the last one that a command has printed
+	hosts   []*guideHost
+	at      *guideHost            // runs commands that can run on any member
+	roles   map[string]*guideHost // hosts that the guide names by their role
+	subject string                // name of the member that is called m2 in the guide
+}
+
+func readGuide(t *testing.T, mailboxServer string) *guide {
+	t.Helper()
+	g := &guide{t: t, Page: page.Read(t, "install", "operate", "containers").Replace(
+		"mbx1.example.org:24", mailboxServer, "192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1))}
+	for i := range 3 {
+		g.newHost(i)
+	}
+	g.roles, g.subject = map[string]*guideHost{}, "m2"
+	return g
+}
+
+// play runs all commands of a section. See run for results.
+func (g *guide) play(heading string, results map[string]string) string {
+	g.t.Helper()
+	began := time.Now()
+	out := g.at.run(strings.ReplaceAll(strings.Join(g.Section(heading), ""), "m2", g.subject), results)
+	g.t.Logf("%s: %s", heading, time.Since(began).Round(time.Millisecond))
+	return out
+}
+
+// guideHost is one of the hosts, with its own directories.
+type guideHost struct {
+	*guide
+	i            int
+	dir          string
+	service      *exec.Cmd
+	image        string // copy of the data directory from when the service was stopped last
+	mayBeRefused bool   // the service may end because the other members refuse its data
+}
+
+func (g *guide) newHost(i int) *guideHost {
+	g.t.Helper()
+	h := &guideHost{guide: g, i: i, dir: g.t.TempDir()}
+	g.hosts = append(g.hosts, h)
+	g.at = cmp.Or(g.at, h)
+	for _, d := range []string{"etc", "lib"} {
+		if err := os.Mkdir(filepath.Join(h.dir, d), 0o700); err != nil {
+			g.t.Fatal(err)
+		}
+	}
+	packaged, err := os.ReadFile("../../cmd/mailraft/packaging/mailraft.toml")
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	h.writeConfig(string(packaged))
+	// The hosts of this test share one host name, which "boundary init" would use otherwise.
+	h.editConfig(`name = ""`, fmt.Sprintf(`name = "m%d"`, i+1), `hostname = ""`, fmt.Sprintf(`hostname = "mx%d.example.org"`, i+1),
+		`listen = ""`, fmt.Sprintf("listen = %q", net.JoinHostPort(hostAddr(i), "8025")))
+	h.sh("mailraft config check")
+	return h
+}
+
+func (h *guideHost) configFile() string { return filepath.Join(h.dir, "etc", "mailraft.toml") }
+
+func (h *guideHost) writeConfig(text string) {
+	h.t.Helper()
+	if err := os.WriteFile(h.configFile(), []byte(h.replacePaths(text)), 0o600); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// editConfig replaces texts in the configuration.
+func (h *guideHost) editConfig(oldnew ...string) {
+	h.t.Helper()
+	text, err := os.ReadFile(h.configFile())
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.writeConfig(strings.NewReplacer(oldnew...).Replace(string(text)))
+}
+
+// replacePaths replaces the paths in the guide with those of this host.
+func (h *guideHost) replacePaths(text string) string {
+	return strings.NewReplacer("/etc/mailraft", h.dir+"/etc", "/var/lib/mailraft", h.dir+"/lib").Replace(text)
+}
+
+var (
+	namedHost    = regexp.MustCompile(`\bon m(\d)\b`)
+	printedToken = regexp.MustCompile(`(?m)^(mailraft1\.\S+)$`)
+)
+
+// selectHosts returns the hosts that a comment in the guide names, or this one.
+func (h *guideHost) selectHosts(comment string) []*guideHost {
+	for role, at := range h.roles {
+		if strings.Contains(comment, role) {
+			return []*guideHost{at}
+		}
+	}
+	switch m := namedHost.FindStringSubmatch(comment); {
+	case m != nil:
+		return []*guideHost{h.hosts[m[1][0]-'1']}
+	case strings.Contains(comment, "on all members"):
+		return h.hosts[:3]
+	case strings.Contains(comment, "on the copy"):
+		return h.hosts[3:]
+	case strings.Contains(comment, "on another member"), strings.Contains(comment, "on any member"):
+		return []*guideHost{h.at}
+	}
+	return []*guideHost{h}
+}
+
+// run executes a code block of the guide, line by line. A comment can name the hosts for its
+// line, or for all lines below it. results has patterns by comment: the command before the
+// comment is repeated until its output matches.
+func (h *guideHost) run(block string, results map[string]string) (out string) {
+	h.t.Helper()
+	used := 0
+	for line := range strings.Lines(block) {
+		command, comment, _ := strings.Cut(strings.TrimSpace(line), "#")
+		comment = strings.TrimSpace(comment)
+		hosts := h.selectHosts(comment)
+		if command == "" {
+			h = hosts[0]
+			continue
+		}
+		want, ok := results[comment]
+		if ok {
+			used++
+		}
+		for _, at := range hosts {
+			out += at.runLine(strings.TrimSpace(command), want)
+		}
+	}
+	if used != len(results) {
+		h.t.Fatalf("only %d of the comments %q are in the guide:\n%s", used, results, block)
+	}
+	return out
+}
+
+// runLine executes one command, and repeats it until its output matches want.
+func (h *guideHost) runLine(command, want string) (out string) {
+	h.t.Helper()
+	switch command {
+	case "systemctl stop mailraft", "systemctl disable --now mailraft":
+		h.stopService()
+	case "systemctl start mailraft", "systemctl enable --now mailraft":
+		h.startService()
+	case "systemctl restart mailraft":
+		h.stopService()
+		h.startService()
+	default:
+		retry(h.t, func() error {
+			out = h.sh(command)
+			if !regexp.MustCompile(want).MatchString(out) {
+				return fmt.Errorf("host %d: %s: the output does not match %q:\n%s", h.i, command, want, out)
+			}
+			return nil
+		})
+		switch {
+		case command == "mailraft status":
+			h.followAdvice(out)
+		case strings.HasPrefix(command, "mailraft boundary join"):
+			h.startService() // with systemd, the command does this, and prints the token
+		case command == "mailraft boundary init":
+			h.startService()
+			out += h.sh("mailraft boundary token --uses 2")
+		}
+	}
+	if m := printedToken.FindStringSubmatch(out); m != nil {
+		h.token = m[1]
+	}
+	return out
+}
+
+var advice = regexp.MustCompile(`mailraft (boundary|config|database|message|queue|resubmit) [^;\n"]+`)
+
+// followAdvice runs every command that a status suggests. Changes are dry runs.
+func (h *guideHost) followAdvice(status string) {
+	h.t.Helper()
+	for _, command := range slices.Compact(slices.Sorted(slices.Values(advice.FindAllString(status, -1)))) {
+		out, err := h.try("flag=$(" + command + " --help | grep -o -m1 -e --dry-run || true)\n" + command + " $flag")
+		if err != nil {
+			h.t.Errorf("host %d: the status suggests %q, which fails: %v\n%s\n%s", h.i, command, err, out, status)
+		}
+	}
+}
+
+// played are the programs that the guide uses, and that the test must not run. The exit codes 1
+// and 2 of status and check are results, and not errors.
+const played = `set -e
+mailraft() {
+	"$EXE" "$@" && return
+	code=$?
+	case " $* " in *" status "*|*" check "*) [ $code -le 2 ] ;; *) return $code ;; esac
+}
+`
+
+// sh executes shell commands on this host.
+func (h *guideHost) sh(commands string) string {
+	h.t.Helper()
+	out, err := h.try(commands)
+	if err != nil {
+		h.t.Fatalf("host %d: %v\n%s\n%s", h.i, err, commands, out)
+	}
+	return out
+}
+
+func (h *guideHost) try(commands string) (string, error) {
+	commands = strings.NewReplacer("HOST:PORT", h.at.clusterAddr(), "--consent NAME", "--consent mailraft").Replace(commands)
+	cmd := h.command("bash", "-c", played+h.replacePaths(commands))
+	cmd.Env = append(os.Environ(), "EXE="+exe, "MAILRAFT_SOCKET="+h.dir+"/lib/mailraft.sock", "MAILRAFT_CONFIG="+h.configFile())
+	cmd.Stdin = strings.NewReader(h.token + "\n") // read by "boundary join"
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// clusterAddr returns the address for other members from the configuration.
+func (h *guideHost) clusterAddr() string {
+	text, err := os.ReadFile(h.configFile())
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	m := regexp.MustCompile(`(?m)^listen\s*=\s*"(.*:8025)"`).FindSubmatch(text)
+	return string(m[1])
+}
+
+func (h *guideHost) command(args ...string) *exec.Cmd {
+	return exec.CommandContext(h.t.Context(), "ip", append([]string{"netns", "exec", fmt.Sprintf("h%d", h.i)}, args...)...)
+}
+
+// startService starts the service, and waits until it reports that it is ready.
+func (h *guideHost) startService() {
+	h.t.Helper()
+	socket := filepath.Join(h.dir, "notify")
+	_ = os.Remove(socket) // from the previous start
+	notify, err := net.ListenPacket("unixgram", socket)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer notify.Close()
+	h.launch("NOTIFY_SOCKET=" + notify.LocalAddr().String())
+	notify.SetReadDeadline(time.Now().Add(time.Minute))
+	message := make([]byte, 100)
+	if n, _, err := notify.ReadFrom(message); err != nil || string(message[:n]) != "READY=1" {
+		h.t.Fatalf("host %d: the service notified %q instead of READY=1: %v", h.i, message[:n], err)
+	}
+}
+
+// launch starts the service with the command in its unit file. It stops when the test ends.
+func (h *guideHost) launch(env ...string) {
+	h.t.Helper()
+	unit, err := os.ReadFile("../../cmd/mailraft/packaging/mailraft.service")
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	arguments := regexp.MustCompile(`(?m)^ExecStart=mailraft (.*)$`).FindSubmatch(unit)
+	var log strings.Builder
+	service := h.command(append([]string{exe}, strings.Fields(h.replacePaths(string(arguments[1])))...)...)
+	service.Env = append(os.Environ(), env...)
+	service.Stdout, service.Stderr = &log, &log
+	service.Cancel = func() error { return service.Process.Signal(syscall.SIGTERM) }
+	service.WaitDelay = 30 * time.Second
+	if err := service.Start(); err != nil {
+		h.t.Fatal(err)
+	}
+	h.service = service
+	h.t.Cleanup(func() {
+		_ = service.Wait()
+		code := service.ProcessState.ExitCode()
+		if isExpected := code == 0 || code == exitUnusable && h.mayBeRefused; !isExpected || h.t.Failed() {
+			lines := strings.Split(log.String(), "\n")
+			h.t.Errorf("host %d: the service ended with %d:\n%s", h.i, code, strings.Join(lines[max(0, len(lines)-40):], "\n"))
+		}
+	})
+}
+
+// stopService stops the service unless it has ended, and keeps an image of its disk.
+func (h *guideHost) stopService() {
+	h.t.Helper()
+	_ = h.service.Process.Signal(syscall.SIGTERM)
+	_ = h.service.Wait() // the exit code is checked when the test ends
+	h.image = h.copyDisk()
+}
+
+// exitUnusable is the exit code of a member whose data must not be used.
+const exitUnusable = 78
+
+// awaitRefusal waits until the service has ended because the other members refuse its data.
+func (h *guideHost) awaitRefusal() {
+	h.t.Helper()
+	h.mayBeRefused = true
+	limit := time.AfterFunc(time.Minute, func() { _ = h.service.Process.Signal(syscall.SIGTERM) })
+	defer limit.Stop()
+	_ = h.service.Wait()
+	if code := h.service.ProcessState.ExitCode(); code != exitUnusable {
+		h.t.Errorf("host %d: the service ended with %d, want %d", h.i, code, exitUnusable)
+	}
+}
+
+// copyDisk returns a new copy of the data directory.
+func (h *guideHost) copyDisk() string {
+	h.t.Helper()
+	image := filepath.Join(h.t.TempDir(), "lib")
+	runCommand(h.t, "cp", "-a", h.dir+"/lib", image)
+	return image
+}
+
+// copyRunningDisk copies the data directory at one moment while the service runs.
+func (h *guideHost) copyRunningDisk() string {
+	h.t.Helper()
+	if err := h.service.Process.Signal(syscall.SIGSTOP); err != nil {
+		h.t.Fatal(err)
+	}
+	defer h.service.Process.Signal(syscall.SIGCONT)
+	return h.copyDisk()
+}
+
+// emptyDisk deletes everything in the data directory.
+func (h *guideHost) emptyDisk() {
+	h.t.Helper()
+	if err := errors.Join(os.RemoveAll(h.dir+"/lib"), os.Mkdir(h.dir+"/lib", 0o700)); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// replaceDisk replaces the data directory with an image.
+func (h *guideHost) replaceDisk(image string) {
+	h.t.Helper()
+	if err := os.RemoveAll(h.dir + "/lib"); err != nil {
+		h.t.Fatal(err)
+	}
+	runCommand(h.t, "cp", "-a", image, h.dir+"/lib")
+}
+
+// addAddress gives this host another address, and writes it to the configuration.
+func (h *guideHost) addAddress(network *hosts, addr string) {
+	h.t.Helper()
+	network.ip("-n h%d addr add %s/32 dev eth0", h.i, addr)
+	h.editConfig(h.clusterAddr(), net.JoinHostPort(addr, "8025"))
+}
+
+// retry retries f for one minute.
+func retry(t *testing.T, f func() error) {
+	t.Helper()
+	err := f()
+	for end := time.Now().Add(time.Minute); err != nil; err = f() {
+		if time.Now().After(end) {
+			t.Fatal(err)
+		}
+		time.Sleep(200 * time.Millisecond)
+	}
+}
+
+// TestGuideIsComplete checks that every section of docs/operate.md for an event is executed.
+func TestGuideIsComplete(t *testing.T) {
+	text, err := os.ReadFile("../../docs/operate.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	install, err1 := os.ReadFile("install_test.go")
+	operate, err2 := os.ReadFile("operate_test.go")
+	if err := errors.Join(err1, err2); err != nil {
+		t.Fatal(err)
+	}
+	source := string(install) + string(operate)
+	reference := []string{"Monitor", "Manage the mail queue", "Import addresses", "Upgrade", "Back up, and restore after all members are lost", "Send the mail of an old data directory",
+		"Use the command line from another host", "Replace the certificate authority"} // other tests use these commands
+	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
+		heading := string(m[1])
+		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {
+			t.Errorf("no test executes the section %q of docs/operate.md", heading)
+		}
+	}
+}

@@ -1,0 +1,145 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/fixedport"
+	"mailraft/member/config"
+)
+
+// awaitRedundancy waits until every active message has a primary server, a shadow server and all
+// copies without the lost member. It returns the time since then.
+func (b *boundary) awaitRedundancy(without *loopback.Member, since time.Time) time.Duration {
+	b.t.Helper()
+	b.eventually("every message has its copies again", func() error {
+		if n := b.countItems("message", "list", "--member", without.Name, "--state", "active"); n > 0 {
+			return fmt.Errorf("%d messages still depend on %s", n, without.Name)
+		}
+		if n := b.countItems("message", "list", "--state", "without-shadow,fewer-copies,waiting-for-content"); n > 0 {
+			return fmt.Errorf("%d messages lack a server or a copy", n)
+		}
+		return nil
+	})
+	return time.Since(since).Round(100 * time.Millisecond)
+}
+
+// awaitContent waits until a member has all content, and returns the time since the given moment.
+func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Duration {
+	b.t.Helper()
+	b.eventually(m.Name+" has all content", func() error {
+		st, err := b.Status(b.ctx, m)
+		if err == nil && (st.Member.ContentMissing > 0 || st.Member.Refill.Counting || st.Member.Lag > 0) {
+			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.ContentMissing, st.Member.Lag)
+		}
+		return err
+	})
+	return time.Since(since).Round(100 * time.Millisecond)
+}
+
+// The leader is killed and then loses its disk while 2,000 messages are queued. The test
+// measures the time until all messages are redundant again, and until all members have all
+// content. docs/benchmarks.md shows the results.
+func TestRedundancyRestored(t *testing.T) {
+	b := startBoundary(t, nil)
+	b.cli("queue", "suspend", "db/DB1")
+	s := b.newSender(2000, 16, 0)
+	s.Size = func(n int) int { return 500 + n%20_000 }
+	s.Run(b.ctx)
+
+	lost := b.leader()
+	mine := b.countItems("message", "list", "--member", lost.Name, "--state", "active")
+	killed := time.Now()
+	b.kill(lost)
+	t.Logf("2,000 messages are queued, %d of them on the leader; after its death all are redundant again after %s",
+		mine, b.awaitRedundancy(lost, killed))
+
+	wiped := time.Now()
+	if err := b.Replace(b.ctx, lost); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitVoters("m1", "m2", "m3")
+	voter := time.Since(wiped).Round(100 * time.Millisecond)
+	t.Logf("after the loss of its disk the member is a voter with all queued messages after %s, and has all content after %s", voter, b.awaitContent(lost, wiped))
+
+	// Lose another member, to prove that the replaced member has the content.
+	b.kill(b.Members[0])
+	b.cli("queue", "resume", "db/DB1")
+	b.audit(s.Ledger)
+}
+
+// findMember returns the information of the boundary about a member.
+func (b *boundary) findMember(name string) (api.MemberInfo, error) {
+	b.t.Helper()
+	for _, m := range b.members() {
+		if m.Name == name {
+			return m, nil
+		}
+	}
+	return api.MemberInfo{}, fmt.Errorf("there is no member %s", name)
+}
+
+// Two members get new addresses: a voter, and a new member that joined with an address at
+// which it cannot be reached.
+func TestMoveMember(t *testing.T) {
+	t.Parallel()
+	const nowhere = "127.0.0.1:1"
+	b := startWithOptions(t, loopback.Options{Edit: func(i int, text string) string {
+		if i == 3 {
+			text = strings.Replace(text, "\n\n[http]", fmt.Sprintf("\nadvertise = %q\n\n[http]", nowhere), 1)
+		}
+		return text
+	}})
+	s := b.newSender(0, 4, 20*time.Millisecond)
+	stop := b.sendInBackground(s)
+
+	moved, err := b.findMember("m2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	to, err := fixedport.Addr()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.editConfig(b.Members[1], moved.Address, to)
+	b.eventually("the voter is up at its new address", func() error {
+		m, err := b.findMember("m2")
+		if err == nil && (m.Address != to || m.State != "up" || m.Role == "non-voter") {
+			err = fmt.Errorf("%+v", m)
+		}
+		return err
+	})
+	b.awaitReady()
+
+	learner, err := b.Add(b.ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.eventually("the new member is a non-voter with an unreachable address", func() error {
+		m, err := b.findMember(learner.Name)
+		if err == nil && (m.Role != "non-voter" || m.Address != nowhere) {
+			err = fmt.Errorf("%+v", m)
+		}
+		return err
+	})
+	b.editConfig(learner, fmt.Sprintf("advertise = %q\n", nowhere), "")
+	c, err := config.Load(learner.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.eventually("the others learn the right address", func() error {
+		_, err := b.CLI(b.ctx, "boundary", "set", learner.Name, "--address", c.Cluster.Listen)
+		return err
+	})
+	b.awaitVoters("m1", "m2", "m3", "m4")
+	b.awaitReady()
+	stop()
+	b.audit(s.Ledger)
+	b.checkSameState()
+}

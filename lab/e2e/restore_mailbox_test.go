@@ -1,0 +1,186 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"io/fs"
+	"net/smtp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/page"
+)
+
+// The sections about IMAP, verify and the restore of a mailbox in docs/dovecot.md are used as they are printed. The
+// mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
+func TestRestoreOneMailbox(t *testing.T) {
+	t.Parallel()
+	s := startAskedSite(t)
+	for n := range 3 {
+		s.send(fmt.Sprint("letter ", n))
+	}
+	s.awaitEmptyQueue()
+	s.wantMessages(3)
+	s.wantOutput(s.Block("database verify"), "6 messages present, 0 deleted by users, 0 not found")
+
+	// The shared folder has all messages of the user, too, but it must not count.
+	s.doveadm("copy", "-u", "ann", "Team/All", "mailbox", "INBOX", "all")
+	for range 2 {
+		s.loseMailbox()
+		s.wantOutput(s.Block("database verify"), "ann@example.org: 3 of 3 messages not found")
+		s.wantMessages(0)
+		s.restore(s.Block("resubmit add --recipient"), "3 really missing, 0 already in the mailbox")
+		s.wantMessages(3)
+	}
+	s.doveadm("expunge", "-u", "ann", "mailbox", "INBOX", "subject", "letter 1")
+	s.restore(s.Block("--restore"), "1 really missing")
+	s.wantMessages(3)
+
+	writeText(t, s.password, "wrong\n", 0o600)
+	s.wantOutput(s.Block("database verify"), "Nothing is known about 2 further mailboxes")
+	s.loseMailbox()
+	s.wantOutput(s.Block("resubmit add --recipient"), "was added")
+	s.send("new mail")
+	s.eventually("status names the password", func() error {
+		if out := s.run("mailraft status"); !strings.Contains(out, "cannot ask copy a of DB2") {
+			return fmt.Errorf("%w: %s", errNotYet, out)
+		}
+		return nil
+	})
+	s.eventually("new mail does not wait", func() error { return s.checkMessages(1) })
+	writeText(t, s.password, masterPassword+"\n", 0o600)
+	s.cli("queue", "retry", "resubmit/DB2")
+	s.awaitRequests()
+	s.wantMessages(4)
+
+	// The password goes only to a server with a certificate of the configured CA.
+	writeCertificates(t, s.d.dir, "localhost")
+	s.wantOutput(s.Block("database verify"), "failed to verify certificate")
+}
+
+const masterPassword = "long secret"
+
+// askedSite is a boundary that asks its only Dovecot by IMAP with TLS.
+type askedSite struct {
+	*boundary
+	*page.Page
+	d        *dovecot
+	password string // file of the members
+}
+
+const askedSettings = `
+ssl = yes
+ssl_cert = <DIR/server.pem
+ssl_key = <DIR/server.key
+auth_failure_delay = 0
+service anvil {
+  unix_listener anvil-auth-penalty {
+    mode = 0
+  }
+}
+service imap-login {
+  inet_listener imaps {
+    port = IMAPS
+  }
+}
+namespace inbox {
+  inbox = yes
+  separator = /
+}
+namespace team {
+  type = public
+  prefix = Team/
+  separator = /
+  location = maildir:DIR/mail/team
+  mailbox All {
+    auto = create
+  }
+}
+`
+
+func startAskedSite(t *testing.T) *askedSite {
+	t.Helper()
+	d, imaps := newDovecot(t), portOf(t, freePort(t))
+	d.users = pageUsers
+	s := &askedSite{d: d, password: filepath.Join(d.dir, "password")}
+	s.Page = page.Read(t, "dovecot").Replace("DB1", "DB2", "anna@", "ann@", "imaps://mbx1.example.org", "imaps://localhost:"+imaps,
+		"mailraft database copy set DB1 b --imap imaps://mbx2.example.org\n", "", `"mbx1.example.org"`, `"localhost"`,
+		"/etc/mailraft/imap.password", s.password, `# ca-file = "/etc/mailraft/mailbox-ca.pem"`, `ca-file = "`+d.dir+`/ca.pem"`,
+		"/etc/dovecot/mailraft-", d.dir+"/etc/mailraft-", "192.0.2.11", "127.0.0.1", "PASSWORD", masterPassword, "chown root:dovecot", "chown nobody")
+	writeCertificates(t, d.dir, "localhost")
+	writeText(t, s.password, masterPassword+"\n", 0o600)
+	settings := strings.NewReplacer("DIR", d.dir, "IMAPS", imaps).Replace(askedSettings)
+	writeText(t, filepath.Join(d.dir, "etc", "local.conf"), settings+s.Block("master = yes"), 0o644)
+	addLogin := func(_ int, text string) string { return text + "\n" + s.Block("[[deliver.imap]]") }
+	s.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: addLogin})
+	d.writePrograms()
+	d.start()
+	s.wantOutput(s.Block("doveadm pw"), "")
+	s.run("echo 'Team/* anyone lri' >> " + d.dir + "/etc/mailraft-acl")
+	s.cli("database", "add", "DB2", "--copy", "a=lmtp://localhost:"+portOf(t, d.addr))
+	s.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
+	s.wantOutput(s.Block("--imap"), "imap=")
+	return s
+}
+
+// run runs commands of the page, and returns their output, with the error if one fails.
+func (s *askedSite) run(commands string) string {
+	cmd := exec.CommandContext(s.ctx, "bash", "-ec", commands)
+	cmd.Env = append(os.Environ(), "PATH="+s.d.dir+"/bin:"+os.Getenv("PATH"), "MAILRAFT_SOCKET="+s.Members[0].Socket)
+	out, err := cmd.CombinedOutput()
+	return fmt.Sprintf("%s\nerror: %v", out, err)
+}
+
+func (s *askedSite) wantOutput(commands, want string) {
+	s.t.Helper()
+	if out := s.run(commands); !strings.Contains(out, want) {
+		s.t.Fatalf("%s\nprinted %s\nwant %q", commands, out, want)
+	}
+}
+
+// restore runs a command that adds a request, and compares what the request has found.
+func (s *askedSite) restore(command, want string) {
+	s.t.Helper()
+	s.wantOutput(command, "was added")
+	requests := s.awaitRequests()
+	s.wantOutput("mailraft resubmit show "+requests[len(requests)-1].ID, want)
+}
+
+func (s *askedSite) send(subject string) {
+	s.t.Helper()
+	s.eventually("the message is accepted", func() error {
+		to := []string{"ann@example.org", "bob@example.org"}
+		return smtp.SendMail(s.Members[0].SMTP, nil, "eve@client.example", to, []byte("Subject: "+subject+"\r\n\r\ntext\r\n"))
+	})
+}
+
+func (s *askedSite) doveadm(words ...string) {
+	s.t.Helper()
+	runCommand(s.t, filepath.Join(s.d.dir, "bin", "doveadm"), words...)
+}
+
+func (s *askedSite) loseMailbox() {
+	s.t.Helper()
+	s.eventually("the mailbox is removed", func() error { return os.RemoveAll(filepath.Join(s.d.mailDir(), "ann")) })
+}
+
+func (s *askedSite) wantMessages(want int) {
+	s.t.Helper()
+	if err := s.checkMessages(want); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// checkMessages counts the files in the Maildir of the user.
+func (s *askedSite) checkMessages(want int) error {
+	files, err := fs.Glob(os.DirFS(s.d.mailDir()), "ann/Maildir/[nc][eu][wr]/*")
+	if err != nil || len(files) != want {
+		return fmt.Errorf("the mailbox has %d messages, want %d (%v)", len(files), want, err)
+	}
+	return nil
+}

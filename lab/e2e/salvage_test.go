@@ -1,0 +1,116 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"mailraft/internal/mail"
+)
+
+// salvageList is the part of the command's output that the test needs.
+type salvageList struct {
+	Boundary string
+	Sent     int
+	Messages []struct{ As mail.ID }
+}
+
+// salvage runs the command for a data directory.
+func (b *boundary) salvage(dir string, args ...string) (l salvageList, code int) {
+	b.t.Helper()
+	out, errs, code := b.runMailraft(append([]string{"salvage", dir, "--socket", b.leader().Socket, "-o", "json"}, args...)...)
+	if err := json.Unmarshal([]byte(out), &l); err != nil {
+		b.t.Fatalf("salvage %s: %d, %v\n%s%s", dir, code, err, out, errs)
+	}
+	return l, code
+}
+
+// The third member is recovered alone, although the other two have accepted 40 more messages.
+// Their old directories are salvaged, also repeatedly and after a kill. Each message must arrive
+// once, also those that the recovered boundary had already.
+func TestSalvage(t *testing.T) {
+	t.Parallel()
+	b := startBoundary(t, nil)
+	b.cli("queue", "suspend", "--all")
+	common := b.newSender(15, 3, 0)
+	common.Run(b.ctx)
+	m := b.Members[2]
+	b.awaitCaughtUp(m)
+	b.kill(m)
+	later := b.newSender(40, 4, 0)
+	later.Targets = later.Targets[:2]
+	later.Run(b.ctx)
+	var old []string
+	for _, x := range b.Members[:2] {
+		b.kill(x)
+		dir := filepath.Join(t.TempDir(), x.Name+".old")
+		for _, name := range []string{"state", "raft", "content"} {
+			if err := os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(x.Dir, name))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		old = append(old, dir)
+	}
+	out, errs, code := b.runMailraft("salvage", old[0], "--socket", m.Socket)
+	if code != 69 || !strings.Contains(out, "55 messages") || !strings.Contains(errs, "no member could compare them") {
+		t.Errorf("without a running member: %d\n%s%s", code, out, errs)
+	}
+	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--consent", "dev"); code != 0 {
+		t.Fatalf("recover: %d\n%s%s", code, out, errs)
+	}
+	b.startMember(m)
+	b.eventually("the recovered member leads", func() error { _, err := b.Leader(b.ctx); return err })
+	if err := b.Replace(b.ctx, b.Members[0]); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitVoters("m1", "m3")
+	b.eventually("the new member accepts mail", func() error { return errors.Join(b.Members[0].Ready(b.ctx), m.Ready(b.ctx)) })
+
+	if l, code := b.salvage(old[0]); code != 77 || len(l.Messages) != 40 || l.Sent != 0 {
+		t.Errorf("without consent: code %d, %+v", code, l)
+	}
+	b.killSalvage(old[0], 15)
+	first, code := b.salvage(old[0], "--consent", "dev")
+	if code != 0 || first.Sent == 0 || first.Sent == 40 || first.Sent != len(first.Messages) {
+		t.Errorf("after a kill: code %d, %+v", code, first)
+	}
+	for _, dir := range []string{old[1], old[0]} {
+		if l, code := b.salvage(dir, "--consent", "dev"); code != 0 || len(l.Messages) != 0 {
+			t.Errorf("%s again: code %d, %+v", dir, code, l)
+		}
+	}
+	b.cli("queue", "resume", "--all")
+	for _, l := range []*struct{ duplicates int }{{b.audit(common.Ledger).Duplicates}, {b.audit(later.Ledger).Duplicates}} {
+		if l.duplicates != 0 {
+			t.Errorf("%d duplicates", l.duplicates)
+		}
+	}
+}
+
+// killSalvage kills the command when the boundary has this many messages more than before.
+func (b *boundary) killSalvage(dir string, after int) {
+	b.t.Helper()
+	active := func() int {
+		s, err := b.Status(b.ctx, b.leader())
+		if err != nil {
+			b.t.Fatal(err)
+		}
+		return s.Queue.Messages
+	}
+	before := active()
+	cmd := exec.CommandContext(b.ctx, exe, "salvage", dir, "--socket", b.leader().Socket, "--consent", "dev")
+	if err := cmd.Start(); err != nil {
+		b.t.Fatal(err)
+	}
+	for active() < before+after && b.ctx.Err() == nil {
+	}
+	_ = cmd.Process.Signal(syscall.SIGKILL)
+	_ = cmd.Wait()
+}

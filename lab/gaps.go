@@ -1,0 +1,176 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"text/tabwriter"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/ledger"
+	"mailraft/lab/build"
+
+	"github.com/urfave/cli/v2"
+)
+
+func gapsCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "gaps",
+		Usage: "measure for how long clients cannot send mail while members are drained, reloaded and restarted",
+		Description: `Three clients send one message after the other. Each begins at another member, and tries the next one after a failure.
+The output has the longest time between two messages that any of the clients could send.`,
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "rounds", Value: 3, Usage: "repeat everything `N` times"},
+		},
+		Action: runGaps,
+	}
+}
+
+// gaps measures the interruptions of a running boundary.
+type gaps struct {
+	*loopback.Boundary
+	clients []*ledger.Ledger
+}
+
+func runGaps(c *cli.Context) error {
+	dir, err := os.MkdirTemp("", "mailraft-gaps-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	exe := filepath.Join(dir, "mailraft")
+	if err := build.Mailraft(exe); err != nil {
+		return err
+	}
+	b, err := loopback.Start(c.Context, loopback.Options{Exe: exe, Dir: dir, Members: 3, Domain: "example.test"})
+	if err != nil {
+		return err
+	}
+	defer b.Stop()
+	g := &gaps{Boundary: b}
+	ctx, stop := context.WithCancel(c.Context)
+	defer stop()
+	for i := range b.Members {
+		g.startClient(ctx, i)
+	}
+	w := tabwriter.NewWriter(c.App.Writer, 0, 8, 2, ' ', 0)
+	defer w.Flush()
+	fmt.Fprintln(w, "ACTION\tLONGEST GAP OF EACH ROUND")
+	for _, a := range []struct {
+		name string
+		run  func(context.Context) error
+	}{
+		{"nothing", func(context.Context) error { return nil }},
+		{"transfer leadership", g.transferLeader},
+		{"drain the leader", g.drainLeader},
+		{"reload the leader", g.reloadLeader},
+		{"restart the leader", g.restartLeader},
+		{"restart all members, one after the other", g.restartAll},
+	} {
+		fmt.Fprint(w, a.name)
+		for range c.Int("rounds") {
+			gap, err := g.measure(ctx, a.run)
+			if err != nil {
+				return fmt.Errorf("%s: %w", a.name, err)
+			}
+			fmt.Fprintf(w, "\t%v", gap.Round(time.Millisecond))
+		}
+		fmt.Fprintln(w)
+	}
+	return nil
+}
+
+// startClient starts a client that begins at member i.
+func (g *gaps) startClient(ctx context.Context, i int) {
+	s := &ledger.Sender{Ledger: ledger.New(), From: "sender@example.org", Sessions: 1, Every: 5 * time.Millisecond,
+		Recipient: func(int) string { return "user@example.test" }, Size: func(int) int { return 1000 }}
+	for k := range g.Members {
+		s.Targets = append(s.Targets, g.Members[(i+k)%len(g.Members)].SMTP)
+	}
+	g.clients = append(g.clients, s.Ledger)
+	go s.Run(ctx)
+}
+
+// measure runs an action, and returns the longest gap from its start until two seconds after its
+// end.
+func (g *gaps) measure(ctx context.Context, action func(context.Context) error) (time.Duration, error) {
+	began := time.Now()
+	if err := action(ctx); err != nil {
+		return 0, err
+	}
+	if err := g.Ready(ctx); err != nil {
+		return 0, err
+	}
+	time.Sleep(2 * time.Second)
+	var longest time.Duration
+	for _, l := range g.clients {
+		longest = max(longest, l.LongestGap(began, time.Now()))
+	}
+	return longest, nil
+}
+
+func (g *gaps) transferLeader(ctx context.Context) error {
+	_, err := g.CLI(ctx, "boundary", "transfer-leader")
+	return err
+}
+
+func (g *gaps) drainLeader(ctx context.Context) error {
+	m, err := g.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := g.CLI(ctx, "boundary", "drain", m.Name); err != nil {
+		return err
+	}
+	time.Sleep(2 * time.Second)
+	_, err = g.CLI(ctx, "boundary", "undrain", m.Name)
+	return err
+}
+
+func (g *gaps) reloadLeader(ctx context.Context) error {
+	m, err := g.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	if err := m.Signal(syscall.SIGHUP); err != nil {
+		return err
+	}
+	time.Sleep(2 * time.Second) // until the member has begun to restart
+	return nil
+}
+
+func (g *gaps) restartLeader(ctx context.Context) error {
+	m, err := g.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	return g.restart(ctx, m)
+}
+
+// restartAll restarts the leader first, so that the leadership moves as often as possible.
+func (g *gaps) restartAll(ctx context.Context) error {
+	first, err := g.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.Index(g.Members, first)
+	for _, m := range slices.Concat(g.Members[i:], g.Members[:i]) {
+		if err := g.restart(ctx, m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restart restarts a member, and returns when it accepts mail, as "systemctl restart" does.
+func (g *gaps) restart(ctx context.Context, m *loopback.Member) error {
+	m.Stop()
+	if err := m.Start(); err != nil {
+		return err
+	}
+	return g.Ready(ctx)
+}

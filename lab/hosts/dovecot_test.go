@@ -1,0 +1,265 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/lab/page"
+)
+
+// mailboxes executes docs/dovecot.md, and checks the mail of the user anna.
+type mailboxes struct {
+	*administrator
+	*page.Page
+	inbox []string // subjects of the messages that anna should have
+	sent  int
+}
+
+// siteSettings are those that an administrator chooses before installing mailraft, by the version of Dovecot.
+// Users are those of the system.
+var siteSettings = map[string]string{"2.3": `
+mail_location = maildir:~/Maildir
+auth_username_format = %Ln
+first_valid_uid = 1000
+last_valid_uid = 59999
+mail_plugins = quota
+plugin {
+  quota = maildir
+  quota_rule = *:storage=1G
+}
+`, "2.4": `
+mail_driver = maildir
+mail_path = ~/Maildir
+mail_inbox_path =
+first_valid_uid = 1000
+last_valid_uid = 59999
+mail_plugins = quota
+quota user {
+  storage_size = 1G
+}
+`}
+
+// newMailboxes starts two Dovecots with IMAP and the same users. It leaves the package of mailraft on their machines.
+func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
+	a.t.Helper()
+	for _, host := range []string{mbx1, mbx2} {
+		a.installPackages(host, "dovecot-imapd")
+		debianHosts(a.t, "", "download", host, "dovecot-lmtpd", "dovecot-sieve")
+		a.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
+		a.typeCommand(host, "for user in anna bert; do useradd --create-home $user; echo $user:secret | chpasswd; done")
+		a.writeFile(host, "/etc/dovecot/local.conf", siteSettings[version])
+		a.typeCommand(host, "systemctl restart dovecot && dovecot --version | grep ^"+version)
+	}
+	copyPackage(a.t, packageDir, mbx1, mbx2)
+	return &mailboxes{administrator: a, Page: page.Read(a.t, "dovecot")}
+}
+
+func (m *mailboxes) setUpPair() {
+	m.t.Helper()
+	m.play("host1", m.Block("--doveadm-port"))
+}
+
+// checkRights checks that a mailbox server runs no member, and that its secrets are of no use for other things.
+func (m *mailboxes) checkRights() {
+	m.t.Helper()
+	const asService = " --addr mx1.example.org:8025 --identity /var/lib/mailraft-dovecot"
+	for command, want := range map[string]string{
+		"systemctl is-active mailraft":                             "inactive",
+		"runuser -u anna -- cat /etc/dovecot/mailraft/secret.conf": "Permission denied",
+		"runuser -u anna -- ls /var/lib/mailraft-dovecot":          "Permission denied",
+		"mailraft message list" + asService:                        "exit status 77",
+	} {
+		if _, err := tryDebianHosts("", "run", mbx1, "--", "sh", "-c", command); err == nil || !strings.Contains(err.Error(), want) {
+			m.t.Errorf("%s: %v, want %q", command, err, want)
+		}
+	}
+}
+
+// followWithHAProxy lets anna read her mail through the first member.
+func (m *mailboxes) followWithHAProxy() {
+	m.t.Helper()
+	for _, host := range allHosts {
+		m.typeCommand(host, `sed -i '/^\[http\]/,/^listen/s/^listen.*/listen = ":8125"/' /etc/mailraft/mailraft.toml && systemctl restart mailraft`)
+		m.awaitHealthy()
+	}
+	m.writeBlock("host1", m.Block("haproxy.cfg"))
+	m.typeCommand("host1", "systemctl reload haproxy")
+	m.checkInbox("host1")
+}
+
+// failOver cuts the power of the first server while the second one lacks some mail.
+func (m *mailboxes) failOver() {
+	m.t.Helper()
+	m.send(4)
+	m.checkInbox(mbx1)
+	m.deleteOldest(mbx1)
+	m.awaitComplete("b")
+	m.typeCommand(mbx1, "systemctl stop mailraft-dovecot")
+	synchronized := len(m.inbox)
+	m.send(4)
+	m.checkInbox(mbx1)
+	if subjects, err := readSubjects(mbx2); err != nil || len(subjects) != synchronized {
+		m.t.Fatalf("the second server has %q, want %d messages: %v", subjects, synchronized, err)
+	}
+	debianHosts(m.t, "", "kill", mbx1)
+	m.awaitActive("b")
+	m.send(2)
+	m.checkInbox(mbx2)
+	m.deleteOldest(mbx2)
+}
+
+// goBack starts the first server, and returns to it.
+func (m *mailboxes) goBack() {
+	m.t.Helper()
+	blocks := m.Section("Return to the first server after a failure")
+	debianHosts(m.t, "", "start", mbx1)
+	m.awaitComplete("a")
+	m.awaitHealthy()
+	m.checkInbox(mbx2)
+	m.play("host1", blocks[0]+blocks[1])
+	m.awaitActive("a")
+	m.send(1)
+	m.checkInbox(mbx1)
+	// Deleted mail and twins are not in the quota.
+	n := strings.Count(m.typeCommand(mbx1, "doveadm search -u anna mailbox INBOX"), "\n")
+	if out := m.typeCommand(mbx1, "doveadm -f tab quota get -u anna"); !strings.Contains(out, fmt.Sprintf("MESSAGE\t%d\t", n)) {
+		m.t.Errorf("the quota does not count the %d messages in the inbox", n)
+	}
+}
+
+// update moves the database away from the first server and back.
+func (m *mailboxes) update() {
+	m.t.Helper()
+	for i, block := range m.Section("Update a mailbox server") {
+		m.play("host1", block)
+		m.awaitActive([]string{"b", "a"}[i])
+		m.send(2)
+		m.awaitComplete([]string{"a", "b"}[i])
+		m.checkInbox("host1")
+	}
+	if out := m.typeCommand("host1", strings.TrimSpace(m.Block("active?after=3"))); !strings.Contains(out, `"copy":"a"`) {
+		m.t.Errorf("the active copy: %s", out)
+	}
+}
+
+// useOwnReplication runs the commands for sites without the service.
+func (m *mailboxes) useOwnReplication() {
+	m.t.Helper()
+	m.typeCommand(mbx1, "systemctl disable --now mailraft-dovecot")
+	for _, block := range m.Section("Use your own replication") {
+		m.play("host1", block)
+	}
+	m.checkInbox("host1")
+}
+
+// send sends n messages to anna through mailraft. They have the same Message-ID.
+func (m *mailboxes) send(n int) {
+	m.t.Helper()
+	for range n {
+		m.sent++
+		subject := fmt.Sprintf("number-%02d", m.sent)
+		m.typeCommand("client", "swaks --silent 2 --server 192.0.2.12 --from you@example.net --to anna@example.org "+
+			"--header 'Message-Id: <same@example.net>' --header 'Subject: "+subject+"'")
+		m.inbox = append(m.inbox, subject)
+	}
+}
+
+// runIMAP runs an IMAP command in anna's inbox.
+func runIMAP(host, command string) (string, error) {
+	return tryDebianHosts("", "run", "client", "--", "curl", "-ksS", "--user", "anna:secret", "imaps://"+host+"/INBOX", "-X", command)
+}
+
+func (m *mailboxes) deleteOldest(host string) {
+	m.t.Helper()
+	found, err := runIMAP(host, "SEARCH SUBJECT "+m.inbox[0])
+	for _, command := range []string{"STORE " + strings.TrimSpace(strings.TrimPrefix(found, "* SEARCH")) + ` +FLAGS \Deleted`, "EXPUNGE"} {
+		if err == nil {
+			_, err = runIMAP(host, command)
+		}
+	}
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.inbox = m.inbox[1:]
+}
+
+// readSubjects returns the subjects in anna's inbox that send has written, in order.
+func readSubjects(host string) (subjects []string, err error) {
+	out, err := runIMAP(host, "FETCH 1:* ENVELOPE")
+	for _, text := range strings.Split(out, `"`) {
+		if strings.HasPrefix(text, "number-") {
+			subjects = append(subjects, text)
+		}
+	}
+	slices.Sort(subjects)
+	return subjects, err
+}
+
+// awaitMail waits until a user has n messages on a server.
+func (m *mailboxes) awaitMail(host, user string, n int) {
+	m.t.Helper()
+	retry(m.t, func() error {
+		out, err := tryDebianHosts("", "run", host, "--", "doveadm", "search", "-u", user, "all")
+		if got := strings.Count(out, "\n"); err != nil || got != n {
+			return fmt.Errorf("%s has %d messages on %s, want %d: %w", user, got, host, n, err)
+		}
+		return nil
+	})
+}
+
+// awaitDatabase waits until DB1 meets a condition.
+func (m *mailboxes) awaitDatabase(what string, isMet func(api.Database) bool) {
+	m.t.Helper()
+	retry(m.t, func() error {
+		var answer struct{ Item api.Database }
+		out, err := tryDebianHosts("", "run", "host1", "--", "mailraft", "database", "show", "DB1", "-o", "json")
+		if err == nil {
+			err = json.Unmarshal([]byte(out), &answer)
+		}
+		if err != nil || !isMet(answer.Item) {
+			time.Sleep(time.Second) // the service needs the processor more
+			return fmt.Errorf("want that %s: %w\n%s", what, err, out)
+		}
+		return nil
+	})
+}
+
+func (m *mailboxes) awaitActive(name string) {
+	m.t.Helper()
+	m.awaitDatabase("copy "+name+" is active", func(db api.Database) bool { return db.Active == name })
+}
+
+// awaitComplete waits until the service has reported that a passive copy has all that the active one has now.
+func (m *mailboxes) awaitComplete(name string) {
+	m.t.Helper()
+	now := mail.At(time.Now())
+	m.awaitDatabase("copy "+name+" is complete", func(db api.Database) bool {
+		return slices.ContainsFunc(db.Copies, func(c api.DatabaseCopy) bool { return c.Name == name && c.DataThrough > now })
+	})
+}
+
+// checkInbox waits until mailraft has delivered and sent again everything. Then anna must find each message once
+// by IMAP, and none that she has deleted.
+func (m *mailboxes) checkInbox(host string) {
+	m.t.Helper()
+	retry(m.t, func() error {
+		out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", "mailraft resubmit list && mailraft message list --recipient anna@example.org")
+		if err != nil || !strings.HasPrefix(out, "0 open requests") || !strings.Contains(out, "\n0 messages") {
+			return fmt.Errorf("mail to anna is not delivered yet: %w\n%s", err, out)
+		}
+		return nil
+	})
+	retry(m.t, func() error {
+		if subjects, err := readSubjects(host); err != nil || !slices.Equal(subjects, m.inbox) {
+			return fmt.Errorf("anna finds %q on %s, want %q: %w", subjects, host, m.inbox, err)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,143 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/lab/page"
+)
+
+// commandsMax is the number of commands that docs/install.md may need from the installation of the
+// package to a delivered test message.
+const commandsMax = 11
+
+// An administrator installs the package on three machines with docs/install.md. While mail arrives,
+// one machine loses its power, another one its disk, and all are upgraded. Removing the package
+// must keep the data.
+func TestPackage(t *testing.T) {
+	packages := runOnHosts(t, 3, "this", "next")
+	if packages == "" {
+		return
+	}
+	a := &administrator{t: t}
+	t.Cleanup(a.printLogs)
+	install, operate := page.Read(t, "install"), page.Read(t, "operate")
+	server := startMailboxServer(t)
+
+	copyPackage(t, packages+"/this", allHosts...)
+	began := time.Now()
+	for _, host := range allHosts {
+		a.play(host, install.Section("Install the package")[0])
+	}
+	create := install.Section("Create the boundary")
+	a.play("host1", create[0])
+	for _, host := range allHosts[1:] {
+		a.play(host, create[1])
+	}
+	a.play("host1", install.Section("Add a database, a domain and a mailbox")[0])
+	a.play("host1", install.Section("Send a test message")[0])
+	retry(t, server.checkAnyMessage)
+	t.Logf("installed with %d commands in %.0f seconds", a.commands, time.Since(began).Seconds())
+	if a.commands > commandsMax {
+		t.Errorf("docs/install.md needs %d commands, and may need %d", a.commands, commandsMax)
+	}
+	a.awaitHealthy()
+	a.startFrontend("host1")
+	stop := server.send(t)
+
+	debianHosts(t, "", "kill", "host3")
+	debianHosts(t, "", "start", "host3")
+	a.awaitHealthy()
+
+	debianHosts(t, "", "wipe", "host2")
+	debianHosts(t, "", "start", "host2")
+	copyPackage(t, packages+"/this", "host2")
+	a.play("host2", install.Section("Install the package")[0])
+	for _, block := range operate.Section("Replace a failed member") {
+		a.play("host2", block)
+	}
+	a.awaitHealthy()
+
+	copyPackage(t, packages+"/next", allHosts...)
+	for _, host := range allHosts { // in the same minute, as unattended upgrades do
+		a.play(host, install.Section("Install the package")[0])
+	}
+	for _, host := range allHosts {
+		retry(t, func() error {
+			// The command fails while another member restarts.
+			if out, _ := tryDebianHosts("", "run", host, "--", "mailraft", "status"); !strings.Contains(out, "version 0.2.0") {
+				return fmt.Errorf("%s does not run the new version:\n%s", host, out)
+			}
+			return nil
+		})
+	}
+	a.awaitHealthy()
+	if out := a.typeCommand("host1", "mailraft frontend status && ls -l /proc/$(systemctl show --property=MainPID --value mailraft-frontend)/exe"); strings.Contains(out, "deleted") {
+		t.Errorf("the front end runs the old version:\n%s", out)
+	}
+	stop()
+
+	// The package is upgraded while a member starts without a quorum.
+	a.typeCommand("host1", "systemctl stop mailraft")
+	a.typeCommand("host2", "systemctl stop mailraft")
+	a.typeCommand("host3", `systemctl restart --no-block mailraft
+		timeout 60 sh -c 'until [ $(systemctl is-active mailraft) = activating ]; do sleep 0.1; done'
+		pid=$(systemctl show --property=MainPID --value mailraft)
+		/var/lib/dpkg/info/mailraft.postinst configure
+		timeout 60 sh -c "while [ \$(systemctl show --property=MainPID --value mailraft) = $pid ]; do sleep 1; done"`)
+
+	a.typeCommand("host3", "apt remove -y mailraft")
+	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
+		t.Errorf("the package does not print how to delete its data:\n%s", out)
+	}
+	a.typeCommand("host3", "ls /var/lib/mailraft/content/*")
+}
+
+// startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
+func (a *administrator) startFrontend(host string) {
+	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "\ntls-", "\n# tls-")
+	debianHosts(a.t, p.Block(`name     = "fe1"`), "run", host, "--", "tee", "/etc/mailraft/frontend.toml")
+	for _, block := range p.Section("Set up a front end") {
+		a.play(host, block)
+	}
+	retry(a.t, func() error {
+		_, err := tryDebianHosts("", "run", host, "--", "mailraft", "frontend", "status")
+		return err
+	})
+}
+
+var allHosts = []string{"host1", "host2", "host3"}
+
+// copyPackage copies the package in a directory to the home directory of root, where commands are typed.
+func copyPackage(t *testing.T, dir string, hosts ...string) {
+	t.Helper()
+	files, err := filepath.Glob(dir + "/*.deb")
+	if err != nil || len(files) != 1 {
+		t.Fatalf("%s has the packages %q, want one: %v", dir, files, err)
+	}
+	for _, host := range hosts {
+		debianHosts(t, "", "run", host, "--", "sh", "-c", "rm -f /root/*.deb")
+		debianHosts(t, "", "copy", files[0], host+":/root/")
+	}
+}
+
+// printLogs prints the end of each machine's log if the test has failed.
+func (a *administrator) printLogs() {
+	for _, host := range allHosts {
+		if a.t.Failed() {
+			out, _ := tryDebianHosts("", "run", host, "--", "journalctl", "--no-pager", "-o", "cat", "-n", "40", "-u", "mailraft")
+			a.t.Logf("%s:\n%s", host, out)
+		}
+	}
+	for _, host := range []string{mbx1, mbx2} {
+		out, err := tryDebianHosts("", "run", host, "--", "journalctl", "--no-pager", "-n", "40", "-u", "dovecot", "-u", "mailraft-dovecot")
+		if a.t.Failed() && err == nil { // not all tests have these machines
+			a.t.Logf("%s:\n%s", host, out)
+		}
+	}
+}

@@ -1,0 +1,129 @@
+// Command image writes a container image with mailraft to standard output. "docker load" and
+// "podman load" read it.
+//
+// The image has one layer: the static binary, the configuration file of the packages, and an empty
+// data directory. The format is the one of "docker save", which all versions of both programs read.
+// It needs neither root nor a container engine.
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+)
+
+func main() {
+	if len(os.Args) != 4 {
+		fmt.Fprintln(os.Stderr, "usage: image DIRECTORY ARCHITECTURE VERSION > FILE")
+		os.Exit(2)
+	}
+	seconds, _ := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64) // 1970 without it
+	if err := write(os.Stdout, os.Args[1], os.Args[2], os.Args[3], time.Unix(seconds, 0).UTC()); err != nil {
+		fmt.Fprintln(os.Stderr, "write container image:", err)
+		os.Exit(1)
+	}
+}
+
+// config describes the container, as defined by the OCI image specification.
+type config struct {
+	Created      time.Time `json:"created"`
+	Architecture string    `json:"architecture"`
+	OS           string    `json:"os"`
+	Config       struct {
+		Entrypoint   []string
+		Cmd          []string
+		Env          []string
+		ExposedPorts map[string]struct{}
+		Volumes      map[string]struct{}
+	} `json:"config"`
+	RootFS struct {
+		Type    string   `json:"type"`
+		DiffIDs []string `json:"diff_ids"`
+	} `json:"rootfs"`
+}
+
+// manifest names the parts of an archive.
+type manifest struct {
+	Config   string
+	RepoTags []string
+	Layers   []string
+}
+
+// write writes an image with the files in dir, which cmd/mailraft/packaging/build.sh has prepared. The
+// same arguments give the same bytes.
+func write(out io.Writer, dir, architecture, version string, created time.Time) error {
+	layer, err := packLayer(dir, created)
+	if err != nil {
+		return err
+	}
+	c := config{Created: created, Architecture: architecture, OS: "linux"}
+	c.Config.Entrypoint = []string{"/usr/bin/mailraft"}
+	c.Config.Cmd = []string{"serve", "--config", "/etc/mailraft/mailraft.toml"}
+	c.Config.Env = []string{"PATH=/usr/bin", "USER=root"}
+	c.Config.ExposedPorts = map[string]struct{}{"25/tcp": {}, "8025/tcp": {}}
+	c.Config.Volumes = map[string]struct{}{"/etc/mailraft": {}, "/var/lib/mailraft": {}}
+	c.RootFS.Type = "layers"
+	c.RootFS.DiffIDs = []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}
+	description, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	m := manifest{Config: fmt.Sprintf("%x.json", sha256.Sum256(description)), RepoTags: []string{"mailraft:" + version, "mailraft:latest"}, Layers: []string{"layer.tar"}}
+	list, err := json.Marshal([]manifest{m})
+	if err != nil {
+		return err
+	}
+	return pack(out, created, []file{{m.Config, 0o644, description}, {m.Layers[0], 0o644, layer}, {"manifest.json", 0o644, list}})
+}
+
+// packLayer returns the root directory of the container as an archive.
+func packLayer(dir string, created time.Time) ([]byte, error) {
+	program, err1 := os.ReadFile(filepath.Join(dir, "mailraft"))
+	settings, err2 := os.ReadFile(filepath.Join(dir, "mailraft.toml"))
+	if err := errors.Join(err1, err2); err != nil {
+		return nil, err
+	}
+	var layer bytes.Buffer
+	err := pack(&layer, created, []file{
+		{"etc/", 0o755, nil},
+		{"etc/mailraft/", 0o750, nil},
+		{"etc/mailraft/mailraft.toml", 0o640, settings},
+		{"tmp/", 0o1777, nil},
+		{"usr/", 0o755, nil},
+		{"usr/bin/", 0o755, nil},
+		{"usr/bin/mailraft", 0o755, program},
+		{"var/", 0o755, nil},
+		{"var/lib/", 0o755, nil},
+		{"var/lib/mailraft/", 0o700, nil},
+	})
+	return layer.Bytes(), err
+}
+
+// file is a file or, if its name ends with a slash, a directory. It belongs to root.
+type file struct {
+	name    string
+	mode    int64
+	content []byte
+}
+
+func pack(out io.Writer, modified time.Time, files []file) error {
+	w := tar.NewWriter(out)
+	for _, f := range files {
+		// Without a type, the writer takes a name with a slash at the end for a directory.
+		if err := w.WriteHeader(&tar.Header{Name: f.name, Mode: f.mode, Size: int64(len(f.content)), ModTime: modified}); err != nil {
+			return err
+		}
+		if _, err := w.Write(f.content); err != nil {
+			return err
+		}
+	}
+	return w.Close()
+}

@@ -1,0 +1,265 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"mailraft/deliver"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Options describe the boundary and the faults of a run.
+type Options struct {
+	Seed    int64
+	Members int
+	Clients int
+	Length  time.Duration // how long faults are injected
+	Span    time.Duration // shadow-resubmit-time-span; 0 lets the seed choose
+	Dir     string        // for snapshots while they are received
+	Log     hclog.Logger
+	// Event receives each fault and each violation. It may be nil.
+	Event func(at time.Duration, text string)
+	// Without disables one safeguard, to prove that the checks notice: "lease",
+	// "sync", or "linearize", which lets readers read from any member.
+	Without string
+	Only    string // repeats this fault only; "" injects all faults at random
+}
+
+// world is the simulated boundary with its clients, network and mailbox server.
+type world struct {
+	Options
+	log      hclog.Logger
+	began    time.Time
+	dir      string
+	span     time.Duration
+	machines []*machine
+	hold     time.Duration // safety-net-hold-time
+	// shortLogs makes members truncate their logs early, so that a member that
+	// was away for a few seconds needs a snapshot.
+	shortLogs bool
+	net       *network
+	mailbox   *mailbox
+	ledger    *ledger
+	history   *history
+	referee   referee
+	lastID    atomic.Int64 // highest member ID in use
+	count     counts
+	tasks     sync.WaitGroup
+	ops       operator
+
+	mu         sync.Mutex
+	rng        *rand.Rand
+	violations []string
+	ahead      time.Duration // how far the clocks of a majority were ever ahead
+}
+
+func newWorld(o Options) *world {
+	if o.Log == nil {
+		o.Log = hclog.NewNullLogger()
+	}
+	w := &world{Options: o, log: o.Log, began: time.Now(), dir: o.Dir, net: newNetwork(o.Seed + 1), mailbox: newMailbox(), ledger: newLedger(),
+		rng: rand.New(rand.NewPCG(uint64(o.Seed+2), 0))}
+	w.referee, w.history = referee{w}, newHistory(w.began)
+	w.ops = operator{world: w, rng: rand.New(rand.NewPCG(uint64(o.Seed+3), 0))}
+	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0
+	if o.Seed%5 == 1 {
+		w.hold = time.Minute
+	}
+	w.span = o.Span
+	if w.span == 0 {
+		w.span = []time.Duration{6, 10, 30}[w.number(3)] * time.Second
+	}
+	for i := range o.Members {
+		w.machines = append(w.machines, &machine{world: w, i: i, id: mail.MemberID(i + 1), name: fmt.Sprintf("m%d", i+1),
+			clock: &clock{start: w.began.Add(-time.Duration(i+1) * time.Hour), rate: 1 + 0.005*float64(i%3-1)},
+			disk:  newDisk(o.Seed + 10 + int64(i))})
+	}
+	w.lastID.Store(int64(len(w.machines)))
+	return w
+}
+
+// outside returns the network position of the mailbox server and the clients.
+func (w *world) outside() int { return len(w.machines) }
+
+func (w *world) machineAt(addr string) *machine {
+	for _, m := range w.machines {
+		if m.name == addr {
+			return m
+		}
+	}
+	panic("no machine has the address " + addr)
+}
+
+func (w *world) number(below int) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.rng.IntN(below)
+}
+
+// chance returns true once in the given number of calls, on average.
+func (w *world) chance(in int) bool { return w.number(in) == 0 }
+
+// deliveryDelay draws the duration of one step of a delivery: usually a few
+// milliseconds, sometimes far longer than a lease.
+func (w *world) deliveryDelay() time.Duration {
+	d := time.Duration(1+w.number(20)) * time.Millisecond
+	rare := 100
+	if w.Without != "" {
+		rare = 10 // provoke the situations that the disabled safeguard handles
+	}
+	if w.chance(rare) {
+		d = time.Duration(w.number(int(2 * w.span)))
+	}
+	return d
+}
+
+func (w *world) violate(format string, a ...any) {
+	text := fmt.Sprintf("%v: %s", time.Since(w.began).Round(time.Millisecond), fmt.Sprintf(format, a...))
+	w.mu.Lock()
+	if len(w.violations) < violationsMax {
+		w.violations = append(w.violations, text)
+	}
+	w.mu.Unlock()
+	w.event("VIOLATION %s", text)
+}
+
+const violationsMax = 20
+
+func (w *world) hasViolations() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.violations) > 0
+}
+
+func (w *world) event(format string, a ...any) {
+	if w.Event != nil {
+		w.Event(time.Since(w.began), fmt.Sprintf(format, a...))
+	}
+}
+
+// lease returns the lease that a process uses for its deliveries.
+func (w *world) lease(own deliver.Lease) deliver.Lease {
+	if w.Without == "lease" {
+		return always{own}
+	}
+	return own
+}
+
+// always is a lease that never expires.
+type always struct{ deliver.Lease }
+
+func (always) Valid() bool { return true }
+func (always) Run() uint64 { return 1 }
+
+var errSlow = errors.New("timeout")
+
+// waitFor polls a condition until it is true, or returns an error after limit. It polls
+// less and less often, because some conditions read the whole state of every member.
+func (w *world) waitFor(what string, limit time.Duration, is func() bool) error {
+	end := time.Now().Add(limit)
+	for pause := 200 * time.Millisecond; !is(); pause = min(pause+pause/4, 5*time.Second) {
+		if time.Now().After(end) {
+			return fmt.Errorf("%s: %w", what, errSlow)
+		}
+		time.Sleep(pause)
+	}
+	return nil
+}
+
+// propose executes a command on any running member, preferably on the leader.
+func (w *world) propose(k command.Kind, body any) (a command.Answer, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	for _, leased := range []bool{true, false} {
+		for _, m := range w.machines {
+			p := m.process()
+			if p == nil || !p.enter() {
+				continue
+			}
+			defer p.leave()
+			if leased && !p.engine.Node().Lease().Valid() {
+				continue
+			}
+			if a, err = p.engine.Propose(ctx, k, body); err == nil && a.Refused != nil {
+				err = a.Refused
+			}
+			return a, err
+		}
+	}
+	return a, errors.New("no member runs")
+}
+
+// expiration is long enough that no message expires before the end of a run,
+// although clocks jump by days.
+const expiration = 30 * days
+
+// createBoundary creates the boundary: the first member, and then the others with a token.
+func (w *world) createBoundary() error {
+	first := w.machines[0]
+	if err := first.start(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	err := first.process().engine.Node().Bootstrap(ctx, []raft.Server{{ID: raft.ServerID(first.id.String()), Address: raft.ServerAddress(first.name)}})
+	if err != nil {
+		return err
+	}
+	token := [32]byte{1}
+	db := command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
+	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
+	steps := []func() error{
+		w.step(command.KindFound, command.Found{Boundary: "simulated", Name: "simulated", First: first.row(), Set: map[string]string{
+			"min-voters": fmt.Sprint(len(w.machines)), "safety-net-hold-time": mail.FormatDuration(w.hold), "message-expiration-timeout": mail.FormatDuration(expiration), "commit-timeout": "10s",
+			"shadow-heartbeat-frequency": "2s", "shadow-resubmit-time-span": mail.FormatDuration(w.span)}}),
+		w.step(command.KindDatabase, db),
+		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
+		w.step(command.KindToken, command.TokenAdd{Hash: token, Role: "member", Until: mail.At(time.Now().Add(time.Hour)), Uses: len(w.machines)}),
+	}
+	for _, m := range w.machines[1:] {
+		steps = append(steps, w.step(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token}), m.start)
+	}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return fmt.Errorf("create the boundary: %w", err)
+		}
+	}
+	return w.waitFor("all members accept mail", 2*time.Minute, w.ready)
+}
+
+func (w *world) step(k command.Kind, body any) func() error {
+	return func() error { _, err := w.propose(k, body); return err }
+}
+
+func (m *machine) row() tables.Member {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return tables.Member{ID: m.id, Name: m.name, Addr: m.name, Site: fmt.Sprint("site", m.i%2), Host: m.name + ".example.test"}
+}
+
+// ready reports whether every member runs and accepts mail.
+func (w *world) ready() bool {
+	for _, m := range w.machines {
+		p := m.process()
+		if p == nil || !p.enter() {
+			return false
+		}
+		err := p.engine.Queue().Ready()
+		p.leave()
+		if err != nil {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,103 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"mailraft/lab/build"
+	"mailraft/lab/torture"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/urfave/cli/v2"
+)
+
+func tortureCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "torture",
+		Usage: "run a boundary under load on this host while members, disks, links and clocks fail; then check that no mail is lost",
+		Description: `The seed determines the order of the faults. Only root can cut links and fill disks; this happens in namespaces of their own.
+The output lists the faults that are left out.
+Exit code: 0 if every check passed, 1 if one failed. Then the output has the command that repeats the run, and the data directories stay.`,
+		Flags: []cli.Flag{
+			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the order of faults; default: a new one for each run"},
+			&cli.DurationFlag{Name: "time", Value: 10 * time.Minute, Usage: "how long faults are caused; recovery and checks take additional time"},
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs; default: a temporary one"},
+		},
+		Action: runTorture,
+	}
+}
+
+func runTorture(c *cli.Context) error {
+	if ran, err := torture.RunInNamespaces(); ran {
+		return exitLike(err)
+	}
+	dir, err := filepath.Abs(c.String("dir"))
+	if err != nil {
+		return err
+	}
+	if !c.IsSet("dir") {
+		if dir, err = os.MkdirTemp("", "mailraft-torture-"); err != nil {
+			return err
+		}
+	}
+	seed := c.Uint64("seed")
+	if !c.IsSet("seed") {
+		seed = uint64(time.Now().UnixNano()) % 1_000_000
+	}
+	exe := filepath.Join(dir, "mailraft")
+	if err := build.Mailraft(exe, slices.Concat(build.Clock, build.Disk)...); err != nil {
+		return err
+	}
+	r, err := torture.Run(c.Context, torture.Options{Exe: exe, Dir: dir, Seed: seed, Time: c.Duration("time"), Out: c.App.Writer})
+	if err != nil {
+		return fmt.Errorf("%w; data and logs are in %s", err, dir)
+	}
+	printTorture(c.App.Writer, r)
+	if len(r.Violations) == 0 {
+		if !c.IsSet("dir") {
+			return os.RemoveAll(dir)
+		}
+		return nil
+	}
+	return fmt.Errorf("%s; data and logs are in %s. To repeat the run:\n  %s torture --seed %d --time %s",
+		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], seed, c.Duration("time"))
+}
+
+// exitLike returns an error for the result of a command that has printed its own error. This
+// process then ends with the same exit code.
+func exitLike(err error) error {
+	var e *exec.ExitError
+	if errors.As(err, &e) {
+		return cli.Exit("", e.ExitCode())
+	}
+	return err
+}
+
+func printTorture(out io.Writer, r torture.Report) {
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintf(w, "\n%s, %s accepted\n", english.Plural(r.Steps, "step", ""), english.Plural(r.Accepted, "message", ""))
+	fmt.Fprintln(w, "\nFAULT\tTIMES")
+	for _, f := range slices.Sorted(maps.Keys(r.Faults)) {
+		fmt.Fprintf(w, "%s\t%d\n", f, r.Faults[f])
+	}
+	for _, f := range r.Unsupported {
+		fmt.Fprintf(w, "%s\tskipped\n", f)
+	}
+	fmt.Fprintf(w, "\n%s by resubmit requests\n", english.Plural(r.Resent, "delivery", "deliveries"))
+	fmt.Fprintln(w, "\nDUPLICATES\tTIMES")
+	for _, k := range slices.Sorted(maps.Keys(r.Duplicates)) {
+		fmt.Fprintf(w, "%s\t%d\n", k, r.Duplicates[k])
+	}
+	for _, v := range r.Violations {
+		fmt.Fprintln(w, "VIOLATION: "+v)
+	}
+	w.Flush()
+}

@@ -1,0 +1,265 @@
+package torture
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/fixedport"
+	"mailraft/internal/ledger"
+)
+
+const (
+	members  = 3
+	diskSize = 512 << 20 // of each member, if it has its own disk
+	spaceMin = "32MiB"   // setting space-min of the members
+	sessions = 3
+	every    = 250 * time.Millisecond // interval between the messages of a session
+)
+
+// Options configure a run.
+type Options struct {
+	Exe  string // a mailraft binary with build.Clock and build.Disk
+	Dir  string // absolute path for all data of the run
+	Seed uint64
+	Time time.Duration // how long faults are injected; recovery and checks take longer
+	Out  io.Writer     // receives a log of the run
+}
+
+// Report is the result of a run.
+type Report struct {
+	Steps       int
+	Faults      map[Fault]int
+	Unsupported []Fault // not supported by this machine
+	Accepted    int
+	Duplicates  map[string]int // number of duplicates by cause
+	Resent      int            // messages sent again by resubmit requests
+	Violations  []string
+	Kept        string // directory with the data of a run with violations
+}
+
+// run is the state of a run. It must be used by one goroutine only.
+type run struct {
+	Options
+	ctx       context.Context
+	b         *loopback.Boundary
+	net       *network // nil if links cannot be cut
+	disks     bool     // each member has its own small disk
+	sinks     []*sink
+	ledger    *ledger.Ledger
+	events    []event
+	baseline  []usage // resource usage of each member at the start
+	report    Report
+	began     time.Time
+	damagedAt map[int]time.Time // when the disk of a member was damaged or replaced; removed after recovery
+	mayStop   map[int]bool      // members that may stop because of a fault
+}
+
+// event records when a fault was active.
+type event struct {
+	at, until time.Time
+	fault     Fault
+	member    int
+}
+
+// Run injects faults into a new boundary and checks its guarantees. It returns an
+// error if the test could not run. The report lists the violations.
+func Run(ctx context.Context, o Options) (Report, error) {
+	r := &run{Options: o, ctx: ctx, ledger: ledger.New(), began: time.Now(), damagedAt: map[int]time.Time{}, mayStop: map[int]bool{}}
+	r.report = Report{Faults: map[Fault]int{}, Duplicates: map[string]int{}}
+	if err := r.setUp(); err != nil {
+		return r.report, err
+	}
+	defer r.b.Stop()
+	s := &ledger.Sender{Ledger: r.ledger, From: "sender@example.org", Sessions: sessions, Every: every, Pause: 100 * time.Millisecond, Timeout: 45 * time.Second,
+		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) }, Size: func(n int) int { return 300 + n*7919%24_000 }}
+	for _, m := range r.b.Members {
+		s.Targets = append(s.Targets, m.SMTP)
+	}
+	load, stop := context.WithCancel(ctx)
+	sent := make(chan struct{})
+	go func() { s.Run(load); close(sent) }()
+	r.injectFaults()
+	stop()
+	<-sent
+	r.heal()
+	r.check()
+	return r.report, r.finish()
+}
+
+func (r *run) log(format string, a ...any) {
+	fmt.Fprintf(r.Out, "%7.1fs  %s\n", time.Since(r.began).Seconds(), fmt.Sprintf(format, a...))
+}
+
+func (r *run) violation(format string, a ...any) {
+	text := fmt.Sprintf(format, a...)
+	r.report.Violations = append(r.report.Violations, text)
+	r.log("VIOLATION: %s", text)
+}
+
+// setUp starts the network, the disks, the mailbox servers and the boundary.
+func (r *run) setUp() (err error) {
+	if r.net, err = newNetwork(); err != nil {
+		return err
+	}
+	if r.disks, err = mountDisks(r.Dir); err != nil {
+		return err
+	}
+	o := loopback.Options{Exe: r.Exe, Dir: r.Dir, Members: members, Domain: "example.test", Wait: time.Minute, Edit: r.editConfig, Wrap: r.wrapCommand,
+		Params: map[string]string{"shadow-resubmit-time-span": "5s", "shadow-heartbeat-frequency": "1s", "failover-after": "3s",
+			"unresponsive-primary-timeout": "5s", "resubmit-rate": "200/s"}}
+	if r.net != nil {
+		o.Host = hostAddr
+	}
+	for i := range members {
+		for _, file := range []string{r.clockFile(i), r.diskFile(i)} {
+			if err := os.WriteFile(file, nil, 0o600); err != nil {
+				return fmt.Errorf("make %s: %w", file, err)
+			}
+		}
+		if err := os.WriteFile(r.clockFile(i), []byte("0s"), 0o600); err != nil {
+			return fmt.Errorf("set a clock: %w", err)
+		}
+	}
+	if r.b, err = loopback.Start(r.ctx, o); err != nil {
+		return err
+	}
+	if err := r.addMailboxServers(); err != nil {
+		return err
+	}
+	r.baseline = r.measure()
+	r.log("seed %d: three members, %s", r.Seed, r.baseline)
+	return nil
+}
+
+func (r *run) clockFile(i int) string { return filepath.Join(r.Dir, fmt.Sprintf("clock%d", i+1)) }
+func (r *run) diskFile(i int) string  { return filepath.Join(r.Dir, fmt.Sprintf("disk%d", i+1)) }
+
+// wrapCommand returns the command in front of the command of member i.
+func (r *run) wrapCommand(i int) []string {
+	words := []string{"env", "MAILRAFT_TEST_CLOCK=" + r.clockFile(i), "MAILRAFT_TEST_DISK=" + r.diskFile(i)}
+	if r.net != nil {
+		words = append([]string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)}, words...)
+	}
+	return words
+}
+
+// editConfig changes the configuration of a member so that it checks its disk continuously,
+// and finds damage during the run.
+func (r *run) editConfig(_ int, text string) string {
+	text = strings.Replace(text, `space-min = "256MiB"`, `space-min = "`+spaceMin+`"`, 1)
+	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-every = \"5s\"\n"
+}
+
+// addMailboxServers starts two mailbox servers as copies of database DB2, and routes all mail
+// there.
+func (r *run) addMailboxServers() error {
+	args := []string{"database", "add", "DB2"}
+	for i, name := range []string{"a", "b"} {
+		addr := fmt.Sprintf("%s:%d", mailboxHost, 2400+i)
+		if r.net == nil {
+			var err error
+			if addr, err = fixedport.Addr(); err != nil {
+				return err
+			}
+		}
+		s, err := newSink(name, addr)
+		if err != nil {
+			return err
+		}
+		r.sinks = append(r.sinks, s)
+		args = append(args, "--copy", name+"=lmtp://"+addr)
+	}
+	for _, words := range [][]string{args, {"directory", "domain", "remove", "example.test"}, {"directory", "domain", "add", "example.test", "--any-mailbox", "--database", "DB2"}} {
+		if _, err := r.b.CLI(r.ctx, words...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// injectFaults injects faults until the time is over.
+func (r *run) injectFaults() {
+	p, end := newPlan(r.Seed), time.Now().Add(r.Time)
+	for time.Now().Before(end) && r.ctx.Err() == nil {
+		s := p.next()
+		if why := r.whyUnsupported(s.Fault); why != "" {
+			if !slices.Contains(r.report.Unsupported, s.Fault) {
+				r.report.Unsupported = append(r.report.Unsupported, s.Fault)
+				r.log("%s is skipped: %s", s.Fault, why)
+			}
+			continue
+		}
+		r.report.Steps++
+		r.step(s, end)
+	}
+}
+
+func (r *run) step(s Step, end time.Time) {
+	if s.Fault.damages() {
+		if err := r.awaitRecovery(); err != nil {
+			r.violation("before %s: the members do not recover: %v", s.Fault, err)
+			return
+		}
+		if time.Now().After(end) {
+			return
+		}
+	}
+	r.report.Faults[s.Fault]++
+	r.log("%s of %s for %s%s", s.Fault, memberName(s.Member), s.For, describeSecond(s.Second))
+	at := time.Now()
+	after := r.begin(s)
+	undo := r.beginSecond(s)
+	r.pause(s.For)
+	after()
+	undo()
+	r.events = append(r.events, event{at, time.Now(), s.Fault, s.Member})
+	r.startStopped()
+	r.pause(s.Pause)
+}
+
+func describeSecond(f Fault) string {
+	if f == "" {
+		return ""
+	}
+	return ", and " + string(f)
+}
+
+func (r *run) pause(d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-r.ctx.Done():
+	}
+}
+
+// cli runs a command on the first member that answers.
+func (r *run) cli(words ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(r.ctx, 20*time.Second)
+	defer cancel()
+	var err error
+	for _, m := range r.b.Members {
+		var out string
+		if !m.Running() {
+			continue
+		}
+		if out, err = r.b.Ask(ctx, m, words...); err == nil {
+			return out, nil
+		}
+	}
+	return "", err
+}
+
+func (r *run) read(into any, words ...string) error {
+	out, err := r.cli(append(words, "-o", "json")...)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal([]byte(out), into)
+}

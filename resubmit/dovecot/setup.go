@@ -1,0 +1,248 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"mailraft/internal/mail"
+)
+
+//go:embed files
+var templates embed.FS
+
+// includeLine is all that Setup adds to a file of the administrator. It must be the last line, because
+// our settings extend lists such as mail_plugins.
+const includeLine = "!include_try mailraft/mailraft.conf # keep this line last; after other changes, run: mailraft dovecot setup\n"
+
+// Options are the choices of the administrator. Setup remembers them for its next run.
+type Options struct {
+	LMTPPort        int    `json:"lmtp_port"`
+	DoveadmPort     int    `json:"doveadm_port,omitempty"` // 0 opens no port
+	Listen          string `json:"listen,omitempty"`       // address of both ports; empty: Dovecot's setting "listen"
+	KeepDeletedDays int    `json:"keep_deleted_days"`
+}
+
+// Setup adds the settings that a failover needs to the Dovecot of this host.
+type Setup struct {
+	Options
+	Version string // "2.3" or "2.4"
+	Config  string // main configuration file
+	Dir     string // directory of our files
+	// Secret is the doveadm password that both servers of a pair share, or "". It is the administrator's
+	// doveadm_password if HasOwnSecret is set, and cannot be changed then.
+	Secret       string
+	HasOwnSecret bool
+
+	isFirstRun bool
+	ownText    string   // Config without includeLine
+	own        settings // as they are without our files
+	current    settings
+}
+
+// NewSetup reads the settings of Dovecot, and the options of an earlier setup.
+func (s Server) NewSetup(ctx context.Context) (*Setup, error) {
+	version, config, err := s.findInstallation(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if config, err = filepath.Abs(config); err != nil {
+		return nil, err
+	}
+	u := &Setup{Version: version, Config: config, Dir: filepath.Join(filepath.Dir(config), "mailraft")}
+	u.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
+	options, err := os.ReadFile(filepath.Join(u.Dir, "options.json"))
+	u.isFirstRun = errors.Is(err, fs.ErrNotExist)
+	if !u.isFirstRun {
+		if err := cmp.Or(err, json.Unmarshal(options, &u.Options)); err != nil {
+			return nil, fmt.Errorf("read the options of the last setup in %s: %w", u.Dir, err)
+		}
+	}
+	if u.current, err = readSettings(ctx, config); err != nil {
+		return nil, err
+	}
+	if err := u.readOwnSettings(ctx); err != nil {
+		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
+	}
+	secret, _ := os.ReadFile(filepath.Join(u.Dir, "secret.conf")) // a single server has none
+	u.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
+	if own := u.own.get("doveadm", "doveadm_password"); own != "" {
+		u.Secret, u.HasOwnSecret = own, true
+	}
+	return u, nil
+}
+
+// readOwnSettings reads the settings without includeLine. The temporary file is beside the main one,
+// because includes are relative.
+func (u *Setup) readOwnSettings(ctx context.Context) error {
+	text, err := os.ReadFile(u.Config)
+	if err != nil {
+		return err
+	}
+	u.ownText = strings.TrimSuffix(strings.ReplaceAll(string(text), includeLine, ""), "\n") + "\n"
+	f, err := os.CreateTemp(filepath.Dir(u.Config), ".mailraft")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = f.WriteString(u.ownText)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	u.own, err = readSettings(ctx, f.Name())
+	return err
+}
+
+// additions are the values for the templates: what the administrator's settings lack.
+type additions struct {
+	*Setup
+	Doveadm, ProgramDir        string
+	Namespace, Folder          string // the namespace with INBOX, and mail.ExpungedFolder with its prefix
+	EnableLMTP, SetAutoexpunge bool
+	Listeners                  []listener
+	Readers                    []reader
+	notes                      []string
+
+	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
+	LoadSieve                                  bool
+	SieveBefore, SievePlugins, SieveExtensions string
+	QuotaRules                                 []string
+}
+
+type listener struct {
+	Service string
+	Port    int
+}
+
+// reader is a protocol by which users delete mail. Other protocols must not load lazy_expunge,
+// because each synchronization of a deletion would keep another copy.
+type reader struct {
+	Protocol              string
+	LoadPlugin, SetFolder bool
+}
+
+// Plan returns the changes that the options need. It changes nothing.
+func (u *Setup) Plan(ctx context.Context) (*Plan, error) {
+	a := &additions{Setup: u}
+	if err := errors.Join(a.findPrograms(ctx), a.addListeners(), a.addExpunged()); err != nil {
+		return nil, err
+	}
+	a.addSieve()
+	options, _ := json.Marshal(u.Options) // numbers and strings cannot fail
+	p := &Plan{Notes: a.notes, setup: u, folder: a.Folder, startsExpunging: u.isFirstRun && a.SetAutoexpunge}
+	p.addFile(filepath.Join(u.Dir, "options.json"), string(options)+"\n", 0o644)
+	p.addFile(filepath.Join(u.Dir, "mailraft.conf"), a.render(u.Version+".conf"), 0o644)
+	p.addFile(filepath.Join(u.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
+	p.addFile(filepath.Join(a.ProgramDir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
+	secret := ""
+	if u.Secret != "" && !u.HasOwnSecret {
+		secret = "doveadm_password = " + strconv.Quote(u.Secret) + "\n"
+	}
+	p.addFile(filepath.Join(u.Dir, "secret.conf"), secret, 0o600)
+	p.addFile(u.Config, u.ownText+includeLine, 0o644) // last, so that Dovecot never includes half of the files
+	return p, nil
+}
+
+func (a *additions) render(name string) string {
+	var text strings.Builder
+	t := template.Must(template.New(name).Funcs(template.FuncMap{"quote": strconv.Quote}).ParseFS(templates, "files/"+name))
+	if err := t.Execute(&text, a); err != nil {
+		panic(err) // the embedded template is wrong
+	}
+	return text.String()
+}
+
+func (a *additions) findPrograms(ctx context.Context) error {
+	dir, err := readDirectory(ctx, a.Config, "libexec_dir")
+	if err != nil {
+		return err
+	}
+	_, noLMTP := os.Stat(filepath.Join(dir, "lmtp"))
+	_, noSieve := exec.LookPath("sievec")
+	if err := cmp.Or(noLMTP, noSieve); err != nil {
+		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
+	}
+	a.Doveadm, err = exec.LookPath("doveadm")
+	return err
+}
+
+func (a *additions) addListeners() error {
+	a.EnableLMTP = !hasWord(a.own.get("", "protocols"), "lmtp")
+	for _, l := range []listener{{Service: "lmtp", Port: a.LMTPPort}, {Service: "doveadm", Port: a.DoveadmPort}} {
+		if l.Port == 0 {
+			continue
+		}
+		ports, port := "service "+l.Service+"/inet_listener*/port", strconv.Itoa(l.Port)
+		if _, exists := a.own.findWith(ports, port); exists {
+			a.addNote("Your %s listener on port %d is kept. Check that it does not listen on loopback only.", l.Service, l.Port)
+			continue
+		}
+		if _, isOpen := a.current.findWith(ports, port); !isOpen {
+			if err := checkPortFree(a.Listen, port); err != nil {
+				return fmt.Errorf("%w; choose another port with --%s-port", err, l.Service)
+			}
+		}
+		a.Listeners = append(a.Listeners, l)
+	}
+	return nil
+}
+
+func (a *additions) addExpunged() error {
+	section := "namespace inbox"
+	if inbox, exists := a.own.findWith("namespace*/inbox", "yes"); exists {
+		section = inbox.sections[0]
+	}
+	a.Namespace = strings.TrimPrefix(section, "namespace ")
+	if a.Namespace == "" {
+		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
+			`change its first line to "namespace inbox {"`)
+	}
+	a.Folder = a.own.get("imap", section+"/prefix") + mail.ExpungedFolder
+	autoexpunge := a.own.get("imap", section+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
+	a.SetAutoexpunge = autoexpunge == "" || autoexpunge == "0"
+	if !a.SetAutoexpunge {
+		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Folder)
+	}
+	for _, protocol := range []string{"imap", "pop3"} {
+		folder := cmp.Or(a.own.get(protocol, "plugin/lazy_expunge"), a.own.get(protocol, "lazy_expunge_mailbox"))
+		if folder != "" && folder != a.Folder {
+			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is a personal folder.", folder, protocol)
+		}
+		isLoaded := hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge")
+		a.Readers = append(a.Readers, reader{Protocol: protocol, LoadPlugin: !isLoaded, SetFolder: folder == ""})
+	}
+	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
+		a.QuotaRules = append(a.QuotaRules, a.own.findUnused(root.name+"_rule")) // the first rule is the limit, often from the userdb
+	}
+	return nil
+}
+
+func (a *additions) addSieve() {
+	a.ProgramDir = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_bin_dir"), a.own.get("lmtp", "sieve_execute_bin_dir"), a.Dir)
+	a.LoadSieve = !hasWord(a.own.get("lmtp", "mail_plugins"), "sieve")
+	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
+	a.SieveExtensions = a.own.get("lmtp", "plugin/sieve_global_extensions")
+	if !strings.Contains(a.SieveExtensions+a.own.get("lmtp", "plugin/sieve_extensions"), "vnd.dovecot.execute") {
+		a.SieveExtensions = addWord(a.SieveExtensions, "+vnd.dovecot.execute")
+	}
+	a.SieveBefore = "sieve_before"
+	if own := a.own.get("lmtp", "plugin/sieve_before"); own != "" {
+		a.SieveBefore = a.own.findUnused("sieve_before")
+		a.addNote("Your sieve_before = %s is kept, and runs before the check for duplicates. Mail that it files can be stored twice. "+
+			"To avoid this, number your scripts from sieve_before2, and run this command again.", own)
+	}
+}
+
+func (a *additions) addNote(format string, args ...any) {
+	a.notes = append(a.notes, fmt.Sprintf(format, args...))
+}
