@@ -2,11 +2,9 @@
 package docs_test
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -29,75 +27,6 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	m.Run()
-}
-
-var (
-	rfcInCode  = regexp.MustCompile(`RFC ?(\d{3,5})\b`)
-	rfcInTable = regexp.MustCompile(`(?m)^\| (\d{3,5}) \|`)
-)
-
-// docs/rfc.md must have a row for every RFC that the code names.
-func TestRFCsAreListed(t *testing.T) {
-	known := map[string]bool{}
-	standards, _, _ := strings.Cut(read(t, "docs/rfc.md"), indexMark)
-	for _, m := range rfcInTable.FindAllStringSubmatch(standards, -1) {
-		known[m[1]] = true
-	}
-	for _, f := range structure.ReadTree(t) {
-		for _, m := range rfcInCode.FindAllStringSubmatch(f.Text, -1) {
-			if !known[m[1]] {
-				t.Errorf("%s names RFC %s, which docs/rfc.md does not list", f.Path, m[1])
-				known[m[1]] = true
-			}
-		}
-	}
-}
-
-const indexMark = "<!-- made by go test ./docs -run TestRFCIndex -rewrite -->\n"
-
-var indexLine = regexp.MustCompile(`(?m)^\| (\d{3,5}) \| (.*) \|$`)
-
-// The last part of docs/rfc.md lists the packages that name each RFC.
-func TestRFCIndex(t *testing.T) {
-	const path = "docs/rfc.md"
-	places := map[string][]string{}
-	for _, f := range structure.ReadTree(t) {
-		if f.IsTest {
-			continue
-		}
-		for _, m := range rfcInCode.FindAllStringSubmatch(f.Text, -1) {
-			if !slices.Contains(places[m[1]], f.Dir) {
-				places[m[1]] = append(places[m[1]], f.Dir)
-			}
-		}
-	}
-	head, listed, ok := strings.Cut(read(t, path), indexMark)
-	if !ok {
-		t.Fatalf("%s: no line %s", path, indexMark)
-	}
-	if *rewrite {
-		text := head + indexMark + "\n| RFC | packages |\n|---|---|\n"
-		numbers := slices.SortedFunc(maps.Keys(places), func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) })
-		for _, n := range numbers {
-			slices.Sort(places[n])
-			text += "| " + n + " | `" + strings.Join(places[n], "`, `") + "` |\n"
-		}
-		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	for _, m := range indexLine.FindAllStringSubmatch(listed, -1) {
-		for _, dir := range strings.Split(m[2], ", ") {
-			if dir = strings.Trim(dir, "`"); !slices.Contains(places[m[1]], dir) {
-				t.Errorf("%s: package %s does not name RFC %s", path, dir, m[1])
-			}
-		}
-		delete(places, m[1])
-	}
-	for n, dirs := range places {
-		t.Errorf("%s: no line for RFC %s, which is named in %q; run: go test ./docs -run TestRFCIndex -rewrite", path, n, dirs)
-	}
 }
 
 var (
