@@ -101,7 +101,7 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 	if !slices.Contains(voters, k.self) {
 		return 0, false
 	}
-	own := k.clock.Wall() // read now, because it may have changed since the last report
+	own := k.clock.Wall() // read now, because it may have changed since the last heartbeat
 	clocks := []mail.Time{own}
 	for _, id := range voters {
 		if r, ok := k.readings[id]; ok && id != k.self && boot-r.at <= readingTime {

@@ -39,7 +39,7 @@ func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
 	}
 	span := n.cfg.Span()
 	index, _ := n.cfg.Machine.Applied()
-	ticket := l.leases.addReport(Report{
+	ticket := l.leases.recordHeartbeat(Heartbeat{
 		Member: req.Member, Applied: req.Applied, Complete: req.Complete, Active: max(req.Active, req.Complete),
 		Commit: req.Commit, Starts: req.Starts, Wall: req.Wall, Format: req.Format,
 	}, index, n.clock.Boot(), span)
@@ -123,11 +123,11 @@ func (n *Node) AllowLeases(id mail.MemberID) {
 	}
 }
 
-// Reports returns the last report of each member in this term, sorted by id.
-func (n *Node) Reports() []Report {
+// Heartbeats returns the last heartbeat of each member in this term, sorted by id.
+func (n *Node) Heartbeats() []Heartbeat {
 	l := n.readyLeadership()
 	if l == nil {
 		return nil
 	}
-	return l.leases.reports()
+	return l.leases.heartbeats()
 }

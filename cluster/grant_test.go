@@ -147,7 +147,7 @@ func TestLeaseIsRefusedWhenOthersMayOwnTheMessages(t *testing.T) {
 		if granted() {
 			t.Error("a removed member got a lease")
 		}
-		if ids := n.Reports(); len(ids) != 3 {
+		if ids := n.Heartbeats(); len(ids) != 3 {
 			t.Errorf("%d reports, want 3", len(ids))
 		}
 	})

@@ -259,16 +259,16 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 // and still count as caught up: it can use a lease, and lead.
 const LagMax = 1000
 
-// A member may become the next leader only if it has sent a report within reportAge, and has
+// A member may become the next leader only if it has sent a heartbeat within heartbeatAge, and has
 // answered a request that was sent within answerAge. Raft sends some requests each second, so
 // that a member that has just stopped is not chosen.
 const (
-	reportAge = 4 * time.Second
-	answerAge = time.Second
+	heartbeatAge = 4 * time.Second
+	answerAge    = time.Second
 )
 
 // A transfer to a member that cannot win the election stops mail for seconds. The reason can be a fault
-// that its reports do not show, for example that it cannot open connections. So a member that has not led
+// that its heartbeats do not show, for example that it cannot open connections. So a member that has not led
 // since it was chosen is chosen again only after a pause, which doubles each time.
 const (
 	successionPauseMin = 10 * time.Second
@@ -306,9 +306,9 @@ func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
 	c, now := n.Configuration(), n.clock.Boot()
 	var best *raft.Server
 	least := uint64(LagMax + 1)
-	for _, r := range n.Reports() {
+	for _, r := range n.Heartbeats() {
 		if r.Member == n.cfg.ID || to != 0 && r.Member != to || to == 0 && n.hasFailedToLead(r.Member) || r.Stalled || r.Lag >= least ||
-			now-r.At > reportAge || !n.transport.hasAnswered(raft.ServerID(r.Member.String()), l.term, now-answerAge) ||
+			now-r.At > heartbeatAge || !n.transport.hasAnswered(raft.ServerID(r.Member.String()), l.term, now-answerAge) ||
 			n.cfg.Down(r.Member) || n.cfg.Drained(r.Member) || n.cfg.Abstains != nil && n.cfg.Abstains(r.Member) {
 			continue
 		}

@@ -166,7 +166,7 @@ func TestOverdueCountsFromComingUp(t *testing.T) {
 
 func TestBlockedMemberGetsNoLease(t *testing.T) {
 	g := newTermLeases(0, nil)
-	ticket := g.addReport(Report{Member: 1, Applied: 1}, 1, 20*second, 30*second)
+	ticket := g.recordHeartbeat(Heartbeat{Member: 1, Applied: 1}, 1, 20*second, 30*second)
 	if why := g.addLease(1, ticket, 20*second, 10*second); why != "" {
 		t.Fatal(why)
 	}
@@ -186,7 +186,7 @@ func TestBlockedMemberGetsNoLease(t *testing.T) {
 	if why := g.addLease(1, ticket, 33*second, 10*second); why == "" {
 		t.Error("a request from before the block got a lease")
 	}
-	ticket = g.addReport(Report{Member: 1, Applied: 1}, 1, 34*second, 30*second)
+	ticket = g.recordHeartbeat(Heartbeat{Member: 1, Applied: 1}, 1, 34*second, 30*second)
 	if why := g.addLease(1, ticket, 34*second, 10*second); why != "" {
 		t.Errorf("a new request was refused: %s", why)
 	}
@@ -212,8 +212,8 @@ func TestMemberThatDoesNotAdvanceIsStalled(t *testing.T) {
 			first := -1
 			for i := range 40 {
 				now := time.Duration(i) * 2 * second
-				g.addReport(Report{Member: 1, Applied: uint64(test.member(i))}, uint64(test.leader(i)), now, 30*second)
-				if g.reports()[0].Stalled && first < 0 {
+				g.recordHeartbeat(Heartbeat{Member: 1, Applied: uint64(test.member(i))}, uint64(test.leader(i)), now, 30*second)
+				if g.heartbeats()[0].Stalled && first < 0 {
 					first = i
 				}
 			}

@@ -13,8 +13,8 @@ import (
 // members may differ by a tenth.
 func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 
-// Report describes a member. It comes with each lease request.
-type Report struct {
+// Heartbeat is the progress that a member sends to the leader with each lease request.
+type Heartbeat struct {
 	Member   mail.MemberID
 	At       time.Duration // when the leader received it, in its boot time
 	Applied  uint64
@@ -42,19 +42,19 @@ type termLeases struct {
 	members        map[mail.MemberID]*memberLeases
 }
 
-// memberLeases has the last report and the leases of one member.
+// memberLeases has the last heartbeat and the leases of one member.
 type memberLeases struct {
-	report  Report
-	heard   bool          // report is set
-	since   time.Duration // when the member was first seen in this term, or last seen down
-	leased  bool          // it got a lease in this term
-	granted time.Duration // when it got the last one
-	until   time.Duration // when all leases of this term have ended
-	blocked bool          // it gets no leases
-	blocks  int           // how often it was blocked; a request from before the last time gets no lease
+	heartbeat Heartbeat
+	heard     bool          // heartbeat is set
+	since     time.Duration // when the member was first seen in this term, or last seen down
+	leased    bool          // it got a lease in this term
+	granted   time.Duration // when it got the last one
+	until     time.Duration // when all leases of this term have ended
+	blocked   bool          // it gets no leases
+	blocks    int           // how often it was blocked; a request from before the last time gets no lease
 
 	moved       time.Duration // when Applied last grew or was up to date
-	leaderIndex uint64        // the leader's applied index at the previous report
+	leaderIndex uint64        // the leader's applied index at the previous heartbeat
 	mark        uint64        // the leader's applied index at markAt
 	markAt      time.Duration
 }
@@ -76,18 +76,18 @@ func (g *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 	return a
 }
 
-// addReport records a report that arrived at now, when the leader had applied index. It
+// recordHeartbeat records a heartbeat that arrived at now, when the leader had applied index. It
 // returns a ticket for addLease.
 //
 // A member is stalled if its applied index has not grown for the length of a lease,
-// although the leader was ahead at the previous report. It is also stalled if it needs
+// although the leader was ahead at the previous heartbeat. It is also stalled if it needs
 // longer than the takeover span to reach an index of the leader. It could not use a lease,
 // so another member should take over its messages.
-func (g *termLeases) addReport(r Report, index uint64, now, span time.Duration) (ticket int) {
+func (g *termLeases) recordHeartbeat(r Heartbeat, index uint64, now, span time.Duration) (ticket int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	a := g.member(r.Member, now)
-	if !a.heard || r.Applied > a.report.Applied || r.Applied >= a.leaderIndex {
+	if !a.heard || r.Applied > a.heartbeat.Applied || r.Applied >= a.leaderIndex {
 		a.moved = now
 	}
 	if !a.heard || r.Applied >= a.mark {
@@ -97,7 +97,7 @@ func (g *termLeases) addReport(r Report, index uint64, now, span time.Duration) 
 	r.At = now
 	r.Lag = index - min(index, r.Applied)
 	r.Stalled = now-a.moved >= leaseTime(span) || now-a.markAt >= span
-	a.report, a.heard = r, true
+	a.heartbeat, a.heard = r, true
 	return a.blocks
 }
 
@@ -114,7 +114,7 @@ func (a *memberLeases) refusal(ticket int) string {
 		return "the leader is about to declare this member down, or to take messages from it"
 	case a.blocks != ticket:
 		return "the state of this member has changed since the request"
-	case a.report.Stalled:
+	case a.heartbeat.Stalled:
 		return "this member is too slow to apply the log"
 	}
 	return ""
@@ -188,16 +188,16 @@ func (g *termLeases) setBlocked(id mail.MemberID, blocked bool, now time.Duratio
 	return g.haveEnded(a, now)
 }
 
-func (g *termLeases) reports() []Report {
+func (g *termLeases) heartbeats() []Heartbeat {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	var all []Report
+	var all []Heartbeat
 	for _, a := range g.members {
 		if a.heard {
-			all = append(all, a.report)
+			all = append(all, a.heartbeat)
 		}
 	}
-	slices.SortFunc(all, func(a, b Report) int { return cmp.Compare(a.Member, b.Member) })
+	slices.SortFunc(all, func(a, b Heartbeat) int { return cmp.Compare(a.Member, b.Member) })
 	return all
 }
 

@@ -157,7 +157,7 @@ func (w *world) proposeUnwritten(leader, has, lacks *host) (release func()) {
 			w.t.Errorf("host %d has applied the entry", h.i)
 		}
 	}
-	for _, r := range leader.node.Reports() {
+	for _, r := range leader.node.Heartbeats() {
 		if r.Member == leader.id && r.Commit > before {
 			w.t.Errorf("the leader reports commit index %d for itself, but its disk ends at %d; after a power failure, its peers would refuse it", r.Commit, before)
 		}

@@ -7,13 +7,13 @@ import (
 )
 
 func TestUnassignedMaildirIsReportedUntilMailIsDelivered(t *testing.T) {
-	waits := []Answer{{Reply: *mail.Replyf(451, "4.2.1", "whose Maildir is it? %s", UnassignedText)}}
-	delivered := []Answer{{Reply: mail.Reply{Code: 250}}}
+	waits := []RecipientResult{{Reply: *mail.Replyf(451, "4.2.1", "whose Maildir is it? %s", UnassignedText)}}
+	delivered := []RecipientResult{{Reply: mail.Reply{Code: 250}}}
 	first, second := mail.NewID(1, 1, 0), mail.NewID(2, 2, 0)
 	var c circuit
 	for _, step := range []struct {
 		id      mail.ID
-		answers []Answer
+		answers []RecipientResult
 		want    mail.ID
 		since   mail.Time
 	}{

@@ -142,7 +142,7 @@ func TestFailureNotice(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld()
-				w.deliver = func(_ context.Context, a *Attempt) []Answer {
+				w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
 					answers := reply(a, 250, "2.0.0")
 					answers[0].Reply = noSuchUser
 					return answers
@@ -190,7 +190,7 @@ func TestRecipientDoesNotFailBeforeNoticeIsStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.upload = errors.New("no quorum")
-		w.deliver = func(_ context.Context, a *Attempt) []Answer { return reply(a, 550, "5.1.1") }
+		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult { return reply(a, 550, "5.1.1") }
 		w.add("db", 1)
 		w.start(t)
 		rest(30 * time.Second)
@@ -238,7 +238,7 @@ func TestDelayedNoticeHasOriginalReason(t *testing.T) {
 func TestFailuresOfOneAttemptShareANotice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		w.deliver = func(_ context.Context, a *Attempt) []Answer {
+		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
 			if len(a.Recipients) > recipientsMax {
 				t.Errorf("an attempt has %d recipients, want at most %d", len(a.Recipients), recipientsMax)
 			}

@@ -37,7 +37,7 @@ var ErrDamaged = errors.New("stored content is damaged")
 // member takes them into account. Reporting an outcome twice does no harm. A call may contain
 // several reports about different recipients of one message.
 type Reporter interface {
-	Report(ctx context.Context, reports []mail.Report) error
+	Report(ctx context.Context, reports []mail.AttemptResult) error
 }
 
 // Uploader stores the content of a notice on a majority of the members, and returns these

@@ -51,7 +51,7 @@ func (c *randomServers) isCalm() bool {
 	return c.calm
 }
 
-func (c *randomServers) deliver(ctx context.Context, a *Attempt) []Answer {
+func (c *randomServers) deliver(ctx context.Context, a *Attempt) []RecipientResult {
 	c.mu.Lock()
 	key := a.Destination.Key
 	if c.running[key]++; c.running[key] > widthMax {
@@ -81,7 +81,7 @@ func (c *randomServers) deliver(ctx context.Context, a *Attempt) []Answer {
 		return nil
 	}
 	if a.Final() != nil {
-		return make([]Answer, len(a.Recipients))
+		return make([]RecipientResult, len(a.Recipients))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,7 +103,7 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 	w := newWorld()
 	c := &randomServers{dice: dice{rng: rng}, taken: map[string]int{}, running: map[string]int{}, fail: t.Errorf}
 	w.deliver = c.deliver
-	w.report = func([]mail.Report) error {
+	w.report = func([]mail.AttemptResult) error {
 		if !c.isCalm() && c.dice.intN(3) == 0 {
 			return errors.New("no quorum")
 		}

@@ -20,7 +20,7 @@ const (
 type pending struct {
 	flight *flight
 	final  []int // recipients that it finishes, see Job.indices
-	report mail.Report
+	report mail.AttemptResult
 }
 
 // outcomes returns how many outcomes a report counts for. One about notices has none, but
@@ -152,7 +152,7 @@ func (r *reporter) putBack(batch []*pending) int {
 }
 
 func (r *reporter) report(batch []*pending) error {
-	reports := make([]mail.Report, len(batch))
+	reports := make([]mail.AttemptResult, len(batch))
 	for i, p := range batch {
 		reports[i] = p.report
 	}

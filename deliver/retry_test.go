@@ -50,7 +50,7 @@ func TestWaitAfterUncertainAttempt(t *testing.T) {
 	} {
 		j := &Job{ID: mail.NewID(accepted, 5, 0), Accepted: accepted, Expires: accepted.Add(48 * time.Hour), Destination: Destination{Database: c.database}}
 		now := accepted.Add(c.age)
-		wantAbout(t, nextAttempt(j, Recipient{Attempts: c.attempts}, Answer{Uncertain: true}, now, 0).Sub(now), c.want)
+		wantAbout(t, nextAttempt(j, Recipient{Attempts: c.attempts}, RecipientResult{Uncertain: true}, now, 0).Sub(now), c.want)
 	}
 }
 

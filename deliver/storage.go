@@ -61,7 +61,7 @@ func (f *flight) isHanging() bool {
 }
 
 // recordSigns remembers what the answers of a mailbox server tell about its storage. The caller holds mu.
-func (d *Deliverer) recordSigns(j *Job, answers []Answer, now mail.Time) {
+func (d *Deliverer) recordSigns(j *Job, answers []RecipientResult, now mail.Time) {
 	id := CopyID{j.Destination.Database, j.Destination.Addr}
 	for i, a := range answers {
 		switch {
@@ -89,7 +89,7 @@ func addSign(signs []Sign, refusal Sign) []Sign {
 
 // BlamesServer reports whether a server has greeted us and then failed to store a message, for a
 // reason that may concern all its mailboxes.
-func (a Answer) BlamesServer() bool {
+func (a RecipientResult) BlamesServer() bool {
 	if a.Reply.Code < 400 || a.Remote == "" || a.Fault || a.Unreadable || a.Postponed {
 		return false
 	}
@@ -108,7 +108,7 @@ const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %
 
 // SendTest delivers a small message to a mailbox of a copy. The message is not queued and has no
 // sender, so it is never repeated or returned.
-func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Answer {
+func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) RecipientResult {
 	now := d.Now()
 	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.Std().Format(time.RFC1123Z), rand.Text())
 	a := &Attempt{IsTest: true, Final: ctx.Err}
@@ -122,12 +122,12 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Ans
 		}{strings.NewReader(text), io.NopCloser(nil)}, nil
 	}
 	scheme, _, _ := strings.Cut(to.Addr, ":")
-	answers := make(chan Answer, 1)
+	answers := make(chan RecipientResult, 1)
 	go func() { answers <- d.Transports[scheme].Deliver(ctx, a)[0] }() // a file system that hangs ignores ctx
 	select {
 	case answer := <-answers:
 		return answer
 	case <-ctx.Done():
-		return Answer{Reply: *mail.Replyf(451, "4.4.2", "no reply in time"), Remote: to.Addr}
+		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "no reply in time"), Remote: to.Addr}
 	}
 }

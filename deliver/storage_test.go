@@ -17,7 +17,7 @@ func TestRefusalsThatBlameTheServer(t *testing.T) {
 		"250 2.0.0": false, "550 5.1.1": false, "450 4.1.1": false, "550": false, "552": false, // an address or a mailbox
 		"452 4.2.2": false, "552 5.2.2": false, "552 5.2.3": false, "552 5.3.4": false, "554 5.6.0": false, // a mailbox or a message
 	} {
-		a := Answer{Remote: "mbx1"}
+		a := RecipientResult{Remote: "mbx1"}
 		_, _ = fmt.Sscan(text, &a.Reply.Code, &a.Reply.Enhanced) // some replies have no enhanced code
 		if a.BlamesServer() != want {
 			t.Errorf("%s: expected %t", text, want)
@@ -42,11 +42,11 @@ func TestSignsAreTheRefusalsSinceTheLastStoredMessage(t *testing.T) {
 				t.Errorf("the signs are %q, expected %q", got, want)
 			}
 		}
-		deliver := func(recipients int, answer Answer, takes time.Duration) {
+		deliver := func(recipients int, answer RecipientResult, takes time.Duration) {
 			w.set(func() {
-				w.deliver = func(_ context.Context, a *Attempt) []Answer {
+				w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
 					time.Sleep(takes)
-					answers := make([]Answer, len(a.Recipients))
+					answers := make([]RecipientResult, len(a.Recipients))
 					for i := range answers {
 						answers[i] = answer
 					}
@@ -56,8 +56,8 @@ func TestSignsAreTheRefusalsSinceTheLastStoredMessage(t *testing.T) {
 			w.add("DB1", recipients, func(j *Job) { j.Retry = []time.Duration{time.Hour} })
 			rest(time.Second)
 		}
-		answer := func(code int, enhanced string) Answer {
-			return Answer{Reply: mail.Reply{Code: code, Enhanced: enhanced}, Remote: "mbx1"}
+		answer := func(code int, enhanced string) RecipientResult {
+			return RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced}, Remote: "mbx1"}
 		}
 
 		deliver(5, answer(452, "4.2.2"), 0)

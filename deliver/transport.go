@@ -12,7 +12,7 @@ import (
 // Transport hands messages over to a kind of destination. It returns one answer for each
 // recipient, in their order, and soon after ctx has ended.
 type Transport interface {
-	Deliver(ctx context.Context, a *Attempt) []Answer
+	Deliver(ctx context.Context, a *Attempt) []RecipientResult
 }
 
 // Attempt is a job that is being delivered by a Transport.
@@ -32,8 +32,8 @@ type Attempt struct {
 	IsTest bool
 }
 
-// Answer is the result of an attempt for one recipient.
-type Answer struct {
+// RecipientResult is the result of an attempt for one recipient.
+type RecipientResult struct {
 	Reply          mail.Reply // zero: the recipient was not tried
 	Remote         string     // that has replied: a server with its address, or a Maildir
 	TLS            string     // protection of the connection, see mail.Outcome

@@ -25,7 +25,7 @@ type world struct {
 	rows     map[string][]*Job // by destination key
 	next     map[*Job]mail.Time
 	changed  chan struct{}
-	reports  []mail.Report
+	reports  []mail.AttemptResult
 	calls    int // of Report
 	attempts map[string]int
 	texts    []string // uploaded notices
@@ -34,11 +34,11 @@ type world struct {
 	moved    map[Destination]bool // destinations that were replaced
 	deaf     bool                 // reports are accepted, but do not change the queue
 	slow     time.Duration        // duration of a query
-	report   func([]mail.Report) error
+	report   func([]mail.AttemptResult) error
 	upload   error
 	damaged  bool // the content
 	absent   bool // no running member has the content
-	deliver  func(context.Context, *Attempt) []Answer
+	deliver  func(context.Context, *Attempt) []RecipientResult
 	seq      uint64
 	due      []Job // result of the last view, whose memory is used again
 }
@@ -46,7 +46,7 @@ type world struct {
 func newWorld() *world {
 	w := &world{
 		rows: make(map[string][]*Job), next: make(map[*Job]mail.Time), changed: make(chan struct{}), attempts: make(map[string]int), moved: make(map[Destination]bool),
-		lease: true, deliver: func(_ context.Context, a *Attempt) []Answer { return reply(a, 250, "2.0.0") },
+		lease: true, deliver: func(_ context.Context, a *Attempt) []RecipientResult { return reply(a, 250, "2.0.0") },
 	}
 	w.runs.Store(1)
 	return w
@@ -78,11 +78,11 @@ func (w *world) start(t *testing.T) *Deliverer {
 	return d
 }
 
-func reply(a *Attempt, code int, enhanced string) []Answer {
+func reply(a *Attempt, code int, enhanced string) []RecipientResult {
 	return sameAnswer(&a.Job, mail.Reply{Code: code, Enhanced: enhanced, Text: "scripted"})
 }
 
-func down(a *Attempt) []Answer {
+func down(a *Attempt) []RecipientResult {
 	answers := reply(a, 451, "4.4.1")
 	for i := range answers {
 		answers[i].Down = true
@@ -186,7 +186,7 @@ func (w *world) Valid() bool {
 	return w.lease
 }
 
-func (w *world) Report(ctx context.Context, reports []mail.Report) error {
+func (w *world) Report(ctx context.Context, reports []mail.AttemptResult) error {
 	time.Sleep(5 * time.Millisecond) // duration of a commit
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -206,7 +206,7 @@ func (w *world) Report(ctx context.Context, reports []mail.Report) error {
 	return nil
 }
 
-func (w *world) apply(r mail.Report) {
+func (w *world) apply(r mail.AttemptResult) {
 	for _, key := range w.keys {
 		for n, j := range w.rows[key] {
 			if j.ID != r.ID {
@@ -239,7 +239,7 @@ func (w *world) apply(r mail.Report) {
 	}
 }
 
-func (w *world) Deliver(ctx context.Context, a *Attempt) []Answer {
+func (w *world) Deliver(ctx context.Context, a *Attempt) []RecipientResult {
 	w.mu.Lock()
 	w.attempts[a.Destination.Key]++
 	deliver := w.deliver

@@ -322,7 +322,7 @@ func (s *script) withdraw(a args) string {
 // report m1 A 0=delivered@a/1 1=deferred+5m 2=failed dsn=D faults=1 queue=db/DB1: D is an
 // upload of the reporting member, and is finished first if necessary.
 func (s *script) report(a args) string {
-	r := mail.Report{ID: s.id(a.word(1))}
+	r := mail.AttemptResult{ID: s.id(a.word(1))}
 	for _, p := range a.pairs {
 		if i, err := strconv.Atoi(p[0]); err == nil {
 			o := s.outcome(i, p[1])
@@ -340,12 +340,12 @@ func (s *script) report(a args) string {
 		sub := s.subs[d]
 		r.DSN = &sub
 	}
-	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.Report{r}})
+	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.AttemptResult{r}})
 }
 
 // tell m1 A D success=0,1 delay=2 expanded=0: D is the DSN, or "-" for none.
 func (s *script) tell(a args) string {
-	r := mail.Report{ID: s.id(a.word(1))}
+	r := mail.AttemptResult{ID: s.id(a.word(1))}
 	for _, p := range a.pairs {
 		event, ok := map[string]mail.Notify{"success": mail.NotifySuccess, "delay": mail.NotifyDelay, "expanded": 0}[p[0]]
 		for n := range strings.SplitSeq(p[1], ",") {
@@ -361,7 +361,7 @@ func (s *script) tell(a args) string {
 		sub := s.subs[d]
 		r.Notice = &sub
 	}
-	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.Report{r}})
+	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.AttemptResult{r}})
 }
 
 var results = map[string]mail.Result{"delivered": mail.Delivered, "relayed": mail.Relayed, "deferred": mail.Deferred,

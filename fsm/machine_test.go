@@ -236,5 +236,5 @@ func largeGroup() command.Directory {
 }
 
 func reportOf(by mail.MemberID, id mail.ID) command.Report {
-	return command.Report{Member: by, Reports: []mail.Report{{ID: id, Outcomes: []mail.Outcome{{Result: mail.Delivered, Activation: 1}}}}}
+	return command.Report{Member: by, Reports: []mail.AttemptResult{{ID: id, Outcomes: []mail.Outcome{{Result: mail.Delivered, Activation: 1}}}}}
 }

@@ -119,7 +119,7 @@ func (w *world) submission() mail.Submission {
 func (w *world) report() command.Report {
 	r := command.Report{Member: w.member()}
 	for range 1 + w.rng.IntN(3) {
-		one := mail.Report{ID: w.id()}
+		one := mail.AttemptResult{ID: w.id()}
 		n := 3
 		if m := w.row(one.ID); m != nil {
 			n = len(m.Recipients) + 1

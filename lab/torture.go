@@ -81,7 +81,7 @@ func exitLike(err error) error {
 	return err
 }
 
-func printTorture(out io.Writer, r torture.Report) {
+func printTorture(out io.Writer, r torture.Result) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "\n%s, %s accepted\n", english.Plural(r.Steps, "step", ""), english.Plural(r.Accepted, "message", ""))
 	fmt.Fprintln(w, "\nFAULT\tTIMES")

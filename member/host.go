@@ -369,7 +369,7 @@ func (m *Member) ownView() leaderView {
 	}
 	_, lv.Waiting = m.boundaryPressure()
 	now := cluster.BootTime()
-	for _, r := range m.node.Reports() {
+	for _, r := range m.node.Heartbeats() {
 		p := api.PeerStatus{ID: r.Member, AppliedIndex: r.Applied, Complete: r.Complete, Format: r.Format}
 		if at, ok := m.node.LastGrant(r.Member); ok {
 			p.LastLease = mail.Duration((now - at).Milliseconds())

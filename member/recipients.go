@@ -131,7 +131,7 @@ func findLastRecipients(v *tables.View, database, except string, n int) (list []
 }
 
 // shareAnswers records answers in the replicated state.
-func (m *Member) shareAnswers(ctx context.Context, answers []callout.Answer) error {
+func (m *Member) shareAnswers(ctx context.Context, answers []callout.Verification) error {
 	var c command.RecipientAnswers
 	for _, a := range answers {
 		c.Answers = append(c.Answers, command.RecipientAnswer(a))

@@ -133,7 +133,7 @@ func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID
 func (b *Boundary) Report(id mail.ID, o ...mail.Outcome) {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Second)
-	b.Must(command.KindReport, command.Report{Member: M1, Reports: []mail.Report{{ID: id, Outcomes: o}}})
+	b.Must(command.KindReport, command.Report{Member: M1, Reports: []mail.AttemptResult{{ID: id, Outcomes: o}}})
 }
 
 // SetHealth reports that a majority of the members finds a copy healthy or dead.

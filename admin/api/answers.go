@@ -27,15 +27,15 @@ type Action struct {
 // Answers are the answers to the three questions that matter to the users of the boundary.
 type Answers struct {
 	// Do the members accept mail?
-	Accepted Answer `json:"accepted"`
+	Accepted StatusAnswer `json:"accepted"`
 	// Is mail for the mailbox databases delivered?
-	Delivered Answer `json:"delivered"`
+	Delivered StatusAnswer `json:"delivered"`
 	// May another disk fail without loss of mail?
-	Protected Answer `json:"protected"`
+	Protected StatusAnswer `json:"protected"`
 }
 
-// Answer is the answer to one question.
-type Answer struct {
+// StatusAnswer is the answer to one of the three questions of the status.
+type StatusAnswer struct {
 	Value string    `json:"value"`          // ok, warn, no or none
 	Word  string    `json:"word"`           // the answer in a few words, such as "Yes", "Yes, but" or "Not yet"
 	Since mail.Time `json:"since,omitzero"` // since when it is the answer, if that is known
@@ -45,7 +45,7 @@ type Answer struct {
 // NamedAnswer is an answer with the name of its question.
 type NamedAnswer struct {
 	Name string
-	Answer
+	StatusAnswer
 }
 
 // List returns the answers in their order.

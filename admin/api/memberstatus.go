@@ -94,10 +94,10 @@ type MemberReport struct {
 
 // MemberProblem is a problem that a member reports about itself.
 type MemberProblem struct {
-	Text     string   `json:"text"`               // for the reasons of a status
-	Headline string   `json:"headline,omitempty"` // in full sentences; default: the text
-	Accepted Answer   `json:"accepted,omitzero"`  // whether mail is accepted, if the problem changes that
-	Actions  []Action `json:"actions,omitempty"`  // remedies
+	Text     string       `json:"text"`               // for the reasons of a status
+	Headline string       `json:"headline,omitempty"` // in full sentences; default: the text
+	Accepted StatusAnswer `json:"accepted,omitzero"`  // whether mail is accepted, if the problem changes that
+	Actions  []Action     `json:"actions,omitempty"`  // remedies
 }
 
 // Settings are settings in the files of a member that should be equal on all members.

@@ -33,7 +33,7 @@ type overview struct {
 
 // answer is the answer to one of the three questions.
 type answer struct {
-	api.Answer
+	api.StatusAnswer
 	Key, Question string
 	Since         *timeText
 }
@@ -51,13 +51,13 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 	v := view{Page: "overview", Title: st.Headline.Text, Template: "overview", Regions: []string{"headline", "seen", "answers", "members", "tolerance"}}
 	for _, a := range []struct {
 		key, question string
-		answer        api.Answer
+		answer        api.StatusAnswer
 	}{
 		{"accepted", "Is mail accepted?", st.Answers.Accepted},
 		{"delivered", "Is mail delivered?", st.Answers.Delivered},
 		{"protected", "Is mail protected?", st.Answers.Protected},
 	} {
-		o.Answers = append(o.Answers, answer{Answer: a.answer, Key: a.key, Question: a.question, Since: m.Age(a.answer.Since)})
+		o.Answers = append(o.Answers, answer{StatusAnswer: a.answer, Key: a.key, Question: a.question, Since: m.Age(a.answer.Since)})
 	}
 	o.Summary = summarize(m, o.Answers)
 	coverage, err := c.recentCoverage(r.Context())

@@ -127,7 +127,7 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	}
 	for _, a := range st.Answers.List() {
 		if a.Value != api.ValueNone || a.Word != "Not yet" {
-			t.Errorf("%s: %+v", a.Name, a.Answer)
+			t.Errorf("%s: %+v", a.Name, a.StatusAnswer)
 		}
 	}
 	if st.Health == "critical" {

@@ -140,7 +140,7 @@ func severityOf(a api.Answers) int {
 }
 
 // worsen replaces an answer by a worse one.
-func worsen(a *api.Answer, by api.Answer) {
+func worsen(a *api.StatusAnswer, by api.StatusAnswer) {
 	if slices.Index(severities, by.Value) > slices.Index(severities, a.Value) {
 		*a = by
 	}
@@ -154,12 +154,12 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
-func no(since mail.Time, text string) api.Answer {
-	return api.Answer{Value: api.ValueNo, Word: "No", Since: since, Text: text}
+func no(since mail.Time, text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueNo, Word: "No", Since: since, Text: text}
 }
 
-func yesBut(what string, since mail.Time, text string) api.Answer {
-	return api.Answer{Value: api.ValueWarn, Word: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
+func yesBut(what string, since mail.Time, text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueWarn, Word: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
 }
 
 func (j *judgement) formatAge(t mail.Time) string { return formatSpan(j.now.Sub(t)) }

@@ -143,7 +143,7 @@ func (j *judgement) answerForStopped() {
 }
 
 // deliveredExcept returns the answer if mail for some databases is not delivered.
-func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Answer {
+func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.StatusAnswer {
 	waiting := 0
 	for _, name := range databases {
 		waiting += j.waiting[name]

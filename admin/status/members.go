@@ -34,7 +34,9 @@ func (j *judgement) hostOf(id mail.MemberID) string {
 
 // judgeSetup reports that the boundary is not open yet, and returns the answers. That is no alarm.
 func (j *judgement) judgeSetup() api.Answers {
-	notYet := func(text string) api.Answer { return api.Answer{Value: api.ValueNone, Word: "Not yet", Text: text} }
+	notYet := func(text string) api.StatusAnswer {
+		return api.StatusAnswer{Value: api.ValueNone, Word: "Not yet", Text: text}
+	}
 	voters := j.st.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{Accepted: notYet(joined + ". SMTP opens when all of them have."),

@@ -11,7 +11,7 @@ import (
 // memory knows since when the answers hold. After a start, this is unknown until an answer changes.
 type memory struct {
 	mu      sync.Mutex
-	answers map[string]api.Answer // by question; Since is zero if it is unknown
+	answers map[string]api.StatusAnswer // by question; Since is zero if it is unknown
 }
 
 // complete sets Since of the answers, unless it is known from the state.
@@ -20,9 +20,9 @@ func (m *memory) complete(answers *api.Answers, now mail.Time) {
 	defer m.mu.Unlock()
 	first := m.answers == nil
 	if first {
-		m.answers = map[string]api.Answer{}
+		m.answers = map[string]api.StatusAnswer{}
 	}
-	for question, a := range map[string]*api.Answer{"accepted": &answers.Accepted, "delivered": &answers.Delivered, "protected": &answers.Protected} {
+	for question, a := range map[string]*api.StatusAnswer{"accepted": &answers.Accepted, "delivered": &answers.Delivered, "protected": &answers.Protected} {
 		last := m.answers[question]
 		switch {
 		case first:

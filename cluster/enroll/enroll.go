@@ -39,8 +39,8 @@ type Request struct {
 	Format   uint64        `cbor:"7,keyasint,omitempty"` // newest format of log entries that a new member knows
 }
 
-// Answer is the answer to a Request.
-type Answer struct {
+// Response is the answer to a Request.
+type Response struct {
 	Error    string `cbor:"1,keyasint,omitempty"`
 	Boundary string `cbor:"2,keyasint"`
 	Cert     []byte `cbor:"3,keyasint"`
@@ -54,7 +54,7 @@ type Answer struct {
 }
 
 // Bundle returns the trusted CA certificates in PEM.
-func (a *Answer) Bundle() []byte {
+func (a *Response) Bundle() []byte {
 	text := pki.EncodeCert(a.CA)
 	if a.OtherCA != nil {
 		text = append(text, pki.EncodeCert(a.OtherCA)...)
@@ -64,7 +64,7 @@ func (a *Answer) Bundle() []byte {
 
 // Ask joins with the help of the member at addr. It sends the token only after the member
 // has proved that it has the CA of the token.
-func Ask(ctx context.Context, addr string, token pki.Token, r Request) (a Answer, err error) {
+func Ask(ctx context.Context, addr string, token pki.Token, r Request) (a Response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, Time)
 	defer cancel()
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
@@ -87,7 +87,7 @@ func Ask(ctx context.Context, addr string, token pki.Token, r Request) (a Answer
 }
 
 // Serve answers the request of a host that joins.
-func Serve(conn net.Conn, f func(Request) Answer) {
+func Serve(conn net.Conn, f func(Request) Response) {
 	_ = conn.SetDeadline(time.Now().Add(Time))
 	var r Request
 	if err := readMessage(conn, &r); err != nil {

@@ -65,7 +65,7 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 			p.took = 0
 		}
 		var err error
-		if entry := (command.MemberChange{Member: m.ID, Rows: passRows}); isCatchingUp(d.node.Reports(), now) {
+		if entry := (command.MemberChange{Member: m.ID, Rows: passRows}); isCatchingUp(d.node.Heartbeats(), now) {
 			_, err = d.propose(ctx, term, command.KindTakeover, entry)
 		} else {
 			err = d.proposeForRound(ctx, term, command.KindTakeover, entry)
@@ -95,8 +95,8 @@ func (d *Duties) yield(context.Context, uint64) error {
 }
 
 // isCatchingUp reports whether a running member is far behind the leader.
-func isCatchingUp(reports []cluster.Report, now time.Duration) bool {
-	return slices.ContainsFunc(reports, func(r cluster.Report) bool {
+func isCatchingUp(reports []cluster.Heartbeat, now time.Duration) bool {
+	return slices.ContainsFunc(reports, func(r cluster.Heartbeat) bool {
 		return r.Lag > cluster.LagMax && now-r.At < cluster.LeaseMax
 	})
 }

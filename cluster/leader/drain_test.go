@@ -9,17 +9,17 @@ import (
 
 func TestIsCatchingUp(t *testing.T) {
 	const now = time.Hour
-	current := cluster.Report{Member: 1, Lag: cluster.LagMax, At: now}
+	current := cluster.Heartbeat{Member: 1, Lag: cluster.LagMax, At: now}
 	for _, c := range []struct {
 		name   string
-		report cluster.Report
+		report cluster.Heartbeat
 		want   bool
 	}{
 		{"caught up", current, false},
-		{"far behind", cluster.Report{Member: 2, Lag: cluster.LagMax + 1, At: now - time.Second}, true},
-		{"far behind and silent", cluster.Report{Member: 2, Lag: cluster.LagMax + 1, At: now - cluster.LeaseMax}, false},
+		{"far behind", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - time.Second}, true},
+		{"far behind and silent", cluster.Heartbeat{Member: 2, Lag: cluster.LagMax + 1, At: now - cluster.LeaseMax}, false},
 	} {
-		if got := isCatchingUp([]cluster.Report{current, c.report}, now); got != c.want {
+		if got := isCatchingUp([]cluster.Heartbeat{current, c.report}, now); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}

@@ -12,13 +12,13 @@ import (
 // reported recently that it knows the format. It waits for members that are down,
 // because they may return with the old version.
 func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
-	now, reports := d.node.Boot(), d.node.Reports()
+	now, reports := d.node.Boot(), d.node.Heartbeats()
 	format := d.node.Format()
 	for _, m := range d.members() {
 		if m.Retired != 0 {
 			continue
 		}
-		i := slices.IndexFunc(reports, func(r cluster.Report) bool { return r.Member == m.ID })
+		i := slices.IndexFunc(reports, func(r cluster.Heartbeat) bool { return r.Member == m.ID })
 		if i < 0 || now-reports[i].At > cluster.LeaseMax {
 			return nil
 		}

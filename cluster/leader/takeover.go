@@ -71,7 +71,7 @@ func (d *Duties) readmit(ctx context.Context, term uint64) error {
 		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
 			continue
 		}
-		for _, r := range d.node.Reports() {
+		for _, r := range d.node.Heartbeats() {
 			if r.Member != m.ID || r.Stalled || r.Lag > cluster.LagMax || now-r.At > freshTime || r.At <= d.downSince[m.ID] {
 				continue
 			}

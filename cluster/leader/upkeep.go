@@ -33,7 +33,7 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 		known[m.ID] = m
 	}
 	var t command.Tick
-	for _, r := range d.node.Reports() {
+	for _, r := range d.node.Heartbeats() {
 		was, ok := known[r.Member]
 		if ok && (r.Complete > was.Complete || r.Active > was.CompleteActive || r.Commit > was.Commit || r.Starts > was.Starts) {
 			t.Complete = append(t.Complete, command.Complete{Member: r.Member, Index: r.Complete, Active: r.Active, Commit: r.Commit, Starts: r.Starts})

@@ -130,8 +130,8 @@ func (d *Duties) proposeChange(ctx context.Context, term uint64, k command.Kind,
 // copies the Safety Net later, as a voter. The new voters also need a majority
 // with all content, because changeVoters waits for one.
 func (d *Duties) canVote(id mail.MemberID, voters []mail.MemberID) bool {
-	reports := d.node.Reports()
-	i := slices.IndexFunc(reports, func(r cluster.Report) bool { return r.Member == id })
+	reports := d.node.Heartbeats()
+	i := slices.IndexFunc(reports, func(r cluster.Heartbeat) bool { return r.Member == id })
 	if i < 0 {
 		return false
 	}
@@ -147,7 +147,7 @@ func (d *Duties) canVote(id mail.MemberID, voters []mail.MemberID) bool {
 
 // majorityComplete reports whether a majority of the voters has all content that
 // was accepted up to a log index.
-func majorityComplete(reports []cluster.Report, voters []mail.MemberID, index uint64) bool {
+func majorityComplete(reports []cluster.Heartbeat, voters []mail.MemberID, index uint64) bool {
 	n := 0
 	for _, r := range reports {
 		if slices.Contains(voters, r.Member) && !r.Stalled && r.Complete >= index {
@@ -183,7 +183,7 @@ func (d *Duties) changeVoters(ctx context.Context, term uint64, b tables.Boundar
 	if d.change.announced != b.NextAt {
 		d.change = voterChange{announced: b.NextAt, since: now}
 	}
-	if !majorityComplete(d.node.Reports(), b.Next, b.NextAt) {
+	if !majorityComplete(d.node.Heartbeats(), b.Next, b.NextAt) {
 		if d.change.proposed || now-d.change.since < changeTimeout {
 			return nil
 		}

@@ -160,7 +160,7 @@ func (b *testBoundary) accept(n byte, from string, size int64, to ...string) mai
 
 func (b *testBoundary) report(id mail.ID, o ...mail.Outcome) {
 	b.now = b.now.Add(time.Second)
-	b.must(command.KindReport, command.Report{Member: m1, Reports: []mail.Report{{ID: id, Outcomes: o}}})
+	b.must(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: id, Outcomes: o}}})
 }
 
 func (b *testBoundary) must(k command.Kind, body any) command.Answer {

@@ -189,7 +189,7 @@ func (b *testBoundary) poison() {
 	v.Close()
 	for _, id := range ids {
 		fault := &mail.Fault{Count: 2, Text: "the member crashed while it delivered this message"}
-		b.must(command.KindReport, command.Report{Member: m1, Reports: []mail.Report{{ID: id, Fault: fault}}})
+		b.must(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: id, Fault: fault}}})
 	}
 }
 
@@ -217,7 +217,7 @@ func (b *testBoundary) finish(delivered bool) {
 		if m.Request == 0 {
 			continue
 		}
-		r := mail.Report{ID: m.ID}
+		r := mail.AttemptResult{ID: m.ID}
 		for i, rc := range m.Recipients {
 			d := databases[slices.IndexFunc(databases, func(d tables.Database) bool { return d.Name == rc.Database })]
 			o := mail.Outcome{Recipient: i, Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "saved"}, Copy: d.Active, Activation: d.Activation}
@@ -227,7 +227,7 @@ func (b *testBoundary) finish(delivered bool) {
 			r.Outcomes = append(r.Outcomes, o)
 		}
 		b.now = b.now.Add(time.Second)
-		b.must(command.KindReport, command.Report{Member: m.Primary, Reports: []mail.Report{r}})
+		b.must(command.KindReport, command.Report{Member: m.Primary, Reports: []mail.AttemptResult{r}})
 	}
 }
 

@@ -48,7 +48,7 @@ func inventName() string { return "no-such-user-" + strings.ToLower(rand.Text()[
 // which the server accepts everybody. An address with a detail is shared only if the server accepts every
 // detail of this user, because all of them are remembered as one recipient. A server that gives no clear answer
 // is not asked again before the next call.
-func (v *Verifier) checkAnswers(answers []Answer) (list, later []Answer) {
+func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verification) {
 	ctx, cancel := context.WithTimeout(v.ctx, checkMax)
 	defer cancel()
 	domains := map[string]result{} // answers for an invented recipient, by server and domain

@@ -223,8 +223,8 @@ func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) res
 func (v *Verifier) shareNews(q *question) {
 	switch {
 	case q.result == exists && (q.Known.Refused != 0 || mail.At(q.at).Sub(q.Known.Accepted) > sharedAge):
-		v.addUnshared(Answer{Address: q.Address})
+		v.addUnshared(Verification{Address: q.Address})
 	case q.result == missing && q.wasAccepted():
-		v.addUnshared(Answer{Address: q.Address, Refusal: q.reply.String()})
+		v.addUnshared(Verification{Address: q.Address, Refusal: q.reply.String()})
 	}
 }

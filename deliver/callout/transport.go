@@ -38,7 +38,7 @@ const (
 const refusedMin = time.Hour
 
 // Deliver implements deliver.Transport.
-func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Answer {
+func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	answers := t.Prober.Deliver(ctx, a)
 	if a.IsTest || strings.HasPrefix(a.Destination.Addr, directory.MX+":") {
 		return answers

@@ -15,8 +15,8 @@ import (
 // refusing is a transport that refuses all mail.
 type refusing struct{ Prober }
 
-func (refusing) Deliver(_ context.Context, a *deliver.Attempt) []deliver.Answer {
-	return slices.Repeat([]deliver.Answer{{Reply: mail.Reply{Code: 550, Enhanced: "5.1.1", Text: "refused"}}}, len(a.Recipients))
+func (refusing) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
+	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 550, Enhanced: "5.1.1", Text: "refused"}}}, len(a.Recipients))
 }
 
 var (
@@ -129,8 +129,8 @@ func TestRefusedMailWaitsWhileServerHasLostItsUsers(t *testing.T) {
 // accepting is a transport that delivers all mail.
 type accepting struct{ Prober }
 
-func (accepting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.Answer {
-	return slices.Repeat([]deliver.Answer{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
+func (accepting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
+	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
 }
 
 func TestRefusedMailWaitsIfServerDoesNotAnswer(t *testing.T) {
@@ -207,8 +207,8 @@ type replying struct {
 	reply mail.Reply
 }
 
-func (r replying) Deliver(context.Context, *deliver.Attempt) []deliver.Answer {
-	return []deliver.Answer{{Reply: r.reply}}
+func (r replying) Deliver(context.Context, *deliver.Attempt) []deliver.RecipientResult {
+	return []deliver.RecipientResult{{Reply: r.reply}}
 }
 
 func TestRefusalForAnotherReasonCountsAtOnce(t *testing.T) {

@@ -33,7 +33,7 @@ type Config struct {
 	// there are any.
 	Others func(r Recipient, n int) []mail.Address
 	// Share makes answers known to all members.
-	Share  func(context.Context, []Answer) error
+	Share  func(context.Context, []Verification) error
 	Go     func(func()) // starts background work; the member waits for it when it stops
 	Logger hclog.Logger
 }
@@ -54,8 +54,8 @@ type Recipient struct {
 // wasAccepted reports whether the server has accepted the recipient before.
 func (r *Recipient) wasAccepted() bool { return r.Known.Since != 0 }
 
-// Answer is an answer of a mailbox server that concerns all members.
-type Answer struct {
+// Verification is what a mailbox server has said about one address. All members must learn it.
+type Verification struct {
 	Address string
 	Refusal string // reply of the server; empty: the recipient exists
 }
@@ -82,14 +82,14 @@ type Verifier struct {
 	ctx context.Context // ends when the member stops
 
 	mu        sync.Mutex
-	questions map[string]*question // the last one for each address, by directory.Key
-	servers   map[string]*server   // by address
-	unshared  map[string]Answer    // by directory.RecipientKey
+	questions map[string]*question    // the last one for each address, by directory.Key
+	servers   map[string]*server      // by address
+	unshared  map[string]Verification // by directory.RecipientKey
 }
 
 // New returns a Verifier. ctx ends when the member stops.
 func New(ctx context.Context, c Config) *Verifier {
-	return &Verifier{Config: c, ctx: ctx, questions: map[string]*question{}, servers: map[string]*server{}, unshared: map[string]Answer{}}
+	return &Verifier{Config: c, ctx: ctx, questions: map[string]*question{}, servers: map[string]*server{}, unshared: map[string]Verification{}}
 }
 
 // Verify returns nil if mail for a recipient can be accepted, and otherwise a *mail.Reply. Known
@@ -164,7 +164,7 @@ func (v *Verifier) Run() {
 // shareAnswers shares the next answers. It keeps those that cannot be shared now for the next time.
 func (v *Verifier) shareAnswers() {
 	v.mu.Lock()
-	var list []Answer
+	var list []Verification
 	for key, a := range v.unshared {
 		if len(list) == shareMax {
 			break
@@ -191,13 +191,13 @@ func (v *Verifier) shareAnswers() {
 
 // addUnshared has an answer shared. If there are too many, it is dropped, and the server will be asked
 // again. The caller holds mu.
-func (v *Verifier) addUnshared(a Answer) {
+func (v *Verifier) addUnshared(a Verification) {
 	if len(v.unshared) < questionsMax {
 		v.unshared[shareKey(a)] = a
 	}
 }
 
-func shareKey(a Answer) string {
+func shareKey(a Verification) string {
 	parsed, err := mail.ParseAddress(a.Address)
 	if err != nil {
 		return a.Address

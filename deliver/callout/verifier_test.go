@@ -82,7 +82,7 @@ func (s *site) others(r Recipient, n int) (list []mail.Address) {
 }
 
 // share records answers as the state machine does, without forgetting recipients.
-func (s *site) share(_ context.Context, answers []Answer) error {
+func (s *site) share(_ context.Context, answers []Verification) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.shareErr != nil {

@@ -29,7 +29,7 @@ const (
 )
 
 // Deliver implements deliver.Transport.
-func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Answer {
+func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	if a.Destination.IMAP == "" || a.Again {
 		return t.Prober.Deliver(ctx, a)
 	}
@@ -52,14 +52,14 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.An
 
 // askMailboxes returns the answers for recipients that have the message or must wait, and the positions of the
 // recipients to which it must be sent.
-func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answers []deliver.Answer, unanswered []int) {
+func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answers []deliver.RecipientResult, unanswered []int) {
 	isResubmission := a.Request != 0
 	if !isResubmission {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, doubtTimeout)
 		defer cancel()
 	}
-	answers = make([]deliver.Answer, len(a.Recipients))
+	answers = make([]deliver.RecipientResult, len(a.Recipients))
 	begun := time.Now()
 	for i, r := range a.Recipients {
 		if time.Since(begun) > askTime {
@@ -76,11 +76,11 @@ func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answer
 }
 
 // askMailbox returns an answer without a reply if the message must be sent to the recipient.
-func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.Answer {
+func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
 	addr, sendAt := a.Destination.IMAP, a.Requested.Add(WaitMax)
 	mayWait := a.Request != 0 && t.Now() < sendAt && !a.Last
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
-		return deliver.Answer{} // each question could take until its timeout
+		return deliver.RecipientResult{} // each question could take until its timeout
 	}
 	id, accepted := a.Source()
 	var inventory Inventory
@@ -93,10 +93,10 @@ func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver
 	switch folder, found := inventory.Folders[id]; {
 	case found:
 		reply := mail.Replyf(250, "2.0.0", "found in folder %q: %s", folder, deliver.DuplicateText)
-		return deliver.Answer{Reply: *reply, Remote: addr, Duplicate: true}
+		return deliver.RecipientResult{Reply: *reply, Remote: addr, Duplicate: true}
 	case err != nil && mayWait:
 		reply := mail.Replyf(451, "4.4.3", "will be sent without asking the mailbox after %s: %v", sendAt, err)
-		return deliver.Answer{Reply: *reply, Remote: addr, Postponed: true}
+		return deliver.RecipientResult{Reply: *reply, Remote: addr, Postponed: true}
 	}
-	return deliver.Answer{Missing: err == nil && inventory.Unreadable == nil}
+	return deliver.RecipientResult{Missing: err == nil && inventory.Unreadable == nil}
 }

@@ -31,8 +31,8 @@ func runSite(t *testing.T, f func(*site)) {
 }
 
 // Deliver stands for LMTP.
-func (s *site) Deliver(_ context.Context, a *deliver.Attempt) []deliver.Answer {
-	return slices.Repeat([]deliver.Answer{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
+func (s *site) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
+	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
 }
 
 // newMail returns the first attempt to deliver message n.

@@ -31,9 +31,9 @@ func (t *Transport) openStore(path string) *Store {
 
 // Deliver implements deliver.Transport. If several recipients have the same mailbox, it gets
 // the message once.
-func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Answer {
+func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	s := t.openStore(strings.TrimPrefix(a.Destination.Addr, Scheme+":"))
-	answers := make([]deliver.Answer, len(a.Recipients))
+	answers := make([]deliver.RecipientResult, len(a.Recipients))
 	content, err := a.Open()
 	if err != nil {
 		for i := range answers {
@@ -43,7 +43,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.A
 	}
 	defer content.Close()
 	header := a.AddedHeader()
-	byMailbox := make(map[string]deliver.Answer)
+	byMailbox := make(map[string]deliver.RecipientResult)
 	for i, r := range a.Recipients {
 		if ctx.Err() != nil {
 			break
@@ -62,7 +62,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.A
 	return answers
 }
 
-func (s *Store) deliverTo(to mail.Address, repeated bool, a *deliver.Attempt, header []byte, content io.ReadSeeker) deliver.Answer {
+func (s *Store) deliverTo(to mail.Address, repeated bool, a *deliver.Attempt, header []byte, content io.ReadSeeker) deliver.RecipientResult {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
 		return unreadableAnswer(err)
 	}
@@ -70,7 +70,7 @@ func (s *Store) deliverTo(to mail.Address, repeated bool, a *deliver.Attempt, he
 	final := func() error { denied = a.Final(); return denied }
 	id, _ := a.Source()
 	r, err := s.Deliver(Message{Mailbox: to, ID: id, Repeated: repeated, ReversePath: a.ReversePath, Header: header, Content: content, Final: final})
-	answer := deliver.Answer{Remote: r.Dir, Duplicate: r.Duplicate}
+	answer := deliver.RecipientResult{Remote: r.Dir, Duplicate: r.Duplicate}
 	if answer.Remote == "" {
 		answer.Remote = s.dir
 	}
@@ -81,13 +81,13 @@ func (s *Store) deliverTo(to mail.Address, repeated bool, a *deliver.Attempt, he
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
 		answer.Missing = repeated
 	case denied != nil && errors.Is(err, denied):
-		return deliver.Answer{}
+		return deliver.RecipientResult{}
 	default:
 		answer.Reply, answer.Down = s.Reply(err)
 	}
 	return answer
 }
 
-func unreadableAnswer(err error) deliver.Answer {
-	return deliver.Answer{Reply: *mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err)}
+func unreadableAnswer(err error) deliver.RecipientResult {
+	return deliver.RecipientResult{Reply: *mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err)}
 }

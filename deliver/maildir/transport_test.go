@@ -38,7 +38,7 @@ func newTransport(dir string) *Transport {
 	return &Transport{Host: "mx", Create: func(path string) bool { return path == dir }}
 }
 
-func wantCodes(t *testing.T, answers []deliver.Answer, want ...int) {
+func wantCodes(t *testing.T, answers []deliver.RecipientResult, want ...int) {
 	t.Helper()
 	for i, a := range answers {
 		if a.Reply.Code != want[i] {

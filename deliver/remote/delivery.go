@@ -22,11 +22,11 @@ import (
 type delivery struct {
 	*session // nil if no session could be opened
 	attempt  *deliver.Attempt
-	header   []byte           // fields that are added above the content
-	from     string           // reverse-path as sent
-	to       []string         // address of each recipient as sent; empty if it is invalid
-	utf8     bool             // the message or an address needs SMTPUTF8
-	answers  []deliver.Answer // for each recipient; Reply.Code is 0 until there is an answer
+	header   []byte                    // fields that are added above the content
+	from     string                    // reverse-path as sent
+	to       []string                  // address of each recipient as sent; empty if it is invalid
+	utf8     bool                      // the message or an address needs SMTPUTF8
+	answers  []deliver.RecipientResult // for each recipient; Reply.Code is 0 until there is an answer
 	limits   *recipientLimits
 	denied   bool // Attempt.Final has denied the final step, so nothing more may be sent
 
@@ -82,7 +82,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 			return false, errNewConnection // it may be a late reply to an earlier transaction
 		} else if r.Permanent() && !requiresSettings(r) && d.hasMore {
 			for _, i := range d.accepted { // the others have not been refused yet
-				d.setAnswer(i, deliver.Answer{Reply: correctRefusal(r, d.target), Remote: d.name})
+				d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
 			}
 			return false, errNewConnection
 		}
@@ -126,7 +126,7 @@ func (d *delivery) sendRecipients() error {
 			return nil
 		}
 		if r := d.checkCharacters(to); r != nil {
-			d.setAnswer(i, deliver.Answer{Reply: *r, Remote: d.name})
+			d.setAnswer(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
 			continue
 		}
 		sent[to] = true
@@ -148,7 +148,7 @@ func (d *delivery) sendRecipients() error {
 		if d.reused && mayConcernSession(r) {
 			return err
 		}
-		d.setAnswer(i, deliver.Answer{Reply: correctRefusal(r, d.target), Remote: d.name})
+		d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (d *delivery) sendRecipients() error {
 func (d *delivery) endTransaction(err error) (reusable bool, _ error) {
 	if isOutOfStep(err) {
 		for _, i := range d.named {
-			d.setAnswer(i, deliver.Answer{}) // a refusal may have been for another recipient
+			d.setAnswer(i, deliver.RecipientResult{}) // a refusal may have been for another recipient
 		}
 	}
 	if r, ok := serverReply(err); d.reused && (!ok || isOutOfStep(err) || mayConcernSession(r)) {
@@ -312,7 +312,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 			continue
 		}
 		if isRefusal(replies[n]) {
-			d.setAnswer(i, deliver.Answer{Reply: correctRefusal(replies[n], d.target), Remote: d.name})
+			d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(replies[n], d.target), Remote: d.name})
 		} else {
 			d.setAnswer(i, d.acceptedAnswer(i, replies[n]))
 		}
@@ -321,7 +321,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 }
 
 // setAnswer sets the answer for a recipient and for the others with the same address.
-func (d *delivery) setAnswer(i int, a deliver.Answer) {
+func (d *delivery) setAnswer(i int, a deliver.RecipientResult) {
 	if a.Remote != "" {
 		a.TLS = d.tls
 	}
@@ -338,7 +338,7 @@ func (d *delivery) answerRemaining(r mail.Reply, down bool) {
 	d.hasMore = false
 	for i := range d.answers {
 		if d.answers[i].Reply.Code == 0 {
-			d.answers[i] = deliver.Answer{Reply: r, Down: down}
+			d.answers[i] = deliver.RecipientResult{Reply: r, Down: down}
 			if d.session != nil {
 				d.answers[i].Remote, d.answers[i].TLS = d.name, d.tls
 			}
@@ -407,14 +407,14 @@ func (d *delivery) answerInterrupted(heard bool, err error) {
 	}
 	d.hasMore = false
 	for _, i := range d.accepted {
-		d.setAnswer(i, deliver.Answer{Reply: r, Remote: d.name, Down: ok && isClosing(r), AboutMessage: true})
+		d.setAnswer(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: ok && isClosing(r), AboutMessage: true})
 	}
 }
 
 // acceptedAnswer returns the answer for a recipient that the server has accepted after the final
 // dot.
-func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.Answer {
-	return deliver.Answer{
+func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
+	return deliver.RecipientResult{
 		Reply: r, Remote: d.name,
 		Duplicate:      d.target.lmtp && strings.HasSuffix(r.Text, deliver.DuplicateText),
 		NotifiesSender: d.notifiesSender(i),
@@ -423,7 +423,7 @@ func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.Answer {
 
 // answerAfterDot returns the answer for a reply to the final dot that is not 250, or for a
 // missing one.
-func (d *delivery) answerAfterDot(err error) deliver.Answer {
+func (d *delivery) answerAfterDot(err error) deliver.RecipientResult {
 	r, ok := serverReply(err)
 	switch {
 	case !ok:
@@ -431,12 +431,12 @@ func (d *delivery) answerAfterDot(err error) deliver.Answer {
 	case isOutOfStep(err) && r.Code/100 != 2:
 		return d.uncertainAnswer("no clear reply")
 	}
-	return deliver.Answer{Reply: correctRefusal(r, d.target), Remote: d.name, Down: isClosing(r), AboutMessage: isClosing(r)}
+	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name, Down: isClosing(r), AboutMessage: isClosing(r)}
 }
 
 // uncertainAnswer returns the answer for a recipient if it is unclear whether the server has
 // accepted the message. It is sent again, and may arrive twice.
-func (d *delivery) uncertainAnswer(problem string) deliver.Answer {
+func (d *delivery) uncertainAnswer(problem string) deliver.RecipientResult {
 	r := mail.Replyf(451, "4.4.2", "%s from %s after the end of the message, so the recipient may already have it", problem, d.name)
-	return deliver.Answer{Reply: *r, Remote: d.name, Uncertain: true}
+	return deliver.RecipientResult{Reply: *r, Remote: d.name, Uncertain: true}
 }

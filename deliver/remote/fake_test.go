@@ -326,7 +326,7 @@ func newAttempt(addr string, to ...string) *deliver.Attempt {
 
 var errLease = errors.New("no lease")
 
-func send(t *testing.T, tr *Transport, a *deliver.Attempt) []deliver.Answer {
+func send(t *testing.T, tr *Transport, a *deliver.Attempt) []deliver.RecipientResult {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
@@ -335,7 +335,7 @@ func send(t *testing.T, tr *Transport, a *deliver.Attempt) []deliver.Answer {
 
 // wantAnswers compares the codes of answers. "d" stands for Down, "u" for Uncertain, and 0 for
 // no answer.
-func wantAnswers(t *testing.T, answers []deliver.Answer, want string) {
+func wantAnswers(t *testing.T, answers []deliver.RecipientResult, want string) {
 	t.Helper()
 	var codes []string
 	for _, a := range answers {

@@ -78,7 +78,7 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 // leave returns a reserved connection. failure is nil if the host could be used. It returns
 // true if the host has refused a further connection while others are open. Then it is not
 // down, and the delivery counts as not tried.
-func (h *hosts) leave(addr string, failure *deliver.Answer) (full bool) {
+func (h *hosts) leave(addr string, failure *deliver.RecipientResult) (full bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	x := h.m[addr]

@@ -104,7 +104,7 @@ func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 }
 
 // hostFailure returns an answer that shows that the host could not be used, or nil.
-func (d *delivery) hostFailure() *deliver.Answer {
+func (d *delivery) hostFailure() *deliver.RecipientResult {
 	for _, a := range d.answers {
 		if a.Down && !a.AboutMessage || a.Busy {
 			return &a
@@ -117,7 +117,7 @@ func (d *delivery) hostFailure() *deliver.Answer {
 func (d *delivery) clearHostFailures() {
 	for i, a := range d.answers {
 		if a.Down || a.Busy {
-			d.answers[i] = deliver.Answer{}
+			d.answers[i] = deliver.RecipientResult{}
 		}
 	}
 	d.hasMore = false

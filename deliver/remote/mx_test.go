@@ -192,7 +192,7 @@ func TestServerWithoutFreeConnectionIsBusy(t *testing.T) {
 
 // deliverDuring sends a second message while the first one is being delivered to
 // one-host.test, and returns the answers for the second.
-func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answers []deliver.Answer) {
+func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answers []deliver.RecipientResult) {
 	t.Helper()
 	first := newAttempt("mx:one-host.test", "x@one-host.test")
 	first.Final = func() error {
@@ -203,7 +203,7 @@ func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answer
 	return answers
 }
 
-func wantNotTried(t *testing.T, answers []deliver.Answer) {
+func wantNotTried(t *testing.T, answers []deliver.RecipientResult) {
 	t.Helper()
 	wantAnswers(t, answers, "0")
 	if !answers[0].Busy {
@@ -253,7 +253,7 @@ func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostFull)
-		if full := h.leave(hostAddr, &deliver.Answer{Busy: true}); !full {
+		if full := h.leave(hostAddr, &deliver.RecipientResult{Busy: true}); !full {
 			t.Error("a refused connection counts as a failure while another one is open")
 		}
 		wantState(t, &h, false, hostFull)
@@ -267,7 +267,7 @@ func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 func TestOneDeliveryTriesHostThatWasDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hosts
-		down := &deliver.Answer{Down: true}
+		down := &deliver.RecipientResult{Down: true}
 		wantState(t, &h, false, hostReady)
 		h.leave(hostAddr, down)
 		wantState(t, &h, false, hostDown)

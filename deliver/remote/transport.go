@@ -48,10 +48,10 @@ func (c Credential) String() string { return "credential of " + c.User }
 func (c Credential) GoString() string { return c.String() }
 
 // Deliver implements deliver.Transport.
-func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Answer {
+func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
-	d := &delivery{attempt: a, header: a.AddedHeader(), answers: make([]deliver.Answer, len(a.Recipients)), utf8: a.UTF8, limits: &t.limits}
+	d := &delivery{attempt: a, header: a.AddedHeader(), answers: make([]deliver.RecipientResult, len(a.Recipients)), utf8: a.UTF8, limits: &t.limits}
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
 		return d.answers

@@ -48,8 +48,8 @@ type Expand struct {
 
 // Report has the outcomes of a member's deliveries.
 type Report struct {
-	Member  mail.MemberID `cbor:"1,keyasint"`
-	Reports []mail.Report `cbor:"2,keyasint"`
+	Member  mail.MemberID        `cbor:"1,keyasint"`
+	Reports []mail.AttemptResult `cbor:"2,keyasint"`
 }
 
 // Discard confirms that a shadow server knows that these messages are finished, so it

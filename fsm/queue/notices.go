@@ -68,7 +68,7 @@ func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
 // applyNotices accepts the notice in a report, and removes the events in r.Notified from the pending
 // ones. If one of them is not pending, or the notice cannot be accepted, nothing changes. If the
 // sender cannot be notified, the report has no notice, but still removes the events.
-func applyNotices(t *tables.Tx, m *tables.Message, r mail.Report) *mail.Reply {
+func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
 	for _, x := range r.Notified {
 		if !isOwed(m, x) {
 			return mail.Replyf(451, "4.3.0", "the notice is not pending any more")

@@ -31,7 +31,7 @@ const refusedPause = 10 * time.Second
 // member, however late, because the mailbox has the message. Failures and deferrals count
 // only from the primary server while it is up, because after a takeover another member
 // delivers the message.
-func applyReport(t *tables.Tx, e *tables.Edit, r mail.Report, by mail.MemberID) *mail.Reply {
+func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.MemberID) *mail.Reply {
 	m, ok := t.Member(by)
 	owner := ok && m.Up && e.Primary == by
 	var dsn admission
@@ -90,7 +90,7 @@ func isFailure(m *tables.Message, o mail.Outcome) bool {
 // admitFailures decides whether the failures in a report can be recorded. They are recorded
 // together with their DSN, or not at all, so that the sender is always notified. The primary
 // server decides whether a DSN is necessary. There is none about a DSN or a resubmission.
-func admitFailures(t *tables.Tx, m *tables.Message, r mail.Report) (a admission, refusal *mail.Reply) {
+func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a admission, refusal *mail.Reply) {
 	for _, o := range r.Outcomes {
 		if !isFailure(m, o) {
 			continue

@@ -57,8 +57,8 @@ type Outcome struct {
 // Encrypted reports whether the connection was encrypted.
 func (o Outcome) Encrypted() bool { return strings.HasPrefix(o.TLS, "TLSv") }
 
-// Report contains the results of one attempt to deliver a message.
-type Report struct {
+// AttemptResult contains the results of one attempt to deliver a message.
+type AttemptResult struct {
 	ID       ID          `cbor:"1,keyasint"`
 	Outcomes []Outcome   `cbor:"2,keyasint"`
 	DSN      *Submission `cbor:"3,keyasint,omitempty"` // notice about failed and expired recipients; accepted with the outcomes, or not at all

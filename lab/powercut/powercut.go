@@ -33,8 +33,8 @@ type Options struct {
 	Out     io.Writer     // receives a log of the run
 }
 
-// Report is the result of a run.
-type Report struct {
+// Result is the result of a run.
+type Result struct {
 	Cuts       int // number of disks that lost power, including repeated cuts
 	Accepted   int
 	Duplicates int
@@ -74,13 +74,13 @@ type run struct {
 	volumes []*volume
 	b       *loopback.Boundary
 	ledger  *ledger.Ledger
-	report  Report
+	report  Result
 	began   time.Time
 }
 
 // Run cuts the power of members of a new boundary, and checks that no mail is lost. It returns
 // an error if the test could not run. The report lists the violations.
-func Run(ctx context.Context, o Options) (Report, error) {
+func Run(ctx context.Context, o Options) (Result, error) {
 	r := &run{Options: o, ctx: ctx, rng: rand.New(rand.NewPCG(o.Seed, 1)), ledger: ledger.New(), began: time.Now()}
 	err := r.setUp()
 	if err == nil {

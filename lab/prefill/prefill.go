@@ -188,10 +188,10 @@ func (h *memberStores) addMessages(from, n int) error {
 	if err != nil {
 		return err
 	}
-	reports := map[mail.MemberID][]mail.Report{}
+	reports := map[mail.MemberID][]mail.AttemptResult{}
 	for i, a := range answers {
 		o := mail.Outcome{Result: mail.Delivered, Reply: *mail.Replyf(250, "2.1.5", "delivered"), Remote: "192.0.2.9:24", Copy: "a", Activation: 1, Took: 3}
-		reports[subs[i].Primary] = append(reports[subs[i].Primary], mail.Report{ID: a.ID, Outcomes: []mail.Outcome{o}})
+		reports[subs[i].Primary] = append(reports[subs[i].Primary], mail.AttemptResult{ID: a.ID, Outcomes: []mail.Outcome{o}})
 	}
 	var bodies []any
 	for _, m := range h.voters {

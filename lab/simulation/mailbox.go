@@ -66,7 +66,7 @@ func (b *mailbox) deliveriesTo(t target) []delivery {
 
 // Deliver implements deliver.Transport. It checks each delivery before it starts
 // and before the final dot.
-func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Answer {
+func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	w := p.machine.world
 	w.referee.checkPending(p, a)
 	if !w.net.travel(p.machine.i, w.outside()) {
@@ -81,7 +81,7 @@ func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Ans
 	}
 	p.sleep(ctx, w.deliveryDelay())
 	if a.Final() != nil {
-		return make([]deliver.Answer, len(a.Recipients))
+		return make([]deliver.RecipientResult, len(a.Recipients))
 	}
 	w.referee.checkOwner(p, a)
 	_, now := p.engine.State().Applied()
@@ -118,10 +118,10 @@ func (p *process) Probe(ctx context.Context, _ string) error {
 	return ctx.Err()
 }
 
-func answers(a *deliver.Attempt, code int, enhanced string, down bool) []deliver.Answer {
-	all := make([]deliver.Answer, len(a.Recipients))
+func answers(a *deliver.Attempt, code int, enhanced string, down bool) []deliver.RecipientResult {
+	all := make([]deliver.RecipientResult, len(a.Recipients))
 	for i := range all {
-		all[i] = deliver.Answer{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "reply of the mailbox server"}, Remote: "mailbox", Down: down}
+		all[i] = deliver.RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "reply of the mailbox server"}, Remote: "mailbox", Down: down}
 	}
 	return all
 }

@@ -33,8 +33,8 @@ type Options struct {
 	Out  io.Writer     // receives a log of the run
 }
 
-// Report is the result of a run.
-type Report struct {
+// Result is the result of a run.
+type Result struct {
 	Steps       int
 	Faults      map[Fault]int
 	Unsupported []Fault // not supported by this machine
@@ -56,7 +56,7 @@ type run struct {
 	ledger    *ledger.Ledger
 	events    []event
 	baseline  []usage // resource usage of each member at the start
-	report    Report
+	report    Result
 	began     time.Time
 	damagedAt map[int]time.Time // when the disk of a member was damaged or replaced; removed after recovery
 	mayStop   map[int]bool      // members that may stop because of a fault
@@ -71,9 +71,9 @@ type event struct {
 
 // Run injects faults into a new boundary and checks its guarantees. It returns an
 // error if the test could not run. The report lists the violations.
-func Run(ctx context.Context, o Options) (Report, error) {
+func Run(ctx context.Context, o Options) (Result, error) {
 	r := &run{Options: o, ctx: ctx, ledger: ledger.New(), began: time.Now(), damagedAt: map[int]time.Time{}, mayStop: map[int]bool{}}
-	r.report = Report{Faults: map[Fault]int{}, Duplicates: map[string]int{}}
+	r.report = Result{Faults: map[Fault]int{}, Duplicates: map[string]int{}}
 	if err := r.setUp(); err != nil {
 		return r.report, err
 	}

@@ -26,12 +26,12 @@ func (auth *Authority) ServeJoins(l net.Listener) {
 		}
 		auth.Spawn(func() {
 			defer conn.Close()
-			enroll.Serve(conn, func(r enroll.Request) enroll.Answer { return auth.answerJoin(conn.RemoteAddr().String(), r) })
+			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(conn.RemoteAddr().String(), r) })
 		})
 	}
 }
 
-func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Answer {
+func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
 	if r.Frontend != "" || r.Client != "" {
@@ -40,7 +40,7 @@ func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Answer {
 	a, err := admit(r)
 	if err != nil {
 		auth.Logger.Warn("rejected request to join", "name", name, "from", from, "error", err)
-		return enroll.Answer{Error: err.Error()}
+		return enroll.Response{Error: err.Error()}
 	}
 	return a
 }
@@ -48,46 +48,46 @@ func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Answer {
 // admitMember adds a member to the boundary, and signs its certificate. The
 // certificate is made first, because the new row in the state contains its serial
 // number. It is sent only if the state machine accepts the token.
-func (auth *Authority) admitMember(req enroll.Request) (enroll.Answer, error) {
+func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
 	ca, err := pki.OpenCA(b.CA, b.CAKey, auth.Identity.Secret())
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
-		return enroll.Answer{}, errors.New("the request to join does not name a member")
+		return enroll.Response{}, errors.New("the request to join does not name a member")
 	}
 	if b.Format > max(req.Format, 1) {
-		return enroll.Answer{}, datadir.ErrTooOld
+		return enroll.Response{}, datadir.ErrTooOld
 	}
 	cert, serial, err := issueCertificate(ca, req.CSR, &datadir.Identity{ID: req.Member.ID, Name: req.Member.Name, Boundary: b.Boundary}, auth.certTime())
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	req.Member.Serial = serial
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
 	a, err := auth.Proposer.Propose(ctx, command.KindMemberAdd, command.MemberAdd{Member: req.Member, Token: token.Hash()})
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	if a.Refused != nil {
-		return enroll.Answer{}, errors.New(a.Refused.Text)
+		return enroll.Response{}, errors.New(a.Refused.Text)
 	}
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
-	return enroll.Answer{Boundary: b.Boundary, Cert: cert, CA: b.CA, Secret: auth.Identity.Secret(), Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
+	return enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Secret: auth.Identity.Secret(), Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
 }
 
 // admitFrontend signs the certificate of a front end or of an API client, after the
 // state machine has accepted its token.
-func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Answer, error) {
+func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	b, at := auth.boundaryAt()
 	name, role := req.Frontend, pki.RoleFrontend
@@ -96,7 +96,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Answer, error) 
 	}
 	cert, serial, err := auth.issueOther(&b, req.CSR, name, role)
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
@@ -104,10 +104,10 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Answer, error) 
 	err = auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendJoin, Name: name, Site: req.Site, Serial: serial, Token: token.Hash(), Client: req.Client != "",
 		Signer: signer, Believes: newest})
 	if err != nil {
-		return enroll.Answer{}, err
+		return enroll.Response{}, err
 	}
 	auth.Logger.Info("front end or client joined", "role", role, "name", name, "site", req.Site)
-	return enroll.Answer{Boundary: b.Boundary, Cert: cert, CA: b.CA, Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
+	return enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
 }
 
 func (auth *Authority) changeFrontend(ctx context.Context, c command.FrontendChange) error {

@@ -22,7 +22,7 @@ import (
 // suspect that was started last; see package deliver, blocked.go.
 type InFlight struct {
 	f    *os.File
-	last []mail.Report // about the messages that the last process was delivering when it crashed
+	last []mail.AttemptResult // about the messages that the last process was delivering when it crashed
 	fail func(error)
 
 	mu  sync.Mutex
@@ -56,7 +56,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 }
 
 // readReports returns a report for each message in the file of a crashed process.
-func readReports(file io.Reader) (reports []mail.Report, err error) {
+func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 	b, err := io.ReadAll(file)
 	for record := range slices.Chunk(b, recordSize) {
 		if len(record) < recordSize {
@@ -64,7 +64,7 @@ func readReports(file io.Reader) (reports []mail.Report, err error) {
 		}
 		id, faults := mail.ID(record[:recordSize-1]), int(record[recordSize-1])
 		if !id.IsZero() {
-			reports = append(reports, mail.Report{ID: id, Fault: &mail.Fault{Count: faults, Text: "the member crashed while it delivered this message"}})
+			reports = append(reports, mail.AttemptResult{ID: id, Fault: &mail.Fault{Count: faults, Text: "the member crashed while it delivered this message"}})
 		}
 	}
 	return reports, err
@@ -103,7 +103,7 @@ func (i *InFlight) write(n int, id mail.ID, faults int) {
 
 // Crashed returns a report for each message that the last process was delivering when it
 // crashed.
-func (i *InFlight) Crashed() []mail.Report { return i.last }
+func (i *InFlight) Crashed() []mail.AttemptResult { return i.last }
 
 // Forget removes these messages from the file, after they were reported.
 func (i *InFlight) Forget() error { return i.f.Truncate(0) }

@@ -156,7 +156,7 @@ func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {
 // for example because the content of a bounce is on too few members. This is no
 // error: the recipient stays pending, and the next delivery attempt creates a new
 // bounce.
-func (q *Queue) Report(ctx context.Context, reports []mail.Report) error {
+func (q *Queue) Report(ctx context.Context, reports []mail.AttemptResult) error {
 	ctx, cancel := q.Proposer.WithCommitTimeout(ctx)
 	defer cancel()
 	a, err := q.Proposer.Propose(ctx, command.KindReport, command.Report{Member: q.Self, Reports: reports})

@@ -58,7 +58,7 @@ func TestTrackingSaysTheSameAfterTheHoldTime(t *testing.T) {
 	if m.Primary == m1 {
 		t.Fatal("no other member has taken over the message")
 	}
-	b.Must(command.KindReport, command.Report{Member: m.Primary, Reports: []mail.Report{{ID: takenOver, Outcomes: []mail.Outcome{ok}}}})
+	b.Must(command.KindReport, command.Report{Member: m.Primary, Reports: []mail.AttemptResult{{ID: takenOver, Outcomes: []mail.Outcome{ok}}}})
 
 	ids := []mail.ID{delivered, deleted, takenOver}
 	before := map[mail.ID]string{}

@@ -63,15 +63,15 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	})
 }
 
-// Report describes a log that was checked.
-type Report struct {
+// Summary describes a log that was checked.
+type Summary struct {
 	First, Last uint64 // the indexes of the first and the last entry, or 0
 	Term        uint64 // the current term
 }
 
 // Check reads the complete log at path and verifies the checksum of every entry. It changes
 // nothing. No process may have the log open.
-func Check(path string) (r Report, err error) {
+func Check(path string) (r Summary, err error) {
 	var found []error
 	s, release, err := OpenReadOnly(path, func(err error) { found = append(found, err) })
 	if err != nil || s == nil {

@@ -129,7 +129,7 @@ func TestCheckReadsAndChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, err := Check(path)
-	if want := (Report{First: 1, Last: 50, Term: 7}); err != nil || r != want {
+	if want := (Summary{First: 1, Last: 50, Term: 7}); err != nil || r != want {
 		t.Fatalf("got %+v, %v, want %+v", r, err, want)
 	}
 	if after, err := os.ReadFile(path); err != nil || string(after) != string(b) {
