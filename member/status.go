@@ -4,185 +4,21 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"net/http/pprof"
-	"os"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"sync"
 	"time"
 
-	"mailraft/admin"
 	"mailraft/admin/api"
-	"mailraft/admin/status"
 	"mailraft/cluster"
-	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-	"mailraft/member/recovery"
 	"mailraft/resubmit"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 )
-
-// release is set for releases by -ldflags "-X mailraft/member.release=1.0.0".
-var release string
-
-// Version is the version of this binary: the release, or the next release with the
-// commit that the binary was built from.
-var Version = cmp.Or(release, "0.1.0-dev"+revision())
-
-// revision returns the commit of the source as build metadata (semver.org, item 10),
-// or nothing if it is unknown.
-func revision() (s string) {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return ""
-	}
-	for _, x := range info.Settings {
-		switch {
-		case x.Key == "vcs.revision":
-			s = "+" + x.Value[:min(12, len(x.Value))]
-		case x.Key == "vcs.modified" && x.Value == "true":
-			s += ".modified"
-		}
-	}
-	return s
-}
-
-// openAdmin prepares the socket for the command line and the HTTP listener for health and
-// metrics.
-func (m *Member) openAdmin() error {
-	raftMetrics, err := status.RaftMetrics()
-	if err != nil {
-		return err
-	}
-	s := admin.New(admin.Config{State: m.fsm, Proposer: proposer{m}, Contents: contents{m}, Host: host{m}, Boundary: m, CA: m.authority, Backup: m.newSaver(), Recipients: m.verifier, CatchUp: m.catchUp, FindMember: m.addresses.Find, Salvage: m.queue.Salvage,
-		Inventory: m.readInventory, Tracking: m.searchTracking, Rates: m.rates.Sum,
-		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
-		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
-	socket, health := m.newHTTP("socket", s.API()), admin.PublicServer(m.withProfiles(s.Health()), m.log.Named("health"))
-	m.httpPorts = []*admin.Port{
-		{Name: "the socket for commands", Listen: func() (net.Listener, error) { return admin.Listen(m.cfg.Socket, 0o600) }, Serve: m.serveHTTP("socket", socket)},
-		{Name: "the HTTP listener", Listen: func() (net.Listener, error) { return net.Listen("tcp", m.cfg.HTTP.Listen) }, Serve: m.serveHTTP("health", health)},
-	}
-	m.openAlerts(s)
-	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // systemd has created it for the group of the service
-		path, monitor := filepath.Join(dir, filepath.Base(api.MonitorSocket)), admin.PublicServer(s.Monitor(), m.log.Named("monitor"))
-		m.httpPorts = append(m.httpPorts, &admin.Port{Name: "the socket for monitoring", Serve: m.serveHTTP("monitor", monitor),
-			Listen: func() (net.Listener, error) { return admin.Listen(path, 0o660) }})
-	}
-	m.serveRemote(s)
-	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
-	return nil
-}
-
-// handlersTime is how long running requests may take when the member stops.
-const handlersTime = 3 * time.Second
-
-// withProfiles adds Go's profiles if the configuration enables them. They contain no
-// mail, but creating them takes processor time.
-func (m *Member) withProfiles(h http.Handler) http.Handler {
-	if !m.cfg.HTTP.Pprof {
-		return h
-	}
-	mux := http.NewServeMux()
-	mux.Handle("/", h)
-	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	return mux
-}
-
-func (m *Member) newHTTP(what string, h http.Handler) *http.Server {
-	return &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, ErrorLog: m.log.Named(what).StandardLogger(nil)}
-}
-
-// serveHTTP returns a function that serves a listener until the member stops.
-func (m *Member) serveHTTP(what string, srv *http.Server) func(net.Listener) {
-	m.onClose(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), handlersTime)
-		defer cancel()
-		_ = srv.Shutdown(ctx) // waits for handlers, because the state is closed soon
-		_ = srv.Close()
-	})
-	return func(l net.Listener) {
-		m.work.Go(func() {
-			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				m.logServeError(what, err)
-			}
-		})
-	}
-}
-
-func (m *Member) newSaver() *recovery.Saver {
-	return &recovery.Saver{Member: m.id.Name, Version: Version, State: m.fsm, Content: m.content, Replica: m.replica, Repair: m.repair, Logger: m.log}
-}
-
-// proposer proposes the changes of administrators. Without a quorum it fails with
-// admin.ErrNoQuorum after commit-timeout.
-type proposer struct{ m *Member }
-
-func (p proposer) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
-	ctx, cancel := p.m.WithCommitTimeout(ctx)
-	defer cancel()
-	a, err := p.m.Propose(ctx, k, body)
-	if errors.Is(err, cluster.ErrNoQuorum) {
-		err = fmt.Errorf("%w: %w", admin.ErrNoQuorum, err)
-	}
-	if err == nil {
-		// The next request to this member must show the change.
-		err = p.m.WaitApplied(ctx, a.Index)
-	}
-	return a, err
-}
-
-// NewToken implements admin.Boundary.
-func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, error) {
-	token, add, err := m.authority.NewToken(ctx, order)
-	if err != nil {
-		return "", err
-	}
-	a, err := proposer{m}.Propose(ctx, command.KindToken, add)
-	if err != nil {
-		return "", err
-	}
-	if a.Refused != nil {
-		return "", a.Refused
-	}
-	return token, nil
-}
-
-func (p proposer) Try(entries [][]byte) []command.Answer { return p.m.fsm.Try(entries) }
-
-// contents implements admin.Contents.
-type contents struct{ m *Member }
-
-func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, error) {
-	ctx, cancel := c.m.WithCommitTimeout(ctx)
-	defer cancel()
-	ids, err := c.m.repair.FindUnheld(ctx, but)
-	v := c.m.fsm.View()
-	defer v.Close()
-	list := make([]api.Unheld, 0, len(ids))
-	for _, id := range ids {
-		if m, ok := v.Message(id); ok {
-			list = append(list, recovery.UnheldOf(m))
-		}
-	}
-	return list, err
-}
-
-func (c contents) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
-	return c.m.queue.Open(id)
-}
 
 // host implements admin.Host.
 type host struct{ m *Member }
