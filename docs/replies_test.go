@@ -145,7 +145,8 @@ func TestRepliesAreTested(t *testing.T) {
 }
 
 func findTestedReplies(t *testing.T, tested map[*reply.Entry]bool) {
-	for _, pattern := range []string{"testdata/smtp/*.txt", "testdata/fsm/*.txt"} {
+	replyPrefixes := map[string]string{"testdata/smtp/*.txt": "S: ", "testdata/fsm/*.txt": "    "}
+	for pattern, replyPrefix := range replyPrefixes {
 		paths, err := filepath.Glob(pattern)
 		if err != nil || len(paths) == 0 {
 			t.Fatalf("%s: %v", pattern, err)
@@ -157,8 +158,8 @@ func findTestedReplies(t *testing.T, tested map[*reply.Entry]bool) {
 				if strings.HasPrefix(line, "Q: ") {
 					scripted += line + "\n"
 				}
-				text, expected := strings.CutPrefix(line, "S: ")
-				if !expected && !strings.Contains(p, "fsm") || strings.Contains(scripted, text) {
+				text, expected := strings.CutPrefix(line, replyPrefix)
+				if !expected || strings.Contains(scripted, text) {
 					continue
 				}
 				if e := findUnique(text); e != nil {

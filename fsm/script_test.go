@@ -18,9 +18,12 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the scripts put out into them")
 
-// TestScripts runs testdata/fsm/*.txt. A script consists of blocks: command lines, a
-// line "----", their output, and an empty line. Lines that begin with # are
-// comments. The invariants are checked after every command. At the end the log is
+// outputIndent begins each line of output in a script.
+const outputIndent = "    "
+
+// TestScripts runs testdata/fsm/*.txt. In a script, each command is followed by its output,
+// which is indented by four spaces. Lines that begin with # are comments.
+// The invariants are checked after every command. At the end the log is
 // applied again in other batches, with crashes, and with a snapshot in the middle.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("../testdata/fsm/*.txt")
@@ -39,7 +42,7 @@ func TestScripts(t *testing.T) {
 				if *rewrite {
 					err = os.WriteFile(file, []byte(got), 0o644)
 				} else {
-					err = fmt.Errorf("%s: other output than expected; look at it with -rewrite", file)
+					err = fmt.Errorf("%s: unexpected output; see all differences with -rewrite and git diff", file)
 				}
 			}
 			if err != nil {
@@ -69,48 +72,39 @@ type script struct {
 
 // run executes the script and returns it with its present output.
 func (s *script) run(file, text string) string {
-	var out, block strings.Builder
-	skipping, unfinished := false, false
-	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
-		s.where = fmt.Sprintf("%s:%d", file, i+1)
-		switch {
-		case skipping && line != "":
-		case line == "----":
-			got := block.String()
-			out.WriteString("----\n" + got)
-			if !skipping {
-				s.compare(text, i+1, got)
-			}
-			block.Reset()
-			skipping, unfinished = true, false
-		case line == "" || strings.HasPrefix(line, "#"):
-			skipping = false
-			out.WriteString(line + "\n")
-		default:
-			out.WriteString(line + "\n")
-			block.WriteString(s.command(line))
-			s.checkTransitions()
-			unfinished = true
+	var out strings.Builder
+	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+	for i, line := range lines {
+		if strings.HasPrefix(line, outputIndent) {
+			continue
 		}
-	}
-	if unfinished {
-		out.WriteString("----\n" + block.String())
+		out.WriteString(line + "\n")
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		s.where = fmt.Sprintf("%s:%d", file, i+1)
+		got := ""
+		for output := range strings.Lines(s.command(line)) {
+			got += outputIndent + output
+		}
+		s.checkTransitions()
+		if want := leadingOutput(lines[i+1:]); got != want && !*rewrite {
+			s.t.Errorf("%s: %s\ngot\n%swant\n%s", s.where, line, got, want)
+		}
+		out.WriteString(got)
 	}
 	return out.String()
 }
 
-// compare reports the first difference.
-func (s *script) compare(text string, from int, got string) {
-	var want []string
-	for _, l := range strings.Split(text, "\n")[from:] {
-		if l == "" {
+// leadingOutput returns the lines of output with which lines begins.
+func leadingOutput(lines []string) (output string) {
+	for _, line := range lines {
+		if !strings.HasPrefix(line, outputIndent) {
 			break
 		}
-		want = append(want, l+"\n")
+		output += line + "\n"
 	}
-	if w := strings.Join(want, ""); w != got && !*rewrite {
-		s.t.Errorf("%s: got\n%swant\n%s", s.where, got, w)
-	}
+	return output
 }
 
 func (s *script) command(line string) string {
