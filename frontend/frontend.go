@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/admin"
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
@@ -101,7 +101,7 @@ func (f *Frontend) close() {
 // openDir locks the directory, because two processes must not renew the same
 // certificates, and reads whether the front end is drained.
 func (f *Frontend) openDir() error {
-	release, err := enroll.LockDir(f.cfg.Dir)
+	release, err := files.LockDir(f.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func (f *Frontend) setDrained(drained bool) {
 	path := filepath.Join(f.cfg.Dir, drainedFile)
 	var err error
 	if drained {
-		err = enroll.WriteFile(path, nil)
+		err = files.WriteFile(path, nil)
 	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}

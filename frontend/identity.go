@@ -16,6 +16,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/files"
 	"mailraft/smtpd/handover"
 
 	"github.com/hashicorp/go-hclog"
@@ -42,7 +43,7 @@ const (
 var ErrNoIdentity = errors.New("this front end has no certificate yet; run \"mailraft frontend join --config FILE HOST:PORT\"")
 
 // ErrForeign means that the directory belongs to another user.
-var ErrForeign = enroll.ErrForeign
+var ErrForeign = files.ErrForeign
 
 func readIdentity(dir string) (*identity, error) {
 	b, err := os.ReadFile(filepath.Join(dir, identityFile))
@@ -72,7 +73,7 @@ func (id *identity) write() error {
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	return enroll.WriteFile(filepath.Join(id.dir, identityFile), append(b, '\n'))
+	return files.WriteFile(filepath.Join(id.dir, identityFile), append(b, '\n'))
 }
 
 // saveMembers saves the addresses of the members, so that the front end finds them after
@@ -104,7 +105,7 @@ func Join(ctx context.Context, c Config, boundaryName, addr, tokenText string) (
 	if _, err := os.Stat(filepath.Join(b.Dir, identityFile)); err == nil {
 		return "", fmt.Errorf("%s already has a certificate; empty the directory to join again", b.Dir)
 	}
-	if err := enroll.MakeDir(c.Dir); err != nil {
+	if err := files.MakeDir(c.Dir); err != nil {
 		return "", err
 	}
 	if err := os.MkdirAll(b.Dir, 0o700); err != nil {
@@ -123,7 +124,7 @@ func Join(ctx context.Context, c Config, boundaryName, addr, tokenText string) (
 		name string
 		text []byte
 	}{{enroll.FileKey, key}, {enroll.FileCert, pki.EncodeCert(a.Cert)}, {enroll.FileCA, a.Bundle()}} {
-		if err := enroll.WriteFile(filepath.Join(b.Dir, f.name), f.text); err != nil {
+		if err := files.WriteFile(filepath.Join(b.Dir, f.name), f.text); err != nil {
 			return "", err
 		}
 	}
@@ -147,7 +148,7 @@ func loadPendingKey(dir string) (keyPEM, csr []byte, err error) {
 	if keyPEM, csr, err = pki.NewRequest(rand.Reader); err != nil {
 		return nil, nil, err
 	}
-	return keyPEM, csr, enroll.WriteFile(path, keyPEM)
+	return keyPEM, csr, files.WriteFile(path, keyPEM)
 }
 
 const renewTimeout = 30 * time.Second

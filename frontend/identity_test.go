@@ -8,6 +8,7 @@ import (
 
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
+	"mailraft/internal/files"
 )
 
 const boundaryID = "ae584cd0b6b1eb33"
@@ -52,7 +53,7 @@ func (c *testCAs) writeIdentity(dir string, age time.Duration) {
 		enroll.FileCA:   pki.EncodeCert(c.old.Cert()),
 		enroll.FileCert: pki.EncodeCert(c.issue(c.old, csr, time.Now().Add(-age))),
 	} {
-		if err := enroll.WriteFile(filepath.Join(dir, name), text); err != nil {
+		if err := files.WriteFile(filepath.Join(dir, name), text); err != nil {
 			c.t.Fatal(err)
 		}
 	}

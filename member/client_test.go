@@ -17,6 +17,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 )
@@ -99,7 +100,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	if err := use(); err != nil || serial() == old {
 		t.Fatalf("not renewed: %v", err)
 	}
-	if err := enroll.WriteFile(cert, text); err != nil {
+	if err := files.WriteFile(cert, text); err != nil {
 		t.Fatal(err)
 	}
 	if err := use(); err == nil || !strings.Contains(err.Error(), "too new") || serial() != old {

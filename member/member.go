@@ -11,7 +11,6 @@ import (
 
 	"mailraft/admin"
 	"mailraft/cluster"
-	"mailraft/cluster/enroll"
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
@@ -20,6 +19,7 @@ import (
 	"mailraft/deliver/callout"
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/mx"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/member/boundary"
@@ -98,7 +98,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 
 // openDirectory locks the data directory and reads the identity in it.
 func (m *Member) openDirectory() error {
-	release, err := enroll.LockDir(m.cfg.Dir)
+	release, err := files.LockDir(m.cfg.Dir)
 	if err != nil {
 		return err
 	}

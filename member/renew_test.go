@@ -12,6 +12,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/fsm/command"
+	"mailraft/internal/files"
 	"mailraft/member/datadir"
 )
 
@@ -44,7 +45,7 @@ func (h *testBoundary) certify(i int, ca *pki.CA, made time.Time) (serial string
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	if err := enroll.WriteFile(id.Path(enroll.FileCert), pki.EncodeCert(cert)); err != nil {
+	if err := files.WriteFile(id.Path(enroll.FileCert), pki.EncodeCert(cert)); err != nil {
 		h.t.Fatal(err)
 	}
 	return serialOf(h.t, cert)

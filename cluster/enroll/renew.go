@@ -9,6 +9,7 @@ import (
 
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/files"
 )
 
 // RenewRequest requests a new certificate for the same key.
@@ -55,10 +56,10 @@ func Replace(dir string, r Renewal) (port.Credentials, error) {
 	for _, der := range r.CAs {
 		cas.Write(pki.EncodeCert(der))
 	}
-	if err := WriteFile(filepath.Join(dir, FileCA), cas.Bytes()); err != nil {
+	if err := files.WriteFile(filepath.Join(dir, FileCA), cas.Bytes()); err != nil {
 		return port.Credentials{}, err
 	}
-	if err := WriteFile(filepath.Join(dir, FileCert), pki.EncodeCert(r.Cert)); err != nil {
+	if err := files.WriteFile(filepath.Join(dir, FileCert), pki.EncodeCert(r.Cert)); err != nil {
 		return port.Credentials{}, err
 	}
 	return Read(dir)

@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"testing"
 
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 
 	"golang.org/x/sys/unix"
 )
@@ -50,7 +50,7 @@ func TestWrittenFileSurvivesAPowerCut(t *testing.T) {
 		}
 		path := filepath.Join(v.dir, "member.json")
 		for _, text := range []string{"new", "replaced"} {
-			if err := enroll.WriteFile(path, []byte(text)); err != nil {
+			if err := files.WriteFile(path, []byte(text)); err != nil {
 				t.Fatal(err)
 			}
 			after, _ := v.disk.cutPower(rng, 0)

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -161,7 +161,7 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 	}
 	text, err := json.Marshal(a.last)
 	if err == nil {
-		err = enroll.WriteFile(a.File, text)
+		err = files.WriteFile(a.File, text)
 	}
 	if err != nil {
 		a.Logger.Warn("cannot record the last alert, may repeat it after a restart", "error", err)

@@ -15,6 +15,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/files"
 )
 
 // Enroll gives this user's command line access to a boundary. It writes the key and
@@ -40,9 +41,9 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(enroll.WriteFile(filepath.Join(dir, enroll.FileKey), key),
-		enroll.WriteFile(filepath.Join(dir, enroll.FileCert), pki.EncodeCert(a.Cert)),
-		enroll.WriteFile(filepath.Join(dir, enroll.FileCA), a.Bundle()))
+	return errors.Join(files.WriteFile(filepath.Join(dir, enroll.FileKey), key),
+		files.WriteFile(filepath.Join(dir, enroll.FileCert), pki.EncodeCert(a.Cert)),
+		files.WriteFile(filepath.Join(dir, enroll.FileCA), a.Bundle()))
 }
 
 // DialAPI returns a function that connects to the API of a member, with the

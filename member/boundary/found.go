@@ -15,6 +15,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -34,7 +35,7 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	if err != nil {
 		return nil, err
 	}
-	release, err := enroll.LockDir(c.Dir)
+	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +167,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 	if err := os.Remove(path); err != nil {
 		return fmt.Errorf("found the boundary: %w", err)
 	}
-	return enroll.SyncDir(filepath.Dir(path))
+	return files.SyncDir(filepath.Dir(path))
 }
 
 // newCA creates the CA of a new boundary. It also returns the CA's key encrypted for

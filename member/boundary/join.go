@@ -10,6 +10,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/fsm"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -23,7 +24,7 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	if err != nil {
 		return nil, err
 	}
-	release, err := enroll.LockDir(c.Dir)
+	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
@@ -73,5 +74,5 @@ func pendingIdentity(c config.Config) (id *datadir.Identity, keyPEM, csr []byte,
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, nil, nil, fmt.Errorf("make identity: %w", err)
 	}
-	return id, keyPEM, csr, enroll.WriteFile(path, b)
+	return id, keyPEM, csr, files.WriteFile(path, b)
 }

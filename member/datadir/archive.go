@@ -102,7 +102,7 @@ func (a *Archive) Close() {
 	}
 }
 
-// lockForReading locks a data directory like enroll.LockDir, but creates no files.
+// lockForReading locks a data directory like files.LockDir, but creates no files.
 func lockForReading(dir string) (release func(), err error) {
 	f, err := os.Open(filepath.Join(dir, "LOCK"))
 	if errors.Is(err, os.ErrNotExist) {

@@ -18,6 +18,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 )
@@ -136,12 +137,12 @@ func (id *Identity) write() error {
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	return enroll.WriteFile(id.Path(fileMember), append(b, '\n'))
+	return files.WriteFile(id.Path(fileMember), append(b, '\n'))
 }
 
 // SetCertificate replaces the member's certificate. It is used from the next handshake on.
 func (id *Identity) SetCertificate(der []byte) error {
-	if err := enroll.WriteFile(id.Path(enroll.FileCert), pki.EncodeCert(der)); err != nil {
+	if err := files.WriteFile(id.Path(enroll.FileCert), pki.EncodeCert(der)); err != nil {
 		return err
 	}
 	return id.readCredentials()
@@ -158,7 +159,7 @@ func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 	if err := id.write(); err != nil {
 		return err
 	}
-	if err := enroll.WriteFile(id.Path(enroll.FileCA), text); err != nil {
+	if err := files.WriteFile(id.Path(enroll.FileCA), text); err != nil {
 		return err
 	}
 	return id.readCredentials()
@@ -174,7 +175,7 @@ func CheckUnused(dir string) error {
 
 // Create writes the files of a new identity. The file member.json is written last,
 // because it makes the directory a member.
-func (id *Identity) Create(dir string, files map[string][]byte) error {
+func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
 	if err := CheckUnused(dir); err != nil {
 		return err
@@ -183,8 +184,8 @@ func (id *Identity) Create(dir string, files map[string][]byte) error {
 		return fmt.Errorf("make identity: %w", err)
 	}
 	for _, name := range []string{enroll.FileKey, enroll.FileCert, enroll.FileCA, FileSecret, FileFound} {
-		if b, ok := files[name]; ok {
-			if err := enroll.WriteFile(id.Path(name), b); err != nil {
+		if b, ok := contents[name]; ok {
+			if err := files.WriteFile(id.Path(name), b); err != nil {
 				return err
 			}
 		}

@@ -1,7 +1,7 @@
 package datadir
 
 import (
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 
 	"github.com/hashicorp/go-hclog"
@@ -17,7 +17,7 @@ type Offline struct {
 // OpenOffline locks a data directory and opens its stores, like the start of a member. It
 // does not count as a start.
 func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offline, error) {
-	release, err := enroll.LockDir(c.Dir)
+	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 )
 
@@ -18,7 +18,7 @@ func SaveConfig(c *config.Config) error {
 	if c.Text() == "" { // not read from a file
 		return nil
 	}
-	return enroll.WriteFile(c.Path(fileConfig), []byte(c.Text()))
+	return files.WriteFile(c.Path(fileConfig), []byte(c.Text()))
 }
 
 // LoadSavedConfig returns the last valid version of a configuration file that is invalid now. It

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
@@ -23,7 +23,7 @@ var ErrUnusable = errors.New("this data directory must not be used")
 var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; install the version that the other members run, or a newer one")
 
 // ErrForeign reports a data directory that belongs to another user.
-var ErrForeign = enroll.ErrForeign
+var ErrForeign = files.ErrForeign
 
 // fileUnusable contains the reason why a data directory must not be used. Without
 // this file, the member would be restarted again and again. Each start increments the
@@ -36,7 +36,7 @@ func (id *Identity) MarkUnusable(why error) error {
 	if id.dir == "" { // in a simulation
 		return why
 	}
-	return errors.Join(why, enroll.WriteFile(id.Path(fileUnusable), []byte(why.Error()+"\n")))
+	return errors.Join(why, files.WriteFile(id.Path(fileUnusable), []byte(why.Error()+"\n")))
 }
 
 // Marks that limit what a member may do, also after a restart. See package peering.
@@ -49,7 +49,7 @@ const (
 
 // SetMark sets a mark, with its reason.
 func (id *Identity) SetMark(mark, reason string) error {
-	return enroll.WriteFile(id.Path(mark), []byte(reason+"\n"))
+	return files.WriteFile(id.Path(mark), []byte(reason+"\n"))
 }
 
 // Mark returns the reason for a mark, and whether it is set. A mark that cannot be read is set.
@@ -69,7 +69,7 @@ func (id *Identity) ClearMark(mark string) error {
 	if err := os.Remove(id.Path(mark)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("remove mark: %w", err)
 	}
-	return enroll.SyncDir(id.dir)
+	return files.SyncDir(id.dir)
 }
 
 // ClearLimits removes the marks that keep a member from voting. After a recovery, no other member

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/cluster/enroll"
 	"mailraft/cluster/port"
 	"mailraft/fsm/tables"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
@@ -177,7 +177,7 @@ func (a *Addresses) prove(id mail.MemberID, addr, number string) {
 	a.proven[id] = number
 	b, err := json.Marshal(maps.Clone(a.proven))
 	if err == nil {
-		err = enroll.WriteFile(a.id.Path(datadir.FileAddresses), b)
+		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)
 	}
 	if err != nil {
 		a.log.Warn("cannot save the addresses of the other members", "error", err)

@@ -1,7 +1,7 @@
 package recovery
 
 import (
-	"mailraft/cluster/enroll"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 )
@@ -10,7 +10,7 @@ import (
 // reasons that were recorded, or none if the directory was in use. The member must not be
 // running.
 func Reinstate(c config.Config) (reasons []string, err error) {
-	release, err := enroll.LockDir(c.Dir)
+	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}

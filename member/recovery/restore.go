@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"os"
 
-	"mailraft/cluster/enroll"
 	"mailraft/fsm/command"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
@@ -52,7 +52,7 @@ const fileRestoring = "RESTORING"
 // The identity is written last. Until then the data directory belongs to no member,
 // and Restore can be repeated.
 func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r Restoration, err error) {
-	release, err := enroll.LockDir(c.Dir)
+	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return r, err
 	}
@@ -90,7 +90,7 @@ func clearForRestore(c *config.Config) error {
 				return fmt.Errorf("%s exists: a backup can only be restored into an empty data directory", c.Path(name))
 			}
 		}
-		return enroll.WriteFile(c.Path(fileRestoring), nil) // from now on the next restore may delete these directories
+		return files.WriteFile(c.Path(fileRestoring), nil) // from now on the next restore may delete these directories
 	}
 	for _, name := range restoredDirs {
 		if err := os.RemoveAll(c.Path(name)); err != nil {
