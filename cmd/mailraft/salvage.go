@@ -8,7 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/member/salvage"
+	"mailraft/member/recovery"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
@@ -30,16 +30,16 @@ Begin with the directory whose log ends last, because it shows which messages ar
 
 // salvageReport is the JSON output of the command.
 type salvageReport struct {
-	Boundary  string            `json:"boundary,omitempty"` // name; empty if no member could compare the messages
-	LastIndex uint64            `json:"last_index"`         // where the log of the directory ends
-	LastTerm  uint64            `json:"last_term"`
-	LastTime  mail.Time         `json:"last_time"`
-	Sent      int               `json:"sent"`
-	Messages  []salvage.Message `json:"messages"`
+	Boundary  string                     `json:"boundary,omitempty"` // name; empty if no member could compare the messages
+	LastIndex uint64                     `json:"last_index"`         // where the log of the directory ends
+	LastTerm  uint64                     `json:"last_term"`
+	LastTime  mail.Time                  `json:"last_time"`
+	Sent      int                        `json:"sent"`
+	Messages  []recovery.SalvagedMessage `json:"messages"`
 }
 
 func salvageMessages(s *session) error {
-	d, err := salvage.Open(s.Args().First(), newWarningLog(s.Context))
+	d, err := recovery.OpenSalvage(s.Args().First(), newWarningLog(s.Context))
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	return nil
 }
 
-func printStranded(w io.Writer, list []salvage.Message) {
+func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 	t := newTable(w, "queue id\taccepted\tsize\tsender\trecipients\tnote")
 	for _, m := range list {
 		note := ""

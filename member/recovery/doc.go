@@ -1,6 +1,9 @@
-// Package recovery saves a boundary, and brings it back. It writes backups, restores them
-// as a new boundary, and continues a boundary with one member after a majority was lost.
+// Package recovery has all ways to get mail back after a disaster:
 //
-// Only Saver works on a running member. Recover and Restore open the data directory of a
-// member that is not running, and never connect to a member.
+//   - Saver writes a backup, and Restore makes a new boundary from the backup.
+//   - Recover continues a boundary with one member after a majority was lost.
+//   - Reinstate lets a member vote again whose data directory was set back.
+//   - Salvage sends the undelivered messages of a data directory that is out of use to the boundary.
+//
+// Only Saver works on a running member. The others open the data directory of a member that is not running.
 package recovery

@@ -1,4 +1,4 @@
-package salvage
+package recovery
 
 import (
 	"bytes"
@@ -19,16 +19,18 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Directory is a data directory that is out of use.
-type Directory struct {
+// Salvage sends the undelivered messages of a data directory that is out of use to the boundary, if the
+// boundary has never received them. The directory is only read. The boundary decides which messages are
+// accepted, and accepts each message once. So a salvage can be interrupted and repeated.
+type Salvage struct {
 	archive  *datadir.Archive
 	boundary tables.Boundary
 	end      tables.Applied
 	messages map[mail.ID]*tables.Message // undelivered ones
 }
 
-// Message describes an undelivered message.
-type Message struct {
+// SalvagedMessage describes an undelivered message.
+type SalvagedMessage struct {
 	ID         mail.ID   `json:"id"` // in the data directory
 	Accepted   mail.Time `json:"accepted"`
 	Sender     string    `json:"sender"`
@@ -41,8 +43,8 @@ type Message struct {
 	stranded api.StrandedMessage
 }
 
-// Open opens the data directory of a member that is not running.
-func Open(dir string, log hclog.Logger) (*Directory, error) {
+// OpenSalvage opens the data directory of a member that is not running.
+func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	a, err := datadir.OpenArchive(dir, log)
 	if errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("%w; run the command as the owner of %s, or as root", err, dir)
@@ -50,7 +52,7 @@ func Open(dir string, log hclog.Logger) (*Directory, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Directory{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
+	d := &Salvage{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
 	d.boundary, _ = a.State.Boundary()
 	for m := range a.State.AllActive() {
 		if isUndelivered(m) {
@@ -61,10 +63,10 @@ func Open(dir string, log hclog.Logger) (*Directory, error) {
 }
 
 // Close closes the directory.
-func (d *Directory) Close() { d.archive.Close() }
+func (d *Salvage) Close() { d.archive.Close() }
 
 // End returns index, term and time of the last log entry in the directory.
-func (d *Directory) End() (index, term uint64, at mail.Time) {
+func (d *Salvage) End() (index, term uint64, at mail.Time) {
 	return d.end.Index, d.end.Term, d.end.Time
 }
 
@@ -92,17 +94,17 @@ func pendingRecipients(m *tables.Message) (list []int) {
 }
 
 // All returns all undelivered messages, the oldest first. The boundary may have received some.
-func (d *Directory) All() (list []Message) {
+func (d *Salvage) All() (list []SalvagedMessage) {
 	for _, m := range d.messages {
 		list = append(list, d.describe(m, api.StrandedMessage{Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}}))
 	}
-	slices.SortFunc(list, func(a, b Message) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	slices.SortFunc(list, func(a, b SalvagedMessage) int { return bytes.Compare(a.ID[:], b.ID[:]) })
 	return list
 }
 
 // Find returns the messages that the boundary of a running member has never received, and the
 // name of this boundary. Unless it is a dry run, they can be sent afterwards.
-func (d *Directory) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []Message, err error) {
+func (d *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []SalvagedMessage, err error) {
 	order := api.SalvageOrder{Order: o, Boundary: d.boundary.Boundary, Terms: slices.Collect(d.archive.State.Terms()), End: d.end.Index}
 	for _, m := range d.messages {
 		e := api.StrandedEntry{Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}, Root: m.ID.Index()}
@@ -124,13 +126,13 @@ func (d *Directory) Find(ctx context.Context, c *api.Client, o api.Order) (name 
 	return reply.Name, list, nil
 }
 
-func (d *Directory) describe(m *tables.Message, s api.StrandedMessage) Message {
+func (d *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := d.archive.Content == nil
 	if !missing {
 		_, ok := d.archive.Content.Stat(m.Content.ID)
 		missing = !ok
 	}
-	return Message{ID: m.ID, Accepted: m.Accepted, Sender: m.Envelope.ReversePath, Recipients: newEnvelope(m, s.Recipients).Recipients,
+	return SalvagedMessage{ID: m.ID, Accepted: m.Accepted, Sender: m.Envelope.ReversePath, Recipients: newEnvelope(m, s.Recipients).Recipients,
 		Size: m.Content.Size, Missing: missing, stranded: s}
 }
 
@@ -154,7 +156,7 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 
 // Send sends a message to a running member. If the boundary refuses it for good, Refused is
 // set. After an error, the command can be repeated.
-func (d *Directory) Send(ctx context.Context, c *api.Client, m *Message) error {
+func (d *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
 	old := d.messages[m.ID]
 	r, err := d.archive.Content.Open(old.Content.ID)
 	if err != nil {
