@@ -160,7 +160,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/messages/" + ready.String() + "/content", nil, nil, 503, "no peer has"},
 		{"/v1/messages/retry", nil, api.MessageOrder{}, 400, "--all"},
 		{"/v1/messages/remove", query("database", ""), api.MessageOrder{}, 400, "empty"},
-		{"/v1/queues/resume", nil, api.QueueOrder{Keys: []string{""}}, 400, "empty"},
+		{"/v1/queues/resume", nil, api.QueueOrder{Keys: []mail.QueueKey{""}}, 400, "empty"},
 		{"/v1/messages/retry", query("limit", "3"), api.MessageOrder{}, 400, "--all"},
 		{"/v1/messages/retry", query("sender", "x@y"), all, 400, "combined"},
 		{"/v1/messages/burn", nil, all, 404, "burn"},
@@ -169,8 +169,8 @@ func TestErrors(t *testing.T) {
 		{"/v1/track", query("message_id", "x"), nil, 404, "Message-ID"},
 		{"/v1/track", query("message_id", "x", "member", "m9"), nil, 404, "no member"},
 		{"/v1/queues/summary", query("by", "mood"), nil, 400, "mood"},
-		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []string{"DB9"}}, 404, "DB9"},
-		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []string{"x/y"}}, 400, "x/y"},
+		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB9"}}, 404, "DB9"},
+		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"x/y"}}, 400, "x/y"},
 		{"/v1/queues/suspend", nil, api.QueueOrder{}, 400, "--all"},
 		{"/v1/parameters", nil, api.ParameterOrder{}, 400, "NAME=VALUE"},
 		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"x": "1"}}, 404, "x"},
@@ -331,7 +331,7 @@ func TestQueues(t *testing.T) {
 			t.Errorf("by %s: %+v", by, list)
 		}
 	}
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []string{"db1"}, Order: api.Order{Reason: "upgrade", By: "op"}})
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"db1"}, Order: api.Order{Reason: "upgrade", By: "op"}})
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{All: true})
 	list = get[api.List[api.Queue]](t, c, "/v1/queues").Items
 	if len(list) != 2 || list[0].Name != api.AllQueues || !list[1].Suspended || list[1].Reason != "upgrade" || list[1].SuspendedBy != "op" {
@@ -340,7 +340,7 @@ func TestQueues(t *testing.T) {
 	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{All: true}); got.Count != 2 {
 		t.Errorf("resumed: %+v", got)
 	}
-	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{Keys: []string{"DB1"}}); got.Count != 0 || got.Items[0].Action != "skip" {
+	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB1"}}); got.Count != 0 || got.Items[0].Action != "skip" {
 		t.Errorf("resumed twice: %+v", got)
 	}
 }
@@ -647,7 +647,7 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []string{"DB8"}})
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB8"}})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB8"})
 	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that was removed meanwhile
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{All: true})

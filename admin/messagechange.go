@@ -13,6 +13,7 @@ import (
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including
@@ -43,7 +44,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	}
 	limit, _ := api.ParseLimit(r.URL.Query())
 	p.add(skipUnselected(v, selection, op)...)
-	waiting := map[string]bool{} // queues of the messages that are to be delivered now
+	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
 	changed := 0
 	for m := range selection.Messages() {
 		if changed == limit {
@@ -136,7 +137,7 @@ func skipUnselected(v *tables.View, s *view.Selection, op string) (items []api.C
 }
 
 // addQueues adds the queues in which a message waits.
-func addQueues(queues map[string]bool, m *tables.Message) {
+func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 	for i := range m.Recipients {
 		if r := &m.Recipients[i]; r.State == tables.Pending {
 			queues[r.Destination()] = true

@@ -31,10 +31,10 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup}
 	}
 	for sp := range v.Suspensions() {
-		if sp.Key != "" && len(selection.Queues) > 0 && !slices.Contains(selection.Queues, sp.Key) {
+		if sp.Key != mail.EveryQueue && len(selection.Queues) > 0 && !slices.Contains(selection.Queues, sp.Key) {
 			continue
 		}
-		name := cmp.Or(sp.Key, api.AllQueues)
+		name := cmp.Or(string(sp.Key), api.AllQueues)
 		q, ok := queues[name]
 		if !ok {
 			q.QueueGroup = api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
@@ -98,7 +98,7 @@ func groupName(by string, m *tables.Message, r *tables.Recipient, n view.Names, 
 	case "state":
 		return view.StateOf(m, now)
 	case "destination":
-		return r.Destination()
+		return string(r.Destination())
 	case "database":
 		return cmp.Or(r.Database, "(none)")
 	case "sender":
@@ -169,27 +169,27 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 	if op == "retry" {
 		return planQueueRetry(v, order)
 	}
-	suspended := map[string]bool{}
+	suspended := map[mail.QueueKey]bool{}
 	for sp := range v.Suspensions() {
 		suspended[sp.Key] = true
 	}
 	keys := order.Keys
 	switch {
 	case order.All && op == "suspend":
-		keys = []string{""}
+		keys = []mail.QueueKey{mail.EveryQueue}
 	case order.All:
 		keys = slices.Sorted(maps.Keys(suspended))
 	}
 	for _, k := range keys {
 		if !suspended[k] { // the queue of a removed database can still be resumed
-			if k, err = view.QueueName(v, k); err != nil {
+			if k, err = view.QueueName(v, string(k)); err != nil {
 				return p, err
 			}
 		}
-		if k == tables.FailQueue || k == tables.UnroutedQueue {
+		if k == mail.FailQueue || k == mail.UnroutedQueue {
 			return p, api.BadRequestf("the queue %s cannot be suspended", k)
 		}
-		item := api.ChangeItem{Kind: "queue", Name: cmp.Or(k, api.AllQueues), Action: op}
+		item := api.ChangeItem{Kind: "queue", Name: cmp.Or(string(k), api.AllQueues), Action: op}
 		if op == "resume" && !suspended[k] {
 			skipItem(&item, "not suspended")
 		}
@@ -204,11 +204,11 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 // planQueueRetry plans an immediate attempt for all messages in queues that wait for a later one.
 // An unreachable destination is still tried at most once a minute.
 func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
-	waiting := map[string][]mail.ID{}
+	waiting := map[mail.QueueKey][]mail.ID{}
 	for m := range v.Members() {
 		for _, key := range v.Destinations(m.ID) {
 			for w := range v.Due(m.ID, key) {
-				if key != tables.NoticeQueue && w.Next > v.Tables.Applied().Time {
+				if key != mail.NoticeQueue && w.Next > v.Tables.Applied().Time {
 					waiting[key] = append(waiting[key], w.ID)
 				}
 			}
@@ -220,11 +220,11 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 	}
 	for _, k := range keys {
 		if waiting[k] == nil {
-			if k, err = view.QueueName(v, k); err != nil {
+			if k, err = view.QueueName(v, string(k)); err != nil {
 				return p, err
 			}
 		}
-		item := api.ChangeItem{Kind: "queue", Name: k, Action: "retry", To: fmt.Sprintf("%d messages", len(waiting[k]))}
+		item := api.ChangeItem{Kind: "queue", Name: string(k), Action: "retry", To: fmt.Sprintf("%d messages", len(waiting[k]))}
 		if len(waiting[k]) == 0 {
 			skipItem(&item, "no message waits for a later attempt")
 		}
@@ -241,9 +241,9 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 
 // warnSuspended returns a warning for each of the queues that is suspended, because its mail is not
 // delivered although an administrator has asked for it.
-func warnSuspended(v *tables.View, queues ...string) (warnings []string) {
+func warnSuspended(v *tables.View, queues ...mail.QueueKey) (warnings []string) {
 	for _, k := range queues {
-		if view.IsSuspended(v, k) {
+		if v.Settings().IsSuspended(k) {
 			warnings = append(warnings, fmt.Sprintf("the queue %s is suspended, so its mail waits; see: mailraft queue list", k))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -44,7 +45,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 		{"/v1/databases/DB1/activate", api.ActivateOrder{Order: by, Copy: "b"}, []string{`kind=database name=DB1 action=activate from="copy a, activation 1" to="copy b, activation 2`}},
 		{"/v1/leader", api.LeaderOrder{Order: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
 		{"/v1/leader", api.LeaderOrder{Order: by, Member: "m1"}, nil}, // it leads already
-		{"/v1/queues/suspend", api.QueueOrder{Order: by, Keys: []string{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
+		{"/v1/queues/suspend", api.QueueOrder{Order: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
 		{"/v1/directory", api.DirectoryOrder{Order: api.Order{By: "root", DryRun: true}, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
 	} {
 		out.Reset()

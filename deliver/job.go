@@ -41,7 +41,7 @@ type Job struct {
 
 // Destination is where a job is delivered, as resolved when it fell due.
 type Destination struct {
-	Key        string // of the queue: "db/DB1" or "relay/example.org"
+	Key        mail.QueueKey
 	Addr       string // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
 	Database   string // mailbox database; empty for other mail systems
 	Copy       string // copy of the database at Addr

@@ -14,8 +14,8 @@ import (
 
 // addNotices queues a message with pending notices of all kinds.
 func addNotices(w *world, change ...func(*Job)) {
-	w.add(NoticeKey, 0, append(change, func(j *Job) {
-		j.Destination = Destination{Key: NoticeKey}
+	w.add(string(mail.NoticeQueue), 0, append(change, func(j *Job) {
+		j.Destination = Destination{Key: mail.NoticeQueue}
 		j.EnvelopeID = "QQ1"
 		j.Notices = []PendingNotice{
 			{Recipient: Recipient{Index: 0, Address: "a@example.test", Asked: mail.Asked{Notify: mail.NotifySuccess, Original: "rfc822;A@example.org"}}, Event: mail.NotifySuccess,
@@ -33,7 +33,7 @@ func TestPendingNoticesAreSentInOneMessage(t *testing.T) {
 		w.start(t)
 		addNotices(w)
 		rest(time.Second)
-		if w.waiting(NoticeKey) != 0 {
+		if w.waiting(string(mail.NoticeQueue)) != 0 {
 			t.Error("the notices are still pending")
 		}
 		if len(w.texts) != 1 || len(w.reports) != 1 {
@@ -76,12 +76,12 @@ func TestDeliveriesDoNotWaitForNotices(t *testing.T) {
 		if n := w.waiting("DB1"); n != 0 {
 			t.Error("the message was not delivered")
 		}
-		if n := w.waiting(NoticeKey); n != 5 {
+		if n := w.waiting(string(mail.NoticeQueue)); n != 5 {
 			t.Errorf("%d messages have pending notices, want 5", n)
 		}
 		w.set(func() { w.upload = nil })
 		rest(2 * time.Minute)
-		if n := w.waiting(NoticeKey); n != 0 {
+		if n := w.waiting(string(mail.NoticeQueue)); n != 0 {
 			t.Errorf("%d messages have pending notices after they can be stored", n)
 		}
 		if len(w.texts) != 5 {

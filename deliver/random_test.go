@@ -53,7 +53,7 @@ func (c *randomServers) isCalm() bool {
 
 func (c *randomServers) deliver(ctx context.Context, a *Attempt) []RecipientResult {
 	c.mu.Lock()
-	key := a.Destination.Key
+	key := string(a.Destination.Key)
 	if c.running[key]++; c.running[key] > widthMax {
 		c.fail("%d deliveries at once to %s", c.running[key], key)
 	}

@@ -98,7 +98,7 @@ func (w *world) add(key string, n int, change ...func(*Job)) *Job {
 	t := now()
 	j := &Job{
 		ID: mail.NewID(t, w.seq, 0), ReversePath: "sender@example.org", Accepted: t, Expires: t.Add(48 * time.Hour),
-		Destination: Destination{Key: key, Addr: "lmtp://" + key, Database: key, Copy: "c1", Activation: 1},
+		Destination: Destination{Key: mail.QueueKey(key), Addr: "lmtp://" + key, Database: key, Copy: "c1", Activation: 1},
 		Fields:      mail.Fields{MessageID: "<1@example.org>", Subject: "hello"},
 	}
 	for i := range n {
@@ -130,7 +130,7 @@ func (w *world) Due(now mail.Time, room func(Destination) int, taken func(mail.I
 	time.Sleep(w.slow)
 	free := map[string]int{}
 	for _, j := range view {
-		key := j.Destination.Key
+		key := string(j.Destination.Key)
 		if _, ok := free[key]; !ok {
 			free[key] = room(j.Destination)
 		}
@@ -241,7 +241,7 @@ func (w *world) apply(r mail.AttemptResult) {
 
 func (w *world) Deliver(ctx context.Context, a *Attempt) []RecipientResult {
 	w.mu.Lock()
-	w.attempts[a.Destination.Key]++
+	w.attempts[string(a.Destination.Key)]++
 	deliver := w.deliver
 	w.mu.Unlock()
 	return deliver(ctx, a)

@@ -326,7 +326,7 @@ func (s *script) report(a args) string {
 	for _, p := range a.pairs {
 		if i, err := strconv.Atoi(p[0]); err == nil {
 			o := s.outcome(i, p[1])
-			o.Queue = a.get("queue", "")
+			o.Queue = mail.QueueKey(a.get("queue", ""))
 			r.Outcomes = append(r.Outcomes, o)
 		}
 	}
@@ -665,12 +665,12 @@ func (s *script) resubmit(a args) string {
 }
 
 func (s *script) queue(a args) string {
-	return s.apply(command.KindQueue, command.QueueChange{Key: a.word(1), Suspend: a.word(0) == "suspend", Reason: a.get("reason", ""), By: a.get("by", "")})
+	return s.apply(command.KindQueue, command.QueueChange{Key: mail.QueueKey(a.word(1)), Suspend: a.word(0) == "suspend", Reason: a.get("reason", ""), By: a.get("by", "")})
 }
 
 func (s *script) message(a args) string {
 	return s.apply(command.KindMessage, command.MessageChange{Op: a.word(0), IDs: s.idList(a.words[1:]), Reason: a.get("reason", ""), By: a.get("by", ""),
-		Database: a.get("database", ""), To: a.get("to", ""), Queue: a.get("queue", ""), Text: a.get("text", ""),
+		Database: a.get("database", ""), To: a.get("to", ""), Queue: mail.QueueKey(a.get("queue", "")), Text: a.get("text", ""),
 		Recipients: strings.Fields(strings.ReplaceAll(a.get("recipients", ""), ",", " "))})
 }
 

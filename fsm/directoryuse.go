@@ -174,8 +174,8 @@ func countUnchanged(t tables.Tables, lost map[string]*addressCount, changed map[
 // domain has this next hop after the change.
 func isQueuedOnlyFor(t tables.Tables, d directory.Domain, after func(string) (directory.Domain, bool)) bool {
 	if d.NextHop == directory.MX+":" { // each recipient domain has its own queue
-		return hasQueued(t, func(queue string) bool {
-			domain, ok := strings.CutPrefix(queue, "relay/"+d.NextHop)
+		return hasQueued(t, func(queue mail.QueueKey) bool {
+			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
 		})
 	}
@@ -184,12 +184,12 @@ func isQueuedOnlyFor(t tables.Tables, d directory.Domain, after func(string) (di
 			return false
 		}
 	}
-	return hasQueued(t, func(queue string) bool { return queue == "relay/"+d.NextHop })
+	return hasQueued(t, func(queue mail.QueueKey) bool { return queue == mail.QueueRelay.Key(d.NextHop) })
 }
 
 // hasQueued reports whether messages wait in a queue for which match returns true. It needs one seek for
 // each queue, however many messages wait.
-func hasQueued(t tables.Tables, match func(queue string) bool) bool {
+func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	for _, m := range t.Settings().Members {
 		for _, queue := range t.Destinations(m.ID) {
 			if match(queue) {
@@ -208,17 +208,16 @@ func NextHopsInUse(t tables.Tables, addresses []string) (used []string) {
 		if !ok {
 			continue
 		}
-		queues := map[string]bool{}
+		queues := map[mail.QueueKey]bool{}
 		for d := range t.Databases() {
 			for _, c := range d.Copies {
 				if directory.NextHopKey(c.Addr) == h.Key() {
-					queues["db/"+d.Name] = true
+					queues[mail.QueueDatabase.Key(d.Name)] = true
 				}
 			}
 		}
-		if hasQueued(t, func(queue string) bool {
-			hop, ok := strings.CutPrefix(queue, "relay/")
-			return queues[queue] || ok && directory.NextHopKey(hop) == h.Key()
+		if hasQueued(t, func(queue mail.QueueKey) bool {
+			return queues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
 		}) {
 			used = append(used, fmt.Sprintf("next hop %s: mail is queued for it, and would be sent without these settings: %s", address, h.Settings()))
 		}

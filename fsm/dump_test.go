@@ -264,7 +264,7 @@ func (s *script) dumpLost(v *tables.View, _ args) (out string) {
 
 func (s *script) dumpDue(v *tables.View, a args) (out string) {
 	for _, d := range v.Destinations(s.member(a.word(1))) {
-		out += d + ":"
+		out += string(d) + ":"
 		n := 0
 		for w := range v.Due(s.member(a.word(1)), d) {
 			if n++; n <= 10 {

@@ -57,18 +57,18 @@ const membersMax = 100
 func (m *Member) sendDirectly(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.fsm.View()
 	resolved, _ := directory.Resolve(v, []string{to}, true, membersMax)
-	jobs := map[string]*deliver.Attempt{}
+	jobs := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
 	signed := m.sign(text)
 	for _, r := range resolved {
-		key := "relay/" + r.NextHop
+		key := mail.QueueRelay.Key(r.NextHop)
 		switch r.Kind {
 		case directory.Failed:
 			errs = append(errs, fmt.Errorf("%s: %w", r.Address, r.Reply))
 			continue
 		case directory.ToMailbox:
-			key = "db/" + r.Database
+			key = mail.QueueDatabase.Key(r.Database)
 		}
 		if jobs[key] == nil {
 			destination, ok := queue.ResolveDestination(v, key)

@@ -105,7 +105,7 @@ func TestBackup(t *testing.T) {
 	if a, err := s.Ledger.Audit(h.mail()); err != nil || a.Delivered != 12 {
 		t.Errorf("before the queues are resumed: %+v, %v", a, err)
 	}
-	for _, key := range []string{"", "db/DB1"} {
+	for _, key := range []mail.QueueKey{"", "db/DB1"} {
 		h.propose(command.KindQueue, command.QueueChange{Key: key})
 	}
 	h.audit(s.Ledger)

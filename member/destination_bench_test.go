@@ -116,7 +116,7 @@ func (s *benchBoundary) propose(k command.Kind, body any) {
 }
 
 func (s *benchBoundary) suspend(key string, on bool) {
-	s.propose(command.KindQueue, command.QueueChange{Key: key, Suspend: on})
+	s.propose(command.KindQueue, command.QueueChange{Key: mail.QueueKey(key), Suspend: on})
 }
 
 // rate returns how many messages per second are delivered to the live destination,
@@ -168,7 +168,7 @@ func (s *benchBoundary) accept(to string) error {
 // failed.
 func (s *benchBoundary) attempts() (n int) {
 	for _, d := range s.m.deliverer.Status().Destinations {
-		if d.Key == s.bad {
+		if string(d.Key) == s.bad {
 			n += d.Running + d.Failures
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // accept no mail from it, sorted by name. Domains of strangers that accept no mail are left out, unless
 // no DNS resolver answers.
 func (m *Member) describeDeliveries(destinations []deliver.DestinationStatus) []api.Outflow {
-	flows, blind := map[string]api.Outflow{}, !m.resolver.FailingSince().IsZero()
+	flows, blind := map[mail.QueueKey]api.Outflow{}, !m.resolver.FailingSince().IsZero()
 	for _, d := range destinations {
 		queue, ok := view.FlowQueue(d.Key)
 		if !ok {
@@ -58,7 +58,6 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 	defer v.Close()
 	domains, blind := 0, m.resolver.FailingSince()
 	for _, d := range destinations {
-		name := strings.TrimPrefix(d.Key, "relay/")
 		since := d.Refusing
 		if d.Failures > 0 && (since == 0 || d.Since < since) {
 			since = d.Since
@@ -66,13 +65,13 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		if m, ok := v.Message(d.Unassigned.ID); ok && m.Active() {
 			list = append(list, api.Unusable{Name: `a mailbox whose Maildir must be assigned with "mailraft maildir assign --dir DIR NAME ADDRESS"`, Since: d.Unassigned.Since, Error: d.Unassigned.Reply.String()})
 		}
-		lookedUp := strings.HasPrefix(name, directory.MX+":")
+		lookedUp := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
 		switch {
 		case since == 0 || lookedUp && blind.IsZero() || !hasMail(v, m.id.ID, d.Key):
 		case lookedUp:
 			domains++
 		default:
-			list = append(list, api.Unusable{Name: strings.TrimPrefix(name, "db/"), Since: since, Error: d.Reply.String()})
+			list = append(list, api.Unusable{Name: destinationName(d.Key), Since: since, Error: d.Reply.String()})
 		}
 	}
 	if domains >= unfoundMin {
@@ -81,8 +80,16 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 	return list
 }
 
+// destinationName returns the next hop or the database of a queue. Other queues keep their keys.
+func destinationName(key mail.QueueKey) string {
+	if key.Kind() == mail.QueueRelay || key.Kind() == mail.QueueDatabase {
+		return key.Name()
+	}
+	return string(key)
+}
+
 // hasMail reports whether a member has mail for a destination.
-func hasMail(v *tables.View, primary mail.MemberID, key string) bool {
+func hasMail(v *tables.View, primary mail.MemberID, key mail.QueueKey) bool {
 	for range v.Due(primary, key) {
 		return true
 	}

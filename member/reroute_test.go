@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // Mail waits for a mailbox that moves, and for one that is removed by mistake. It arrives
@@ -23,7 +24,7 @@ func TestQueuedMailFollowsDirectory(t *testing.T) {
 	}
 
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, Database: "DB1"}}})
-	h.until("the message waits for the directory", func() bool { r := recipient(); return r.Destination() == tables.UnroutedQueue && r.Attempts > 0 })
+	h.until("the message waits for the directory", func() bool { r := recipient(); return r.Destination() == mail.UnroutedQueue && r.Attempts > 0 })
 	if r := recipient(); r.State != tables.Pending || r.Reply.Permanent() {
 		t.Errorf("the recipient is %s with %v", r.State, r.Reply)
 	}

@@ -23,7 +23,7 @@ type Filter struct {
 	User              *regexp.Regexp // name that the client authenticated with
 	MessageID         string
 	Database, Member  string
-	Queues            []string // see QueueOrder
+	Queues            []mail.QueueKey // see QueueOrder
 	States            []string
 	Older, Newer      time.Duration
 	SizeMin, SizeMax  int64 // SizeMax 0: no limit
@@ -103,7 +103,7 @@ func (f *Filter) setField(name, text string) (err error) {
 	case "database":
 		f.Database = text
 	case "queue":
-		f.Queues = append(f.Queues, text)
+		f.Queues = append(f.Queues, mail.QueueKey(text))
 	case "member":
 		f.Member = text
 	case "state":

@@ -32,9 +32,9 @@ const FlowQueuesMax = 100
 // Outflow is the mail that goes to one destination. The domains that are found by MX records are one
 // destination, relay/mx:.
 type Outflow struct {
-	Queue string  `json:"queue"` // key of the queue, such as db/DB1
-	Rate  float64 `json:"rate"`  // deliveries per second of all members, over the last ten seconds
-	State string  `json:"state"` // up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
+	Queue mail.QueueKey `json:"queue"` // key of the queue, such as db/DB1
+	Rate  float64       `json:"rate"`  // deliveries per second of all members, over the last ten seconds
+	State string        `json:"state"` // up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
 
 	Waiting int    `json:"waiting"`        // messages that wait for the destination
 	Note    string `json:"note,omitempty"` // why they do, or the last reply of its server

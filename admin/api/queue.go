@@ -37,8 +37,8 @@ var QueueAges = []time.Duration{5 * time.Minute, 15 * time.Minute, time.Hour, 4 
 // "relay/NEXTHOP". Suspending "db/NAME" also holds back resubmissions to that database.
 type QueueOrder struct {
 	Order
-	Keys []string `json:"keys,omitempty"`
-	All  bool     `json:"all,omitempty"`
+	Keys []mail.QueueKey `json:"keys,omitempty"`
+	All  bool            `json:"all,omitempty"`
 }
 
 // AllQueues is the name under which a suspension of all queues is listed.

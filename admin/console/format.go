@@ -130,21 +130,21 @@ func percent(share float64) string {
 const smtpPort = "25"
 
 // destination splits the key of a queue into the displayed name and the kind of its destination.
-func destination(queue string) (name, kind string) {
-	kind, name, _ = strings.Cut(queue, "/")
-	switch kind {
-	case "db":
+func destination(queue mail.QueueKey) (name, kind string) {
+	name = queue.Name()
+	switch queue.Kind() {
+	case mail.QueueDatabase:
 		return name, "mailbox database"
-	case "resubmit":
+	case mail.QueueResubmit:
 		return name + ", sent again", "resubmissions"
-	case "relay":
+	case mail.QueueRelay:
 		if name == "mx:" {
 			return "Other domains", "by MX records"
 		}
 		name = strings.TrimPrefix(strings.TrimPrefix(name, "smtp://"), "smtps://")
 		return strings.TrimSuffix(name, ":"+smtpPort), "next hop"
 	}
-	return queue, ""
+	return string(queue), ""
 }
 
 // templateFuncs are the functions of all templates.

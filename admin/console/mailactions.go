@@ -15,8 +15,8 @@ import (
 // planQueue suspends, resumes or retries a queue.
 func (c *Console) planQueue(r *http.Request, form url.Values, m moment, _ bool) (*action, error) {
 	key, op := form.Get("key"), r.PathValue("op")
-	name, _ := destination(key)
-	order := api.QueueOrder{Keys: []string{key}}
+	name, _ := destination(mail.QueueKey(key))
+	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	arguments := quoteShell(key)
 	if key == api.AllQueues {
 		name, order, arguments = "all destinations", api.QueueOrder{All: true}, "--all"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // grouping is a property by which the page groups the waiting messages.
@@ -84,7 +85,8 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 	}
 	for _, q := range queues {
 		l := queueLine{Queue: q, OldestAge: m.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: "ok"}
-		l.Title, l.Kind = destination(q.Name)
+		queue := mail.QueueKey(q.Name)
+		l.Title, l.Kind = destination(queue)
 		key := url.Values{"key": {q.Name}}.Encode()
 		l.Link = "/messages?" + url.Values{"queue": {q.Name}}.Encode()
 		l.Retry, l.Suspend, l.Resume = "/queues/retry?"+key, "/queues/suspend?"+key, "/queues/resume?"+key
@@ -92,7 +94,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Title, l.Kind, l.Link = "All queues", "", "/messages?state=pending"
 		}
 		for _, u := range m.Status.Member.Unusable {
-			if q.Name == "db/"+u.Name || q.Name == "relay/"+u.Name || q.Name == u.Name {
+			if queue == mail.QueueDatabase.Key(u.Name) || queue == mail.QueueRelay.Key(u.Name) || q.Name == u.Name {
 				l.Since = m.Age(u.Since)
 			}
 		}
@@ -104,7 +106,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Mark = "no"
 		case q.Suspended, q.Deferred > 0 && q.Deferred >= q.Recipients:
 			l.Mark = "warn"
-		case strings.HasPrefix(q.Name, "resubmit/"):
+		case queue.Kind() == mail.QueueResubmit:
 			l.Mark = "again"
 		}
 		list = append(list, l)

@@ -6,6 +6,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -104,7 +105,7 @@ func useOtherCopy(d *api.Database) []api.Action {
 
 // isSuspended reports whether the queue of a database is suspended.
 func (j *judgement) isSuspended(d *api.Database) bool {
-	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key == "" || s.Key == "db/"+d.Name })
+	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(mail.QueueDatabase.Key(d.Name)) })
 }
 
 // judgeCopies reports copies that are dead, and those to which a failover would send too much mail.

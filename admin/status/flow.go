@@ -4,18 +4,17 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // describeFlow adds up the mail that the members report. waiting has the number of
 // waiting messages by destination.
-func describeFlow(v *tables.View, st *api.Status, waiting map[string]int) api.Flow {
+func describeFlow(v *tables.View, st *api.Status, waiting map[mail.QueueKey]int) api.Flow {
 	flow := api.Flow{In: []api.Inflow{}, Out: []api.Outflow{}}
-	out := map[string]api.Outflow{}
+	out := map[mail.QueueKey]api.Outflow{}
 	for queue, messages := range waiting {
 		out[queue] = api.Outflow{Queue: queue, Waiting: messages}
 	}
@@ -69,13 +68,13 @@ func addOutflows(a, b api.Outflow) api.Outflow {
 
 // judgeOutflow returns the state of a destination, and the reason or a remark.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state, note string) {
-	database, resubmitted := strings.CutPrefix(f.Queue, "resubmit/")
-	i := slices.IndexFunc(st.Databases, func(d api.Database) bool { return "db/"+d.Name == f.Queue || resubmitted && d.Name == database })
+	resubmitted := f.Queue.Kind() == mail.QueueResubmit
+	i := slices.IndexFunc(st.Databases, func(d api.Database) bool { return d.Name == f.Queue.Database() })
 	request := slices.IndexFunc(st.Requests.Items, func(r api.Request) bool {
 		return i >= 0 && r.Database == st.Databases[i].Name && (resubmitted || r.ID == st.Databases[i].Request)
 	})
 	switch {
-	case view.IsSuspended(v, f.Queue):
+	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
 	case st.Member.Leader == 0:
 		return api.FlowWaits, ""
@@ -109,7 +108,7 @@ func activeCopyError(d *api.Database) string {
 // then those with the most deliveries.
 func limitOutflows(list []api.Outflow) []api.Outflow {
 	rank := func(f api.Outflow) int {
-		if strings.HasPrefix(f.Queue, "relay/") {
+		if f.Queue.Kind() == mail.QueueRelay {
 			return 1
 		}
 		return 0

@@ -69,7 +69,7 @@ func TestFlowOfMembers(t *testing.T) {
 func TestFlowIsLimitedToImportantDestinations(t *testing.T) {
 	list := []api.Outflow{{Queue: "db/DB1"}, {Queue: "resubmit/DB1"}}
 	for i := range 2 * api.FlowQueuesMax {
-		list = append(list, api.Outflow{Queue: fmt.Sprintf("relay/smtp://host%03d", i), Rate: float64(i)})
+		list = append(list, api.Outflow{Queue: mail.QueueRelay.Key(fmt.Sprintf("smtp://host%03d", i)), Rate: float64(i)})
 	}
 	got := limitOutflows(list)
 	if len(got) != api.FlowQueuesMax || got[0].Queue != "db/DB1" || got[1].Rate != api.FlowQueuesMax+2 || got[len(got)-1].Queue != "resubmit/DB1" {

@@ -160,8 +160,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 		return no(since, text)
 	}
 	isDelayed := func(f api.Outflow) bool {
-		_, name, _ := strings.Cut(f.Queue, "/")
-		return f.State != api.FlowUp && f.State != api.FlowAgain && !slices.Contains(databases, name)
+		return f.State != api.FlowUp && f.State != api.FlowAgain && !slices.Contains(databases, f.Queue.Name())
 	}
 	if !slices.ContainsFunc(j.st.Flow.Out, isDelayed) {
 		text += " All other mail is delivered."
@@ -209,9 +208,9 @@ func (j *judgement) judgeSuspensions() {
 	oldest := slices.MinFunc(j.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
 	var queues, databases []string
 	for _, s := range j.suspensions {
-		queues = append(queues, cmp.Or(s.Key, api.AllQueues))
-		if name, ok := strings.CutPrefix(s.Key, "db/"); ok {
-			databases = append(databases, name)
+		queues = append(queues, cmp.Or(string(s.Key), api.AllQueues))
+		if s.Key.Kind() == mail.QueueDatabase {
+			databases = append(databases, s.Key.Name())
 		}
 	}
 	names := strings.Join(queues, " ")

@@ -257,7 +257,7 @@ func (g gauges) sendDestinations(st *api.Status) {
 	g.set(descQueuesSuspended, float64(len(st.Suspensions)))
 	for _, f := range st.Flow.Out {
 		accepts := f.State != api.FlowDown && f.State != api.FlowSlow || f.Rate > 0
-		g.set(descDestinationDown, boolValue(!accepts), f.Queue)
+		g.set(descDestinationDown, boolValue(!accepts), string(f.Queue))
 	}
 }
 

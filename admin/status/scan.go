@@ -100,8 +100,8 @@ type queueScan struct {
 	overdue map[string]int // messages whose delivery should have been attempted long ago, by database
 	now     mail.Time
 	total   api.QueueTotals
-	lost    int            // messages whose content no member has
-	waiting map[string]int // messages by destination, see view.FlowQueue
+	lost    int                   // messages whose content no member has
+	waiting map[mail.QueueKey]int // messages by destination, see view.FlowQueue
 
 	quorumSince mail.Time // when the quorum returned after the last outage; zero: long ago
 }
@@ -117,7 +117,7 @@ type queueSum struct {
 
 func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	b, _ := v.Boundary()
-	q := &queueScan{sums: map[queueLabels]*queueSum{}, overdue: map[string]int{}, waiting: map[string]int{}, now: v.Tables.Applied().Time, quorumSince: b.HoldSince}
+	q := &queueScan{sums: map[queueLabels]*queueSum{}, overdue: map[string]int{}, waiting: map[mail.QueueKey]int{}, now: v.Tables.Applied().Time, quorumSince: b.HoldSince}
 	q.addMessages(v, messagesMax)
 	q.lost = countLostMessages(v, messagesMax)
 	if q.total.Truncated {
@@ -260,7 +260,7 @@ func (q *queueScan) countWaiting() map[string]int {
 }
 
 func (q *queueScan) addToDestinations(m *tables.Message) {
-	counted := map[string]bool{}
+	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		if name, ok := view.FlowQueue(r.Destination()); ok && r.State == tables.Pending && !counted[name] {

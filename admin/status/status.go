@@ -75,7 +75,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.Members = view.Members(v, st.Member)
 	suspensions := slices.Collect(v.Suspensions())
 	for _, s := range suspensions {
-		st.Suspensions = append(st.Suspensions, cmp.Or(s.Key, api.AllQueues))
+		st.Suspensions = append(st.Suspensions, cmp.Or(string(s.Key), api.AllQueues))
 	}
 	st.Databases = databases
 	st.Requests = summarizeRequests(v, n, as.Time)

@@ -91,7 +91,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		d.Recipients = append(d.Recipients, api.Recipient{
-			Address: r.Address, Original: r.Original, Via: r.Via, Destination: r.Destination(),
+			Address: r.Address, Original: r.Original, Via: r.Via, Destination: string(r.Destination()),
 			State: r.State.String(), Attempts: r.Attempts, NextAttempt: r.Next, Done: r.Done,
 			Reply: r.Reply, Remote: r.Remote, Copy: r.Copy, Activation: r.Activation,
 			Notify: m.Asked(r).Notify.String(), ORCPT: m.Asked(r).Original, To: describeRedirect(m, r),
@@ -107,7 +107,7 @@ func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 		return ""
 	}
 	to := &m.Recipients[r.To-1]
-	return to.Address + " in " + to.Destination()
+	return to.Address + " in " + string(to.Destination())
 }
 
 // Events returns the history of a message.

@@ -9,48 +9,40 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // QueueName returns the full name of a queue, such as "db/DB1". A database stands for the queue of its
 // new mail, and a next hop for the queue of the mail that is relayed to it. The empty name stands for all
 // queues.
-func QueueName(v *tables.View, name string) (string, error) {
-	kind, database, ok := strings.Cut(name, "/")
+func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
+	key := mail.QueueKey(name)
 	switch {
-	case name == "", name == tables.UnroutedQueue, name == tables.FailQueue, strings.HasPrefix(name, "relay/"):
-		return name, nil
+	case key == mail.EveryQueue, key == mail.UnroutedQueue, key == mail.FailQueue, key.Kind() == mail.QueueRelay:
+		return key, nil
 	case strings.Contains(name, "://"), strings.HasPrefix(name, directory.MX+":"):
-		return "relay/" + name, nil
-	case !ok:
-		kind, database = "db", name
-	case kind != "db" && kind != "resubmit":
+		return mail.QueueRelay.Key(name), nil
+	case !strings.Contains(name, "/"):
+		key = mail.QueueDatabase.Key(name)
+	case key.Kind() != mail.QueueDatabase && key.Kind() != mail.QueueResubmit:
 		return "", api.BadRequestf("queue %q: want db/NAME, resubmit/NAME or relay/NEXTHOP, as queue list shows it", name)
 	}
-	d, ok := v.Database(database)
+	d, ok := v.Database(key.Name())
 	if !ok {
-		return "", api.NotFoundf("there is no database %q", database)
+		return "", api.NotFoundf("there is no database %q", key.Name())
 	}
-	return kind + "/" + d.Name, nil
-}
-
-// IsSuspended reports whether the delivery of the mail in a queue is suspended. Suspending "db/NAME"
-// also suspends "resubmit/NAME".
-func IsSuspended(v *tables.View, queue string) bool {
-	return slices.ContainsFunc(v.Settings().Stopped, func(stopped string) bool {
-		database, ok := strings.CutPrefix(stopped, "db/")
-		return stopped == "" || stopped == queue || ok && queue == "resubmit/"+database
-	})
+	return key.Kind().Key(d.Name), nil
 }
 
 // FlowQueue returns the name under which an api.Flow shows a queue. All domains that are found by MX
 // records have the same name. It returns false for a queue that leads to no server, such as that of
 // notices.
-func FlowQueue(queue string) (name string, ok bool) {
-	const byMX = "relay/" + directory.MX + ":"
-	if strings.HasPrefix(queue, byMX) {
-		return byMX, true
+func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
+	const byMX = directory.MX + ":"
+	if strings.HasPrefix(queue.NextHop(), byMX) {
+		return mail.QueueRelay.Key(byMX), true
 	}
-	return queue, strings.Contains(queue, "/")
+	return queue, queue.Kind() != ""
 }
 
 var (

@@ -48,9 +48,9 @@ func NewSelection(v *tables.View, f api.Filter) (*Selection, error) {
 // checkNames returns an error if the filter names an unknown queue, database or member. Otherwise a
 // misspelled name would select nothing, which looks as if there was no mail.
 func (s *Selection) checkNames() (err error) {
-	queues := make([]string, len(s.Queues))
+	queues := make([]mail.QueueKey, len(s.Queues))
 	for i, name := range s.Queues {
-		if queues[i], err = QueueName(s.view, name); err != nil {
+		if queues[i], err = QueueName(s.view, string(name)); err != nil {
 			return err
 		}
 	}

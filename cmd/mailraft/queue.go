@@ -116,7 +116,11 @@ func queueChange(op, usage string) *cli.Command {
 			if err := s.checkSelection(len(keys) > 0); err != nil {
 				return err
 			}
-			return s.sendChange(apiPath("queues", op), nil, api.QueueOrder{Order: s.newOrder(), Keys: keys, All: s.Bool("all")})
+			order := api.QueueOrder{Order: s.newOrder(), All: s.Bool("all")}
+			for _, key := range keys {
+				order.Keys = append(order.Keys, mail.QueueKey(key))
+			}
+			return s.sendChange(apiPath("queues", op), nil, order)
 		}),
 	}
 }

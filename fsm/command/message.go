@@ -95,10 +95,10 @@ type Limit struct {
 
 // QueueChange suspends or resumes delivery to one destination, or to all.
 type QueueChange struct {
-	Key     string `cbor:"1,keyasint"` // "db/DB1", "relay/…", or "" for all
-	Suspend bool   `cbor:"2,keyasint,omitempty"`
-	Reason  string `cbor:"3,keyasint,omitempty"`
-	By      string `cbor:"4,keyasint,omitempty"`
+	Key     mail.QueueKey `cbor:"1,keyasint"` // or mail.EveryQueue
+	Suspend bool          `cbor:"2,keyasint,omitempty"`
+	Reason  string        `cbor:"3,keyasint,omitempty"`
+	By      string        `cbor:"4,keyasint,omitempty"`
 }
 
 // MessageChange is an operator's change to queued messages.
@@ -113,7 +113,7 @@ type MessageChange struct {
 	To       string `cbor:"6,keyasint,omitempty"`
 	// Queue limits retry to the recipients that wait for this destination. Empty: all
 	// recipients.
-	Queue string `cbor:"7,keyasint,omitempty"`
+	Queue mail.QueueKey `cbor:"7,keyasint,omitempty"`
 	// Text is for the sender of a bounced message. It needs format 2.
 	Text string `cbor:"8,keyasint,omitempty"`
 	// Recipients limits redirect to the recipients with these addresses. Empty: all

@@ -129,8 +129,8 @@ func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) c
 	}
 	t.DeleteDatabase(d.Name)
 	// A suspended queue must not suspend a later database of this name.
-	for _, queue := range []string{"db/", "resubmit/"} {
-		t.DeleteSuspension(queue + d.Name)
+	for _, queue := range mail.DatabaseQueues(d.Name) {
+		t.DeleteSuspension(queue)
 	}
 	t.PutHealth(d.Name, nil)
 	addHistory(t, d, tables.HistoryEvent{Kind: tables.HistoryRemove, By: c.By, Reason: c.Reason})
@@ -158,12 +158,12 @@ func findDatabaseUser(t *tables.Tx, name string) string {
 // Groups that are still being expanded do not count: their members are mailboxes, and
 // findDatabaseUser finds those.
 func hasQueuedMail(t *tables.Tx, name string) bool {
-	if t.HasParked("db/"+name) || t.HasParked("resubmit/"+name) {
-		return true
-	}
-	for m := range t.Members() {
-		for _, queue := range []string{"db/", "resubmit/"} {
-			for range t.Due(m.ID, queue+name) {
+	for _, queue := range mail.DatabaseQueues(name) {
+		if t.HasParked(queue) {
+			return true
+		}
+		for m := range t.Members() {
+			for range t.Due(m.ID, queue) {
 				return true
 			}
 		}

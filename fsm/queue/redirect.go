@@ -91,7 +91,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		r.State, r.Done, r.Next, r.Owes = tables.Redirected, t.Now(), 0, 0
 		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), describeOrder(c))
 		if len(from) <= 20 {
-			e.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: r.Address, Text: to.Address + " in " + to.Destination()})
+			e.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: r.Address, Text: to.Address + " in " + string(to.Destination())})
 		}
 	}
 	return true

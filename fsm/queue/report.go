@@ -137,7 +137,7 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 // one. Without a destination, no copy was tried.
 func isOutdated(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.Database(database)
-	return database != "" && ok && o.Queue != tables.UnroutedQueue && o.Activation < d.Activation
+	return database != "" && ok && o.Queue != mail.UnroutedQueue && o.Activation < d.Activation
 }
 
 // applyDelivery records a successful delivery, even if the recipient had failed or was

@@ -56,7 +56,7 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 	if !moved {
 		return false
 	}
-	text := to.Destination() + ", because the directory has changed"
+	text := string(to.Destination()) + ", because the directory has changed"
 	if to.Unrouted {
 		text = "waits, because the directory has no destination for it any more"
 	}

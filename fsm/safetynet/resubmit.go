@@ -111,8 +111,8 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 // not without end, because the cursor only moves forward.
 func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
 	for _, m := range t.Settings().Members {
-		for _, queue := range []string{"db/", "resubmit/"} {
-			base := tables.Tab(tables.TabDue).Mem(m.ID).Str(queue + database)
+		for _, queue := range mail.DatabaseQueues(database) {
+			base := tables.Tab(tables.TabDue).Mem(m.ID).Queue(queue)
 			from := slices.Clone(base).Time(t.Now() + 1)
 			if bytes.Compare(cursor, from) >= 0 {
 				from = tables.KeyAfter(cursor)

@@ -12,13 +12,10 @@ import (
 
 // Senders can ask for a DSN about a success (RFC 3461 §5.2), and are told about
 // delays. The log entry that makes such a report due also puts the message into
-// NoticeQueue, whatever other queues it is in, and its owner writes the report. The
+// mail.NoticeQueue, whatever other queues it is in, and its owner writes the report. The
 // entry that stores the report removes the message from that queue, or is refused.
 // So no delivery waits for a report, and reports are neither lost nor sent twice
 // when the owner changes.
-
-// NoticeQueue is the destination of messages whose senders must be sent a DSN.
-const NoticeQueue = "notice"
 
 // Waiting is a message that waits for its next attempt.
 type Waiting struct {
@@ -28,16 +25,16 @@ type Waiting struct {
 
 // Destinations returns the destinations for which messages of a primary server wait,
 // sorted. It costs one seek for each, however many messages wait.
-func (t Tables) Destinations(primary mail.MemberID) []string {
+func (t Tables) Destinations(primary mail.MemberID) []mail.QueueKey {
 	return Starts(nil).Destinations(t, primary)
 }
 
 // Destinations is like Tables.Destinations, but also returns the destinations in s,
 // for which no message may wait any more.
-func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []string) {
+func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []mail.QueueKey) {
 	base := Tab(TabDue).Mem(primary)
 	known := slices.Sorted(maps.Keys(s))
-	for low := base; ; low = slices.Clone(base).Str(all[len(all)-1]).End() {
+	for low := base; ; low = slices.Clone(base).Queue(all[len(all)-1]).End() {
 		high := base.End()
 		if len(known) > 0 {
 			high = Key(known[0])
@@ -49,7 +46,7 @@ func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []string) {
 			}
 			next, known = strings.TrimSuffix(known[0][len(base):], "\x00"), known[1:]
 		}
-		all = append(all, next)
+		all = append(all, mail.QueueKey(next))
 	}
 }
 
@@ -65,17 +62,17 @@ func (t Tables) firstDestination(base, low, high Key) string {
 
 // Due iterates over the messages of a primary server that wait for a destination, by
 // time of the next attempt.
-func (t Tables) Due(primary mail.MemberID, destination string) iter.Seq[Waiting] {
+func (t Tables) Due(primary mail.MemberID, destination mail.QueueKey) iter.Seq[Waiting] {
 	return Starts(nil).Due(t, primary, destination, 0)
 }
 
 // Due is like Tables.Due, but skips the part of the queue that is known to be empty.
-func (s Starts) Due(t Tables, primary mail.MemberID, destination string, now mail.Time) iter.Seq[Waiting] {
-	if destination == NoticeQueue {
+func (s Starts) Due(t Tables, primary mail.MemberID, destination mail.QueueKey, now mail.Time) iter.Seq[Waiting] {
+	if destination == mail.NoticeQueue {
 		s = nil // its keys have no time
 	}
 	return func(yield func(Waiting) bool) {
-		base := Tab(TabDue).Mem(primary).Str(destination)
+		base := Tab(TabDue).Mem(primary).Queue(destination)
 		for k := range s.Scan(t, base, now) {
 			if !yield(Waiting{ID: LastID(k), Next: timeAt(k, len(base))}) {
 				return

@@ -85,6 +85,9 @@ func (k Key) Time(t mail.Time) Key { return k.U64(uint64(t)) }
 
 func (k Key) Str(s string) Key { return append(append(k, s...), 0) }
 
+// Queue appends the key of a queue, as Str does.
+func (k Key) Queue(q mail.QueueKey) Key { return k.Str(string(q)) }
+
 func (k Key) Text(s string) Key { return append(k, s...) }
 
 func (k Key) Byte(b byte) Key { return append(k, b) }

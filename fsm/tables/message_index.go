@@ -46,7 +46,7 @@ func (m *Message) Indexes() []Key {
 		ks = append(ks, Tab(TabMessageID).U64(MessageIDHash(m.Fields.MessageID)).Id(m.ID))
 	}
 	if m.NeedsNotice() && !m.HeldBy(HoldPoison) {
-		ks = append(ks, Tab(TabDue).Mem(m.Primary).Str(NoticeQueue).Time(0).Id(m.ID))
+		ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(mail.NoticeQueue).Time(0).Id(m.ID))
 	}
 	if m.Request != 0 {
 		ks = append(ks, Tab(TabOrigin).Id(m.Origin).Id(m.ID))
@@ -70,7 +70,7 @@ func (m *Message) Indexes() []Key {
 // only HoldPoison stops it.
 func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Hold != nil || m.ownerLacksContent()
-	next := map[string]mail.Time{}
+	next := map[mail.QueueKey]mail.Time{}
 	var ks []Key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -79,7 +79,7 @@ func (m *Message) dueKeys() []Key {
 		}
 		d := r.Destination()
 		if m.HeldBy(HoldPoison) || parked && !r.Returned {
-			ks = append(ks, Tab(tabParked).Str(d).Id(m.ID))
+			ks = append(ks, Tab(tabParked).Queue(d).Id(m.ID))
 			continue
 		}
 		if t, ok := next[d]; !ok || r.Next < t {
@@ -89,7 +89,7 @@ func (m *Message) dueKeys() []Key {
 	for i := range m.Recipients { // not over the map, because the order must be the same on all members
 		d := m.Recipients[i].Destination()
 		if t, ok := next[d]; ok {
-			ks = append(ks, Tab(TabDue).Mem(m.Primary).Str(d).Time(t).Id(m.ID))
+			ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(d).Time(t).Id(m.ID))
 			delete(next, d)
 		}
 	}

@@ -139,7 +139,7 @@ func (t Tables) Expanding() iter.Seq[mail.ID] { return t.Ids(Tab(tabExpand)) }
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.Ids(Tab(tabChild).Id(parent)) }
 
 // HasParked reports whether messages for the destination must not be attempted now.
-func (t Tables) HasParked(destination string) bool { return t.Any(Tab(tabParked).Str(destination)) }
+func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
 // NeedsProtection reports whether an active message needs Protect: it has no shadow server,
 // too few copies, or an owner that is down.

@@ -2,7 +2,6 @@ package tables
 
 import (
 	"slices"
-	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -80,48 +79,34 @@ func (r *Recipient) Held() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.Gone
 }
 
-// UnroutedQueue is the destination of recipients that have none in the directory any
-// more. They wait until it has one again, or until the message expires.
-const UnroutedQueue = "unrouted"
-
-// FailQueue is the destination of recipients that are being returned to the sender: an
-// address that did not resolve, or a recipient that an operator has bounced.
-const FailQueue = "fail"
-
-// Destination returns the queue in which the recipient waits: "db/NAME" for a
-// mailbox, "resubmit/NAME" for one of a resubmission, "relay/NEXTHOP", UnroutedQueue
-// or FailQueue.
-func (r *Recipient) Destination() string {
+// Destination returns the queue in which the recipient waits.
+func (r *Recipient) Destination() mail.QueueKey {
 	switch {
 	case r.Returned && r.State == Pending:
-		return FailQueue
+		return mail.FailQueue
 	case r.Unrouted && r.State == Pending:
-		return UnroutedQueue
+		return mail.UnroutedQueue
 	case r.Database != "" && r.Resubmitted:
-		return "resubmit/" + r.Database
+		return mail.QueueResubmit.Key(r.Database)
 	case r.Database != "":
-		return "db/" + r.Database
+		return mail.QueueDatabase.Key(r.Database)
 	case r.NextHop != "":
-		return "relay/" + r.NextHop
+		return mail.QueueRelay.Key(r.NextHop)
 	default:
-		return FailQueue
+		return mail.FailQueue
 	}
 }
 
-// Unrouted reports whether a recipient waits in UnroutedQueue.
+// Unrouted reports whether a recipient waits in mail.UnroutedQueue.
 func (m *Message) Unrouted() bool {
-	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Destination() == UnroutedQueue })
+	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Destination() == mail.UnroutedQueue })
 }
 
 // SetDestination sets the database or next hop to that of a queue, as Destination names
 // it. It ignores queues without a database or next hop.
-func (r *Recipient) SetDestination(queue string) {
-	kind, name, _ := strings.Cut(queue, "/")
-	switch kind {
-	case "db", "resubmit":
-		r.Database, r.NextHop = name, ""
-	case "relay":
-		r.Database, r.NextHop = "", name
+func (r *Recipient) SetDestination(queue mail.QueueKey) {
+	if queue.Kind() != "" {
+		r.Database, r.NextHop = queue.Database(), queue.NextHop()
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 type Settings struct {
 	Params   params.Params
 	Boundary Boundary
-	Members  []Member // by id
-	Stopped  []string // suspended destinations; "" means all
+	Members  []Member        // by id
+	Stopped  []mail.QueueKey // suspended queues, or mail.EveryQueue
 	Names    directoryCache
 }
 
@@ -41,6 +41,11 @@ func (s *Settings) Member(id mail.MemberID) *Member {
 		return nil
 	}
 	return &s.Members[i]
+}
+
+// IsSuspended reports whether the delivery of the mail in a queue is suspended.
+func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
+	return slices.ContainsFunc(s.Stopped, func(stopped mail.QueueKey) bool { return stopped.Covers(queue) })
 }
 
 // Voter reports whether the member has a vote.
@@ -101,21 +106,21 @@ func (t *Tx) DeleteParam(name string) { t.Delete(Tab(tabParam).Text(name)) }
 
 // Suspension is an operator's order not to deliver to a destination.
 type Suspension struct {
-	Key    string    `cbor:"1,keyasint" json:"destination"` // "" means all destinations
-	Reason string    `cbor:"2,keyasint,omitempty" json:"reason"`
-	By     string    `cbor:"3,keyasint,omitempty" json:"by"`
-	At     mail.Time `cbor:"4,keyasint" json:"at"`
+	Key    mail.QueueKey `cbor:"1,keyasint" json:"destination"` // "" means all destinations
+	Reason string        `cbor:"2,keyasint,omitempty" json:"reason"`
+	By     string        `cbor:"3,keyasint,omitempty" json:"by"`
+	At     mail.Time     `cbor:"4,keyasint" json:"at"`
 }
 
 // Suspensions iterates over the suspended destinations.
 func (t Tables) Suspensions() iter.Seq[Suspension] { return Rows[Suspension](t, Tab(tabQueueStop)) }
 
 // PutSuspension suspends a destination.
-func (t *Tx) PutSuspension(s Suspension) { t.Put(Tab(tabQueueStop).Text(s.Key), s) }
+func (t *Tx) PutSuspension(s Suspension) { t.Put(Tab(tabQueueStop).Text(string(s.Key)), s) }
 
 // DeleteSuspension resumes a destination. It returns false if that was not suspended.
-func (t *Tx) DeleteSuspension(destination string) bool {
-	k := Tab(tabQueueStop).Text(destination)
+func (t *Tx) DeleteSuspension(destination mail.QueueKey) bool {
+	k := Tab(tabQueueStop).Text(string(destination))
 	found := t.Has(k)
 	if found {
 		t.Delete(k)

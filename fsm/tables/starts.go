@@ -60,12 +60,12 @@ func (t Tables) First(table byte) (at mail.Time, ok bool) {
 	return 0, false
 }
 
-// isEarly reports whether an index key has a time before now. Keys in NoticeQueue do
+// isEarly reports whether an index key has a time before now. Keys in mail.NoticeQueue do
 // not count, because they have no time.
 func isEarly(k Key, now mail.Time) bool {
 	switch k[1] {
 	case TabDue:
-		return timeAt(k, len(k)-len(mail.ID{})-8) < now && !bytes.HasPrefix(k[10:], []byte(NoticeQueue+"\x00"))
+		return timeAt(k, len(k)-len(mail.ID{})-8) < now && !bytes.HasPrefix(k[10:], []byte(mail.NoticeQueue+"\x00"))
 	case TabExpiry, TabSubmitted, TabRequestEnded:
 		return timeAt(k, 2) < now
 	}

@@ -49,7 +49,7 @@ type Outcome struct {
 	Uncertain bool `cbor:"12,keyasint,omitempty"`
 	// Queue is the destination of the attempt, such as "db/DB1". The recipient may have got
 	// another destination since the attempt began.
-	Queue string `cbor:"13,keyasint,omitempty"`
+	Queue QueueKey `cbor:"13,keyasint,omitempty"`
 	// Missing means that the mailbox was searched for the message before this delivery, and did not have it.
 	Missing bool `cbor:"14,keyasint,omitempty"`
 }

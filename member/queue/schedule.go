@@ -2,7 +2,6 @@ package queue
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/deliver"
@@ -19,7 +18,7 @@ import (
 type Schedule struct {
 	self   mail.MemberID
 	state  *fsm.FSM
-	last   string // destination at which the last call of Due reached its limit
+	last   mail.QueueKey // destination at which the last call of Due reached its limit
 	starts tables.Starts
 	early  int64 // result of fsm.Early when starts was last emptied
 	moved  func([]mail.ID)
@@ -62,15 +61,15 @@ func (d *Schedule) Due(now mail.Time, room func(deliver.Destination) int, taken 
 	}
 	q := dueQuery{v: v, starts: d.starts, since: d.since, stateTime: stateTime, self: d.self, now: now, taken: taken, params: v.Params()}
 	q.retry = q.params.Schedule()
-	stopped := v.Settings().Stopped
-	keys := []string{deliver.NoticeKey} // reports to senders are sent even if all delivery is suspended
-	if !slices.Contains(stopped, "") {
+	settings := v.Settings()
+	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
+	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
 		keys = rotateDestinations(d.starts.Destinations(v.Tables, d.self), d.last)
 	}
 	d.last = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
-		if !ok || isSuspended(stopped, to) {
+		if !ok || settings.IsSuspended(key) {
 			continue
 		}
 		if q.collectJobs(to, min(room(to), limit-len(q.jobs))); len(q.jobs) >= limit {
@@ -86,9 +85,9 @@ func (d *Schedule) Due(now mail.Time, room func(deliver.Destination) int, taken 
 
 // rotateDestinations returns the sorted keys, beginning after last. Keys of
 // resubmitted messages stay at the end.
-func rotateDestinations(keys []string, last string) []string {
+func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
 	end := len(keys) // of the keys that take turns
-	if i := slices.IndexFunc(keys, func(k string) bool { return strings.HasPrefix(k, "resubmit/") }); i >= 0 {
+	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
 		end = i
 	}
 	n, found := slices.BinarySearch(keys[:end], last)
@@ -106,37 +105,21 @@ func (d *Schedule) Current(to deliver.Destination) bool {
 	return ok && now == to
 }
 
-// isSuspended reports whether delivery to a destination is suspended. Suspending a
-// database also suspends the messages resubmitted to it.
-func isSuspended(stopped []string, to deliver.Destination) bool {
-	return slices.ContainsFunc(stopped, func(key string) bool {
-		return key == to.Key || to.Yields && key == "db/"+to.Database
-	})
-}
-
 // ResolveDestination returns where mail with the given queue key is delivered now. It
 // returns false if there is no such place, for example because the database has no
 // active copy; then the mail stays queued until an administrator changes that.
 // Resubmitted messages go where new mail for their database goes.
-func ResolveDestination(v *tables.View, key string) (deliver.Destination, bool) {
-	to := deliver.Destination{Key: key}
-	name, ok := strings.CutPrefix(key, "db/")
-	if !ok {
-		name, to.Yields = strings.CutPrefix(key, "resubmit/")
-	}
-	if ok || to.Yields {
-		d, ok := v.Database(name)
-		if !ok || d.ActiveCopy() == nil {
-			return to, false
-		}
-		to.Addr, to.Database, to.Copy, to.Activation = d.ActiveCopy().Addr, d.Name, d.Active, d.Activation
-		to.IMAP = d.ActiveCopy().IMAP
+func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination, bool) {
+	to := deliver.Destination{Key: key, Addr: key.NextHop(), Yields: key.Kind() == mail.QueueResubmit}
+	if key.Database() == "" {
 		return to, true
 	}
-	to.Addr, _ = strings.CutPrefix(key, "relay/")
-	if key == "fail" || key == tables.UnroutedQueue || key == deliver.NoticeKey {
-		to.Addr = ""
+	d, ok := v.Database(key.Database())
+	if !ok || d.ActiveCopy() == nil {
+		return to, false
 	}
+	to.Database, to.Copy, to.Activation = d.Name, d.Active, d.Activation
+	to.Addr, to.IMAP = d.ActiveCopy().Addr, d.ActiveCopy().IMAP
 	return to, true
 }
 
@@ -177,7 +160,7 @@ func (q *dueQuery) collectJobs(to deliver.Destination, n int) {
 				q.moved = append(q.moved, m.ID)
 				continue
 			}
-			if to.Key == deliver.NoticeKey {
+			if to.Key == mail.NoticeQueue {
 				j.Notices = pendingNotices(m)
 			}
 			q.jobs = append(q.jobs, j)
@@ -225,7 +208,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		if r.Reply != nil {
 			dr.LastReply = r.Reply.Text
 		}
-		if to.Key == "fail" && r.Reply != nil {
+		if to.Key == mail.FailQueue && r.Reply != nil {
 			dr.Refused, dr.Returned = *r.Reply, r.Returned
 		}
 		j.Recipients = append(j.Recipients, dr)

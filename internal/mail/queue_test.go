@@ -1,0 +1,29 @@
+package mail
+
+import "testing"
+
+func TestQueueKey(t *testing.T) {
+	for _, c := range []struct {
+		key               QueueKey
+		kind              QueueKind
+		database, nextHop string
+	}{
+		{key: "db/DB1", kind: QueueDatabase, database: "DB1"},
+		{key: "resubmit/DB1", kind: QueueResubmit, database: "DB1"},
+		{key: "relay/smtp://mx:25", kind: QueueRelay, nextHop: "smtp://mx:25"},
+		{key: FailQueue},
+	} {
+		if c.key.Kind() != c.kind || c.key.Database() != c.database || c.key.NextHop() != c.nextHop {
+			t.Errorf("%s: kind %q, database %q, next hop %q", c.key, c.key.Kind(), c.key.Database(), c.key.NextHop())
+		}
+		if !EveryQueue.Covers(c.key) || !c.key.Covers(c.key) {
+			t.Errorf("%s cannot be suspended", c.key)
+		}
+		if got := QueueDatabase.Key("DB1").Covers(c.key); got != (c.database == "DB1") {
+			t.Errorf("a suspension of db/DB1 covers %s: %t", c.key, got)
+		}
+	}
+	if QueueResubmit.Key("DB1").Covers("db/DB1") {
+		t.Error("a suspension of resubmitted mail stops new mail")
+	}
+}
