@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/smtpd/handover"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -19,24 +18,18 @@ import (
 
 // Status describes the state of a front end. It is the response to GET /v1/frontend.
 type Status struct {
-	Name         string           `json:"name"`
-	Site         string           `json:"site"`
-	Hostname     string           `json:"hostname"`
-	State        string           `json:"state"` // ready, draining, drained, not-ready
-	Reason       string           `json:"reason,omitempty"`
-	SMTP         []string         `json:"smtp"`
-	HTTP         string           `json:"http"`
-	Faults       []string         `json:"faults,omitempty"` // files and listeners that do not work
-	Uptime       mail.Duration    `json:"uptime"`
-	Sessions     int              `json:"sessions"`
-	Transactions int              `json:"transactions"`
-	Received     int64            `json:"received"` // messages accepted since the start
-	Boundaries   []BoundaryStatus `json:"boundaries"`
-}
-
-// BoundaryStatus describes a boundary and its members, as known to the front end.
-type BoundaryStatus struct {
-	Name         string         `json:"name"`     // in the configuration
+	Name         string         `json:"name"`
+	Site         string         `json:"site"`
+	Hostname     string         `json:"hostname"`
+	State        string         `json:"state"` // ready, draining, drained, not-ready
+	Reason       string         `json:"reason,omitempty"`
+	SMTP         []string       `json:"smtp"`
+	HTTP         string         `json:"http"`
+	Faults       []string       `json:"faults,omitempty"` // files and listeners that do not work
+	Uptime       mail.Duration  `json:"uptime"`
+	Sessions     int            `json:"sessions"`
+	Transactions int            `json:"transactions"`
+	Received     int64          `json:"received"` // messages accepted since the start
 	Boundary     string         `json:"boundary"` // id of the boundary
 	CertNotAfter mail.Time      `json:"certificate_not_after"`
 	Members      []MemberStatus `json:"members"`
@@ -57,20 +50,10 @@ type MemberStatus struct {
 	Version      string    `json:"version,omitempty"`
 }
 
-// RouteStatus describes where mail for a recipient goes. It is the response to GET
-// /v1/route.
-type RouteStatus struct {
-	Address  string      `json:"address"`
-	Boundary string      `json:"boundary,omitempty"` // empty if no boundary accepts the recipient
-	Reply    *mail.Reply `json:"reply,omitempty"`    // to RCPT, if no boundary accepts the recipient
-	Verdicts []Verdict   `json:"verdicts"`
-}
-
 // socketHandler returns the handler for the command line.
 func (f *Frontend) socketHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/frontend", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, f.Status()) })
-	mux.HandleFunc("GET /v1/route", f.getRoute)
 	for op, drained := range map[string]bool{"drain": true, "undrain": false} {
 		mux.HandleFunc("POST /v1/frontend/"+op, func(w http.ResponseWriter, _ *http.Request) {
 			f.setDrained(drained)
@@ -85,23 +68,6 @@ func writeJSON(w http.ResponseWriter, code int, doc any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	_ = json.NewEncoder(w).Encode(doc) // fails only if the client has gone
-}
-
-func (f *Frontend) getRoute(w http.ResponseWriter, r *http.Request) {
-	text := r.URL.Query().Get("address")
-	a, err := mail.ParseAddress(text)
-	if err != nil || a.Domain == "" {
-		writeJSON(w, http.StatusBadRequest, map[string]any{"error": map[string]any{"status": 400, "text": fmt.Sprintf("%q is not a mail address", text)}})
-		return
-	}
-	found := f.lookUp(r.Context(), handover.Client{Relay: r.URL.Query().Get("relay") == "true"}, a, nil, true)
-	s := RouteStatus{Address: a.String(), Verdicts: found.verdicts}
-	if found.boundary != nil {
-		s.Boundary = found.boundary.cfg.Name
-	} else {
-		s.Reply = found.refusal()
-	}
-	writeJSON(w, http.StatusOK, s)
 }
 
 // Status returns the current state.
@@ -119,6 +85,8 @@ func (f *Frontend) Status() Status {
 		Sessions:     c.Open,
 		Transactions: c.Transactions,
 		Received:     c.Received,
+		Boundary:     f.boundary.identity.Boundary,
+		CertNotAfter: mail.At(f.boundary.identity.current().Cert.Leaf.NotAfter),
 	}
 	switch err := f.Ready(); {
 	case f.draining.Load() && c.Transactions == 0:
@@ -128,15 +96,7 @@ func (f *Frontend) Status() Status {
 	case err != nil:
 		s.State, s.Reason = "not-ready", reasonText(err)
 	}
-	for _, b := range f.boundaries {
-		s.Boundaries = append(s.Boundaries, b.status())
-	}
-	return s
-}
-
-func (b *boundary) status() BoundaryStatus {
-	s := BoundaryStatus{Name: b.cfg.Name, Boundary: b.identity.Boundary, CertNotAfter: mail.At(b.identity.current().Cert.Leaf.NotAfter)}
-	for _, m := range b.sortedMembers() {
+	for _, m := range f.boundary.sortedMembers() {
 		s.Members = append(s.Members, m.status())
 	}
 	slices.SortStableFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Name, b.Name) })

@@ -34,7 +34,7 @@ const (
 // dialFunc connects to a member's cluster port, for one of the protocols there.
 type dialFunc func(ctx context.Context, addr, proto string) (net.Conn, error)
 
-// boundary is a boundary that gets mail from this front end. It keeps the list of its
+// boundary is the boundary that gets the mail from this front end. It keeps the list of its
 // members and their state up to date.
 type boundary struct {
 	cfg      BoundaryConfig
@@ -51,13 +51,12 @@ type boundary struct {
 	mu       sync.Mutex
 	members  map[string]*member            // by address of the cluster port
 	stopPoll map[string]context.CancelFunc // by the same address
-	routes   map[string]time.Time          // recipients of this boundary, and when they were looked up
 
 	messageSizeMax atomic.Int64 // in bytes, as a member last reported it; 0 if there is no limit
 	work           sync.WaitGroup
 }
 
-func openBoundary(c BoundaryConfig, fe *Config, log hclog.Logger) (*boundary, error) {
+func openBoundary(c *Config, log hclog.Logger) (*boundary, error) {
 	id, err := readIdentity(c.Dir)
 	if err != nil {
 		return nil, err
@@ -66,24 +65,23 @@ func openBoundary(c BoundaryConfig, fe *Config, log hclog.Logger) (*boundary, er
 	if err != nil {
 		return nil, err
 	}
-	b := newBoundary(c, fe, id, p.Dial, log)
+	b := newBoundary(c, id, p.Dial, log)
 	b.close = func() { p.Close() }
 	return b, nil
 }
 
 // newBoundary returns a boundary without members. addMembers adds them.
-func newBoundary(c BoundaryConfig, fe *Config, id *identity, dial dialFunc, log hclog.Logger) *boundary {
+func newBoundary(c *Config, id *identity, dial dialFunc, log hclog.Logger) *boundary {
 	b := &boundary{
-		cfg:      c,
-		hostname: fe.Hostname,
-		site:     fe.Site,
+		cfg:      c.Boundary,
+		hostname: c.Hostname,
+		site:     c.Site,
 		log:      log,
 		identity: id,
 		dial:     dial,
 		close:    func() {},
 		members:  map[string]*member{},
 		stopPoll: map[string]context.CancelFunc{},
-		routes:   map[string]time.Time{},
 	}
 	b.link = b.newLink()
 	return b
@@ -193,8 +191,8 @@ func (b *boundary) updateMembers(ctx context.Context) {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()
 		if m.err == nil {
-			for _, other := range m.state.Members {
-				reported[other.Address] = true
+			for _, addr := range m.state.Members {
+				reported[addr] = true
 			}
 		}
 		m.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 
 // Config is the configuration file of a front end.
 type Config struct {
-	Name     string `toml:"name"`     // name of the front end in the boundaries, without spaces
+	Name     string `toml:"name"`     // name of the front end in the boundary, without spaces
 	Site     string `toml:"site"`     // members of the same site are preferred; may be empty
 	Hostname string `toml:"hostname"` // for SMTP; default: the name of the host
 	Dir      string `toml:"dir"`      // for certificates; an absolute path
@@ -24,9 +24,9 @@ type Config struct {
 	LogLevel string `toml:"log-level"`
 	LogJSON  bool   `toml:"log-json"`
 
-	SMTP       ingress.Config   `toml:"smtp"`
-	Boundaries []BoundaryConfig `toml:"boundary"` // default: one, with its certificate in DIR
-	HTTP       struct {
+	SMTP     ingress.Config `toml:"smtp"`
+	Boundary BoundaryConfig `toml:"boundary"`
+	HTTP     struct {
 		Listen string `toml:"listen"`
 		Pprof  bool   `toml:"pprof"`
 	} `toml:"http"`
@@ -37,10 +37,8 @@ type Config struct {
 // Sockets are the sockets of SMTP listeners that a front end leaves to the next one.
 type Sockets = ingress.Sockets
 
-// BoundaryConfig describes a boundary that gets mail from the front end.
+// BoundaryConfig tells the front end how to find the members.
 type BoundaryConfig struct {
-	Name    string   `toml:"name"`    // chosen by the operator
-	Dir     string   `toml:"dir"`     // for the certificate; default: DIR/NAME
 	Members []string `toml:"members"` // addresses of cluster ports; default: those known from the last run
 	Only    bool     `toml:"only"`    // use only the listed members, and do not discover others
 }
@@ -82,48 +80,19 @@ func (c *Config) Complete() error {
 	if len(c.SMTP.Milters) > 0 {
 		return errors.New("smtp.milter: mail filters belong in the configuration of the members")
 	}
-	return c.completeBoundaries()
+	return c.Boundary.check()
 }
 
-func (c *Config) completeBoundaries() error {
-	if len(c.Boundaries) == 0 {
-		c.Boundaries = []BoundaryConfig{{Name: "default", Dir: c.Dir}}
+func (b BoundaryConfig) check() error {
+	for _, addr := range b.Members {
+		if host, _, err := net.SplitHostPort(addr); err != nil || host == "" {
+			return fmt.Errorf("boundary.members: %q: want the host:port of a member's cluster port", addr)
+		}
 	}
-	seen := map[string]bool{}
-	for i := range c.Boundaries {
-		b := &c.Boundaries[i]
-		if !isWord(b.Name) || seen[b.Name] {
-			return fmt.Errorf("boundary.name: %q: want a unique name without spaces", b.Name)
-		}
-		b.Dir = cmp.Or(b.Dir, filepath.Join(c.Dir, b.Name))
-		if !filepath.IsAbs(b.Dir) || seen[b.Dir] {
-			return fmt.Errorf("boundary.dir: %q: want an absolute path that no other boundary uses", b.Dir)
-		}
-		seen[b.Name], seen[b.Dir] = true, true
-		for _, addr := range b.Members {
-			if host, _, err := net.SplitHostPort(addr); err != nil || host == "" {
-				return fmt.Errorf("boundary.members: %q: want the host:port of a member's cluster port", addr)
-			}
-		}
-		if b.Only && len(b.Members) == 0 {
-			return fmt.Errorf("boundary.only: %s names no members", b.Name)
-		}
+	if b.Only && len(b.Members) == 0 {
+		return errors.New("boundary.only: boundary.members is empty")
 	}
 	return nil
 }
 
 func isWord(s string) bool { return s != "" && !strings.ContainsAny(s, " /\\\"@\r\n\t") }
-
-// findBoundary returns the boundary with the given name. The name may be empty if there
-// is only one boundary.
-func (c *Config) findBoundary(name string) (BoundaryConfig, error) {
-	for _, b := range c.Boundaries {
-		if b.Name == name || name == "" && len(c.Boundaries) == 1 {
-			return b, nil
-		}
-	}
-	if name == "" {
-		return BoundaryConfig{}, errors.New("there are several boundaries: choose one with --boundary NAME")
-	}
-	return BoundaryConfig{}, fmt.Errorf("the configuration has no boundary %q", name)
-}

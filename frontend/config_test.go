@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,9 +11,8 @@ import (
 func TestConfig(t *testing.T) {
 	const begin = "name = \"fe1\"\ndir = \"/d\"\n"
 	for _, c := range []struct{ text, want string }{
-		{begin, "default in /d"},
-		{begin + "[[boundary]]\nname = \"west\"\n[[boundary]]\nname = \"east\"\ndir = \"/e\"\n", "west in /d/west, east in /e"},
-		{begin + "[[boundary]]\nname = \"west\"\nmembers = [\"10.0.0.1:2526\"]\nonly = true\n", "west in /d/west"},
+		{begin, "members [], only false"},
+		{begin + "[boundary]\nmembers = [\"10.0.0.1:2526\"]\nonly = true\n", "members [10.0.0.1:2526], only true"},
 		{begin + "nam = 1\n", `:3: unknown key "nam"`},
 		{begin + "site =\n", ":3: "},
 		{"dir = \"/d\"\n", `name: "": want a name without spaces`},
@@ -21,10 +21,8 @@ func TestConfig(t *testing.T) {
 		{begin + "[http]\nlisten = \"x\"\n", `http.listen: "x": want host:port`},
 		{begin + "[smtp]\nlisten = \"x\"\n", `smtp.listener: "x": listen: want host:port`},
 		{begin + "[[smtp.milter]]\nname = \"dkim\"\naddress = \"inet:127.0.0.1:1\"\n", "mail filters belong in the configuration of the members"},
-		{begin + "[[boundary]]\nname = \"a\"\n[[boundary]]\nname = \"a\"\n", `boundary.name: "a": want a unique name without spaces`},
-		{begin + "[[boundary]]\nname = \"a\"\n[[boundary]]\nname = \"b\"\ndir = \"/d/a\"\n", `boundary.dir: "/d/a": want an absolute path that no other boundary uses`},
-		{begin + "[[boundary]]\nname = \"a\"\nmembers = [\"10.0.0.1\"]\n", `boundary.members: "10.0.0.1": want the host:port`},
-		{begin + "[[boundary]]\nname = \"a\"\nonly = true\n", "boundary.only: a names no members"},
+		{begin + "[boundary]\nmembers = [\"10.0.0.1\"]\n", `boundary.members: "10.0.0.1": want the host:port`},
+		{begin + "[boundary]\nonly = true\n", "boundary.only: boundary.members is empty"},
 	} {
 		path := filepath.Join(t.TempDir(), "frontend.toml")
 		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {
@@ -35,11 +33,7 @@ func TestConfig(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		} else {
-			var list []string
-			for _, b := range cfg.Boundaries {
-				list = append(list, b.Name+" in "+b.Dir)
-			}
-			got = strings.Join(list, ", ")
+			got = fmt.Sprintf("members %s, only %t", cfg.Boundary.Members, cfg.Boundary.Only)
 		}
 		if !strings.Contains(got, c.want) || err == nil && got != c.want {
 			t.Errorf("%s\n%s, want %s", c.text, got, c.want)

@@ -121,7 +121,7 @@ func (c *content) Commit(ctx context.Context) (*mail.Reply, error) {
 		"submission", c.submission.String(), "error", err)
 	t.discardStream()
 	t.refusal = reply.MemberLost.Reply()
-	return t.frontend.findOutcome(ctx, t.boundary, m, c.submission)
+	return t.frontend.findOutcome(ctx, m, c.submission)
 }
 
 // finish sends the last chunk, and returns the reply to the message. The error is a
@@ -158,13 +158,14 @@ func (c *content) finish() (*mail.Reply, error) {
 // default commit-timeout of the members and an election together.
 const outcomeTimeout = 40 * time.Second
 
-// findOutcome asks a boundary whether it has accepted a message whose reply was lost.
+// findOutcome asks the boundary whether it has accepted a message whose reply was lost.
 // Asking settles the outcome: either the message was accepted, and the client gets its
 // 250, or it never will be, and the client can send it again. Only if no member answers
 // within outcomeTimeout, the message may be delivered twice.
 //
 // The member that has received the message is asked only if there is no other one.
-func (f *Frontend) findOutcome(ctx context.Context, b *boundary, receiver *member, id mail.ContentID) (*mail.Reply, error) {
+func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.ContentID) (*mail.Reply, error) {
+	b := f.boundary
 	ctx, cancel := context.WithTimeout(ctx, outcomeTimeout)
 	defer cancel()
 	for exclude := []*member{receiver}; ctx.Err() == nil; {

@@ -21,14 +21,14 @@ func TestClientDisconnectsAnywhere(t *testing.T) {
 		"BDAT": ehlo + envelope + "BDAT 12\r\nSubject: x\r\nBDAT 9 LAST\r\n\r\nhello\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			tb := newTestbed(t, 1, 1)
+			tb := newTestbed(t, 1)
 			for n := range len(session) + 1 {
 				tb.sendAndDisconnect(session[:n])
 				want := 0
 				if n == len(session) {
 					want = 1
 				}
-				if got := len(tb.boundaries[0].takeMessages()); got != want {
+				if got := len(tb.boundary.takeMessages()); got != want {
 					t.Fatalf("after %d of %d bytes: %d messages were accepted, want %d", n, len(session), got, want)
 				}
 			}
@@ -141,14 +141,14 @@ func (c *limitedConn) wasCut() bool {
 func TestMemberDisconnectsAnywhere(t *testing.T) {
 	for _, pipelined := range []bool{true, false} {
 		t.Run(fmt.Sprintf("to the member, pipelined %t", pipelined), func(t *testing.T) {
-			tb := newTestbed(t, 1, 2)
+			tb := newTestbed(t, 2)
 			rejected := tb.cutStreams(pipelined, func(c *limitedConn, n int) { c.writeLimit = n })
 			if rejected == 0 {
 				t.Error("no transaction has failed")
 			}
 		})
 		t.Run(fmt.Sprintf("from the member, pipelined %t", pipelined), func(t *testing.T) {
-			tb := newTestbed(t, 1, 2)
+			tb := newTestbed(t, 2)
 			rejected := tb.cutStreams(pipelined, func(c *limitedConn, n int) { c.readLimit = n })
 			// With pipelining, all replies before the message arrive together with the first
 			// one. Until then the front end can change the member.
@@ -185,7 +185,7 @@ func (tb *testbed) cutStreams(pipelined bool, setLimit func(c *limitedConn, n in
 		case !strings.HasPrefix(got, "250 2.0.0 Ok: queued as "):
 			tb.t.Fatalf("after %d bytes: got the reply %q", n, got)
 		}
-		if accepted := len(tb.boundaries[0].takeMessages()); accepted != want {
+		if accepted := len(tb.boundary.takeMessages()); accepted != want {
 			tb.t.Fatalf("after %d bytes: the client has got %q, but %d messages were accepted", n, got, accepted)
 		}
 		if !limited.wasCut() {
@@ -221,15 +221,15 @@ func (tb *testbed) submit(pipelined bool) string {
 }
 
 func TestFindOutcome(t *testing.T) {
-	tb := newTestbed(t, 1, 2)
-	f, b, fake := tb.frontend, tb.frontend.boundaries[0], tb.boundaries[0]
+	tb := newTestbed(t, 2)
+	f, fake := tb.frontend, tb.boundary
 	receiver := tb.firstMember()
 	m := tb.members[receiver.name()]
 	m.set(func() { m.hangs = true }) // so another member must be asked
 
 	accepted, lost, unknown := mail.ContentID{1}, mail.ContentID{2}, mail.ContentID{3}
 	id := fake.settle(accepted, &message{}).ID
-	r, err := f.findOutcome(t.Context(), b, receiver, accepted)
+	r, err := f.findOutcome(t.Context(), receiver, accepted)
 	if err != nil {
 		t.Fatalf("an accepted message: %v", err)
 	}
@@ -237,7 +237,7 @@ func TestFindOutcome(t *testing.T) {
 		t.Errorf("an accepted message: got %q, want the queue id %s", r.Text, id)
 	}
 
-	if _, err := f.findOutcome(t.Context(), b, receiver, lost); !isAbandoned(err) {
+	if _, err := f.findOutcome(t.Context(), receiver, lost); !isAbandoned(err) {
 		t.Errorf("a lost message: %v", err)
 	}
 	if fake.settle(lost, &message{}).Refusal == nil {
@@ -247,7 +247,7 @@ func TestFindOutcome(t *testing.T) {
 	fake.set(func() { fake.noQuorum = true })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := f.findOutcome(ctx, b, receiver, unknown); !isAbandoned(err) {
+	if _, err := f.findOutcome(ctx, receiver, unknown); !isAbandoned(err) {
 		t.Errorf("a message with an unknown outcome: %v", err)
 	}
 	if n := f.counters.uncertain.Load(); n != 1 {

@@ -1,5 +1,5 @@
 // Package frontend is a stateless SMTP proxy. It gives clients one address for all
-// members of a boundary, or of several boundaries.
+// members of a boundary.
 //
 // A front end runs the SMTP sessions of its clients, and hands each transaction over
 // to a member while the client sends it. The client gets the 250 for a message only

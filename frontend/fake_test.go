@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -22,10 +21,7 @@ import (
 // fakeBoundary keeps what the members of a boundary agree on: the outcome of each
 // submission, and the accepted messages.
 type fakeBoundary struct {
-	name string
-
 	mu       sync.Mutex
-	domain   string
 	outcomes map[mail.ContentID]handover.Fate
 	messages []message
 	noQuorum bool // members cannot find out the outcome of a submission
@@ -35,10 +31,6 @@ type message struct {
 	env   mail.Envelope
 	trace mail.Trace
 	text  string
-}
-
-func newFakeBoundary(n int) *fakeBoundary {
-	return &fakeBoundary{name: fmt.Sprintf("b%d", n), domain: fmt.Sprintf("b%d.example", n), outcomes: map[mail.ContentID]handover.Fate{}}
 }
 
 func (b *fakeBoundary) set(change func()) {
@@ -78,7 +70,7 @@ func (b *fakeBoundary) takeOne(t *testing.T) message {
 	t.Helper()
 	messages := b.takeMessages()
 	if len(messages) != 1 {
-		t.Fatalf("boundary %s has accepted %d messages, want 1", b.name, len(messages))
+		t.Fatalf("the boundary has accepted %d messages, want 1", len(messages))
 	}
 	return messages[0]
 }
@@ -147,9 +139,7 @@ func (m *fakeMember) Ready() error {
 
 // Verify implements smtpd.Directory. Mailboxes whose name begins with "no" do not exist.
 func (m *fakeMember) Verify(_ context.Context, a mail.Address, relay bool) error {
-	m.boundary.mu.Lock()
-	own := strings.EqualFold(a.Domain, m.boundary.domain)
-	m.boundary.mu.Unlock()
+	own := strings.EqualFold(a.Domain, "b1.example")
 	switch {
 	case own && strings.HasPrefix(a.Local, "no"):
 		return mail.Replyf(550, "5.1.1", "no mailbox of this name")
@@ -209,16 +199,6 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 	switch kind {
 	case handover.KindState:
 		return json.Marshal(m.state())
-	case handover.KindRoute:
-		return answer(body, func(q handover.RouteRequest) (any, error) {
-			a, err := mail.ParseAddress(q.Address)
-			if err != nil {
-				return nil, err
-			}
-			r := handover.Route{Why: "by " + m.name}
-			errors.As(m.Verify(ctx, a, q.Relay), &r.Refusal)
-			return r, nil
-		})
 	case handover.KindRejected:
 		return answer(body, func(q handover.Rejections) (any, error) {
 			m.mu.Lock()

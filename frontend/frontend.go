@@ -24,16 +24,16 @@ import (
 
 // Frontend is a running front end.
 type Frontend struct {
-	cfg        Config
-	log        hclog.Logger
-	boundaries []*boundary // in the order of the configuration
-	smtp       *smtpd.Server
-	ports      *ingress.Ports
-	httpPorts  []*admin.Port
-	faults     *admin.Faults
-	counters   counters
-	started    time.Time
-	draining   atomic.Bool
+	cfg       Config
+	log       hclog.Logger
+	boundary  *boundary
+	smtp      *smtpd.Server
+	ports     *ingress.Ports
+	httpPorts []*admin.Port
+	faults    *admin.Faults
+	counters  counters
+	started   time.Time
+	draining  atomic.Bool
 
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -65,14 +65,12 @@ func Start(c Config, log hclog.Logger) (_ *Frontend, err error) {
 			f.close()
 		}
 	}()
-	for _, step := range []func() error{f.openDir, f.openBoundaries, f.openSMTP} {
+	for _, step := range []func() error{f.openDir, f.openBoundary, f.openSMTP} {
 		if err := step(); err != nil {
 			return nil, err
 		}
 	}
-	for _, b := range f.boundaries {
-		f.work.Go(func() { b.run(f.ctx) })
-	}
+	f.work.Go(func() { f.boundary.run(f.ctx) })
 	f.openHTTP()
 	f.awaitMember()
 	f.faults.Update() // opens the listeners
@@ -111,15 +109,11 @@ func (f *Frontend) openDir() error {
 	return nil
 }
 
-func (f *Frontend) openBoundaries() error {
-	for _, c := range f.cfg.Boundaries {
-		b, err := openBoundary(c, &f.cfg, f.log.Named(c.Name))
-		if err != nil {
-			return err
-		}
-		b.problems = f.findProblems
-		f.boundaries = append(f.boundaries, b)
+func (f *Frontend) openBoundary() (err error) {
+	if f.boundary, err = openBoundary(&f.cfg, f.log.Named("boundary")); err != nil {
+		return err
 	}
+	f.boundary.problems = f.findProblems
 	return nil
 }
 
@@ -143,7 +137,7 @@ func (f *Frontend) openSMTP() error {
 		Gate:          f,
 		Relay:         f,
 		Users:         users,
-		SizeMax:       f.messageSizeMax,
+		SizeMax:       f.boundary.messageSizeMax.Load,
 		Rejected:      f.recordRejection,
 		Limits:        s.Limits.Bounds(),
 		Logger:        log,
@@ -210,33 +204,12 @@ func (f *Frontend) serveHTTP(listener string, srv *http.Server) func(net.Listene
 	}
 }
 
-// messageSizeMax returns the largest message size that any boundary accepts, in
-// bytes. It returns 0 if a boundary has no limit, or if its limit is not known yet.
-// The member then checks the size.
-func (f *Frontend) messageSizeMax() int64 {
-	largest := int64(0)
-	for _, b := range f.boundaries {
-		n := b.messageSizeMax.Load()
-		if n == 0 {
-			return 0
-		}
-		largest = max(largest, n)
-	}
-	return largest
-}
-
-// Ready implements smtpd.Gate. It returns nil if at least one member of any boundary
-// accepts mail.
+// Ready implements smtpd.Gate. It returns nil if at least one member accepts mail.
 func (f *Frontend) Ready() error {
 	if f.draining.Load() {
 		return reply.Drained.Reply()
 	}
-	var err error
-	for _, b := range f.boundaries {
-		if _, err = b.chooseMember(nil); err == nil {
-			return nil
-		}
-	}
+	_, err := f.boundary.chooseMember(nil)
 	return err
 }
 

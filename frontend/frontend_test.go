@@ -21,14 +21,14 @@ const (
 )
 
 func TestTransactionIsHandedOver(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	c := tb.connect()
 	expect(t, c.send("", 1), "220 fe1.example")
 	expect(t, c.send(ehlo, 1), "250 fe1.example")
 	expect(t, c.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<nobody@b1.example>\r\nRCPT TO:<bob@b1.example>\r\nRCPT TO:<x@other.example>\r\nDATA\r\n", 5),
 		"250", "550 5.1.1 no mailbox of this name", "250", "550 5.7.1 relaying to other.example is not permitted", "354")
 	expect(t, c.send(dottedMessage, 1), "250 2.0.0 Ok: queued as ")
-	got := tb.boundaries[0].takeOne(t)
+	got := tb.boundary.takeOne(t)
 	if got.text != messageText {
 		t.Errorf("the member has got the text %q", got.text)
 	}
@@ -51,7 +51,7 @@ func TestTransactionIsHandedOver(t *testing.T) {
 }
 
 func TestStreamIsReused(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	c := tb.greet()
 	c.sendMessage()
 	c.sendMessage()
@@ -64,11 +64,11 @@ func TestStreamIsReused(t *testing.T) {
 }
 
 func TestLargeMessageInChunks(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	large := strings.Repeat("0123456789abcde\n", 1<<16)
 	chunks := fmt.Sprintf("BDAT %d\r\n%sBDAT 5 LAST\r\nend\r\n", len(large), large)
 	expect(t, tb.greet().send(envelope+chunks, 4), "250", "250", "250", "250 2.0.0 Ok: queued as ")
-	if got := tb.boundaries[0].takeOne(t).text; got != strings.ReplaceAll(large, "\n", "\r\n")+"end\r\n" {
+	if got := tb.boundary.takeOne(t).text; got != strings.ReplaceAll(large, "\n", "\r\n")+"end\r\n" {
 		t.Errorf("the member has got another text of %d bytes", len(got))
 	}
 }
@@ -76,7 +76,7 @@ func TestLargeMessageInChunks(t *testing.T) {
 // A front end connects to a member only for a transaction, and gives the stream back as
 // soon as the transaction ends.
 func TestStreamIsUsedOnlyWithinTransaction(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	m := tb.firstMember()
 	c := tb.connect()
 	for _, step := range []struct {
@@ -103,11 +103,11 @@ func TestStreamIsUsedOnlyWithinTransaction(t *testing.T) {
 	}
 	c.Close()
 	tb.waitUntil("the stream is idle", func() bool { busy, idle := countStreams(m); return busy == 0 && idle == 1 })
-	tb.boundaries[0].takeOne(t)
+	tb.boundary.takeOne(t)
 }
 
 func TestRefusalIsPassedOn(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	m := tb.members["b1m1"]
 	c := tb.greet()
 	m.set(func() { m.beginErr = mail.Replyf(452, "4.3.1", "the disk of m1 is almost full") })
@@ -118,19 +118,19 @@ func TestRefusalIsPassedOn(t *testing.T) {
 	m.set(func() { m.commitErr = nil })
 	expect(t, c.send("MAIL FROM:<a@b.example> SIZE=999999999\r\n", 1), "552 5.3.4")
 	c.sendMessage()
-	tb.boundaries[0].takeOne(t)
+	tb.boundary.takeOne(t)
 }
 
 // The member does not limit the clients of a front end, so the front end must do it.
 func TestUnknownRecipientsAreLimited(t *testing.T) {
-	tb := newTestbed(t, 1, 1, func(c *Config) { c.SMTP.Limits.UnknownRecipientRate = "1/1h" })
+	tb := newTestbed(t, 1, func(c *Config) { c.SMTP.Limits.UnknownRecipientRate = "1/1h" })
 	c := tb.greet()
 	expect(t, c.send(envelope+"RCPT TO:<nobody@b1.example>\r\nRCPT TO:<carol@b1.example>\r\n", 4), "250", "250", "550 5.1.1", "250")
 	expect(t, c.send("RSET\r\nMAIL FROM:<a@b.example>\r\nRCPT TO:<noone@b1.example>\r\n", 3), "250", "250", textOf(reply.UnknownRate))
 }
 
 func TestFrontendRefusesMailWithoutMember(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	c := tb.greet()
 	m := tb.members["b1m1"]
 	m.set(func() { m.refusal = mail.Replyf(421, "4.3.2", "no quorum") })
@@ -143,8 +143,8 @@ func TestFrontendRefusesMailWithoutMember(t *testing.T) {
 }
 
 func TestChooseMember(t *testing.T) {
-	tb := newTestbed(t, 1, 3)
-	b := tb.frontend.boundaries[0]
+	tb := newTestbed(t, 3)
+	b := tb.frontend.boundary
 	members := b.sortedMembers()
 	countChoices := func() map[string]int {
 		got := map[string]int{}
@@ -181,7 +181,7 @@ func TestChooseMember(t *testing.T) {
 }
 
 func TestFailedMemberIsReplacedBeforeFirstReply(t *testing.T) {
-	tb := newTestbed(t, 1, 2)
+	tb := newTestbed(t, 2)
 	dials := 0
 	tb.wrapStreams(func(nc net.Conn) net.Conn {
 		if dials++; dials == 1 {
@@ -191,10 +191,10 @@ func TestFailedMemberIsReplacedBeforeFirstReply(t *testing.T) {
 	})
 	c := tb.greet()
 	c.sendMessage()
-	tb.boundaries[0].takeOne(t)
+	tb.boundary.takeOne(t)
 
 	// The member may also have closed an idle stream.
-	for _, m := range tb.frontend.boundaries[0].sortedMembers() {
+	for _, m := range tb.frontend.boundary.sortedMembers() {
 		m.mu.Lock()
 		for _, s := range m.idle {
 			s.nc.Close()
@@ -202,11 +202,11 @@ func TestFailedMemberIsReplacedBeforeFirstReply(t *testing.T) {
 		m.mu.Unlock()
 	}
 	c.sendMessage()
-	tb.boundaries[0].takeOne(t)
+	tb.boundary.takeOne(t)
 }
 
 func TestDrainedFrontendSendsNewClientsAway(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	c := tb.greet()
 	c.send(envelope, 2)
 	tb.frontend.draining.Store(true)
@@ -239,7 +239,7 @@ func TestFrontendStaysDrainedAfterRestart(t *testing.T) {
 }
 
 func TestStopWaitsForTransactions(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	c, idle := tb.greet(), tb.greet()
 	c.send(envelope, 2)
 	stopped := make(chan struct{})
@@ -248,11 +248,11 @@ func TestStopWaitsForTransactions(t *testing.T) {
 	expect(t, c.send("DATA\r\n", 1), "354")
 	expect(t, c.send(dottedMessage, 2), "250", textOf(reply.Stopping))
 	<-stopped
-	tb.boundaries[0].takeOne(t)
+	tb.boundary.takeOne(t)
 }
 
 func TestMemberThatDoesNotKnowFrontendsGetsNoMail(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	tb.wrapStreams(func(nc net.Conn) net.Conn { return &renamingConn{Conn: nc} })
 	c := tb.greet()
 	expect(t, c.send(envelope+"DATA\r\n", 3), "250", textOf(reply.MemberRefused), "503")

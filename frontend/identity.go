@@ -22,8 +22,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// identity is the front end's identity in one boundary, as stored in the directory of
-// that boundary.
+// identity is the front end's identity in the boundary, as stored in its directory.
 type identity struct {
 	Boundary string   `json:"boundary"` // id of the boundary
 	Name     string   `json:"name"`     // of the front end
@@ -91,27 +90,19 @@ func (id *identity) saveMembers(addrs []string, log hclog.Logger) {
 }
 
 // Join obtains a certificate from a boundary, with a join token and the address of any
-// member's cluster port. It returns the id of the boundary. boundaryName is the name in
-// the configuration. It may be empty if there is only one.
-func Join(ctx context.Context, c Config, boundaryName, addr, tokenText string) (boundaryID string, err error) {
-	b, err := c.findBoundary(boundaryName)
-	if err != nil {
-		return "", err
-	}
+// member's cluster port. It returns the id of the boundary.
+func Join(ctx context.Context, c Config, addr, tokenText string) (boundaryID string, err error) {
 	token, err := pki.ParseToken(tokenText)
 	if err != nil {
 		return "", err
 	}
-	if _, err := os.Stat(filepath.Join(b.Dir, identityFile)); err == nil {
-		return "", fmt.Errorf("%s already has a certificate; empty the directory to join again", b.Dir)
+	if _, err := os.Stat(filepath.Join(c.Dir, identityFile)); err == nil {
+		return "", fmt.Errorf("%s already has a certificate; empty the directory to join again", c.Dir)
 	}
 	if err := files.MakeDir(c.Dir); err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(b.Dir, 0o700); err != nil {
-		return "", fmt.Errorf("make directory: %w", err)
-	}
-	key, csr, err := loadPendingKey(b.Dir)
+	key, csr, err := loadPendingKey(c.Dir)
 	if err != nil {
 		return "", err
 	}
@@ -119,12 +110,12 @@ func Join(ctx context.Context, c Config, boundaryName, addr, tokenText string) (
 	if err != nil {
 		return "", err
 	}
-	id := &identity{Boundary: a.Boundary, Name: c.Name, Members: []string{addr}, dir: b.Dir}
+	id := &identity{Boundary: a.Boundary, Name: c.Name, Members: []string{addr}, dir: c.Dir}
 	for _, f := range []struct {
 		name string
 		text []byte
 	}{{enroll.FileKey, key}, {enroll.FileCert, pki.EncodeCert(a.Cert)}, {enroll.FileCA, a.Bundle()}} {
-		if err := files.WriteFile(filepath.Join(b.Dir, f.name), f.text); err != nil {
+		if err := files.WriteFile(filepath.Join(c.Dir, f.name), f.text); err != nil {
 			return "", err
 		}
 	}
@@ -132,7 +123,7 @@ func Join(ctx context.Context, c Config, boundaryName, addr, tokenText string) (
 	if err := id.write(); err != nil {
 		return "", err
 	}
-	return a.Boundary, os.Remove(filepath.Join(b.Dir, pendingKeyFile))
+	return a.Boundary, os.Remove(filepath.Join(c.Dir, pendingKeyFile))
 }
 
 // loadPendingKey returns the key for a join, and a certificate request for it. Every

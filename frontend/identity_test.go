@@ -72,8 +72,8 @@ func (c *testCAs) readIdentity(dir string) *identity {
 }
 
 func TestUpdateCertificate(t *testing.T) {
-	tb, cas, dir := newTestbed(t, 1, 1), newTestCAs(t), t.TempDir()
-	b, m := tb.frontend.boundaries[0], tb.members["b1m1"]
+	tb, cas, dir := newTestbed(t, 1), newTestCAs(t), t.TempDir()
+	b, m := tb.frontend.boundary, tb.members["b1m1"]
 	cas.writeIdentity(dir, pki.CertLife*3/4)
 	b.identity = cas.readIdentity(dir)
 	old, both := [][]byte{cas.old.Cert()}, [][]byte{cas.new.Cert(), cas.old.Cert()}

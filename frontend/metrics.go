@@ -1,8 +1,6 @@
 package frontend
 
 import (
-	"time"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"mailraft/smtpd/ingress"
@@ -23,10 +21,10 @@ var (
 	outcomesDesc     = describe("settled_total", "Messages whose reply was lost and whose outcome was found, by outcome.", "outcome")
 	uncertainDesc    = describe("uncertain_total", "Messages whose reply was lost and whose outcome was not found. They may be delivered twice.")
 
-	certificateDesc = describe("certificate_end_seconds", "Expiry of the certificate for a boundary, as a Unix time.", "boundary")
-	readyDesc       = describe("member_ready", "1 if a member accepts transactions.", "boundary", "member")
-	streamsDesc     = describe("streams", "Idle connections to a member.", "boundary", "member")
-	handedOverDesc  = describe("handed_over_total", "Transactions handed over to a member.", "boundary", "member")
+	certificateDesc = describe("certificate_end_seconds", "Expiry of the front end's certificate for the boundary, as a Unix time.")
+	readyDesc       = describe("member_ready", "1 if a member accepts transactions.", "member")
+	streamsDesc     = describe("streams", "Idle connections to a member.", "member")
+	handedOverDesc  = describe("handed_over_total", "Transactions handed over to a member.", "member")
 )
 
 // Describe implements prometheus.Collector. It describes nothing, because the members are
@@ -49,19 +47,15 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	count(outcomesDesc, n.foundAccepted.Load(), "taken")
 	count(outcomesDesc, n.foundNotAccepted.Load(), "not-taken")
 	count(uncertainDesc, n.uncertain.Load())
-	for _, b := range c.f.boundaries {
-		gauge(certificateDesc, b.identity.current().Cert.Leaf.NotAfter.Unix(), b.cfg.Name)
-		for _, m := range b.sortedMembers() {
-			ready := int64(0)
-			if m.checkReady(time.Now()) == nil {
-				ready = 1
-			}
-			gauge(readyDesc, ready, b.cfg.Name, m.name())
-			m.mu.Lock()
-			idle, transactions := int64(len(m.idle)), m.transactions
-			m.mu.Unlock()
-			gauge(streamsDesc, idle, b.cfg.Name, m.name())
-			count(handedOverDesc, transactions, b.cfg.Name, m.name())
+	gauge(certificateDesc, c.f.boundary.identity.current().Cert.Leaf.NotAfter.Unix())
+	for _, m := range c.f.boundary.sortedMembers() {
+		s := m.status()
+		ready := int64(0)
+		if s.Ready {
+			ready = 1
 		}
+		gauge(readyDesc, ready, s.Name)
+		gauge(streamsDesc, int64(s.Streams), s.Name)
+		count(handedOverDesc, s.Handed, s.Name)
 	}
 }

@@ -15,29 +15,29 @@ import (
 )
 
 func TestMessageMayFollowRejectedRecipient(t *testing.T) {
-	tb := newTestbed(t, 1, 2)
+	tb := newTestbed(t, 2)
 	c := tb.greet()
 	expect(t, c.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<nobody@b1.example>\r\nDATA\r\n", 3), "250", "550", "503")
 	expect(t, c.send("RCPT TO:<bob@b1.example>\r\nRCPT TO:<nobody@b1.example>\r\ndata\r\n", 3), "250", "550", "354")
 	expect(t, c.send(dottedMessage, 1), "250")
-	if to := tb.boundaries[0].takeOne(t).env.Recipients; len(to) != 1 {
+	if to := tb.boundary.takeOne(t).env.Recipients; len(to) != 1 {
 		t.Errorf("the message has the recipients %q, want 1", to)
 	}
 	expect(t, c.send(envelope+"BDAT 3 LAST\r\nabc", 3), "250", "250", "250 2.0.0 Ok: queued")
-	if text := tb.boundaries[0].takeOne(t).text; text != "abc\r\n" {
+	if text := tb.boundary.takeOne(t).text; text != "abc\r\n" {
 		t.Errorf("the member has got the text %q", text)
 	}
 }
 
 func TestMemberThatRefusesMessagesIsReplaced(t *testing.T) {
-	tb := newTestbed(t, 1, 2)
+	tb := newTestbed(t, 2)
 	m := tb.members["b1m1"]
 	m.set(func() { m.beginErr = mail.Replyf(421, "4.3.2", "no quorum") })
 	c := tb.greet()
 	for range 10 {
 		c.sendMessage()
 	}
-	if n := len(tb.boundaries[0].takeMessages()); n != 10 {
+	if n := len(tb.boundary.takeMessages()); n != 10 {
 		t.Errorf("%d messages were accepted, want 10", n)
 	}
 	if tb.frontend.counters.retries.Load() == 0 {
@@ -46,13 +46,13 @@ func TestMemberThatRefusesMessagesIsReplaced(t *testing.T) {
 }
 
 func TestTransactionEndsIfAnnouncedMessageDoesNotFollow(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	tx, err := tb.frontend.Begin(t.Context(), handover.Client{Session: "s"}, "MAIL FROM:<a@b.example>")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tx.End()
-	bob := smtpd.Recipient{Command: "RCPT TO:<bob@b1.example>", To: mail.Address{Local: "bob", Domain: "b1.example"}, Message: true}
+	bob := smtpd.Recipient{Command: "RCPT TO:<bob@b1.example>", Message: true}
 	if err := tx.Rcpt(t.Context(), bob); err != nil {
 		t.Fatal(err)
 	}
@@ -66,10 +66,13 @@ func TestTransactionEndsIfAnnouncedMessageDoesNotFollow(t *testing.T) {
 // Random lists of recipients are sent at once. The message must reach exactly those that
 // were answered with 250, no matter who has rejected the others.
 func TestPipelinedRecipientsGetMessageIfAccepted(t *testing.T) {
-	tb := newTestbed(t, 2, 1, func(c *Config) {
+	tb := newTestbed(t, 1, func(c *Config) {
 		c.SMTP.Limits.RecipientsMax, c.SMTP.Limits.ErrorsMax, c.SMTP.Limits.UnknownRecipientRate = 6, -1, "none"
 	})
-	kinds := []string{"a%d@b1.example", "no%d@b1.example", "b%d@b2.example", "ü%d@b1.example", "far%d@far.example", "<%d", "a%d@b1.example> NOTIFY=SOMETIMES X=<"}
+	kinds := []string{
+		"a%d@b1.example", "no%d@b1.example", "b%d@b1.example", "ü%d@b1.example", "far%d@far.example",
+		"<%d", "a%d@b1.example> NOTIFY=SOMETIMES X=<",
+	}
 	random := rand.New(rand.NewPCG(1, 2))
 	c := tb.greet()
 	messages := 0
@@ -95,7 +98,7 @@ func TestPipelinedRecipientsGetMessageIfAccepted(t *testing.T) {
 		}
 		expect(t, replies[n+1:], "354")
 		expect(t, c.send(dottedMessage, 1), "250")
-		got := append(tb.boundaries[0].takeMessages(), tb.boundaries[1].takeMessages()...)
+		got := tb.boundary.takeMessages()
 		if len(got) != 1 {
 			t.Fatalf("%q was accepted %d times", commands, len(got))
 		}
@@ -110,15 +113,13 @@ func TestPipelinedRecipientsGetMessageIfAccepted(t *testing.T) {
 	if n := tb.frontend.counters.abandoned.Load(); n != 0 {
 		t.Errorf("%d transactions were abandoned", n)
 	}
-	for _, b := range tb.frontend.boundaries {
-		if _, idle := countStreams(b.sortedMembers()[0]); idle != 1 {
-			t.Errorf("boundary %s has %d idle streams, want 1", b.cfg.Name, idle)
-		}
+	if _, idle := countStreams(tb.firstMember()); idle != 1 {
+		t.Errorf("the member has %d idle streams, want 1", idle)
 	}
 }
 
 func TestPipelinedCommandsNeedFewWrites(t *testing.T) {
-	tb := newTestbed(t, 1, 1)
+	tb := newTestbed(t, 1)
 	var writes atomic.Int64
 	tb.wrapStreams(func(nc net.Conn) net.Conn { return &countingConn{nc, &writes} })
 	c := tb.greet()

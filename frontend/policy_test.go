@@ -30,7 +30,7 @@ func TestOnlyAuthenticatedClientMayRelay(t *testing.T) {
 	if err := users.Add(file, users.User{Name: "anna@b1.example"}, "s3cret"); err != nil {
 		t.Fatal(err)
 	}
-	tb := newTestbed(t, 1, 1, func(c *Config) {
+	tb := newTestbed(t, 1, func(c *Config) {
 		c.SMTP.TLSCert, c.SMTP.TLSKey = writeCertificate(t, dir)
 		c.SMTP.Auth.Users = file
 		c.SMTP.Listeners = []ingress.Listener{{Listen: "127.0.0.1:0", Role: "submission"}}
@@ -58,7 +58,7 @@ func TestOnlyAuthenticatedClientMayRelay(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	got := tb.boundaries[0].takeOne(t)
+	got := tb.boundary.takeOne(t)
 	if !got.env.Relay {
 		t.Error("the member does not know that anna may relay")
 	}
@@ -69,7 +69,7 @@ func TestOnlyAuthenticatedClientMayRelay(t *testing.T) {
 	c := tb.greet()
 	expect(t, c.send("MAIL FROM:<anna@b1.example>\r\nRCPT TO:<x@far.example>\r\nRCPT TO:<bob@b1.example>\r\nDATA\r\n", 4), "250", "550 5.7.1", "250", "354")
 	expect(t, c.send(dottedMessage, 1), "250")
-	got = tb.boundaries[0].takeOne(t)
+	got = tb.boundary.takeOne(t)
 	if got.env.Relay || got.trace.User != "" {
 		t.Errorf("the next client has the identity of the previous one: %+v", got)
 	}
@@ -125,7 +125,7 @@ func writeCertificate(t *testing.T, dir string) (cert, key string) {
 // The front end enforces the limits for each client. A client that exceeds them must not
 // affect the next one on the same stream.
 func TestLimitsApplyToEachClient(t *testing.T) {
-	tb := newTestbed(t, 1, 1, func(c *Config) {
+	tb := newTestbed(t, 1, func(c *Config) {
 		l := &c.SMTP.Limits
 		l.SessionsPerClient, l.MessagesPerSession, l.RecipientsMax, l.ErrorsMax = 2, 2, 2, 3
 	})

@@ -30,8 +30,7 @@ type attempts struct {
 	n       int
 }
 
-// recordRejection implements smtpd.Config.Rejected. All boundaries get the report, because it is not always known to
-// which one the mail was going.
+// recordRejection implements smtpd.Config.Rejected.
 func (f *Frontend) recordRejection(from mail.Trace, e mail.Envelope, reply string) {
 	recipients := e.Recipients
 	if len(recipients) == 0 {
@@ -39,9 +38,7 @@ func (f *Frontend) recordRejection(from mail.Trace, e mail.Envelope, reply strin
 	}
 	for _, to := range recipients[:min(len(recipients), recipientsMax)] {
 		r := handover.Rejection{Client: from.Address, User: from.User, Sender: e.ReversePath, Recipient: to, Reply: reply}
-		for _, b := range f.boundaries {
-			b.rejected.add(r, attempts{from.Session, 1})
-		}
+		f.boundary.rejected.add(r, attempts{from.Session, 1})
 	}
 }
 

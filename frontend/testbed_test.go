@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/textproto"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,19 +21,20 @@ import (
 	"mailraft/cluster/port"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+	"mailraft/smtpd/handover"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// testbed is a front end with boundaries of fake members. All of them listen on
+// testbed is a front end with a boundary of fake members. All of them listen on
 // loopback, and use no certificates.
 type testbed struct {
-	t          *testing.T
-	frontend   *Frontend
-	addr       string // SMTP listener of the front end
-	boundaries []*fakeBoundary
-	members    map[string]*fakeMember
-	log        logBuffer // of the boundaries in the front end
+	t        *testing.T
+	frontend *Frontend
+	addr     string // SMTP listener of the front end
+	boundary *fakeBoundary
+	members  map[string]*fakeMember
+	log      logBuffer // of the boundary in the front end
 
 	mu        sync.Mutex
 	linkDials int                     // connections for requests, not for mail
@@ -56,11 +59,11 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// newTestbed starts the given number of boundaries, each with the given number of
-// members. Boundary b1 has the domain b1.example and the members b1m1, b1m2 and so on.
-func newTestbed(t *testing.T, boundaries, members int, edit ...func(*Config)) *testbed {
+// newTestbed starts a boundary with the given number of members. It has the domain
+// b1.example and the members b1m1, b1m2 and so on.
+func newTestbed(t *testing.T, members int, edit ...func(*Config)) *testbed {
 	t.Helper()
-	tb := &testbed{t: t, members: map[string]*fakeMember{}}
+	tb := &testbed{t: t, boundary: &fakeBoundary{outcomes: map[mail.ContentID]handover.Fate{}}, members: map[string]*fakeMember{}}
 	cfg := Config{Name: "fe1", Hostname: "fe1.example", Site: "east", Dir: t.TempDir()}
 	cfg.SMTP.Listen, cfg.SMTP.Limits.EarlyTalkers = "127.0.0.1:0", "allow"
 	for _, f := range edit {
@@ -72,19 +75,11 @@ func newTestbed(t *testing.T, boundaries, members int, edit ...func(*Config)) *t
 	tb.frontend = &Frontend{cfg: cfg, log: hclog.NewNullLogger(), started: time.Now(), faults: new(admin.Faults)}
 	tb.frontend.ctx, tb.frontend.cancel = context.WithCancel(context.Background())
 
-	names := map[string][]string{} // of members, by boundary
-	for i := range boundaries {
-		fake := newFakeBoundary(i + 1)
-		tb.boundaries = append(tb.boundaries, fake)
-		for j := range members {
-			m := startFakeMember(t, fmt.Sprintf("%sm%d", fake.name, j+1), fake)
-			tb.members[m.name] = m
-			names[fake.name] = append(names[fake.name], m.name)
-		}
+	for i := range members {
+		name := fmt.Sprint("b1m", i+1)
+		tb.members[name] = startFakeMember(t, name, tb.boundary)
 	}
-	for _, fake := range tb.boundaries { // after tb.members is complete, because polling reads it
-		tb.addBoundary(BoundaryConfig{Name: fake.name, Members: names[fake.name], Only: true})
-	}
+	tb.pollMembers() // after tb.members is complete, because polling reads it
 	if err := tb.frontend.openSMTP(); err != nil {
 		t.Fatal(err)
 	}
@@ -97,11 +92,9 @@ func newTestbed(t *testing.T, boundaries, members int, edit ...func(*Config)) *t
 	})
 	tb.addr = tb.frontend.ports.Addrs()[0]
 	tb.waitUntil("all members are ready", func() bool {
-		for _, b := range tb.frontend.boundaries {
-			for _, m := range b.sortedMembers() {
-				if m.checkReady(time.Now()) != nil {
-					return false
-				}
+		for _, m := range tb.frontend.boundary.sortedMembers() {
+			if m.checkReady(time.Now()) != nil {
+				return false
 			}
 		}
 		return true
@@ -109,14 +102,16 @@ func newTestbed(t *testing.T, boundaries, members int, edit ...func(*Config)) *t
 	return tb
 }
 
-// addBoundary adds a boundary to the front end, and polls its members.
-func (tb *testbed) addBoundary(c BoundaryConfig) {
+// pollMembers gives the front end its boundary, and polls the members.
+func (tb *testbed) pollMembers() {
 	id := &identity{}
 	id.credentials.Store(&port.Credentials{Cert: tls.Certificate{Leaf: new(x509.Certificate)}})
-	b := newBoundary(c, &tb.frontend.cfg, id, tb.dial, hclog.New(&hclog.LoggerOptions{Output: &tb.log}))
-	tb.frontend.boundaries = append(tb.frontend.boundaries, b)
+	cfg := &tb.frontend.cfg
+	cfg.Boundary = BoundaryConfig{Members: slices.Sorted(maps.Keys(tb.members)), Only: true}
+	b := newBoundary(cfg, id, tb.dial, hclog.New(&hclog.LoggerOptions{Output: &tb.log}))
+	tb.frontend.boundary = b
 	ctx, cancel := context.WithCancel(tb.frontend.ctx)
-	b.addMembers(ctx, c.Members)
+	b.addMembers(ctx, cfg.Boundary.Members)
 	tb.t.Cleanup(func() { cancel(); b.work.Wait(); b.link.Close() })
 }
 
@@ -151,17 +146,15 @@ func (tb *testbed) wrapStreams(wrap func(net.Conn) net.Conn) {
 	tb.mu.Lock()
 	tb.wrap = wrap
 	tb.mu.Unlock()
-	for _, b := range tb.frontend.boundaries {
-		for _, m := range b.sortedMembers() {
-			m.mu.Lock()
-			m.closeIdle(0)
-			m.mu.Unlock()
-		}
+	for _, m := range tb.frontend.boundary.sortedMembers() {
+		m.mu.Lock()
+		m.closeIdle(0)
+		m.mu.Unlock()
 	}
 }
 
-// firstMember returns the front end's view of the first member of the first boundary.
-func (tb *testbed) firstMember() *member { return tb.frontend.boundaries[0].sortedMembers()[0] }
+// firstMember returns the front end's view of the first member.
+func (tb *testbed) firstMember() *member { return tb.frontend.boundary.sortedMembers()[0] }
 
 // countStreams returns the numbers of busy and idle streams to a member.
 func countStreams(m *member) (busy, idle int) {

@@ -29,27 +29,20 @@ type transaction struct {
 	client   handover.Client
 	mail     string // the MAIL command
 
-	boundary *boundary // nil until the first recipient decides
-	stream   *stream   // nil if there is no connection to a member
-	failed   []*member // members that have not answered
+	stream *stream   // nil if there is no connection to a member
+	failed []*member // members that have not answered
 
-	hasSender    bool        // the member has accepted MAIL
-	hasRecipient bool        // the member has accepted a recipient
-	unanswered   []string    // commands sent to the member whose reply was not read yet
-	startReply   *mail.Reply // reply to startMessage; nil if it was not read yet
-	inMessage    bool        // the member waits for the message or its end
-	answered     bool        // the member has answered the message
-	refusal      *mail.Reply // reply to all further commands; nil if the transaction can continue
+	hasSender  bool        // the member has accepted MAIL
+	unanswered []string    // commands sent to the member whose reply was not read yet
+	startReply *mail.Reply // reply to startMessage; nil if it was not read yet
+	inMessage  bool        // the member waits for the message or its end
+	answered   bool        // the member has answered the message
+	refusal    *mail.Reply // reply to all further commands; nil if the transaction can continue
 }
 
-// Begin implements smtpd.Relay. With a single boundary it connects to a member. With
-// several ones, the first recipient decides on the boundary.
+// Begin implements smtpd.Relay. It connects to a member.
 func (f *Frontend) Begin(ctx context.Context, c handover.Client, mailCommand string) (smtpd.Transaction, error) {
 	t := &transaction{frontend: f, client: c, mail: mailCommand}
-	if len(f.boundaries) > 1 {
-		return t, nil
-	}
-	t.boundary = f.boundaries[0]
 	if err := t.connect(ctx, false); err != nil {
 		return nil, err
 	}
@@ -60,7 +53,7 @@ func (f *Frontend) Begin(ctx context.Context, c handover.Client, mailCommand str
 // members.
 func (t *transaction) connect(ctx context.Context, newConnection bool) error {
 	for range attemptsMax {
-		m, err := t.boundary.chooseMember(t.failed)
+		m, err := t.frontend.boundary.chooseMember(t.failed)
 		if err != nil {
 			return err
 		}
@@ -82,27 +75,17 @@ func (t *transaction) Rcpt(ctx context.Context, to smtpd.Recipient) error {
 	case t.startReply != nil: // the member expects the message, but the client has sent RCPT
 		return t.abandon(errOutOfStep)
 	}
-	if t.boundary == nil {
-		b, err := t.frontend.findBoundary(ctx, t.client, to.To)
-		if err != nil {
-			return err
-		}
-		t.boundary = b
-	}
 	r, err := t.sendRecipient(ctx, to)
 	if err != nil {
 		return err
 	}
 	switch {
 	case r.Code/100 == 2:
-		t.hasRecipient = true
 		return nil
 	case t.stream == nil: // the member has not seen the recipient
 		return r
-	case r == t.refusal || !r.Permanent() || len(t.frontend.boundaries) == 1:
-		return smtpd.Forwarded{Reply: r}
 	}
-	return t.tryOtherBoundary(ctx, to, r)
+	return smtpd.Forwarded{Reply: r}
 }
 
 // sendRecipient sends a recipient to the member, and returns the reply. With the first
@@ -143,7 +126,7 @@ func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*m
 // returns an error if the member has not answered, or closes the connection.
 func (t *transaction) sendEnvelope(to smtpd.Recipient, lastAttempt bool) (*mail.Reply, error) {
 	timeout := replyTimeout
-	if !lastAttempt && t.boundary.hasOtherMember(append(slices.Clone(t.failed), t.stream.member)) {
+	if !lastAttempt && t.frontend.boundary.hasOtherMember(append(slices.Clone(t.failed), t.stream.member)) {
 		timeout = hedgeTimeout
 	}
 	clientReply, err := t.exchange(timeout, append([]string{t.client.Line(), t.mail}, recipientCommands(to)...)...)
@@ -193,32 +176,6 @@ func (t *transaction) readEarlyStart(rcptReply *mail.Reply, timeout time.Duratio
 func (b *boundary) hasOtherMember(exclude []*member) bool {
 	m, err := b.chooseMember(exclude)
 	return err == nil && !m.isFull()
-}
-
-// tryOtherBoundary handles a recipient that the current boundary has rejected
-// permanently. If another boundary accepts it, the transaction moves there, unless it
-// already has a recipient. In that case the client has to send another transaction.
-func (t *transaction) tryOtherBoundary(ctx context.Context, to smtpd.Recipient, refusal *mail.Reply) error {
-	found := t.frontend.lookUp(ctx, t.client, to.To, t.boundary, false)
-	switch {
-	case found.boundary != nil && t.hasRecipient:
-		return reply.OtherBoundary.Reply()
-	case found.boundary != nil: // the recipient has moved since its boundary was looked up
-		t.frontend.forgetRoute(to.To)
-		t.End()
-		t.boundary, t.hasSender, t.failed = found.boundary, false, nil
-		r, err := t.sendRecipient(ctx, to)
-		if err != nil {
-			return err
-		}
-		if t.hasRecipient = r.Code/100 == 2; t.hasRecipient {
-			return nil
-		}
-		return smtpd.Forwarded{Reply: r}
-	case found.temporaryRefusal() != nil:
-		return found.temporaryRefusal()
-	}
-	return smtpd.Forwarded{Reply: refusal}
 }
 
 // abandon ends the transaction because its member has failed. No message was accepted,

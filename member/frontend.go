@@ -13,7 +13,6 @@ import (
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
 	"mailraft/smtpd"
@@ -47,8 +46,6 @@ func (m *Member) handleFrontend(ctx context.Context, peer pki.Identity, kind byt
 			m.frontends.record(peer.Name, f.Problems)
 			return m.frontendState(peer), nil
 		})
-	case handover.KindRoute:
-		answer, err = decodeAndCall(body, func(r handover.RouteRequest) (handover.Route, error) { return m.route(ctx, r) })
 	case handover.KindRenew:
 		answer, err = decodeAndCall(body, func(r enroll.RenewRequest) (enroll.Renewal, error) { return m.authority.Renew(ctx, peer, r.CSR) })
 	case handover.KindTrust:
@@ -118,8 +115,14 @@ func decodeAndCall[Q, A any](body []byte, f func(Q) (A, error)) (a A, err error)
 func (m *Member) frontendState(peer pki.Identity) handover.State {
 	s := m.fsm.Settings()
 	b := &s.Boundary
-	st := handover.State{Boundary: b.Boundary, Name: b.Name, Member: m.id.Name, ID: m.id.ID, Site: m.cfg.Site, Version: Version,
-		Open: m.smtp.Counts().Transactions, SizeMax: m.fsm.Settings().Params.MessageSizeMax, CAs: []string{pki.Pin(b.CA)}}
+	st := handover.State{
+		Member:  m.id.Name,
+		Site:    m.cfg.Site,
+		Version: Version,
+		Open:    m.smtp.Counts().Transactions,
+		SizeMax: s.Params.MessageSizeMax,
+		CAs:     []string{pki.Pin(b.CA)},
+	}
 	if b.Rotation != nil {
 		st.CAs = append(st.CAs, pki.Pin(b.Rotation.CA))
 		v := m.fsm.View()
@@ -133,25 +136,10 @@ func (m *Member) frontendState(peer pki.Identity) handover.State {
 	st.Full = m.Pressure().Level >= resubmit.High
 	for _, o := range s.Members {
 		if o.Retired == 0 {
-			st.Members = append(st.Members, handover.Member{ID: o.ID, Name: o.Name, Site: o.Site, Address: o.Addr, SMTP: o.SMTP})
+			st.Members = append(st.Members, o.Addr)
 		}
 	}
 	return st
-}
-
-// route returns whether a recipient is accepted, and which rule decides that.
-func (m *Member) route(ctx context.Context, q handover.RouteRequest) (r handover.Route, err error) {
-	a, err := mail.ParseAddress(q.Address)
-	if err != nil {
-		return r, mail.Replyf(501, "5.1.3", "%q is no address", q.Address)
-	}
-	if err := m.queue.Verify(ctx, a, q.Relay); err != nil && !errors.As(err, &r.Refusal) {
-		return r, err
-	}
-	v := m.fsm.View()
-	defer v.Close()
-	r.Why = directory.Explain(v, a)
-	return r, nil
 }
 
 // settleSubmission returns whether a submission was accepted, or withdraws it. If the

@@ -99,7 +99,7 @@ func (s *relaySession) relayRecipient(to string) error {
 	} else if err := s.srv.checkRecipientRate(s.client); err != nil {
 		return err
 	}
-	r := Recipient{Command: s.conn.Command(), To: addr}
+	r := Recipient{Command: s.conn.Command()}
 	if s.rateChecked == 0 {
 		r.Behind, r.Message = s.pipelined()
 	}

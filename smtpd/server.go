@@ -77,7 +77,6 @@ func (f Forwarded) Unwrap() error { return f.Reply }
 // rejects the command.
 type Recipient struct {
 	Command string
-	To      mail.Address
 	Behind  []string // RCPT commands that the client has already sent after this one
 	Message bool     // the client has already sent DATA or BDAT after them
 }

@@ -7,11 +7,9 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/frontend"
-	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )
@@ -34,15 +32,11 @@ func frontendCommand() *cli.Command {
 		Action: runFrontend,
 		Subcommands: []*cli.Command{
 			{Name: "join", Usage: "give this front end access to a boundary", ArgsUsage: "HOST:PORT", Description: joinDescription,
-				Flags: []cli.Flag{&required, tokenFlag,
-					&cli.StringFlag{Name: "boundary", Usage: "`NAME` of the boundary, if the configuration has several"}},
-				Action: joinFrontend},
-			{Name: "status", Usage: "show the state of the front end and its members", Flags: frontendFlags(), Action: askFrontend(0, 0, showFrontendStatus),
+				Flags: []cli.Flag{&required, tokenFlag}, Action: joinFrontend},
+			{Name: "status", Usage: "show the state of the front end and its members", Flags: frontendFlags(), Action: askFrontend(showFrontendStatus),
 				Description: "Exit code: 0 if the front end accepts mail, otherwise 1."},
-			{Name: "route", Usage: "show which boundary gets the mail for a recipient, and why", ArgsUsage: "ADDRESS", Flags: frontendFlags(
-				&cli.BoolFlag{Name: "relay", Usage: "assume a client that may send to other mail systems"}), Action: askFrontend(1, 1, showRoute)},
-			{Name: "drain", Usage: "reject new sessions and transactions until undrain", Flags: frontendFlags(), Action: askFrontend(0, 0, drainFrontend)},
-			{Name: "undrain", Usage: "accept sessions again", Flags: frontendFlags(), Action: askFrontend(0, 0, drainFrontend)},
+			{Name: "drain", Usage: "reject new sessions and transactions until undrain", Flags: frontendFlags(), Action: askFrontend(drainFrontend)},
+			{Name: "undrain", Usage: "accept sessions again", Flags: frontendFlags(), Action: askFrontend(drainFrontend)},
 		},
 	}
 }
@@ -95,7 +89,7 @@ func joinFrontend(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	boundary, err := frontend.Join(c.Context, cfg, c.String("boundary"), c.Args().First(), token)
+	boundary, err := frontend.Join(c.Context, cfg, c.Args().First(), token)
 	if err != nil {
 		return err
 	}
@@ -107,17 +101,17 @@ func joinFrontend(c *cli.Context) error {
 	return nil
 }
 
-// frontendFlags returns a command's own flags and those that select a front end.
-func frontendFlags(own ...cli.Flag) []cli.Flag {
-	return append(own, outputFlag("table", "json"),
-		&cli.StringFlag{Name: "socket", Category: flagsConnection, Usage: "`PATH` of the front end's socket; default: $MAILRAFT_FRONTEND_SOCKET, or " + defaultFrontendSocket})
+// frontendFlags returns the flags of a command that sends requests to a front end.
+func frontendFlags() []cli.Flag {
+	usage := "`PATH` of the front end's socket; default: $MAILRAFT_FRONTEND_SOCKET, or " + defaultFrontendSocket
+	return []cli.Flag{outputFlag("table", "json"), &cli.StringFlag{Name: "socket", Category: flagsConnection, Usage: usage}}
 }
 
 // askFrontend returns the action of a command that sends requests to a front end.
 // See askMember.
-func askFrontend(least, most int, f func(*session) error) cli.ActionFunc {
+func askFrontend(f func(*session) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		if err := checkArguments(c, least, most); err != nil {
+		if err := checkArguments(c, 0, 0); err != nil {
 			return err
 		}
 		socket := cmp.Or(c.String("socket"), os.Getenv("MAILRAFT_FRONTEND_SOCKET"), defaultFrontendSocket)
@@ -161,47 +155,15 @@ func printFrontend(s *session, st frontend.Status) error {
 		for _, fault := range st.Faults {
 			fmt.Fprintln(w, fault)
 		}
-		t := newTable(w, "boundary\tmember\tsite\taccepts mail\ttransactions\tfrom others\tstreams\tmessages\taddress\tnote")
-		for _, b := range st.Boundaries {
-			for _, m := range b.Members {
-				accepts := "yes"
-				if !m.Ready {
-					accepts = "no"
-				}
-				t.addRow(b.Name, m.Name, orDash(m.Site), accepts, fmt.Sprint(m.Transactions), fmt.Sprint(m.Others), fmt.Sprint(m.Streams), fmt.Sprint(m.Handed), m.Address, m.Reason)
-			}
-		}
-		t.Flush()
-	})
-}
-
-func showRoute(s *session) error {
-	r, err := get[frontend.RouteStatus](s, apiPath("route"), newQuery("address", s.Args().First(), "relay", fmt.Sprint(s.Bool("relay"))))
-	if err != nil {
-		return err
-	}
-	return printDocument(s, r, r.Boundary, func(w io.Writer) {
-		if r.Boundary != "" {
-			fmt.Fprintf(w, "%s goes to boundary %s\n\n", r.Address, r.Boundary)
-		} else {
-			fmt.Fprintf(w, "%s is rejected: %s\n\n", r.Address, replyText(r.Reply))
-		}
-		t := newTable(w, "boundary\taccepts it\treason")
-		for _, v := range r.Verdicts {
-			accepts, reason := "yes", v.Why
-			if !v.Taken {
+		t := newTable(w, "member\tsite\taccepts mail\ttransactions\tfrom others\tstreams\tmessages\taddress\tnote")
+		for _, m := range st.Members {
+			accepts := "yes"
+			if !m.Ready {
 				accepts = "no"
-				reason = strings.Join([]string{v.Error, v.Why, replyText(v.Refusal)}, " ")
 			}
-			t.addRow(v.Boundary, accepts, strings.TrimSpace(reason))
+			t.addRow(m.Name, orDash(m.Site), accepts, fmt.Sprint(m.Transactions), fmt.Sprint(m.Others),
+				fmt.Sprint(m.Streams), fmt.Sprint(m.Handed), m.Address, m.Reason)
 		}
 		t.Flush()
 	})
-}
-
-func replyText(r *mail.Reply) string {
-	if r == nil {
-		return ""
-	}
-	return "(" + r.String() + ")"
 }

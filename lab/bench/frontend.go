@@ -16,7 +16,7 @@ import (
 )
 
 // FrontEnd measures the cost of a front end. It sends the same load to the members directly
-// and through a front end, and then measures idle sessions and two boundaries.
+// and through a front end, and then measures idle sessions.
 type FrontEnd struct {
 	Exe    string
 	Dir    string
@@ -28,7 +28,7 @@ type FrontEnd struct {
 
 // Run runs the benchmarks and prints the results.
 func (p FrontEnd) Run(ctx context.Context) error {
-	b, err := p.boundary(ctx, filepath.Join(p.Dir, "west"), "example.test")
+	b, err := p.boundary(ctx)
 	if err != nil {
 		return err
 	}
@@ -62,12 +62,13 @@ func (p FrontEnd) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	return p.compareBoundaries(ctx, b)
+	return nil
 }
 
 // boundary starts a boundary that accepts mail and does not deliver it.
-func (p FrontEnd) boundary(ctx context.Context, dir, domain string) (*loopback.Boundary, error) {
-	b, err := loopback.Start(ctx, loopback.Options{Exe: p.Exe, Dir: dir, Members: 3, Domain: domain, Wait: 2 * time.Minute})
+func (p FrontEnd) boundary(ctx context.Context) (*loopback.Boundary, error) {
+	dir := filepath.Join(p.Dir, "boundary")
+	b, err := loopback.Start(ctx, loopback.Options{Exe: p.Exe, Dir: dir, Members: 3, Domain: "example.test", Wait: 2 * time.Minute})
 	if err != nil {
 		return nil, err
 	}
@@ -78,28 +79,19 @@ func (p FrontEnd) boundary(ctx context.Context, dir, domain string) (*loopback.B
 	return b, nil
 }
 
-// frontEnd starts a front end for the given boundaries. If there are several, config must
-// name each like its domain.
-func (p FrontEnd) frontEnd(ctx context.Context, dir, config string, boundaries ...*loopback.Boundary) (*loopback.FrontEnd, error) {
+// frontEnd starts a front end for the boundary.
+func (p FrontEnd) frontEnd(ctx context.Context, dir, config string, b *loopback.Boundary) (*loopback.FrontEnd, error) {
 	f, err := loopback.NewFrontEnd(p.Exe, filepath.Base(dir), dir, "", "example.test", config)
 	if err != nil {
 		return nil, err
 	}
-	members := 0
-	for _, b := range boundaries {
-		name := ""
-		if len(boundaries) > 1 {
-			name = b.Domain
-		}
-		if err := b.Admit(ctx, f, name); err != nil {
-			return nil, err
-		}
-		members += len(b.Members)
+	if err := b.Admit(ctx, f); err != nil {
+		return nil, err
 	}
 	if err := f.Start(); err != nil {
 		return nil, err
 	}
-	if err := awaitMembers(ctx, f, members); err != nil {
+	if err := awaitMembers(ctx, f, len(b.Members)); err != nil {
 		f.Stop()
 		return nil, err
 	}

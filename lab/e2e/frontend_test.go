@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/smtp"
 	"os"
 	"os/exec"
@@ -19,6 +20,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
+	"mailraft/lab/postfix"
 )
 
 // Three kinds of clients use only the front end, while each member in turn is killed,
@@ -162,3 +164,55 @@ func readQueueIDs(dir string) (map[string]bool, error) {
 	})
 	return ids, err
 }
+
+// startFrontEnd runs a front end for the boundary, and waits until it has found all members.
+func startFrontEnd(t *testing.T, name, config string, b *boundary) *loopback.FrontEnd {
+	t.Helper()
+	f, err := loopback.NewFrontEnd(exe, name, t.TempDir(), "", "example.test", config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Admit(b.ctx, f); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(f.Stop)
+	b.eventually("the front end is ready", func() error { return f.Ready(b.ctx, len(b.Members)) })
+	return f
+}
+
+// startRelay runs a Postfix that relays all mail to an SMTP server and retries quickly.
+func startRelay(t *testing.T, b *boundary, to string) *postfix.Postfix {
+	t.Helper()
+	host, port, err := net.SplitHostPort(to)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := postfix.Start(b.ctx, postfix.Options{Dir: t.TempDir(), Main: retryingMain + fmt.Sprintf("relayhost = [%s]:%s\n", host, port), Services: "smtp unix - - n - - smtp\n"})
+	if errors.Is(err, postfix.ErrUnavailable) {
+		t.Skip(err)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		p.Stop()
+		if t.Failed() {
+			t.Logf("Postfix:\n%s", p.Log())
+		}
+	})
+	return p
+}
+
+// retryingMain makes Postfix retry after a few seconds. The backoff must be longer than
+// the interval of queue runs. Otherwise Postfix can pick up a message in the second in
+// which it was deferred, find it locked, and keep it until Postfix restarts.
+const retryingMain = `mydestination =
+mynetworks = 127.0.0.0/8
+smtpd_recipient_restrictions = permit_mynetworks, reject
+queue_run_delay = 1s
+minimal_backoff_time = 3s
+maximal_backoff_time = 4s
+`

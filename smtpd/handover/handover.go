@@ -1,5 +1,5 @@
 // Package handover defines the protocol between a front end and a member. It has the
-// requests that a front end sends about members and recipients, and the XCLIENT command.
+// requests that a front end sends to a member, and the XCLIENT command.
 // With XCLIENT, the front end describes its client before it hands over a transaction of
 // that client.
 //

@@ -7,7 +7,6 @@ import "mailraft/internal/mail"
 // may be added, but not removed or changed.
 const (
 	KindState    byte = 0x40 // Frontend, State: asked regularly, to choose a member
-	KindRoute    byte = 0x41 // RouteRequest, Route: which boundary a recipient belongs to
 	KindRenew    byte = 0x42 // RenewRequest, Renewal: a new certificate for the front end
 	KindFate     byte = 0x43 // FateRequest, Fate: whether a message was accepted
 	KindTrust    byte = 0x44 // enroll.Trust, no reply: the CAs that the front end trusts
@@ -21,44 +20,20 @@ type Frontend struct {
 
 // State describes a member and its boundary.
 type State struct {
-	Boundary string        `json:"boundary"` // identity of the boundary
-	Name     string        `json:"name"`     // name of the boundary
-	Member   string        `json:"member"`
-	ID       mail.MemberID `json:"queue_database_id"`
-	Site     string        `json:"site"`
-	Version  string        `json:"version"`
-	Refusal  *mail.Reply   `json:"refusal,omitempty"` // why the member accepts no mail; nil if it does
-	Full     bool          `json:"full,omitempty"`    // the queue or the disk is nearly full, so other members are preferred
-	Open     int           `json:"open"`              // transactions in progress
-	SizeMax  int64         `json:"size_max"`          // largest message, in bytes
-	Members  []Member      `json:"members"`
+	Member  string      `json:"member"`
+	Site    string      `json:"site"`
+	Version string      `json:"version"`
+	Refusal *mail.Reply `json:"refusal,omitempty"` // why the member accepts no mail; nil if it does
+	Full    bool        `json:"full,omitempty"`    // the queue or the disk is nearly full, so other members are preferred
+	Open    int         `json:"open"`              // transactions in progress
+	SizeMax int64       `json:"size_max"`          // largest message, in bytes
+	Members []string    `json:"members"`           // addresses of the cluster ports of all members
 	// CAs are the pins of the trusted certificate authorities. The first one signs new
 	// certificates.
 	CAs []string `json:"cas"`
 	// Behind means that the boundary is replacing its CA and waits for this front end. The
 	// front end must renew its certificate, and then confirm the new CA with KindTrust.
 	Behind bool `json:"behind,omitempty"`
-}
-
-// Member is a member of the boundary, as the member that replies knows it.
-type Member struct {
-	ID      mail.MemberID `json:"queue_database_id"`
-	Name    string        `json:"name"`
-	Site    string        `json:"site"`
-	Address string        `json:"address"` // of the cluster port
-	SMTP    string        `json:"smtp"`
-}
-
-// RouteRequest asks where mail for a recipient goes.
-type RouteRequest struct {
-	Address string `json:"address"`
-	Relay   bool   `json:"relay,omitempty"` // the client may relay
-}
-
-// Route tells whether a boundary accepts a recipient.
-type Route struct {
-	Refusal *mail.Reply `json:"refusal,omitempty"` // reply to RCPT; nil if the recipient is accepted
-	Why     string      `json:"why"`               // the directory object that decides, for an administrator
 }
 
 // FateRequest asks whether a message was accepted, if the reply to it was lost. The

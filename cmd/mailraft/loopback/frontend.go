@@ -38,7 +38,7 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 		return err
 	}
 	b.FrontEnd = f
-	if err := b.Admit(ctx, f, ""); err != nil {
+	if err := b.Admit(ctx, f); err != nil {
 		return err
 	}
 	if err := f.Start(); err != nil {
@@ -79,10 +79,9 @@ func NewFrontEnd(exe, name, dir, smtp, domain, extra string) (*FrontEnd, error) 
 	return f, nil
 }
 
-// Admit lets a front end join the boundary, unless it has joined already. name is the
-// name of the boundary in the configuration of the front end.
-func (b *Boundary) Admit(ctx context.Context, f *FrontEnd, name string) error {
-	if _, err := os.Stat(filepath.Join(f.Dir, name, "frontend.json")); err == nil {
+// Admit lets a front end join the boundary, unless it has joined already.
+func (b *Boundary) Admit(ctx context.Context, f *FrontEnd) error {
+	if _, err := os.Stat(filepath.Join(f.Dir, "frontend.json")); err == nil {
 		return nil
 	}
 	token, err := b.CLI(ctx, "boundary", "token", "--role", "frontend", "-o", "id")
@@ -93,7 +92,7 @@ func (b *Boundary) Admit(ctx context.Context, f *FrontEnd, name string) error {
 		if !m.Running() {
 			continue
 		}
-		_, err := b.run(ctx, strings.NewReader(token), "frontend", "join", "--config", f.Config, "--boundary", name, "--token", "-", m.cluster)
+		_, err := b.run(ctx, strings.NewReader(token), "frontend", "join", "--config", f.Config, "--token", "-", m.cluster)
 		return err
 	}
 	return errors.New("cannot join: no member is running")
@@ -123,11 +122,9 @@ func (f *FrontEnd) Ready(ctx context.Context, members int) error {
 		return err
 	}
 	ready := 0
-	for _, b := range s.Boundaries {
-		for _, m := range b.Members {
-			if m.Ready {
-				ready++
-			}
+	for _, m := range s.Members {
+		if m.Ready {
+			ready++
 		}
 	}
 	if ready < members {

@@ -6,10 +6,6 @@ var (
 		When: "no member behind this front end accepts mail; also to MAIL"})
 	Drained = define(Entry{Code: 421, Enhanced: "4.3.2", Text: "this front end is being drained; try another server", At: Connect,
 		When: "an administrator drains the front end; also to MAIL"})
-	OtherBoundary = define(Entry{Code: 452, Enhanced: "4.5.3", Text: "this recipient is on other servers than the previous ones; use another transaction for it", At: RcptTo,
-		When: "the recipient belongs to another boundary than the first accepted one"})
-	BoundaryUnavailable = define(Entry{Code: 451, Enhanced: "4.4.3", Text: "a server that may know this recipient does not respond; try again", At: RcptTo,
-		When: "no boundary has accepted the recipient, and one of them does not respond"})
 	MemberRefused = define(Entry{Code: 451, Enhanced: "4.3.0", Text: "unexpected reply from the mail server behind this front end; try again", At: RcptTo,
 		When: "a member does not accept transactions from this front end; the reason is in the member's log"})
 	MemberLost = define(Entry{Code: 451, Enhanced: "4.4.2", Text: "connection to the mail server behind this front end lost; send the message again", At: Message,
