@@ -19,10 +19,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/cluster/link"
+	"mailraft/internal/mail"
+
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-
-	"mailraft/internal/mail"
 )
 
 // Machine is the replicated state machine. The result of a command must be a []byte.
@@ -35,11 +36,6 @@ type Machine interface {
 	Changed() <-chan struct{}
 }
 
-// Caller sends a request to a member and returns the answer. It is a *link.Client.
-type Caller interface {
-	Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error)
-}
-
 // Config configures a node. All fields after Fatal are optional.
 type Config struct {
 	ID mail.MemberID // also the Raft server id, as text
@@ -49,7 +45,7 @@ type Config struct {
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
 	Transport raft.Transport // must implement raft.WithPreVote
-	Link      Caller
+	Link      link.Caller
 	Logger    hclog.Logger
 
 	Term func(term uint64) []byte    // returns the entry that opens a term

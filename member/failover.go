@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"strings"
 	"time"
@@ -100,29 +99,21 @@ func (m *Engine) sendFindings(ctx context.Context, found []resubmit.Finding) err
 		m.watch.SetSuspects(m.manager.Suspects())
 		return nil
 	}
-	body, err := json.Marshal(findings{found, m.Pressure()})
+	suspects, err := findingsMethod.Call(ctx, m.caller, addr, findings{Copies: found, Pressure: m.Pressure()})
 	if err != nil {
 		return err
 	}
-	reply, err := m.caller.Call(ctx, addr, kindFindings, body)
-	if err != nil {
-		return err
-	}
-	m.watch.SetSuspects(strings.Fields(string(reply)))
+	m.watch.SetSuspects(suspects)
 	return nil
 }
 
 // handleFindings records the report of another member. Only the leader uses it.
-func (m *Engine) handleFindings(peer pki.Identity, body []byte) ([]byte, error) {
+func (m *Engine) handleFindings(_ context.Context, peer pki.Identity, f findings) (suspects []string, err error) {
 	if peer.Role != pki.RoleMember {
 		return nil, mail.Replyf(550, "5.7.1", "%q is not a member", peer.Name)
 	}
-	var f findings
-	if err := json.Unmarshal(body, &f); err != nil {
-		return nil, mail.Replyf(501, "5.5.4", "malformed findings")
-	}
 	m.manager.RecordReport(peer.Member, f.Copies, f.Pressure)
-	return []byte(strings.Join(m.manager.Suspects(), " ")), nil // names of databases contain no spaces
+	return m.manager.Suspects(), nil
 }
 
 // Stuck returns the databases whose active copy is dead and that cannot be activated

@@ -2,12 +2,12 @@ package member
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"time"
 
 	"mailraft/cluster"
-	"mailraft/internal/mail"
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
 )
 
 // leaderRetry is how long a member waits before it asks for the leader again.
@@ -41,21 +41,10 @@ func (m *Engine) committedIndex(ctx context.Context) (uint64, error) {
 	case 0:
 		return 0, cluster.ErrNotLeader
 	}
-	b, err := m.caller.Call(ctx, addr, kindFresh, nil)
-	if err != nil {
-		return 0, err
-	}
-	if len(b) != 8 {
-		return 0, mail.Replyf(451, "4.3.0", "malformed answer from the leader")
-	}
-	return binary.BigEndian.Uint64(b), nil
+	return commitIndexMethod.Call(ctx, m.caller, addr, link.None{})
 }
 
-// handleFresh answers committedIndex if this member is the leader.
-func (m *Engine) handleFresh(ctx context.Context) ([]byte, error) {
-	index, err := m.node.Linearize(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return binary.BigEndian.AppendUint64(nil, index), nil
+// handleCommitIndex answers committedIndex if this member is the leader.
+func (m *Engine) handleCommitIndex(ctx context.Context, _ pki.Identity, _ link.None) (uint64, error) {
+	return m.node.Linearize(ctx)
 }

@@ -2,10 +2,11 @@ package member
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/hex"
+	"sync"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -30,51 +31,42 @@ func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	}
 	v.Close()
 	out := make([]api.MemberHash, len(members))
-	done := make(chan struct{}, len(members))
+	var calls sync.WaitGroup
 	for i, mb := range members {
-		go func() {
-			defer func() { done <- struct{}{} }()
-			out[i] = api.MemberHash{Member: mb.Name, Index: a.Index}
-			sum, err := m.hashOf(ctx, mb, a.Index)
+		calls.Go(func() {
+			hash, err := m.hashOf(ctx, mb, a.Index)
+			out[i] = api.MemberHash{Member: mb.Name, Index: a.Index, Hash: hash}
 			if err != nil {
 				out[i].Error = err.Error()
-				return
 			}
-			out[i].Hash = hex.EncodeToString(sum)
-		}()
+		})
 	}
-	for range members {
-		<-done
-	}
+	calls.Wait()
 	return out, nil
 }
 
-func (m *Member) hashOf(ctx context.Context, mb tables.Member, index uint64) ([]byte, error) {
-	body := binary.BigEndian.AppendUint64(nil, index)
+func (m *Member) hashOf(ctx context.Context, mb tables.Member, index uint64) (string, error) {
 	if mb.ID == m.id.ID {
-		return m.handleHash(ctx, body)
+		return m.handleHash(ctx, pki.Identity{}, index)
 	}
-	return m.caller.Call(ctx, mb.Addr, kindHash, body)
+	return hashMethod.Call(ctx, m.caller, mb.Addr, index)
 }
 
 // handleHash returns the hash of this member's state at a mark, as soon as the member
 // has applied it.
-func (m *Engine) handleHash(ctx context.Context, body []byte) ([]byte, error) {
-	if len(body) != 8 {
-		return nil, mail.Replyf(501, "5.5.4", "malformed request for a state hash")
-	}
-	index := binary.BigEndian.Uint64(body)
+func (m *Engine) handleHash(ctx context.Context, _ pki.Identity, index uint64) (string, error) {
 	if err := m.WaitApplied(ctx, index); err != nil {
-		return nil, err
+		return "", err
 	}
 	hash := m.fsm.HashAt(index)
 	if hash == nil {
-		return nil, mail.Replyf(450, "4.3.0", "this member did not apply entry %d itself, because it was restarted or received a snapshot; ask again", index)
+		return "", mail.Replyf(450, "4.3.0",
+			"this member did not apply entry %d itself, because it was restarted or received a snapshot; ask again", index)
 	}
 	select {
 	case <-hash.Done:
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return "", ctx.Err()
 	}
-	return hash.Sum[:], nil
+	return hex.EncodeToString(hash.Sum[:]), nil
 }

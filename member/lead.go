@@ -2,10 +2,11 @@ package member
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"time"
 
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
 )
 
@@ -15,7 +16,6 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
 	was, addr := m.node.Leader()
-	body := binary.BigEndian.AppendUint64(nil, uint64(to))
 	var err error
 	switch was {
 	case 0:
@@ -23,9 +23,9 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 	case to:
 		return to, nil
 	case m.id.ID:
-		_, err = m.handleLead(body)
+		err = m.node.TransferLeadership(to)
 	default:
-		_, err = m.caller.Call(ctx, addr, kindLead, body)
+		_, err = transferMethod.Call(ctx, m.caller, addr, to)
 	}
 	for err == nil {
 		if id, _ := m.node.Leader(); id != 0 && id != was {
@@ -40,10 +40,7 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 	return 0, err
 }
 
-// handleLead answers the request of another member to transfer leadership.
-func (m *Member) handleLead(body []byte) ([]byte, error) {
-	if len(body) != 8 {
-		return nil, mail.Replyf(501, "5.5.4", "malformed request to transfer leadership")
-	}
-	return nil, m.node.TransferLeadership(mail.MemberID(binary.BigEndian.Uint64(body)))
+// handleTransfer answers the request of another member to transfer leadership.
+func (m *Engine) handleTransfer(_ context.Context, _ pki.Identity, to mail.MemberID) (link.None, error) {
+	return link.None{}, m.node.TransferLeadership(to)
 }

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -190,7 +189,7 @@ func (m *Member) startServices() {
 	m.work.Go(func() { m.rates.Run(m.ctx) })
 	m.work.Go(func() { m.alerter.Run(m.ctx) })
 	m.work.Go(m.observeStatus)
-	m.work.Go(func() { m.logServeError("link", link.Serve(m.ctx, m.port.Listener(port.Link), m.handle)) })
+	m.work.Go(m.serveMembers)
 	m.work.Go(func() {
 		if err := boundary.CompleteInit(m.ctx, m.id, m.node, m.fsm); err != nil && m.ctx.Err() == nil {
 			m.fatal(err)
@@ -218,25 +217,6 @@ func (m *Member) logServeError(what string, err error) {
 	if err != nil && m.ctx.Err() == nil {
 		m.log.Error("server stopped unexpectedly", "server", what, "error", err)
 	}
-}
-
-// handle answers requests from other members.
-func (m *Member) handle(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
-	switch kind {
-	case kindReport:
-		return json.Marshal(m.report(m.describeSelf()))
-	case kindStatus:
-		return m.handleStatus(ctx)
-	case kindLead:
-		return m.handleLead(body)
-	case kindTracking:
-		return m.handleTracking(ctx, body)
-	case kindRecords:
-		return m.tracker.HandleCopy(body)
-	case kindRates:
-		return m.rates.HandleCopy(body)
-	}
-	return m.Handle(ctx, peer, kind, body)
 }
 
 // stopTime limits how long each part may take to stop.

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"maps"
 	"slices"
 
 	"mailraft/cluster"
@@ -57,11 +56,4 @@ func (m *Member) queueLength() int {
 		}
 	}
 	return -1
-}
-
-// connectedPeers returns the addresses of the other members that are connected.
-func (m *Member) connectedPeers() map[mail.MemberID]string {
-	peers, away := m.trackingPeers(), m.awayPeers()
-	maps.DeleteFunc(peers, func(id mail.MemberID, _ string) bool { _, ok := away[id]; return ok })
-	return peers
 }

@@ -2,16 +2,14 @@ package member
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"sync"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/status"
+	"mailraft/cluster/link"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
-	"mailraft/member/queue"
 	"mailraft/smtpd/milter"
 )
 
@@ -83,29 +81,11 @@ func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
 func (m *Member) collectReports(ctx context.Context, self api.MemberStatus) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
-	all := map[mail.MemberID]api.MemberReport{m.id.ID: m.report(self)}
-	away := m.awayPeers()
-	var mu sync.Mutex
-	var calls sync.WaitGroup
-	for _, p := range queue.NewHolders(m.id.ID, m.fsm).Peers() {
-		if _, ok := away[p.ID]; ok {
-			continue
-		}
-		calls.Go(func() {
-			var r api.MemberReport
-			b, err := m.caller.Call(ctx, p.Addr, kindReport, nil)
-			if err == nil {
-				err = json.Unmarshal(b, &r)
-			}
-			if err != nil {
-				m.log.Debug("cannot ask a member for its report", "member", p.Name, "error", err)
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			all[p.ID] = r
-		})
+	own := m.report(self)
+	all, failures := reportMethod.CallAll(ctx, m.caller, m.connectedPeers(), link.None{})
+	for id, err := range failures {
+		m.log.Debug("cannot ask a member for its report", "member", id, "error", err)
 	}
-	calls.Wait()
+	all[m.id.ID] = own
 	return all
 }

@@ -3,7 +3,6 @@ package member
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -13,6 +12,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster"
+	"mailraft/cluster/link"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
@@ -175,21 +175,15 @@ func (m *Member) leaderView(ctx context.Context, leader mail.MemberID, addr stri
 	if leader == 0 {
 		return own
 	}
-	var lv leaderView
 	ctx, cancel := context.WithTimeout(ctx, leaderViewTime)
 	defer cancel()
-	b, err := m.caller.Call(ctx, addr, kindStatus, nil)
-	if err == nil {
-		err = json.Unmarshal(b, &lv)
-	}
+	lv, err := statusMethod.Call(ctx, m.caller, addr, link.None{})
 	if err != nil {
 		m.log.Debug("cannot ask the leader about the members", "error", err)
 		return own
 	}
 	return lv
 }
-
-func (m *Member) handleStatus(context.Context) ([]byte, error) { return json.Marshal(m.ownView()) }
 
 // ownView returns this member's view. It is complete only on the leader.
 func (m *Member) ownView() leaderView {

@@ -9,16 +9,15 @@ import (
 	"math"
 	"os"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/cluster"
+	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
-	"mailraft/member/queue"
 	"mailraft/member/tracker"
 	"mailraft/smtpd/handover"
 	"mailraft/store/tracking"
@@ -31,7 +30,7 @@ import (
 // not let it read or write them, the new ones stay in memory until the next start.
 func (m *Member) openTracker() error {
 	dir, log := m.cfg.Path(datadir.DirTracking), m.log.Named("tracker")
-	c := tracker.Config{Self: m.id.ID, State: m.fsm, SizeMax: m.trackingSpace, Peers: m.trackingPeers, Logger: log,
+	c := tracker.Config{Self: m.id.ID, State: m.fsm, SizeMax: m.trackingSpace, Peers: m.peerAddresses, Logger: log,
 		Copy: func(ctx context.Context, addr string, request []byte) ([]byte, error) {
 			return m.caller.Call(ctx, addr, kindRecords, request)
 		},
@@ -101,14 +100,6 @@ func limitTrackingSize(used, total, spare int64) int64 {
 	return min(total/trackingShare, max(used+spare, trackingSizeMin))
 }
 
-func (m *Member) trackingPeers() map[mail.MemberID]string {
-	peers := map[mail.MemberID]string{}
-	for _, p := range queue.NewHolders(m.id.ID, m.fsm).Peers() {
-		peers[p.ID] = p.Addr
-	}
-	return peers
-}
-
 // recordRejection implements smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
 	m.tracker.Reject(mail.At(cluster.WallTime()), tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1})
@@ -137,36 +128,24 @@ func (m *Member) searchTracking(ctx context.Context, q api.TrackingQuery) (api.T
 		m.log.Warn("cannot search the own tracking records", "error", err)
 		found = api.Tracked{Silent: []string{m.id.Name}}
 	}
-	body, err := json.Marshal(q)
-	if err != nil {
-		return found, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, trackingTime)
 	defer cancel()
-	var mu sync.Mutex
-	var complete mail.ID // from here on, the results of all members are complete
-	var calls sync.WaitGroup
-	for _, p := range queue.NewHolders(m.id.ID, m.fsm).Peers() {
-		calls.Go(func() {
-			var other api.Tracked
-			b, err := m.caller.Call(ctx, p.Addr, kindTracking, body)
-			if err == nil {
-				err = json.Unmarshal(b, &other)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				m.log.Debug("cannot search the tracking records of a member", "member", p.Name, "error", err)
-				found.Silent = append(found.Silent, p.Name)
-				return
-			}
-			if n := len(other.Items); other.More && n > 0 && slices.Compare(other.Items[n-1].ID[:], complete[:]) > 0 {
-				complete = other.Items[n-1].ID
-			}
-			found.Items, found.More = append(found.Items, other.Items...), found.More || other.More
-		})
+	replies, failures := searchMethod.CallAll(ctx, m.caller, m.peerAddresses(), q)
+	v := m.fsm.View()
+	names := view.NamesOf(v)
+	v.Close()
+	for id, err := range failures {
+		m.log.Debug("cannot search the tracking records of a member", "member", names.Name(id), "error", err)
+		found.Silent = append(found.Silent, names.Name(id))
 	}
-	calls.Wait()
+	var complete mail.ID // from here on, the results of all members are complete
+	for _, other := range replies {
+		if n := len(other.Items); other.More && n > 0 && slices.Compare(other.Items[n-1].ID[:], complete[:]) > 0 {
+			complete = other.Items[n-1].ID
+		}
+		found.Items = append(found.Items, other.Items...)
+		found.More = found.More || other.More
+	}
 	slices.Sort(found.Silent)
 	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(x api.Message) bool { return slices.Compare(x.ID[:], complete[:]) < 0 })
 	if len(found.Items) > q.Limit {
@@ -190,20 +169,16 @@ func mergeTracked(all []api.Message) []api.Message {
 // trackedBytesMax limits the size of a reply to another member.
 const trackedBytesMax = 900 << 10
 
-// handleTracking answers a search of another member.
-func (m *Member) handleTracking(ctx context.Context, body []byte) ([]byte, error) {
-	var q api.TrackingQuery
-	if err := json.Unmarshal(body, &q); err != nil {
-		return nil, mail.Replyf(501, "5.5.4", "malformed search")
-	}
+// handleSearch answers a search of another member, with as many messages as fit into a reply.
+func (m *Member) handleSearch(ctx context.Context, _ pki.Identity, q api.TrackingQuery) (api.Tracked, error) {
 	found, err := m.searchOwnTracking(ctx, q)
 	if err != nil {
-		return nil, err
+		return found, err
 	}
 	for {
 		b, err := json.Marshal(found)
 		if err != nil || len(b) <= trackedBytesMax || len(found.Items) == 0 {
-			return b, err
+			return found, err
 		}
 		found.Items, found.More = found.Items[:len(found.Items)/2], true
 	}

@@ -8,5 +8,6 @@
 // A peer that does not respond, because its process or the network has stopped, is
 // noticed after about five seconds.
 //
-// The package does not know what the requests mean.
+// The package does not know what the requests mean. Other packages describe their requests
+// with a Method, and register the handlers in a Mux.
 package link

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"mailraft/cluster"
+	"mailraft/cluster/link"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -36,7 +37,7 @@ type Config struct {
 	Content *content.Store
 	Volume  string // identifies the content directory; another one may lack content that this one had
 	Log     Log
-	Caller  cluster.Caller // sends requests to other members
+	Caller  link.Caller // sends requests to other members
 
 	FetchRate   int64         // bytes per second; does not apply to messages that are still to be delivered
 	ScrubRate   int64         // bytes per second; 0 disables the check for damage

@@ -98,7 +98,7 @@ func (n *network) breakConns(from, to int) {
 	}
 }
 
-// Call implements cluster.Caller.
+// Call implements link.Caller.
 func (p *process) Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error) {
 	type answer struct {
 		body []byte
