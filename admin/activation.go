@@ -37,19 +37,19 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.Act
 	if err != nil {
 		return a, c, err
 	}
-	c = command.Activate{Database: d.Name, Copy: order.Copy, Through: order.DataThrough.Of(as.Time), Reason: order.Reason, By: order.By,
+	c = command.Activate{Database: d.Name, Copy: order.Copy, DataThrough: order.DataThrough.Of(as.Time), Reason: order.Reason, By: order.By,
 		From: cmp.Or(order.From, d.Active), Activation: cmp.Or(order.FromActivation, d.Activation)}
 	if err := checkActivation(d, c, as.Time); err != nil {
 		return a, c, err
 	}
-	start := failover.MissingSince(v.Tables, d, order.Copy, c.Through, as.Time)
+	start := failover.MissingSince(v.Tables, d, order.Copy, c.DataThrough, as.Time)
 	a = api.Activation{AsOf: as, DryRun: order.DryRun, Database: d.Name, From: d.Active, FromActivation: d.Activation, Copy: order.Copy,
-		Activation: d.Activation + 1, Through: start.Through, Start: start.At, StartReason: start.Text, End: as.Time + 1}
+		Activation: d.Activation + 1, DataThrough: start.Through, Start: start.At, StartReason: start.Text, End: as.Time + 1}
 	if !isKnownHealthy(v, d, order.Copy) {
 		a.Warnings = append(a.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
 	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through
-	if order.Copy != d.Active && known != 0 && known < c.Through {
+	if order.Copy != d.Active && known != 0 && known < c.DataThrough {
 		a.Warnings = append(a.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
 			"unless it was filled from the active copy since then, activate it with this time", order.Copy, known))
 	}
@@ -78,10 +78,10 @@ func checkActivation(d tables.Database, c command.Activate, now mail.Time) error
 	case c.From != d.Active || c.Activation != d.Activation:
 		return api.Problemf(http.StatusConflict, "the active copy of %s is %s with activation %d since %s, not %s with activation %d",
 			d.Name, d.Active, d.Activation, d.Since, c.From, c.Activation)
-	case c.Copy == d.Active && c.Through == 0:
+	case c.Copy == d.Active && c.DataThrough == 0:
 		return api.Problemf(http.StatusConflict, "copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME", c.Copy, d.Name)
-	case c.Through > now.Add(time.Minute):
-		return api.Problemf(http.StatusUnprocessableEntity, "data-through %s is later than the time of the boundary, %s", c.Through, now)
+	case c.DataThrough > now.Add(time.Minute):
+		return api.Problemf(http.StatusUnprocessableEntity, "data-through %s is later than the time of the boundary, %s", c.DataThrough, now)
 	}
 	return nil
 }

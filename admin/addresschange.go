@@ -206,7 +206,7 @@ func (d *directoryPlan) findMemberships(changed map[string]bool, domains func(st
 func (d *directoryPlan) addEntries() {
 	b, _ := d.v.Boundary()
 	var entry command.Directory
-	size, groups := 0, b.Groups+1
+	size, groups := 0, b.LastGroupVersion+1
 	end := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force && b.Uses(tables.FormatUse) {

@@ -120,7 +120,7 @@ func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
 		}
 	}
 	st := get[api.Status](t, c, "/v1/status")
-	if st.Queue.NoShadow != 1 || st.Queue.Fewer != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
+	if st.Queue.NoShadow != 1 || st.Queue.FewerCopies != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
 		t.Errorf("status: %s %q %+v", st.Health, st.Reasons, st.Queue)
 	}
 	b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: admintest.M2, Index: b.Index}}})
@@ -568,7 +568,7 @@ func TestBoundaryEndpoints(t *testing.T) {
 		t.Errorf("token: %+v", got)
 	}
 	members := get[api.List[api.MemberInfo]](t, c, "/v1/members").Items
-	if len(members) != 3 || members[0].Role != "leader" || members[1].Seen.AppliedIndex != 97 || members[2].State != "up" {
+	if len(members) != 3 || members[0].Role != "leader" || members[1].Progress.AppliedIndex != 97 || members[2].State != "up" {
 		t.Errorf("members: %+v", members)
 	}
 	for _, tt := range []struct {

@@ -17,15 +17,15 @@ import (
 func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInfo, error) {
 	b, _ := v.Boundary()
 	i := api.CAInfo{AsOf: as, Rotation: b.Rotation, Members: []api.CAMember{}}
-	i.Pin, i.End = s.CA.CAEnd(b.CA)
+	i.Pin, i.Expires = s.CA.CAEnd(b.CA)
 	for m := range v.Members() {
 		if m.Retired == 0 {
-			i.Members = append(i.Members, api.CAMember{Name: m.Name, Believes: m.Believes, Signer: m.Signer,
+			i.Members = append(i.Members, api.CAMember{Name: m.Name, TrustedCA: m.TrustedCA, SigningCA: m.SigningCA,
 				Behind: b.Rotation != nil && m.BehindCA(b.Rotation.Next(), b.Rotation.Pin)})
 		}
 	}
 	for f := range frontends(v) {
-		i.Frontends = append(i.Frontends, api.CAMember{Name: f.Name, Believes: f.Believes, Signer: f.Signer,
+		i.Frontends = append(i.Frontends, api.CAMember{Name: f.Name, TrustedCA: f.TrustedCA, SigningCA: f.SigningCA,
 			Behind: b.Rotation != nil && f.BehindCA(b.Rotation.Next(), b.Rotation.Pin)})
 	}
 	slices.SortFunc(i.Members, func(a, b api.CAMember) int { return strings.Compare(a.Name, b.Name) })
@@ -44,7 +44,7 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 			return p, err
 		}
 		c.By, c.Reason = order.By, order.Reason
-		p.add(api.ChangeItem{Kind: "ca", Name: c.Pin, Action: tables.CARotate, From: c.WasPin, To: c.Pin})
+		p.add(api.ChangeItem{Kind: "ca", Name: c.Pin, Action: tables.CARotate, From: c.PreviousPin, To: c.Pin})
 		p.addStep(command.KindCA, c)
 		return p, nil
 	}
@@ -98,7 +98,7 @@ func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
 
 func filterFrontends(v *tables.View, isWanted func(api.FrontendInfo) bool) iter.Seq[api.FrontendInfo] {
 	return func(yield func(api.FrontendInfo) bool) {
-		for f := range v.Frontends() {
+		for f := range v.Peers() {
 			if isWanted(f) && !yield(f) {
 				return
 			}
@@ -107,7 +107,7 @@ func filterFrontends(v *tables.View, isWanted func(api.FrontendInfo) bool) iter.
 }
 
 func planFrontend(r *http.Request, v *tables.View, order api.FrontendOrder) (p plan, err error) {
-	f, ok := v.Frontend(r.PathValue("name"))
+	f, ok := v.Peer(r.PathValue("name"))
 	if !ok {
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
 	}

@@ -58,5 +58,5 @@ func findMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, nam
 	start = safetynet.RequestOfActivation(v.Tables, d, start, now).Start
 	sum := sums.Since(v.Tables, d.Name, start)
 	seconds := float64(sum.Deliveries) / float64(max(v.Params().ResubmitRate, 1))
-	return api.MissingMail{Copy: name, Start: start, Deliveries: sum.Deliveries, Bytes: sum.Bytes, Time: mail.Duration(seconds * 1000)}
+	return api.MissingMail{Copy: name, Start: start, Deliveries: sum.Deliveries, Bytes: sum.Bytes, Duration: mail.Duration(seconds * 1000)}
 }

@@ -64,7 +64,7 @@ type Boundary interface {
 type CA interface {
 	// NewCA creates another CA, and returns the command that starts the rotation to it.
 	NewCA() (command.CAChange, error)
-	// CAEnd returns the pin of a CA certificate, and when it expires.
+	// CAExpires returns the pin of a CA certificate, and when it expires.
 	CAEnd(der []byte) (pin string, end mail.Time)
 }
 

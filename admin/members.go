@@ -226,7 +226,7 @@ var tokenRoles = append([]string{"member", "frontend"}, tables.ClientRoles...)
 const tokenLifeMax = 7 * 24 * time.Hour
 
 func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token, err error) {
-	t = api.Token{Role: cmp.Or(order.Role, "member"), Uses: cmp.Or(order.Uses, 1), Life: cmp.Or(order.Life, mail.Duration(time.Hour.Milliseconds()))}
+	t = api.Token{Role: cmp.Or(order.Role, "member"), Uses: cmp.Or(order.Uses, 1), Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds()))}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
 		return t, api.BadRequestf("role: %q is not one of %s", t.Role, strings.Join(tokenRoles, ", "))
@@ -234,12 +234,12 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		return t, api.BadRequestf("uses: a token that replaces a member can be used only once")
 	case t.Uses < 1 || t.Uses > 100:
 		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.Uses)
-	case t.Life.Std() < time.Minute || t.Life.Std() > tokenLifeMax:
-		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Life.Std()))
+	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
+		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	case order.DryRun:
 		return t, nil
 	}
-	order.Role, order.Uses, order.Life = t.Role, t.Uses, t.Life
+	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime
 	if t.Token, err = s.Boundary.NewToken(r.Context(), order); err != nil {
 		return t, withoutQuorum(err, "no token was created")
 	}
@@ -248,7 +248,7 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		t.Address = self.Addr
 	}
 	v.Close()
-	s.logChanges(order.Order, 0, api.ChangeItem{Kind: "token", Name: t.Role, Action: "add", To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Life.Std()))})
+	s.logChanges(order.Order, 0, api.ChangeItem{Kind: "token", Name: t.Role, Action: "add", To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
 	return t, nil
 }
 

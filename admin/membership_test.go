@@ -72,7 +72,7 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 	}
 	v := b.View()
 	defer v.Close()
-	if f, ok := v.Former(admintest.M3); !ok || f.How != tables.HowRemoved {
+	if f, ok := v.Former(admintest.M3); !ok || f.Cause != tables.CauseRemoved {
 		t.Errorf("former: %+v", f)
 	}
 }

@@ -227,7 +227,7 @@ func checkSelection(given, all bool) error {
 // explainSkip returns the reason why a change would have no effect on a message. It is empty if the
 // change has an effect. redirected are the recipients that a redirect would affect.
 func explainSkip(m *tables.Message, c *command.MessageChange, redirected []string) string {
-	canBounce := func(r tables.Recipient) bool { return r.State == tables.Pending && !r.Returned }
+	canBounce := func(r tables.Recipient) bool { return r.State == tables.Pending && !r.BouncedByOperator }
 	switch {
 	case !m.Active():
 		return "finished at " + m.Finished.String()

@@ -62,8 +62,8 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 	defer v.Close()
 	var silent []string
 	for _, m := range view.Members(v, s.Host.Status(ctx)) {
-		if m.Away != 0 && m.State != "retired" {
-			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, mail.FormatDuration(m.Away.Std().Truncate(time.Second))))
+		if m.UnreachableFor != 0 && m.State != "retired" {
+			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))))
 		}
 	}
 	if len(silent) == 0 {

@@ -53,7 +53,7 @@ func newRecord(o api.Order, items []api.ChangeItem) command.Record {
 		case !isRecorded(i):
 			continue
 		case len(r.Changes) == recordedChanges:
-			r.More++
+			r.Omitted++
 			continue
 		}
 		e := tables.BoundaryEvent{Object: i.Kind, Name: tables.Short(i.Name), Action: i.Action}

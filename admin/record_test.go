@@ -117,7 +117,7 @@ func TestRecordIsLimited(t *testing.T) {
 	items = append(items, api.ChangeItem{Kind: "copy", Name: "DB1/b", Action: "report"}) // by a program, every few seconds
 	r := newRecord(api.Order{By: "ann"}, items)
 	last := r.Changes[len(r.Changes)-1]
-	if len(r.Changes) != recordedChanges || r.More != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
-		t.Errorf("%d changes and %d more, the last one is %+v", len(r.Changes), r.More, last)
+	if len(r.Changes) != recordedChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
+		t.Errorf("%d changes and %d more, the last one is %+v", len(r.Changes), r.Omitted, last)
 	}
 }

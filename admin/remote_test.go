@@ -91,7 +91,7 @@ func (c clients) Renew(*http.Request, []byte) (any, error) { return nil, nil }
 // Replies of mail servers contain addresses, which a monitoring system must not see.
 func TestMonitorsSeeNoAddresses(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Unusable = []api.Unusable{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
+	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
 	seen := map[string]string{}
 	for _, role := range []string{tables.RoleReader, tables.RoleMonitor} {
 		w := httptest.NewRecorder()
@@ -109,7 +109,7 @@ func TestMonitorsSeeNoAddresses(t *testing.T) {
 // The socket in /run/mailraft is for the group of the service, and needs no certificate.
 func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Unusable = []api.Unusable{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
+	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
 	for _, c := range []struct {
 		method, path string
 		code         int

@@ -76,7 +76,7 @@ func (s *Server) addRequest(r *http.Request, order api.AddRequestOrder) (added a
 	if err != nil || order.DryRun {
 		return added, err
 	}
-	c.Key = rand.Text()
+	c.IdempotencyKey = rand.Text()
 	a, err := s.propose(r.Context(), command.KindRequestAdd, c)
 	if err != nil {
 		return added, err
@@ -146,7 +146,7 @@ func explainSkippedRequest(x tables.Request, op string) string {
 		return "it is " + x.State.String()
 	case x.Parent != 0:
 		return "it is part of request " + view.RequestID(x.Parent)
-	case op == "suspend" && x.State == tables.RequestSuspended && !x.Auto:
+	case op == "suspend" && x.State == tables.RequestSuspended && !x.ByBackPressure:
 		return "already suspended"
 	case op == "resume" && x.State != tables.RequestSuspended:
 		return "not suspended"

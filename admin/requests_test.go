@@ -37,8 +37,8 @@ func TestRequests(t *testing.T) {
 	}
 	advance(b, 1)
 	r = get[api.OneRequest](t, c, "/v1/requests/1")
-	if r.Matched != 2 || r.Messages != 1 || r.Sent != 2 || r.Bytes != 1000 || !r.Walked || r.Progress != 0 ||
-		!slices.Equal(r.ServedBy, []api.ServedBy{{Member: "m1", Net: "primary", Count: 2}}) || r.First != r.Last || r.Total.Sent != 2 {
+	if r.Matched != 2 || r.Messages != 1 || r.Sent != 2 || r.Bytes != 1000 || !r.Scanned || r.Progress != 0 ||
+		!slices.Equal(r.ServedBy, []api.ServedBy{{Member: "m1", SafetyNet: "primary", Count: 2}}) || r.First != r.Last || r.Total.Sent != 2 {
 		t.Errorf("sent: %+v", r)
 	}
 	list := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items
@@ -59,7 +59,7 @@ func TestRequests(t *testing.T) {
 	second.Recipient, second.Duplicate = 1, true
 	b.Report(list[0].ID, ok, second)
 	r = get[api.OneRequest](t, c, "/v1/requests/1")
-	if r.State != api.RequestCompleted || r.Delivered != 2 || r.Duplicates != 1 || r.Progress != 1 || r.Ended != b.Now || r.Left != 0 {
+	if r.State != api.RequestCompleted || r.Delivered != 2 || r.Duplicates != 1 || r.Progress != 1 || r.Ended != b.Now || r.RemainingTime != 0 {
 		t.Errorf("ended: %+v", r)
 	}
 	if open := get[api.List[api.Request]](t, c, "/v1/requests").Items; len(open) != 0 {
@@ -91,7 +91,7 @@ func TestShadowRequestReplacesLostPrimarySafetyNet(t *testing.T) {
 	c := newClient(t, b)
 	r := get[api.OneRequest](t, c, "/v1/requests/1")
 	if !slices.Equal(r.Children, []string{"2"}) || len(r.Shadows) != 1 || r.Shadows[0].OnBehalfOf != "m1" || r.Shadows[0].Parent != "1" ||
-		r.Sent != 0 || r.Total.Sent != 2 || !slices.Equal(r.Shadows[0].ServedBy, []api.ServedBy{{Member: "m3", Net: "shadow", Count: 2}}) {
+		r.Sent != 0 || r.Total.Sent != 2 || !slices.Equal(r.Shadows[0].ServedBy, []api.ServedBy{{Member: "m3", SafetyNet: "shadow", Count: 2}}) {
 		t.Errorf("served by the shadow: %+v", r)
 	}
 	if list := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items; len(list) != 1 || list[0].Request != "2" {
@@ -157,7 +157,7 @@ func TestActivate(t *testing.T) {
 		polled <- a
 	}()
 	tried := post[api.Activation](t, c, "/v1/databases/db1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
-	if tried.Activation != 2 || tried.From != "a" || tried.FromActivation != 1 || tried.Through != b.Now-60_000 || tried.Start != tried.Through-3_600_000 || tried.Request != "" {
+	if tried.Activation != 2 || tried.From != "a" || tried.FromActivation != 1 || tried.DataThrough != b.Now-60_000 || tried.Start != tried.DataThrough-3_600_000 || tried.Request != "" {
 		t.Errorf("dry run: %+v", tried)
 	}
 	var p *api.Problem

@@ -193,7 +193,7 @@ func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items
 	}
 	fmt.Fprintf(w, "]%s", more)
 	if len(silent) > 0 {
-		_, _ = io.WriteString(w, `,"silent":`)
+		_, _ = io.WriteString(w, `,"unreachable_members":`)
 		writeItem(r, e, silent)
 	}
 	_, _ = io.WriteString(w, "}\n")

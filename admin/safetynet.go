@@ -79,7 +79,7 @@ func selectDeliveries(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[he
 // Safety Net, so that a sum counts it once. For other recipients it is 0.
 func countContent(v *tables.View, m *tables.Message, recipient int) int64 {
 	isHeld := func(r tables.Recipient) bool {
-		return (r.State == tables.Delivered || r.State == tables.Undelivered) && !r.Gone
+		return (r.State == tables.Delivered || r.State == tables.Undelivered) && !r.LeftSafetyNet
 	}
 	if slices.IndexFunc(m.Recipients, isHeld) != recipient || sharesContent(v, m.Request, m.Origin) {
 		return 0

@@ -23,10 +23,10 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	defer func() { v.Close() }()
 	b, _ := v.Boundary()
 	reply.Name, reply.Messages = b.Name, []api.StrandedMessage{}
-	if reply.Common, err = findCommonIndex(v, &b, o); err != nil {
+	if reply.CommonIndex, err = findCommonIndex(v, &b, o); err != nil {
 		return reply, err
 	}
-	commands := listStranded(o, reply.Common)
+	commands := listStranded(o, reply.CommonIndex)
 	if !o.DryRun {
 		items := []api.ChangeItem{{Kind: "boundary", Name: b.Name, Action: "salvage", To: fmt.Sprintf("%d undelivered messages", len(o.Messages))}}
 		for _, c := range commands {
@@ -59,7 +59,7 @@ func findCommonIndex(v *tables.View, b *tables.Boundary, o api.SalvageOrder) (ui
 	switch {
 	case ok:
 		return common, nil
-	case b.Restored != nil && b.Restored.Was == o.Boundary && len(o.Terms) > 0:
+	case b.Restored != nil && b.Restored.PreviousID == o.Boundary && len(o.Terms) > 0:
 		return b.Restored.Index, nil
 	case b.Boundary == o.Boundary || len(o.Terms) == 0:
 		return 0, api.Problemf(http.StatusConflict, "cannot find out which messages the boundary has received: the data directory was last used by a version of mailraft that did not record this")

@@ -103,7 +103,7 @@ func TestMissingObjectIsUncertainWithoutQuorum(t *testing.T) {
 
 func TestParametersThatPreventMailAreReported(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindMemberSet, command.MemberSet{Member: admintest.M3, Says: &tables.Says{SMTP: "127.0.0.1:2525", Site: "south"}})
+	b.Must(command.KindMemberSet, command.MemberSet{Member: admintest.M3, Settings: &tables.MemberSettings{SMTP: "127.0.0.1:2525", Site: "south"}})
 	c := newClient(t, b)
 	for preference, want := range map[string]string{"remote-only": "", "local-only": "m3 will accept no mail"} {
 		order := api.ParameterOrder{Set: map[string]string{"shadow-message-preference": preference}}

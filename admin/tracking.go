@@ -73,7 +73,7 @@ func (s *Server) findTrackedEvents(r *http.Request) (events []api.Event, silent 
 			}
 		}
 	}
-	return events, found.Silent, nil
+	return events, found.Unreachable, nil
 }
 
 // explainNoRecord returns the error for a message that was not found. silent has the members that did not reply.

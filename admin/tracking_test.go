@@ -47,15 +47,15 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 	b.AcceptSamples()
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) {
-		return api.Tracked{Silent: []string{"m2"}}, nil
+		return api.Tracked{Unreachable: []string{"m2"}}, nil
 	}
 	c := clientOf(t, s)
 	queued := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>")
 	if len(queued.Items) == 0 {
 		t.Error("a message in the queue has no events")
 	}
-	if !slices.Equal(queued.Silent, []string{"m2"}) {
-		t.Errorf("the reply names %q as silent, expected m2", queued.Silent)
+	if !slices.Equal(queued.Unreachable, []string{"m2"}) {
+		t.Errorf("the reply names %q as silent, expected m2", queued.Unreachable)
 	}
 	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
 	if err == nil || !strings.Contains(err.Error(), "m2 did not reply") {

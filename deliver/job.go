@@ -60,11 +60,11 @@ type Recipient struct {
 	Attempts int    // before this one
 	// LastReply is the text of the reply to the last attempt; empty: none.
 	LastReply string
-	Asked     mail.Asked // notices that the sender requests (RFC 3461)
-	Repeated  bool       // the mailbox may already have the message: this is a resubmission, or the result of an earlier attempt is unknown
-	After     []int      // recipients that this one replaces; it waits for deliveries to them
-	Returned  bool       // by an operator, so Refused is for the sender
-	Refused   mail.Reply // the recipient fails with this reply without an attempt; zero: it has a destination
+	Asked     mail.DSNParams // notices that the sender requests (RFC 3461)
+	Repeated  bool           // the mailbox may already have the message: this is a resubmission, or the result of an earlier attempt is unknown
+	After     []int          // recipients that this one replaces; it waits for deliveries to them
+	Returned  bool           // by an operator, so Refused is for the sender
+	Refused   mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
 
 	// These two say why a recipient is Repeated. Both are false if there is only a general suspicion, as after a takeover.
 	InDoubt         bool // an earlier attempt of this job has sent the whole message, and a mailbox server may have stored it

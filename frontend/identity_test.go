@@ -124,10 +124,10 @@ func TestUpdateCertificate(t *testing.T) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.trust.Signer != pki.Pin(cas.new.Cert()) {
-		t.Errorf("the front end has reported the signer %q", m.trust.Signer)
+	if m.trust.SigningCA != pki.Pin(cas.new.Cert()) {
+		t.Errorf("the front end has reported the signer %q", m.trust.SigningCA)
 	}
-	if n := len(m.trust.Believes); n != 2 {
+	if n := len(m.trust.TrustedCAs); n != 2 {
 		t.Errorf("the front end has reported %d trusted CAs, want 2", n)
 	}
 }

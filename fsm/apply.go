@@ -33,9 +33,9 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 		return command.Refuse(451, "4.3.0", "unknown entry"), false
 	}
 	advanceTime(t, at)
-	t.Made = 0
-	t.Known = t.Settings()
-	before := t.Known
+	t.MessagesCreated = 0
+	t.CachedSettings = t.Settings()
+	before := t.CachedSettings
 	record, malformed := command.DecodeRecord(l.Data)
 	handle, ok := handlers[kind]
 	switch {
@@ -70,10 +70,10 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		return
 	}
 	b, _ := t.Boundary()
-	if b.HoldSince == 0 {
-		b.SilentFrom = was
+	if b.QuorumReturned == 0 {
+		b.QuorumLost = was
 	}
-	b.HoldSince = at
+	b.QuorumReturned = at
 	t.PutBoundary(b)
 }
 

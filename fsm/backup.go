@@ -70,7 +70,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", c.First.Name)
 	}
 	why := fmt.Sprintf("restored from the backup of %s", t.Now())
-	b.Restored = &tables.Restored{Was: b.Boundary, Index: c.Index, Cut: t.Now(), By: c.By, Reason: c.Reason}
+	b.Restored = &tables.Restored{PreviousID: b.Boundary, Index: c.Index, BackupTime: t.Now(), By: c.By, Reason: c.Reason}
 	b.Boundary, b.CA, b.CAKey, b.Rotation, b.Opened = c.Boundary, c.CA, c.CAKey, nil, false
 	if c.Name != "" {
 		b.Name = c.Name
@@ -79,16 +79,16 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	beginHistory(t, &b, c.Index+1, c.Nonce)
 	for _, m := range slices.Collect(t.Members()) {
 		if m.Retired == 0 {
-			retireMember(t, m, tables.Former{How: tables.HowLost, By: c.By, Reason: why})
+			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: why})
 		}
 	}
 	m := c.First
-	m.Joined, m.Since, m.Up, m.Draining, m.Phase, m.Cursor, m.Token = t.Now(), t.Now(), false, false, tables.PhaseDone, nil, nil
+	m.Joined, m.Since, m.Up, m.Draining, m.Phase, m.TakeoverCursor, m.Token = t.Now(), t.Now(), false, false, tables.PhaseDone, nil, nil
 	m.Complete, m.CompleteActive = t.At.Index, 0 // missing content was given up in earlier entries
 	t.PutMember(m)
 	inheritLostName(t, m)
-	t.DeleteTokens()    // they contain the pin of the old CA
-	t.DeleteFrontends() // their certificates are from the old CA
+	t.DeleteTokens() // they contain the pin of the old CA
+	t.DeletePeers()  // their certificates are from the old CA
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
 	openBoundary(t)
 	return command.Answer{Count: 1}

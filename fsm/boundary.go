@@ -23,11 +23,11 @@ func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 		return a
 	}
 	b, _ := t.Boundary()
-	b.SpanWas, b.SpanAt, b.HeldFrom = 0, 0, 0 // before there were members there were no leases and no deliveries
+	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0 // before there were members there were no leases and no deliveries
 	b.Boundary, b.Name, b.Generation, b.CA, b.CAKey, b.Created = c.Boundary, c.Name, 1, c.CA, c.CAKey, t.Now()
 	t.PutBoundary(b)
 	c.First.Joined, c.First.Up, c.First.Draining, c.First.Complete = t.Now(), false, false, 0
-	c.First.Phase, c.First.Cursor, c.First.Token, c.First.CompleteActive = tables.PhaseDone, nil, nil, 0
+	c.First.Phase, c.First.TakeoverCursor, c.First.Token, c.First.CompleteActive = tables.PhaseDone, nil, nil, 0
 	t.PutMember(c.First)
 	openBoundary(t)
 	return command.Answer{}
@@ -71,10 +71,10 @@ func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 // applyConfiguration records the voters and learners of a Raft configuration.
 func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []byte) {
 	b, _ := t.Boundary()
-	b.Config, b.ConfigAt, b.Voters, b.Learners = slices.Clone(raw), index, nil, nil
+	b.Config, b.ConfigIndex, b.Voters, b.Learners = slices.Clone(raw), index, nil, nil
 	// Any configuration ends the announcement of another set of voters. If this is
 	// not the announced one, that one was never appended and never will be.
-	b.Next, b.NextAt, b.NextPrev = nil, 0, 0
+	b.NextVoters, b.NextVotersIndex, b.NextVotersBase = nil, 0, 0
 	for _, s := range c.Servers {
 		id, err := mail.ParseMemberID(string(s.ID))
 		if err != nil {

@@ -17,17 +17,17 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 		return command.Answer{}
 	case c.Op == tables.CARotate && r != nil:
 		return command.Refuse(450, "4.3.2", "an exchange of the CA is under way; see: mailraft boundary ca show")
-	case c.Op == tables.CARotate && (c.Pin == "" || c.Pin == c.WasPin || len(c.CA) == 0 || len(c.CAKey) == 0):
+	case c.Op == tables.CARotate && (c.Pin == "" || c.Pin == c.PreviousPin || len(c.CA) == 0 || len(c.CAKey) == 0):
 		return command.Refuse(501, "5.5.4", "a new CA needs a certificate, a key and a pin of its own")
 	case c.Op == tables.CARotate:
-		b.Rotation = &tables.CARotation{Pin: c.Pin, WasPin: c.WasPin, CA: c.CA, CAKey: c.CAKey, Since: t.Now(), By: c.By, Reason: c.Reason}
+		b.Rotation = &tables.CARotation{Pin: c.Pin, PreviousPin: c.PreviousPin, CA: c.CA, CAKey: c.CAKey, Since: t.Now(), By: c.By, Reason: c.Reason}
 	case c.Op != tables.CAUse && c.Op != tables.CAFinish:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	case r == nil || r.Pin != c.Pin:
 		return command.Refuse(550, "5.5.0", "no exchange for that CA is under way")
-	case c.Op == tables.CAUse && r.Used:
+	case c.Op == tables.CAUse && r.NewCASigns:
 		return command.Answer{}
-	case c.Op == tables.CAFinish && !r.Used:
+	case c.Op == tables.CAFinish && !r.NewCASigns:
 		return command.Refuse(450, "4.3.2", "the new CA is not used yet")
 	default:
 		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
@@ -47,6 +47,6 @@ func advanceCA(b *tables.Boundary, op string, now mail.Time) {
 		return
 	}
 	b.CA, b.CAKey, r.CA, r.CAKey = r.CA, r.CAKey, b.CA, nil // the old key is deleted, because it must not sign anything any more
-	r.Used, r.Since = true, now
+	r.NewCASigns, r.Since = true, now
 	b.Rotation = &r
 }

@@ -60,7 +60,7 @@ func init() {
 		"drain":         (*script).drain,
 		"hand-over":     (*script).handOver,
 		"member-cert": func(s *script, a args) string {
-			return s.apply(command.KindMemberCert, command.MemberCert{Member: s.member(a.word(0)), Serial: a.word(1), Signer: a.get("signer", ""), Believes: a.get("believes", "")})
+			return s.apply(command.KindMemberCert, command.MemberCert{Member: s.member(a.word(0)), Serial: a.word(1), SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")})
 		},
 		"recover":      (*script).recovered,
 		"refound":      (*script).refounded,
@@ -77,7 +77,7 @@ func init() {
 		"member-set": func(s *script, a args) string {
 			c := command.MemberSet{Member: s.member(a.word(0)), Addr: a.get("address", "")}
 			if site := a.get("site", ""); site != "" {
-				c.Says = &tables.Says{SMTP: a.get("smtp", ""), Host: a.get("host", ""), Site: site}
+				c.Settings = &tables.MemberSettings{SMTP: a.get("smtp", ""), Host: a.get("host", ""), Site: site}
 			}
 			return s.apply(command.KindMemberSet, c)
 		},
@@ -111,7 +111,7 @@ func (s *script) apply(k command.Kind, body any) string {
 // by ann min-voters 3 1 reason=x order=7: the next command is an order of ann, which changes a parameter from
 // 3 to 1.
 func (s *script) by(a args) string {
-	s.order = &command.Record{Order: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), More: s.int(a.get("more", "0")),
+	s.order = &command.Record{Order: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
 		Changes: []tables.BoundaryEvent{{Object: a.get("object", "parameter"), Name: a.word(1), Action: a.get("action", "set"), From: a.word(2), To: a.word(3)}}}
 	return ""
 }
@@ -258,9 +258,9 @@ func (s *script) upload(a args) string {
 	sub.Envelope.EnvelopeID = a.get("envid", "")
 	for _, p := range a.pairs { // ask=0:SUCCESS+DELAY:rfc822;bob@example.org
 		if p[0] == "ask" {
-			sub.Envelope.Asked = append(sub.Envelope.Asked, make([]mail.Asked, len(sub.Envelope.Recipients)-len(sub.Envelope.Asked))...)
+			sub.Envelope.DSNParams = append(sub.Envelope.DSNParams, make([]mail.DSNParams, len(sub.Envelope.Recipients)-len(sub.Envelope.DSNParams))...)
 			f := strings.SplitN(p[1], ":", 3)
-			ask := &sub.Envelope.Asked[s.int(f[0])]
+			ask := &sub.Envelope.DSNParams[s.int(f[0])]
 			if f[1] != "" {
 				ask.Notify, _ = mail.ParseNotify(strings.Split(f[1], "+"))
 			}
@@ -422,9 +422,9 @@ func (s *script) votersChange(a args) string {
 	v := s.f.View()
 	b, _ := v.Boundary()
 	v.Close()
-	c := command.VotersChange{Voters: s.memberList(a.word(0)), Prev: b.ConfigAt}
+	c := command.VotersChange{Voters: s.memberList(a.word(0)), ConfigIndex: b.ConfigIndex}
 	if a.has("prev") {
-		c.Prev = uint64(s.int(a.get("prev", "")))
+		c.ConfigIndex = uint64(s.int(a.get("prev", "")))
 	}
 	return s.apply(command.KindVotersChange, c)
 }
@@ -434,9 +434,9 @@ func (s *script) votersAbort(a args) string {
 	v := s.f.View()
 	b, _ := v.Boundary()
 	v.Close()
-	c := command.VotersAbort{At: b.NextAt, Term: uint64(s.int(a.get("term", "1")))}
+	c := command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: uint64(s.int(a.get("term", "1")))}
 	if a.has("at") {
-		c.At = uint64(s.int(a.get("at", "")))
+		c.ChangeIndex = uint64(s.int(a.get("at", "")))
 	}
 	return s.apply(command.KindVotersAbort, c)
 }
@@ -454,9 +454,9 @@ func (s *script) handOver(a args) string {
 	v := s.f.View()
 	m, _ := v.Member(s.member(a.word(0)))
 	v.Close()
-	h := command.HandOver{Member: s.member(a.word(0)), IDs: s.idList(a.words[1:]), After: m.Handed}
+	h := command.HandOver{Member: s.member(a.word(0)), IDs: s.idList(a.words[1:]), Number: m.HandOverNumber}
 	if a.has("after") {
-		h.After = uint64(s.int(a.get("after", "")))
+		h.Number = uint64(s.int(a.get("after", "")))
 	}
 	return s.apply(command.KindHandOver, h)
 }
@@ -464,7 +464,7 @@ func (s *script) handOver(a args) string {
 // recovered m3 generation=2: it first writes the configuration.
 func (s *script) recovered(a args) string {
 	return s.apply(command.KindRecover, command.Recover{Survivor: s.member(a.word(0)), Generation: uint64(s.int(a.get("generation", "2"))),
-		Certain: uint64(s.int(a.get("certain", "7"))), Reason: a.get("reason", "")})
+		CertainIndex: uint64(s.int(a.get("certain", "7"))), Reason: a.get("reason", "")})
 }
 
 // refounded m7 id=b2 at=20: it first writes the configuration.
@@ -477,14 +477,14 @@ func (s *script) refounded(a args) string {
 func (s *script) contentLost(a args) string {
 	c := command.ContentLost{IDs: s.idList(a.words), Reason: a.get("reason", "")}
 	if a.has("found") {
-		c.Found = s.member(a.get("found", ""))
+		c.FoundOn = s.member(a.get("found", ""))
 	}
 	return s.apply(command.KindContentLost, c)
 }
 
 // changeCA rotate new was=old; use new; finish new now.
 func (s *script) changeCA(a args) string {
-	c := command.CAChange{Op: a.word(0), Pin: a.word(1), WasPin: a.get("was", ""), Now: a.word(2) == "now"}
+	c := command.CAChange{Op: a.word(0), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
 	if c.Op == tables.CARotate && c.Pin != "" {
 		c.CA, c.CAKey = []byte("ca "+c.Pin), []byte("key "+c.Pin)
 	}
@@ -493,7 +493,7 @@ func (s *script) changeCA(a args) string {
 
 // changeFrontend join fe1 01 token=secret; renew fe1 02 was=01; remove fe1.
 func (s *script) changeFrontend(a args) string {
-	c := command.FrontendChange{Op: a.word(0), Name: a.word(1), Serial: a.word(2), Was: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", Signer: a.get("signer", ""), Believes: a.get("believes", "")}
+	c := command.FrontendChange{Op: a.word(0), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")}
 	c.Token[1] = a.get("token", "x")[0]
 	return s.apply(command.KindFrontend, c)
 }
@@ -592,7 +592,7 @@ func (s *script) database(a args) string {
 // database. request suspend 7: by number.
 func (s *script) request(a args) string {
 	if a.word(0) != "add" {
-		return s.apply(command.KindRequestChange, command.RequestChange{Op: a.word(0), Request: uint64(s.int(a.word(1))), Auto: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
+		return s.apply(command.KindRequestChange, command.RequestChange{Op: a.word(0), Request: uint64(s.int(a.word(1))), ByBackPressure: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
 	}
 	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipient: a.get("recipient", ""), Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
@@ -624,7 +624,7 @@ func (s *script) activate(a args) string {
 	c := command.Activate{Database: a.word(0), Copy: a.word(1), From: from, Activation: uint64(s.int(n)), Auto: a.word(2) == "auto",
 		Term: uint64(s.int(a.get("term", fmt.Sprint(s.term)))), Reason: a.get("reason", ""), By: a.get("by", "")}
 	if a.has("through") {
-		c.Through = s.now.Add(s.span(a.get("through", "")))
+		c.DataThrough = s.now.Add(s.span(a.get("through", "")))
 	}
 	return s.apply(command.KindActivate, c)
 }

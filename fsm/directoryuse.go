@@ -24,7 +24,7 @@ func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 		return r
 	}
 	// Only the planner can afford to search all groups for the removed addresses.
-	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.Groups+1 && b.Uses(tables.FormatUse) {
+	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 && b.Uses(tables.FormatUse) {
 		return mail.Replyf(451, "4.3.0", "a group was changed at the same time; try again")
 	}
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {

@@ -72,9 +72,9 @@ func (s *script) line(m *tables.Message) string {
 	for _, f := range []struct {
 		word string
 		set  bool
-	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Lacks.Copies}, {"waiting", m.Lacks.Owner}, {"given-up", m.ContentLost}, {"suspended", m.Hold != nil && !m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
-		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.PrimaryEnd), m.PrimaryEnd != 0},
-		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptFor), m.KeptFor != 0},
+	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewerCopies}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Hold != nil && !m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
+		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
+		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
 		{"recategorized", m.Recategorized}, {"of=" + s.names[m.Origin], !m.Origin.IsZero()}, {"piece-of=" + s.names[m.Parent], !m.Parent.IsZero()}} {
 		if f.set {
 			out += " " + f.word
@@ -117,7 +117,7 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.Activation > 0 {
 			fmt.Fprintf(&b, " copy=%s/%d", r.Copy, r.Activation)
 		}
-		if r.Gone {
+		if r.LeftSafetyNet {
 			b.WriteString(" gone")
 		}
 		if r.State == tables.Pending && r.InDoubt {
@@ -129,8 +129,8 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.Original != "" {
 			b.WriteString(" from=" + r.Original)
 		}
-		if r.Owes != 0 {
-			b.WriteString(" owes=" + r.Owes.String())
+		if r.PendingNotices != 0 {
+			b.WriteString(" owes=" + r.PendingNotices.String())
 		}
 		if a := m.Asked(r); !a.IsZero() {
 			b.WriteString(strings.TrimRight(" asked="+a.Notify.String()+":"+a.Original, ":"))
@@ -147,8 +147,8 @@ func (s *script) recipients(m *tables.Message) string {
 }
 
 func (s *script) dumpFrontends(v *tables.View, _ args) (out string) {
-	for f := range v.Frontends() {
-		out += fmt.Sprintf("%s site=%s serial=%s was=%s joined=%s renewed=%s", f.Name, f.Site, f.Serial, f.Was, clock(f.Joined), clock(f.Renewed))
+	for f := range v.Peers() {
+		out += fmt.Sprintf("%s site=%s serial=%s was=%s joined=%s renewed=%s", f.Name, f.Site, f.Serial, f.PreviousSerial, clock(f.Joined), clock(f.Renewed))
 		if f.Role != "" {
 			out += " role=" + f.Role
 		}
@@ -199,7 +199,7 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 			word string
 			set  bool
 		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.Drained), m.Drained != 0}, {"retired=" + clock(m.Retired), m.Retired != 0},
-			{fmt.Sprintf("left=%d", m.Left), m.Left != 0}} {
+			{fmt.Sprintf("left=%d", m.Remaining), m.Remaining != 0}} {
 			if f.set {
 				out += " " + f.word
 			}
@@ -211,7 +211,7 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 
 func (s *script) dumpFormers(v *tables.View, _ args) (out string) {
 	for f := range v.Formers() {
-		out += strings.Join(strings.Fields(fmt.Sprintf("%s %s %s at=%s heir=%s %s %s", name(f.ID), f.Name, f.How, clock(f.At), name(f.Heir), f.Serial, f.Reason)), " ") + "\n"
+		out += strings.Join(strings.Fields(fmt.Sprintf("%s %s %s at=%s heir=%s %s %s", name(f.ID), f.Name, f.Cause, clock(f.At), name(f.Successor), f.Serial, f.Reason)), " ") + "\n"
 	}
 	return out
 }
@@ -226,8 +226,8 @@ func (s *script) dumpGaps(v *tables.View, _ args) (out string) {
 func (s *script) dumpBoundary(v *tables.View, _ args) string {
 	b, _ := v.Boundary()
 	next := ""
-	if b.NextAt != 0 {
-		next = fmt.Sprintf(" next=%s at=%d prev=%d", namesOf(b.Next), b.NextAt, b.NextPrev)
+	if b.NextVotersIndex != 0 {
+		next = fmt.Sprintf(" next=%s at=%d prev=%d", namesOf(b.NextVoters), b.NextVotersIndex, b.NextVotersBase)
 	}
 	return fmt.Sprintf("%s opened=%v voters=%s learners=%s term=%d leader=%s", b.Boundary, b.Opened, namesOf(b.Voters), namesOf(b.Learners), b.Term, name(b.Leader)) + next + generation(b)
 }
@@ -235,22 +235,22 @@ func (s *script) dumpBoundary(v *tables.View, _ args) string {
 // generation shows how the boundary was recovered.
 func generation(b tables.Boundary) string {
 	if r := b.Restored; r != nil {
-		return fmt.Sprintf(" restored from %s of %s at=%d resumed=%s (%s)", r.Was, clock(r.Cut), r.Index, clock(r.Resumed), r.Reason)
+		return fmt.Sprintf(" restored from %s of %s at=%d resumed=%s (%s)", r.PreviousID, clock(r.BackupTime), r.Index, clock(r.Resumed), r.Reason)
 	}
 	if b.Recovery == nil {
 		return ""
 	}
-	return fmt.Sprintf(" generation=%d since %s by %s certain=%d (%s)", b.Generation, clock(b.Recovery.At), name(b.Recovery.Survivor), b.Recovery.Certain, b.Recovery.Reason)
+	return fmt.Sprintf(" generation=%d since %s by %s certain=%d (%s)", b.Generation, clock(b.Recovery.At), name(b.Recovery.Survivor), b.Recovery.CertainIndex, b.Recovery.Reason)
 }
 
 func (s *script) dumpCA(v *tables.View, _ args) string {
 	b, _ := v.Boundary()
 	out := fmt.Sprintf("signs=%q sealed=%q", b.CA, b.CAKey)
 	if r := b.Rotation; r != nil {
-		out += fmt.Sprintf(" pin=%s was=%s other=%q sealed=%q used=%v since=%s", r.Pin, r.WasPin, r.CA, r.CAKey, r.Used, clock(r.Since))
+		out += fmt.Sprintf(" pin=%s was=%s other=%q sealed=%q used=%v since=%s", r.Pin, r.PreviousPin, r.CA, r.CAKey, r.NewCASigns, clock(r.Since))
 	}
 	for m := range v.Members() {
-		out += fmt.Sprintf("\n%s believes=%s signer=%s", name(m.ID), m.Believes, m.Signer)
+		out += fmt.Sprintf("\n%s believes=%s signer=%s", name(m.ID), m.TrustedCA, m.SigningCA)
 	}
 	return out
 }
@@ -369,7 +369,7 @@ func (s *script) dumpHistory(v *tables.View, a args) (out string) {
 
 func (s *script) dumpHealth(v *tables.View, a args) (out string) {
 	for _, r := range v.Health(a.word(1)) {
-		out += fmt.Sprintf("%s %s healthy=%v since=%s seen=%s %s", r.Copy, r.Addr, r.Healthy, clock(r.Since), clock(r.Seen), r.Text)
+		out += fmt.Sprintf("%s %s healthy=%v since=%s seen=%s %s", r.Copy, r.Addr, r.Healthy, clock(r.Since), clock(r.LastHealthy), r.Text)
 		out = strings.TrimRight(out, " ") + "\n"
 	}
 	return out

@@ -18,14 +18,14 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 	if !before.Boundary.Uses(tables.FormatEvents) {
 		return
 	}
-	if t.Known == nil { // the entry has changed a setting
-		t.Known = t.Settings()
-		events = append(events, compareBoundaries(before, t.Known)...)
-		events = append(events, compareMembers(t, before, t.Known)...)
+	if t.CachedSettings == nil { // the entry has changed a setting
+		t.CachedSettings = t.Settings()
+		events = append(events, compareBoundaries(before, t.CachedSettings)...)
+		events = append(events, compareMembers(t, before, t.CachedSettings)...)
 	}
 	row := tables.BoundaryEvents{Index: t.At.Index, At: t.Now(), Events: events}
 	if record != nil && record.Order != 0 && !isRecorded(t, record.Order) {
-		row.Order, row.By, row.Reason, row.More = record.Order, tables.Short(record.By), tables.Short(record.Reason), record.More
+		row.Order, row.By, row.Reason, row.Omitted = record.Order, tables.Short(record.By), tables.Short(record.Reason), record.Omitted
 		for _, c := range record.Changes {
 			// If the change has caused an event about the same object, that event is more specific.
 			if !slices.ContainsFunc(events, func(e tables.BoundaryEvent) bool { return e.Object == c.Object && e.Name == c.Name }) {
@@ -68,7 +68,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRecovered, Object: "member", Name: nameMembers(after, r.Survivor), By: r.By, Reason: r.Reason})
 	}
 	if r := b.Restored; r != nil && b.Boundary != was.Boundary {
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRestored, From: r.Cut.String(), By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRestored, From: r.BackupTime.String(), By: r.By, Reason: r.Reason})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
@@ -77,7 +77,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	case b.Boundary != was.Boundary: // a restored boundary has another CA
 	case r != nil && old == nil:
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: r.Pin, Action: tables.CARotate, By: r.By, Reason: r.Reason})
-	case r != nil && r.Used != old.Used:
+	case r != nil && r.NewCASigns != old.NewCASigns:
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: r.Pin, Action: tables.CAUse})
 	case r == nil && old != nil:
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: old.Pin, Action: tables.CAFinish})
@@ -106,7 +106,7 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
 			f, _ := t.Former(m.ID)
-			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberLeft, Action: f.How, By: f.By, Reason: f.Reason})
+			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberLeft, Action: f.Cause, By: f.By, Reason: f.Reason})
 		}
 	}
 	return events

@@ -30,8 +30,8 @@ func (s *script) dumpBoundaryEvents(v *tables.View, a args) (out string) {
 			}
 			out += "\n"
 		}
-		if row.More > 0 {
-			out += fmt.Sprintf("%s and %d more\n", clock(row.At), row.More)
+		if row.Omitted > 0 {
+			out += fmt.Sprintf("%s and %d more\n", clock(row.At), row.Omitted)
 		}
 	}
 	return out
@@ -136,7 +136,7 @@ func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 		t.Fatalf("%d bytes, %v", len(e), err)
 	}
 	got, err := command.DecodeRecord(e)
-	if err != nil || len(got.Changes) != 1 || got.Changes[0].Name != "0" || got.More != 199 || got.By != "ann" {
+	if err != nil || len(got.Changes) != 1 || got.Changes[0].Name != "0" || got.Omitted != 199 || got.By != "ann" {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -145,7 +145,7 @@ func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 func TestLargestEntryHasARecord(t *testing.T) {
 	const forwardedMax = command.EntrySizeMax - 1024 // of package cluster
 	long := strings.Repeat("y", 2000)
-	r := command.Record{Order: math.MaxUint64, By: long, Reason: long, More: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
+	r := command.Record{Order: math.MaxUint64, By: long, Reason: long, Omitted: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
 	largest := 0
 	for size := forwardedMax - 10_000; size < forwardedMax; size += 100 {
 		c := command.ContentLost{Reason: strings.Repeat("x", size)}

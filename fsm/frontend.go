@@ -9,7 +9,7 @@ import (
 
 // changeFrontend applies FrontendChange.
 func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
-	f, known := t.Frontend(c.Name)
+	f, known := t.Peer(c.Name)
 	switch c.Op {
 	case command.FrontendJoin:
 		return joinFrontend(t, c, f, known)
@@ -21,26 +21,26 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no front end %q", c.Name)
 	case c.Op == command.FrontendRemove:
-		t.DeleteFrontend(f)
+		t.DeletePeer(f)
 		return command.Answer{Count: 1}
-	case c.Op == command.FrontendRenew && c.Serial == "" || !f.Shows(c.Was): // Was: the certificate that the front end presented
+	case c.Op == command.FrontendRenew && c.Serial == "" || !f.HasSerial(c.PreviousSerial): // the certificate that the front end presented
 		return command.Refuse(535, "5.7.8", "this certificate of front end %s is not valid any more", f.Name)
 	case c.Op == command.FrontendTrust:
-		f.Signer, f.Believes = c.Signer, c.Believes
+		f.SigningCA, f.TrustedCA = c.SigningCA, c.TrustedCA
 	default: // FrontendRenew
-		f.Serial, f.Was, f.Renewed = c.Serial, c.Was, t.Now()
+		f.Serial, f.PreviousSerial, f.Renewed = c.Serial, c.PreviousSerial, t.Now()
 		if t.Settings().Boundary.Rotation != nil {
-			f.Signer, f.Believes = "", "" // unknown until the front end reports them with FrontendTrust
+			f.SigningCA, f.TrustedCA = "", "" // unknown until the front end reports them with FrontendTrust
 		}
 	}
-	t.PutFrontend(f)
+	t.PutPeer(f)
 	return command.Answer{Count: 1}
 }
 
 // joinFrontend adds a front end or API client that shows a token. If it did not get
 // the answer, it can repeat the command without using the token again, until it has
 // renewed its certificate or the token has expired.
-func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Frontend, known bool) command.Answer {
+func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known bool) command.Answer {
 	k, ok := t.Token(c.Token)
 	again := known && old.Token == c.Token && old.Renewed == 0 && ok && t.Now() < k.Until
 	switch {
@@ -57,21 +57,21 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Frontend, k
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", k.Role, c.What())
 	case known:
 		return command.Refuse(550, "5.5.0", "%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s", old.Name, commandNoun(old.Role != ""), old.Name)
-	case t.CountFrontends() >= frontendsMax:
+	case t.CountPeers() >= frontendsMax:
 		return command.Refuse(452, "4.3.1", "there are %d front ends already, which is the maximum", frontendsMax)
 	}
 	if !again {
 		k.Uses--
 		t.PutToken(k)
-		old = tables.Frontend{Joined: t.Now()}
+		old = tables.Peer{Joined: t.Now()}
 		if c.Client {
 			old.Role = k.Role
 		}
 		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: "front end", Name: c.Name, To: k.Role, By: k.By})
 	}
-	old.Name, old.Site, old.Serial, old.Was, old.Token = c.Name, c.Site, c.Serial, "", c.Token
-	old.Signer, old.Believes = c.Signer, c.Believes
-	t.PutFrontend(old)
+	old.Name, old.Site, old.Serial, old.PreviousSerial, old.Token = c.Name, c.Site, c.Serial, "", c.Token
+	old.SigningCA, old.TrustedCA = c.SigningCA, c.TrustedCA
+	t.PutPeer(old)
 	return command.Answer{Count: 1}
 }
 

@@ -64,7 +64,7 @@ func (f *FSM) View() *tables.View {
 	if s != f.settings.Load() {
 		s = nil
 	}
-	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, Known: s}, V: v}
+	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, CachedSettings: s}, V: v}
 }
 
 // Early returns a number that changes after early keys were written. A reader that
@@ -144,7 +144,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 // begin starts a transaction on the committed state.
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
-	t := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: f.fatal, Known: f.settings.Load()}, Batch: b, Log: f.log, Starts: f.starts}
+	t := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load()}, Batch: b, Log: f.log, Starts: f.starts}
 	t.At = f.position()
 	return t
 }

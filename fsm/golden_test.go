@@ -71,26 +71,26 @@ var golden = map[command.Kind]struct {
 	command.KindToken:        {"token", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3}},
 	command.KindQueue:        {"queue", command.QueueChange{Key: "db/DB1", Suspend: true, Reason: "full", By: "op"}},
 	command.KindMessage:      {"message", command.MessageChange{Op: "delete", IDs: []mail.ID{goldenID}, Reason: "spam", By: "op"}},
-	command.KindVotersChange: {"voters-change", command.VotersChange{Voters: []mail.MemberID{m1, m2, 1<<64 - 1}, Prev: 17}},
-	command.KindVotersAbort:  {"voters-abort", command.VotersAbort{At: 18, Term: 7}},
+	command.KindVotersChange: {"voters-change", command.VotersChange{Voters: []mail.MemberID{m1, m2, 1<<64 - 1}, ConfigIndex: 17}},
+	command.KindVotersAbort:  {"voters-abort", command.VotersAbort{ChangeIndex: 18, Term: 7}},
 	command.KindMemberRemove: {"member-remove", command.MemberRemove{Member: m2, Now: true, By: "op", Reason: "sold"}},
 	command.KindDrain:        {"drain", command.Drain{Member: m2, Stop: true, By: "op", Reason: "disk"}},
 	command.KindMemberCert:   {"member-cert", command.MemberCert{Member: m2, Serial: "4f"}},
 	command.KindMemberSet:    {"member-set", command.MemberSet{Member: m2, Addr: "192.0.2.9:8025", By: "op", Reason: "moved"}},
-	command.KindHandOver:     {"hand-over", command.HandOver{Member: m2, IDs: []mail.ID{goldenID}, After: 3}},
-	command.KindActivate:     {"activate", command.Activate{Database: "DB1", Copy: "b", Through: begin, From: "a", Activation: 3, Auto: true, Term: 7, Reason: "dead", By: "op"}},
+	command.KindHandOver:     {"hand-over", command.HandOver{Member: m2, IDs: []mail.ID{goldenID}, Number: 3}},
+	command.KindActivate:     {"activate", command.Activate{Database: "DB1", Copy: "b", DataThrough: begin, From: "a", Activation: 3, Auto: true, Term: 7, Reason: "dead", By: "op"}},
 	command.KindHealth: {"health", command.Health{Term: 7, Copies: []command.CopyHealth{{Database: "DB1", Copy: "a", Addr: "lmtp://host:24", Healthy: true},
 		{Database: "DB1", Copy: "b", Addr: "lmtp://other:24", Text: "no answer"}}}},
 	command.KindRequestAdd: {"request-add", command.RequestAdd{Database: "DB1", Recipient: "a@example.test", Sender: "<>", MessageID: "<1@example.org>", Start: begin,
 		End: begin.Add(time.Hour), ResubmitTo: "b@example.test", Unresponsive: "m2", Correlation: "ticket 7", Rate: 50, Again: true, Reason: "restored", By: "op"}},
 	command.KindAdvance:       {"advance", command.Advance{Request: 7, Rows: 64}},
-	command.KindRequestChange: {"request-change", command.RequestChange{Op: "suspend", Request: 7, Auto: true, Reason: "disk", By: "op"}},
-	command.KindRecover:       {"recover", command.Recover{Generation: 2, Survivor: m3, Certain: 4700, By: "op", Reason: "fire"}},
-	command.KindContentLost:   {"content-lost", command.ContentLost{IDs: []mail.ID{goldenID}, Found: m2, By: "op", Reason: "fire"}},
-	command.KindCA:            {"ca", command.CAChange{Op: tables.CARotate, Pin: "new", CA: []byte{1}, CAKey: []byte{2}, WasPin: "old", Now: true, By: "op", Reason: "stolen"}},
+	command.KindRequestChange: {"request-change", command.RequestChange{Op: "suspend", Request: 7, ByBackPressure: true, Reason: "disk", By: "op"}},
+	command.KindRecover:       {"recover", command.Recover{Generation: 2, Survivor: m3, CertainIndex: 4700, By: "op", Reason: "fire"}},
+	command.KindContentLost:   {"content-lost", command.ContentLost{IDs: []mail.ID{goldenID}, FoundOn: m2, By: "op", Reason: "fire"}},
+	command.KindCA:            {"ca", command.CAChange{Op: tables.CARotate, Pin: "new", CA: []byte{1}, CAKey: []byte{2}, PreviousPin: "old", Now: true, By: "op", Reason: "stolen"}},
 	command.KindDelays:        {"delays", command.Delays{IDs: []mail.ID{goldenID}}},
 	command.KindRefound:       {"refound", command.Refound{Boundary: "b2", Name: "other", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember, Index: 4700, By: "op", Reason: "fire"}},
-	command.KindFrontend:      {"frontend", command.FrontendChange{Op: command.FrontendJoin, Name: "fe1", Serial: "4f", Was: "3e", Site: "west", Token: [32]byte{1, 31: 2}, By: "op", Reason: "new"}},
+	command.KindFrontend:      {"frontend", command.FrontendChange{Op: command.FrontendJoin, Name: "fe1", Serial: "4f", PreviousSerial: "3e", Site: "west", Token: [32]byte{1, 31: 2}, By: "op", Reason: "new"}},
 	command.KindUseFormat:     {"use-format", command.UseFormat{Format: 2}},
 	command.KindReroute:       {"reroute", command.Reroute{IDs: []mail.ID{goldenID}}},
 	command.KindRecipients: {"recipients", command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "a@example.test"},
@@ -131,14 +131,14 @@ var grown = []struct {
 	{command.KindAccept, "accept-salvaged", command.Accept{Submission: goldenSub, Salvages: &command.StrandedID{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, ID: goldenID}}},
 	{command.KindAccept, "accept-dsn", command.Accept{Submission: goldenAsks()}},
 	{command.KindToken, "token-reason", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3, By: "op", Reason: "new host"}},
-	{command.KindFrontend, "frontend-believes", command.FrontendChange{Op: command.FrontendRenew, Name: "fe1", Serial: "50", Was: "4f", Client: true, Signer: "old", Believes: "new"}},
+	{command.KindFrontend, "frontend-believes", command.FrontendChange{Op: command.FrontendRenew, Name: "fe1", Serial: "50", PreviousSerial: "4f", Client: true, SigningCA: "old", TrustedCA: "new"}},
 }
 
 // goldenAsks is goldenSub with DSN parameters.
 func goldenAsks() mail.Submission {
 	s := goldenSub
 	s.Envelope.EnvelopeID, s.Envelope.Return = "QQ314159", mail.ReturnHeaders
-	s.Envelope.Asked = []mail.Asked{{}, {Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;bob@example.org"}}
+	s.Envelope.DSNParams = []mail.DSNParams{{}, {Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;bob@example.org"}}
 	return s
 }
 
@@ -161,7 +161,7 @@ func TestGoldenEncodings(t *testing.T) {
 
 // The record of an administrator's command is next to its body, which is encoded as without a record.
 func TestGoldenRecord(t *testing.T) {
-	r := command.Record{Order: 1<<64 - 1, By: "op", Reason: "test", More: 3, Changes: []tables.BoundaryEvent{
+	r := command.Record{Order: 1<<64 - 1, By: "op", Reason: "test", Omitted: 3, Changes: []tables.BoundaryEvent{
 		{Object: "parameter", Name: "min-voters", Action: "set", From: "3", To: "1", Kind: tables.BoundaryTakeover, Count: 7, By: "ann", Reason: "tests"}}}
 	body := command.Limit{Rows: 500}
 	encodeGolden(t, command.KindExpire, "recorded", command.Recorded{Command: body, Record: r})

@@ -87,10 +87,10 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	t.PutToken(k)
 	m := c.Member
 	// The new member must not set the fields that only the state machine changes.
-	m.Up, m.Draining, m.Since, m.Joined, m.Complete, m.Phase, m.Cursor = false, false, t.Now(), t.Now(), 0, tables.PhaseDone, nil
-	m.Retired, m.Leaving, m.Drained, m.Left, m.Found, m.Walk = 0, false, 0, 0, 0, nil
-	m.Handed, m.By, m.Reason, m.Commit, m.Starts, m.CompleteActive, m.TakenOver = 0, "", "", 0, 0, 0, 0
-	m.Believes, m.Signer, m.InvitedBy = "", "", k.By
+	m.Up, m.Draining, m.Since, m.Joined, m.Complete, m.Phase, m.TakeoverCursor = false, false, t.Now(), t.Now(), 0, tables.PhaseDone, nil
+	m.Retired, m.Leaving, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = 0, false, 0, 0, 0, nil
+	m.HandOverNumber, m.By, m.Reason, m.Commit, m.Starts, m.CompleteActive, m.TakenOver = 0, "", "", 0, 0, 0, 0
+	m.TrustedCA, m.SigningCA, m.InvitedBy = "", "", k.By
 	m.Token = &c.Token
 	if !t.Settings().Boundary.Uses(2) {
 		m.JoinedFrom = ""
@@ -150,7 +150,7 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 	case !tables.SameName(old.Name, m.Name):
 		return command.Refuse(535, "5.7.8", "the token is only for replacing %s, not for %s", old.Name, m.Name)
 	}
-	retireMember(t, old, tables.Former{How: tables.HowReplaced, Heir: m.ID})
+	retireMember(t, old, tables.FormerMember{Cause: tables.CauseReplaced, Successor: m.ID})
 	return command.Answer{}
 }
 
@@ -158,7 +158,7 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 // was recovered or restored, and no new member has the name yet.
 func isLostName(t tables.Tables, name string) bool {
 	for f := range t.Formers() {
-		if f.How == tables.HowLost && f.Heir == 0 && tables.SameName(f.Name, name) {
+		if f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, name) {
 			return true
 		}
 	}
@@ -168,14 +168,14 @@ func isLostName(t tables.Tables, name string) bool {
 // inheritLostName makes a new member the heir of the lost members with its name, so
 // that the gap in their Primary Safety Net is shown as its own.
 func inheritLostName(t *tables.Tx, m tables.Member) {
-	var lost []tables.Former
+	var lost []tables.FormerMember
 	for f := range t.Formers() {
-		if f.How == tables.HowLost && f.Heir == 0 && tables.SameName(f.Name, m.Name) {
+		if f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, m.Name) {
 			lost = append(lost, f)
 		}
 	}
 	for _, f := range lost {
-		f.Heir = m.ID
+		f.Successor = m.ID
 		t.PutFormer(f)
 	}
 }

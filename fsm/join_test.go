@@ -13,7 +13,7 @@ import (
 func TestNewMemberSetsOnlyItsOwnProperties(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	sent := tables.Member{Token: &[32]byte{1}, Cursor: []byte("x"), Walk: []byte("x")}
+	sent := tables.Member{Token: &[32]byte{1}, TakeoverCursor: []byte("x"), DrainCursor: []byte("x")}
 	for i := range reflect.TypeFor[tables.Member]().NumField() {
 		f := reflect.ValueOf(&sent).Elem().Field(i)
 		switch {

@@ -16,14 +16,14 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	switch {
 	case !ok || m.Retired != 0:
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
-	case c.Addr == "" && c.Says == nil:
+	case c.Addr == "" && c.Settings == nil:
 		return command.Refuse(501, "5.5.4", "a member needs an address")
 	}
-	addr, says := cmp.Or(c.Addr, m.Addr), m.Says()
-	if c.Says != nil {
-		says = *c.Says
+	addr, says := cmp.Or(c.Addr, m.Addr), m.Settings()
+	if c.Settings != nil {
+		says = *c.Settings
 	}
-	if m.Addr == addr && m.Says() == says {
+	if m.Addr == addr && m.Settings() == says {
 		return command.Answer{}
 	}
 	for o := range t.Members() {
@@ -42,9 +42,9 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	if !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
 	}
-	was := [...]string{m.Serial, m.Signer, m.Believes}
-	m.Serial, m.Signer, m.Believes = c.Serial, cmp.Or(c.Signer, m.Signer), cmp.Or(c.Believes, m.Believes)
-	if was == [...]string{m.Serial, m.Signer, m.Believes} {
+	was := [...]string{m.Serial, m.SigningCA, m.TrustedCA}
+	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
+	if was == [...]string{m.Serial, m.SigningCA, m.TrustedCA} {
 		return command.Answer{}
 	}
 	t.PutMember(m)
@@ -73,7 +73,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		t.PutMember(m)
 		return command.Answer{Count: 1}
 	}
-	retireMember(t, m, tables.Former{How: tables.HowRemoved, By: cmp.Or(c.By, m.By), Reason: cmp.Or(c.Reason, m.Reason)})
+	retireMember(t, m, tables.FormerMember{Cause: tables.CauseRemoved, By: cmp.Or(c.By, m.By), Reason: cmp.Or(c.Reason, m.Reason)})
 	return command.Answer{Count: 1}
 }
 
@@ -107,13 +107,13 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 // retireMember makes a member a former one. From now on its certificates are
 // refused, and it gets no leases and no messages. Its messages are taken over when
 // MemberDown confirms that its last lease has expired.
-func retireMember(t *tables.Tx, m tables.Member, f tables.Former) {
+func retireMember(t *tables.Tx, m tables.Member, f tables.FormerMember) {
 	f.ID, f.Name, f.Serial, f.Joined, f.At = m.ID, m.Name, m.Serial, m.Joined, t.Now()
-	f.Lost = m.Drained == 0
+	f.SafetyNetLost = m.Drained == 0
 	t.PutFormer(f)
-	m.Retired, m.Left, m.Found, m.Walk = t.Now(), 0, 0, nil
+	m.Retired, m.Remaining, m.RemainingInPass, m.DrainCursor = t.Now(), 0, 0, nil
 	if !m.Up {
-		m.Phase, m.Cursor = tables.PhasePrimaries, nil
+		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}
 	t.PutMember(m)
 }

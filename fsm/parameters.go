@@ -92,10 +92,10 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	b, _ := t.Boundary()
 	if was.ShadowResubmitTimeSpan != p.ShadowResubmitTimeSpan {
 		span := was.ShadowResubmitTimeSpan
-		if t.Now() < b.SpanAt.Add(tables.SpanMemory) { // it was changed before, and even older leases may be valid
-			span = max(span, b.SpanWas.Std())
+		if t.Now() < b.SpanChanged.Add(tables.SpanMemory) { // it was changed before, and even older leases may be valid
+			span = max(span, b.PreviousSpan.Std())
 		}
-		b.SpanWas, b.SpanAt = mail.Duration(span.Milliseconds()), t.Now()
+		b.PreviousSpan, b.SpanChanged = mail.Duration(span.Milliseconds()), t.Now()
 	}
 	if was.SafetyNetHoldTime < p.SafetyNetHoldTime {
 		b.HeldFrom = safetynet.HeldSince(t.Tables, t.Now())

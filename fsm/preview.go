@@ -17,7 +17,7 @@ func (f *FSM) Preview(logs func(yield func(*raft.Log) bool)) (t tables.Tables, e
 		replayEntry(x, l)
 	}
 	x.Put(tables.AppliedKey, x.At)
-	x.Known = nil
+	x.CachedSettings = nil
 	return x.Tables, x.Batch.Discard
 }
 

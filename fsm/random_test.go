@@ -109,7 +109,7 @@ func (w *world) submission() mail.Submission {
 		s.Envelope.ReversePath = ""
 	}
 	for range w.rng.IntN(len(s.Envelope.Recipients) + 2) {
-		s.Envelope.Asked = append(s.Envelope.Asked, mail.Asked{Notify: mail.Notify(w.rng.IntN(16)), Original: "rfc822;x"})
+		s.Envelope.DSNParams = append(s.Envelope.DSNParams, mail.DSNParams{Notify: mail.Notify(w.rng.IntN(16)), Original: "rfc822;x"})
 	}
 	s.Fields.MessageID = []string{"", "<1@x>", "<2@x>"}[w.rng.IntN(3)]
 	w.subs = append(w.subs, s)
@@ -168,7 +168,7 @@ func (w *world) told(id mail.ID) (told []mail.NoticeEvent) {
 		return nil
 	}
 	for i := range m.Recipients {
-		if owes := m.Recipients[i].Owes; owes != 0 || w.chance(9) {
+		if owes := m.Recipients[i].PendingNotices; owes != 0 || w.chance(9) {
 			told = append(told, mail.NoticeEvent{Recipient: i, Event: owes})
 		}
 	}
@@ -256,7 +256,7 @@ func (w *world) requests() {
 		}
 		w.request(c)
 	case n < 6:
-		w.do(command.KindRequestChange, command.RequestChange{Op: pick("suspend", "resume", "resume", "cancel", "burn"), Request: number, Auto: w.chance(2)})
+		w.do(command.KindRequestChange, command.RequestChange{Op: pick("suspend", "resume", "resume", "cancel", "burn"), Request: number, ByBackPressure: w.chance(2)})
 	case n < 7:
 		c := command.Configure{Set: map[string]string{"shadow-resubmit-recipients": pick("original", "resolved"), "unresponsive-primary-timeout": pick("1s", "20s")}}
 		w.do(command.KindConfigure, command.Recorded{Command: c, Record: command.Record{Order: w.rng.Uint64N(5), By: pick("ann", ""), Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "x"}}}})
@@ -349,7 +349,7 @@ func summary(p safetynet.Plan) (out string) {
 	for _, r := range append([]tables.Request{p.Request}, p.Shadows...) {
 		r.Counts.Messages, r.Counts.Bytes, r.Counts.Delivered, r.Counts.Failed, r.Counts.Duplicates = 0, 0, 0, 0, 0
 		slices.SortFunc(r.ServedBy, func(a, b tables.RequestServer) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
-		out += fmt.Sprintf("%s of %d: %+v %v %v by %v, %v to %v\n", r.Database, r.Behalf, r.Counts, r.Waiting, r.Gaps, r.ServedBy, r.First, r.Last)
+		out += fmt.Sprintf("%s of %d: %+v %v %v by %v, %v to %v\n", r.Database, r.OnBehalfOf, r.Counts, r.Waiting, r.Gaps, r.ServedBy, r.First, r.Last)
 	}
 	return out
 }
@@ -413,7 +413,7 @@ func (w *world) databases() {
 	v.Close()
 	for _, auto := range []bool{true, false} {
 		w.do(command.KindActivate, command.Activate{Database: name, Copy: c.Name, From: d.Active, Activation: d.Activation - w.rng.Uint64N(5)/4, Auto: auto, Term: w.term,
-			Through: mail.Time(w.rng.Int64N(3) / 2 * int64(w.now.Add(-time.Minute)))})
+			DataThrough: mail.Time(w.rng.Int64N(3) / 2 * int64(w.now.Add(-time.Minute)))})
 	}
 }
 
@@ -448,20 +448,20 @@ func (w *world) membership() {
 		w.do(command.KindDrain, command.Drain{Member: mail.MemberID(1 + w.rng.IntN(w.joined)), Stop: !w.chance(4)})
 	case 4:
 		m, _ := w.memberRow(w.member())
-		w.do(command.KindHandOver, command.HandOver{Member: m.ID, IDs: []mail.ID{w.id(), w.id()}, After: m.Handed - w.rng.Uint64N(5)/4})
+		w.do(command.KindHandOver, command.HandOver{Member: m.ID, IDs: []mail.ID{w.id(), w.id()}, Number: m.HandOverNumber - w.rng.Uint64N(5)/4})
 	case 5:
-		w.do(command.KindVotersChange, command.VotersChange{Voters: w.members(), Prev: uint64(w.rng.IntN(50))})
+		w.do(command.KindVotersChange, command.VotersChange{Voters: w.members(), ConfigIndex: uint64(w.rng.IntN(50))})
 	case 6:
 		v := w.f.View()
 		b, _ := v.Boundary()
 		v.Close()
-		w.do(command.KindVotersAbort, command.VotersAbort{At: b.NextAt, Term: w.term})
+		w.do(command.KindVotersAbort, command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: w.term})
 	case 7:
 		w.settleVoters()
 	case 8:
 		c := command.ContentLost{IDs: []mail.ID{w.id(), w.id()}}
 		if w.chance(2) {
-			c.Found = w.member()
+			c.FoundOn = w.member()
 		}
 		w.do(command.KindContentLost, c)
 	case 9:
@@ -489,11 +489,11 @@ func (w *world) generation() {
 			w.do(command.KindQueue, command.QueueChange{})
 		}
 	}
-	w.do(command.KindMemberCert, command.MemberCert{Member: w.member(), Signer: []string{"", "old", "new"}[w.rng.IntN(3)], Believes: []string{"", "old", "new"}[w.rng.IntN(3)]})
+	w.do(command.KindMemberCert, command.MemberCert{Member: w.member(), SigningCA: []string{"", "old", "new"}[w.rng.IntN(3)], TrustedCA: []string{"", "old", "new"}[w.rng.IntN(3)]})
 	serials := []string{"", "1", "2", "3"}
 	w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{7}, Role: "frontend", Until: begin.Add(24 * time.Hour * 365), Uses: 2})
 	w.do(command.KindFrontend, command.FrontendChange{Op: []string{command.FrontendJoin, command.FrontendRenew, command.FrontendTrust, command.FrontendRemove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
-		Serial: serials[w.rng.IntN(4)], Was: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
+		Serial: serials[w.rng.IntN(4)], PreviousSerial: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
 	w.do(command.KindCA, command.CAChange{Op: []string{tables.CARotate, tables.CAUse, tables.CAFinish}[w.rng.IntN(3)], Pin: []string{"old", "new"}[w.rng.IntN(2)], CA: []byte{1}, CAKey: []byte{2}, Now: w.chance(2)})
 }
 
@@ -520,7 +520,7 @@ func (w *world) settleVoters() int {
 	}
 	v.Close()
 	if w.chance(2) {
-		w.do(command.KindVotersChange, command.VotersChange{Voters: voters, Prev: b.ConfigAt})
+		w.do(command.KindVotersChange, command.VotersChange{Voters: voters, ConfigIndex: b.ConfigIndex})
 	}
 	if len(voters) > 0 {
 		w.voters(voters, learners)

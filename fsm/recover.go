@@ -25,20 +25,20 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", self.Name)
 	}
 	b.Generation = c.Generation
-	b.Recovery = &tables.Recovery{Generation: c.Generation, At: t.Now(), Index: t.At.Index, Certain: c.Certain, Survivor: c.Survivor, By: c.By, Reason: c.Reason}
+	b.Recovery = &tables.Recovery{Generation: c.Generation, At: t.Now(), Index: t.At.Index, CertainIndex: c.CertainIndex, Survivor: c.Survivor, By: c.By, Reason: c.Reason}
 	if b.Uses(2) {
 		b.Recovery.Config = c.Config
 	}
 	t.PutBoundary(b)
-	beginHistory(t, &b, c.Last+1, c.Nonce)
+	beginHistory(t, &b, c.LastIndex+1, c.Nonce)
 	if self.Draining { // no other member could take over its messages
-		self.Draining, self.Leaving, self.Drained, self.Left, self.Found, self.Walk = false, false, 0, 0, 0, nil
-		self.Handed++
+		self.Draining, self.Leaving, self.Drained, self.Remaining, self.RemainingInPass, self.DrainCursor = false, false, 0, 0, 0, nil
+		self.HandOverNumber++
 		t.PutMember(self)
 	}
 	for _, m := range slices.Collect(t.Members()) {
 		if m.ID != c.Survivor && m.Retired == 0 {
-			retireMember(t, m, tables.Former{How: tables.HowLost, By: c.By, Reason: c.Reason})
+			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: c.Reason})
 		}
 	}
 	return command.Answer{Count: 1}

@@ -105,7 +105,7 @@ func (m *machine) delivered(n, databases int) {
 	x := m.f.begin()
 	for i := range n {
 		m.log = append(m.log, nil)
-		x.At.Index, x.At.Time, x.Made = uint64(len(m.log)), m.now, 0
+		x.At.Index, x.At.Time, x.MessagesCreated = uint64(len(m.log)), m.now, 0
 		s := m.outside(i)
 		e := x.Create(s.Content)
 		e.Envelope, e.Trace, e.Fields, e.Primary, e.Shadow, e.Holders, e.Status = s.Envelope, s.Trace, s.Fields, s.Primary, 1+s.Primary%3, s.Holders, tables.StatusAcknowledged

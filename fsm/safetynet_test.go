@@ -424,7 +424,7 @@ var sentences = []struct {
 		n.wantResent("B to bob@example.test by m2 for m1 at 1d+21:00:00", "C to carol@example.test by m3 for m1 at 1d+21:00:00")
 		n.wantState(id, tables.RequestCompleted)
 		r := n.request(id)
-		if c := n.request(number(r.Children[0])); clock(c.Start) != "1d+05:00:00" || c.Behalf != m1 || c.State != tables.RequestCompleted {
+		if c := n.request(number(r.Children[0])); clock(c.Start) != "1d+05:00:00" || c.OnBehalfOf != m1 || c.State != tables.RequestCompleted {
 			n.t.Errorf("shadow request %+v", c)
 		}
 	}},
@@ -466,7 +466,7 @@ var sentences = []struct {
 			n.t.Fatalf("shadow requests %v", r.Children)
 		}
 		c := n.request(number(r.Children[0]))
-		if clock(c.Start) != "1d+01:00:00" || clock(c.End) != "1d+07:00:00" || c.Behalf != m1 || c.Parent != r.ID {
+		if clock(c.Start) != "1d+01:00:00" || clock(c.End) != "1d+07:00:00" || c.OnBehalfOf != m1 || c.Parent != r.ID {
 			n.t.Errorf("shadow request %+v", c)
 		}
 		n.drive(0) // at once: there is nothing to wait for

@@ -64,7 +64,7 @@ func snapshotMeta(v *tables.View) (raft.SnapshotMeta, bool) {
 		return raft.SnapshotMeta{}, false
 	}
 	return raft.SnapshotMeta{Version: raft.SnapshotVersionMax, ID: liveID, Index: a.Index, Term: a.Term,
-		Configuration: raft.DecodeConfiguration(b.Config), ConfigurationIndex: b.ConfigAt}, true
+		Configuration: raft.DecodeConfiguration(b.Config), ConfigurationIndex: b.ConfigIndex}, true
 }
 
 // Snapshot implements raft.FSM. It copies nothing; see Snapshots.

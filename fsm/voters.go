@@ -14,10 +14,10 @@ func announceVoters(t *tables.Tx, c command.VotersChange) command.Answer {
 	b, _ := t.Boundary()
 	next := slices.Compact(slices.Sorted(slices.Values(c.Voters)))
 	switch {
-	case b.NextAt != 0:
-		return command.Refuse(450, "4.3.2", "a change of the voters is under way since entry %d", b.NextAt)
-	case c.Prev != b.ConfigAt:
-		return command.Refuse(450, "4.3.2", "outdated: the voters were changed by entry %d, but this change follows entry %d", b.ConfigAt, c.Prev)
+	case b.NextVotersIndex != 0:
+		return command.Refuse(450, "4.3.2", "a change of the voters is under way since entry %d", b.NextVotersIndex)
+	case c.ConfigIndex != b.ConfigIndex:
+		return command.Refuse(450, "4.3.2", "outdated: the voters were changed by entry %d, but this change follows entry %d", b.ConfigIndex, c.ConfigIndex)
 	case len(next) == 0 || countDifferences(next, b.Voters) != 1:
 		return command.Refuse(501, "5.5.4", "voters can only change one at a time")
 	}
@@ -26,7 +26,7 @@ func announceVoters(t *tables.Tx, c command.VotersChange) command.Answer {
 			return command.Refuse(550, "5.1.0", "there is no member %s to become a voter", id)
 		}
 	}
-	b.Next, b.NextAt, b.NextPrev = next, t.At.Index, b.ConfigAt
+	b.NextVoters, b.NextVotersIndex, b.NextVotersBase = next, t.At.Index, b.ConfigIndex
 	t.PutBoundary(b)
 	return command.Answer{Count: 1}
 }
@@ -50,13 +50,13 @@ func countDifferences(a, b []mail.MemberID) (n int) {
 // earlier leader may have appended a configuration that is not committed yet.
 func cancelVoters(t *tables.Tx, c command.VotersAbort) command.Answer {
 	b, _ := t.Boundary()
-	if b.NextAt == 0 || b.NextAt != c.At {
+	if b.NextVotersIndex == 0 || b.NextVotersIndex != c.ChangeIndex {
 		return command.Answer{}
 	}
 	if c.Term != t.At.Term {
 		return command.Refuse(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
 	}
-	b.Next, b.NextAt, b.NextPrev = nil, 0, 0
+	b.NextVoters, b.NextVotersIndex, b.NextVotersBase = nil, 0, 0
 	t.PutBoundary(b)
 	return command.Answer{Count: 1}
 }

@@ -99,7 +99,7 @@ func TestBackup(t *testing.T) {
 		}
 	}
 	v.Close()
-	if !b.Restored.Suspended() || b.Restored.Was != r.Of.Boundary || stops != 1 {
+	if !b.Restored.Suspended() || b.Restored.PreviousID != r.Of.Boundary || stops != 1 {
 		t.Errorf("boundary %+v, %d suspensions", b.Restored, stops)
 	}
 	if a, err := s.Ledger.Audit(h.mail()); err != nil || a.Delivered != 12 {

@@ -27,7 +27,7 @@ import (
 func TestClientRenewsCertificateOnUse(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir := filepath.Join(h.dir, "client")
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Life: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 func TestRemovedClientIsDisconnected(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir, addr := filepath.Join(h.dir, "client"), h.configs[0].Cluster.Listen
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Life: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +177,7 @@ func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
 		h.t.Fatal(err)
 	}
 	serial = serialOf(h.t, cert)
-	h.propose(command.KindFrontend, command.FrontendChange{Op: command.FrontendRenew, Name: name, Serial: serial, Was: was})
+	h.propose(command.KindFrontend, command.FrontendChange{Op: command.FrontendRenew, Name: name, Serial: serial, PreviousSerial: was})
 	if _, err := enroll.Replace(dir, enroll.Renewal{Cert: cert, CAs: creds.CAs}); err != nil {
 		h.t.Fatal(err)
 	}

@@ -53,7 +53,7 @@ const unfoundMin = 5
 // unusableDestinations returns the next hops and databases that accept no mail
 // although this member has mail for them. Domains whose MX records cannot be found
 // are reported as one entry, and only if all DNS queries fail.
-func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) (list []api.Unusable) {
+func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) (list []api.UnusableDestination) {
 	v := m.fsm.View()
 	defer v.Close()
 	domains, blind := 0, m.resolver.FailingSince()
@@ -63,7 +63,7 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 			since = d.Since
 		}
 		if m, ok := v.Message(d.Unassigned.ID); ok && m.Active() {
-			list = append(list, api.Unusable{Name: `a mailbox whose Maildir must be assigned with "mailraft maildir assign --dir DIR NAME ADDRESS"`, Since: d.Unassigned.Since, Error: d.Unassigned.Reply.String()})
+			list = append(list, api.UnusableDestination{Name: `a mailbox whose Maildir must be assigned with "mailraft maildir assign --dir DIR NAME ADDRESS"`, Since: d.Unassigned.Since, Error: d.Unassigned.Reply.String()})
 		}
 		lookedUp := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
 		switch {
@@ -71,11 +71,11 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		case lookedUp:
 			domains++
 		default:
-			list = append(list, api.Unusable{Name: destinationName(d.Key), Since: since, Error: d.Reply.String()})
+			list = append(list, api.UnusableDestination{Name: destinationName(d.Key), Since: since, Error: d.Reply.String()})
 		}
 	}
 	if domains >= unfoundMin {
-		list = append(list, api.Unusable{Name: fmt.Sprintf("%d domains (no DNS resolver answers)", domains), Since: mail.At(blind)})
+		list = append(list, api.UnusableDestination{Name: fmt.Sprintf("%d domains (no DNS resolver answers)", domains), Since: mail.At(blind)})
 	}
 	return list
 }

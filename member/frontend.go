@@ -126,7 +126,7 @@ func (m *Member) frontendState(peer pki.Identity) handover.State {
 	if b.Rotation != nil {
 		st.CAs = append(st.CAs, pki.Pin(b.Rotation.CA))
 		v := m.fsm.View()
-		f, _ := v.Frontend(peer.Name)
+		f, _ := v.Peer(peer.Name)
 		v.Close()
 		st.Behind = f.BehindCA(b.Rotation.Next(), b.Rotation.Pin)
 	}

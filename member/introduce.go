@@ -25,16 +25,16 @@ func (m *Member) updateOwnRow() bool {
 	v := m.fsm.View()
 	self, ok := v.Member(m.id.ID)
 	v.Close()
-	says, addr := tables.Says{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site}, m.id.Addr
+	says, addr := tables.MemberSettings{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site}, m.id.Addr
 	if !m.greeter.MayMove() {
 		addr = self.Addr
 	}
-	if !ok || self.Says() == says && self.Addr == addr {
+	if !ok || self.Settings() == says && self.Addr == addr {
 		return ok && addr == m.id.Addr
 	}
 	ctx, cancel := m.WithCommitTimeout(m.ctx)
 	defer cancel()
-	a, err := m.Propose(ctx, command.KindMemberSet, command.MemberSet{Member: m.id.ID, Addr: addr, Says: &says})
+	a, err := m.Propose(ctx, command.KindMemberSet, command.MemberSet{Member: m.id.ID, Addr: addr, Settings: &says})
 	if err != nil {
 		m.log.Debug("cannot record this member's configuration, will retry", "error", err)
 		return false

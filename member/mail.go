@@ -82,7 +82,7 @@ func (m *Engine) mayCreateCopy(path string) bool {
 			if c.Addr != maildir.Scheme+":"+path {
 				continue
 			}
-			return !slices.ContainsFunc(v.Health(d.Name), func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Seen != 0 })
+			return !slices.ContainsFunc(v.Health(d.Name), func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.LastHealthy != 0 })
 		}
 	}
 	return false

@@ -114,7 +114,7 @@ func (h *testBoundary) configure(tune ...func(*config.Config)) int {
 // join adds a configured member to the boundary, and starts it.
 func (h *testBoundary) join(i int) {
 	h.t.Helper()
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Life: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -336,7 +336,7 @@ func TestFailedStart(t *testing.T) {
 // same token, although the boundary has already added the member.
 func TestJoinCanBeRepeated(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Life: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -375,7 +375,7 @@ func TestJoinCanBeRepeated(t *testing.T) {
 // be replaced then, because it may be intact.
 func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Replace: "m1", Uses: 1, Life: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Replace: "m1", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -396,8 +396,8 @@ func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 // shadow servers.
 func TestOneMember(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	if b := h.members[0].fsm.Settings().Boundary; time.Since(b.Created.Std()).Abs() > time.Hour || b.HoldSince != 0 {
-		t.Errorf("created %v, delivery held since %v", b.Created, b.HoldSince)
+	if b := h.members[0].fsm.Settings().Boundary; time.Since(b.Created.Std()).Abs() > time.Hour || b.QuorumReturned != 0 {
+		t.Errorf("created %v, delivery held since %v", b.Created, b.QuorumReturned)
 	}
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	h.send(10)

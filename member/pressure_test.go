@@ -65,7 +65,7 @@ func TestPressure(t *testing.T) {
 		r, _ := v.Request(id)
 		return r
 	}
-	h.until("the request is suspended", func() bool { r := request(); return r.State == tables.RequestSuspended && r.Auto })
+	h.until("the request is suspended", func() bool { r := request(); return r.State == tables.RequestSuspended && r.ByBackPressure })
 	// The leader may have measured while the queue was still growing.
 	if r := request(); r.Counts.Sent != 0 || !regexp.MustCompile(`m1: queue: [567], medium begins at 5`).MatchString(r.StateReason) {
 		t.Errorf("suspended: %+v", r)

@@ -19,8 +19,8 @@ const reportTime = time.Second
 // report describes this member to another one. self is the status of this member.
 func (m *Member) report(self api.MemberStatus) api.MemberReport {
 	values, lists := m.cfg.SMTP.Shared(m.users)
-	return api.MemberReport{Problems: status.ProblemsOf(&self, m.cfg.Hostname, m.now()), Settings: api.Settings{Values: values, Lists: lists}, Refill: self.Refill, Refusal: m.findRefusal(), Shortages: m.findShortages(), Alert: m.alerter.Last(), Verifying: m.verifier.Problems(),
-		DiskFree: self.DiskFree, DiskTotal: self.DiskTotal, Sessions: self.Sessions, Accepting: self.Accepting, Out: self.Out}
+	return api.MemberReport{Problems: status.ProblemsOf(&self, m.cfg.Hostname, m.now()), Settings: api.Settings{Values: values, Lists: lists}, Refill: self.Refill, Refusal: m.findRefusal(), Shortages: m.findShortages(), Alert: m.alerter.Last(), VerifyWarnings: m.verifier.Problems(),
+		DiskFree: self.DiskFree, DiskTotal: self.DiskTotal, Sessions: self.Sessions, AcceptRate: self.Accepting, Out: self.Out}
 }
 
 // findShortages describes the shared resources that clients have used up.

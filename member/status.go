@@ -73,7 +73,7 @@ func (h host) Status(ctx context.Context) api.MemberStatus {
 	asked.Go(func() { seen = m.leaderView(ctx, leader, addr) })
 	reports := m.collectReports(ctx, s) // at the same time, because a member that hangs delays both
 	asked.Wait()
-	s.TimeTrusted, s.TimeAhead, s.Peers, s.Stuck, s.WaitingWhy = seen.Trusted, seen.Ahead, seen.Peers, seen.Stuck, seen.Waiting
+	s.TimeTrusted, s.TimeAhead, s.Progress, s.Stuck, s.RequestDelayReason = seen.Trusted, seen.Ahead, seen.Peers, seen.Stuck, seen.Waiting
 	s.Suspicions = seen.Suspicions
 	s.Away, s.Reports, s.Silent = seen.Away, reports, m.awayPeers()
 	if _, last := m.fsm.Applied(); leader == 0 {
@@ -115,17 +115,17 @@ func (m *Member) smtpCertificates() (list []api.Certificate) {
 func pressureView(p resubmit.Pressure) api.Pressure {
 	v := api.Pressure{Level: p.Level.String()}
 	for _, r := range p.Resources {
-		v.Resources = append(v.Resources, api.Resource{Name: r.Name, Value: r.Value, Level: r.Level.String(), Medium: r.Medium, High: r.High, Left: r.Left})
+		v.Resources = append(v.Resources, api.Resource{Name: r.Name, Value: r.Value, Level: r.Level.String(), Medium: r.Medium, High: r.High, Headroom: r.Headroom})
 	}
 	return v
 }
 
-func stuckView(x resubmit.Stuck) api.Stuck {
+func stuckView(x resubmit.Stuck) api.StuckDatabase {
 	why := x.Why
 	if x.Text != "" {
 		why += ": " + x.Text
 	}
-	return api.Stuck{Database: x.Database, Why: why, Since: mail.At(x.Since), Waits: x.Waits}
+	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.Waits}
 }
 
 func roleOf(raftState string) string {
@@ -151,11 +151,11 @@ func diskTotal(dir string) int64 {
 
 // leaderView contains what only the leader knows about the members.
 type leaderView struct {
-	Trusted bool             `json:"trusted"`
-	Ahead   mail.Duration    `json:"ahead"`
-	Peers   []api.PeerStatus `json:"peers"`
-	Stuck   []api.Stuck      `json:"stuck,omitempty"`
-	Waiting string           `json:"waiting,omitempty"` // why resubmit requests wait
+	Trusted bool                 `json:"trusted"`
+	Ahead   mail.Duration        `json:"ahead"`
+	Peers   []api.MemberProgress `json:"peers"`
+	Stuck   []api.StuckDatabase  `json:"stuck,omitempty"`
+	Waiting string               `json:"waiting,omitempty"` // why resubmit requests wait
 
 	Away map[mail.MemberID]mail.Duration `json:"away,omitempty"` // how long members have not replied
 
@@ -200,7 +200,7 @@ func (m *Member) ownView() leaderView {
 	_, lv.Waiting = m.boundaryPressure()
 	now := cluster.BootTime()
 	for _, r := range m.node.Heartbeats() {
-		p := api.PeerStatus{ID: r.Member, AppliedIndex: r.Applied, Complete: r.Complete, Format: r.Format}
+		p := api.MemberProgress{ID: r.Member, AppliedIndex: r.Applied, CompleteIndex: r.Complete, Format: r.Format}
 		if at, ok := m.node.LastGrant(r.Member); ok {
 			p.LastLease = mail.Duration((now - at).Milliseconds())
 		}
@@ -208,6 +208,6 @@ func (m *Member) ownView() leaderView {
 		p.ClockOffset = mail.Duration(max(offset, -offset).Milliseconds())
 		lv.Peers = append(lv.Peers, p)
 	}
-	slices.SortFunc(lv.Peers, func(a, b api.PeerStatus) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(lv.Peers, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })
 	return lv
 }

@@ -126,7 +126,7 @@ func (m *Member) searchTracking(ctx context.Context, q api.TrackingQuery) (api.T
 	found, err := m.searchOwnTracking(ctx, q)
 	if err != nil {
 		m.log.Warn("cannot search the own tracking records", "error", err)
-		found = api.Tracked{Silent: []string{m.id.Name}}
+		found = api.Tracked{Unreachable: []string{m.id.Name}}
 	}
 	ctx, cancel := context.WithTimeout(ctx, trackingTime)
 	defer cancel()
@@ -136,7 +136,7 @@ func (m *Member) searchTracking(ctx context.Context, q api.TrackingQuery) (api.T
 	v.Close()
 	for id, err := range failures {
 		m.log.Debug("cannot search the tracking records of a member", "member", names.Name(id), "error", err)
-		found.Silent = append(found.Silent, names.Name(id))
+		found.Unreachable = append(found.Unreachable, names.Name(id))
 	}
 	var complete mail.ID // from here on, the results of all members are complete
 	for _, other := range replies {
@@ -146,7 +146,7 @@ func (m *Member) searchTracking(ctx context.Context, q api.TrackingQuery) (api.T
 		found.Items = append(found.Items, other.Items...)
 		found.More = found.More || other.More
 	}
-	slices.Sort(found.Silent)
+	slices.Sort(found.Unreachable)
 	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(x api.Message) bool { return slices.Compare(x.ID[:], complete[:]) < 0 })
 	if len(found.Items) > q.Limit {
 		found.Items, found.More = found.Items[:q.Limit], true

@@ -56,7 +56,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	h.until("all members answer a search", func() bool {
 		var err error
 		found, err = h.members[1].searchTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
-		return err == nil && len(found.Silent) == 0
+		return err == nil && len(found.Unreachable) == 0
 	})
 	if len(found.Items) != sent {
 		t.Errorf("a search on all members finds %d messages, expected %d", len(found.Items), sent)
@@ -140,7 +140,7 @@ func TestASearchFindsRejectionsOfOtherMembersAndNamesSilentOnes(t *testing.T) {
 		found, _ = h.members[0].searchTracking(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Limit: 10})
 		return len(found.Items) == 1
 	})
-	if !slices.Equal(found.Silent, []string{silent}) {
-		t.Errorf("no reply from %q, expected %s", found.Silent, silent)
+	if !slices.Equal(found.Unreachable, []string{silent}) {
+		t.Errorf("no reply from %q, expected %s", found.Unreachable, silent)
 	}
 }

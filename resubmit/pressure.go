@@ -47,12 +47,12 @@ type Meter struct {
 
 // Resource is the value and the level of a resource at one moment.
 type Resource struct {
-	Name   string `json:"name"`
-	Value  int64  `json:"value"` // free bytes (disk), used bytes (memory), messages (queue); negative if unknown
-	Medium int64  `json:"medium"`
-	High   int64  `json:"high"`
-	Level  Level  `json:"level"`
-	Left   int64  `json:"left"` // distance to the limit of the next level; 0 at high
+	Name     string `json:"name"`
+	Value    int64  `json:"value"` // free bytes (disk), used bytes (memory), messages (queue); negative if unknown
+	Medium   int64  `json:"medium"`
+	High     int64  `json:"high"`
+	Level    Level  `json:"level"`
+	Headroom int64  `json:"headroom"` // distance to the limit of the next level; 0 at high
 }
 
 // Read takes a new value and returns the resulting level. An unknown value, which is
@@ -74,9 +74,9 @@ func (m *Meter) Read(value int64) Resource {
 	}
 	switch m.level {
 	case Normal:
-		r.Left = m.distance(value, m.Medium)
+		r.Headroom = m.distance(value, m.Medium)
 	case Medium:
-		r.Left = m.distance(value, m.High)
+		r.Headroom = m.distance(value, m.High)
 	}
 	return r
 }

@@ -28,7 +28,7 @@ func TestMeter(t *testing.T) {
 	} {
 		for i, s := range c.steps {
 			got := c.meter.Read(s.value)
-			if want := (Resource{Value: s.value, Medium: c.meter.Medium, High: c.meter.High, Level: s.level, Left: s.left}); got != want {
+			if want := (Resource{Value: s.value, Medium: c.meter.Medium, High: c.meter.High, Level: s.level, Headroom: s.left}); got != want {
 				t.Errorf("%s, step %d: got %+v, expected %+v", name, i, got, want)
 			}
 		}
@@ -66,7 +66,7 @@ func TestPressureAsJSON(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := `{"level":"medium","resources":[{"name":"queue","value":12,"medium":10,"high":20,"level":"medium","left":8}]}`; string(text) != want {
+	if want := `{"level":"medium","resources":[{"name":"queue","value":12,"medium":10,"high":20,"level":"medium","headroom":8}]}`; string(text) != want {
 		t.Errorf("encoded as %s, expected %s", text, want)
 	}
 	var decoded Pressure

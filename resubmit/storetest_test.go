@@ -284,7 +284,7 @@ func TestSuspicionWithoutTestMailbox(t *testing.T) {
 			sleep(time.Minute)
 			several := []bool{}
 			for _, x := range slices.Collect(maps.Values(s.manager.Suspicions())) {
-				several = append(several, x.Several)
+				several = append(several, x.SeveralMailboxes)
 			}
 			if got := fmt.Sprint(several); got != step.want {
 				t.Errorf("after %+v: several mailboxes: %s, expected %s", step.sign, got, step.want)

@@ -27,10 +27,10 @@ type Sign struct {
 
 // Suspicion describes an active copy that has refused mail, and has stored none since then.
 type Suspicion struct {
-	Since       mail.Time // zero: there is no suspicion
-	Text        string    // the last refusal
-	Several     bool      // it has deferred the mail of several mailboxes
-	TestRefused bool      // a majority of the members finds that it refuses the test message
+	Since            mail.Time // zero: there is no suspicion
+	Text             string    // the last refusal
+	SeveralMailboxes bool      // it has deferred the mail of several mailboxes
+	TestRefused      bool      // a majority of the members finds that it refuses the test message
 }
 
 // inquiry is what the leader remembers about the refusals of the active copy of a database.
@@ -93,7 +93,7 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 	hasRefusals := q.weighSigns(signs, s.Now)
 	q.Text = cmp.Or(q.Text, found.text)
 	pause := &q.forOne
-	if q.Several {
+	if q.SeveralMailboxes {
 		pause = &q.forSeveral
 	}
 	if hasRefusals && !q.testing {
@@ -121,7 +121,7 @@ func (q *inquiry) weighSigns(signs []Sign, now mail.Time) (hasRefusals bool) {
 			latest = sign
 		}
 	}
-	q.Text, q.Several = shorten(latest.Text), len(deferred) > 1
+	q.Text, q.SeveralMailboxes = shorten(latest.Text), len(deferred) > 1
 	if len(deferred) == 0 && !q.TestRefused {
 		q.Since = 0
 	} else if q.Since == 0 {

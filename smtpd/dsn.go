@@ -26,7 +26,7 @@ func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 
 // readRecipientDSN returns the parameters NOTIFY and ORCPT of a RCPT command (RFC 3461
 // §4.1 and §4.2).
-func readRecipientDSN(opts *smtp.RcptOptions) (a mail.Asked, err error) {
+func readRecipientDSN(opts *smtp.RcptOptions) (a mail.DSNParams, err error) {
 	if opts == nil {
 		return a, nil
 	}
@@ -46,15 +46,15 @@ func readRecipientDSN(opts *smtp.RcptOptions) (a mail.Asked, err error) {
 	return a, nil
 }
 
-// addRecipient adds a recipient and its DSN parameters. env.Asked stays empty until a
+// addRecipient adds a recipient and its DSN parameters. env.DSNParams stays empty until a
 // recipient has parameters. From then on it has one element for each recipient.
-func (tx *transaction) addRecipient(text string, a mail.Asked) {
+func (tx *transaction) addRecipient(text string, a mail.DSNParams) {
 	tx.env.Recipients = append(tx.env.Recipients, text)
-	if a.IsZero() && len(tx.env.Asked) == 0 {
+	if a.IsZero() && len(tx.env.DSNParams) == 0 {
 		return
 	}
-	for len(tx.env.Asked) < len(tx.env.Recipients)-1 {
-		tx.env.Asked = append(tx.env.Asked, mail.Asked{})
+	for len(tx.env.DSNParams) < len(tx.env.Recipients)-1 {
+		tx.env.DSNParams = append(tx.env.DSNParams, mail.DSNParams{})
 	}
-	tx.env.Asked = append(tx.env.Asked, a)
+	tx.env.DSNParams = append(tx.env.DSNParams, a)
 }

@@ -93,8 +93,8 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 		if i := index(c); c.Remove && i >= 0 {
 			removed = true
 			env.Recipients = slices.Delete(env.Recipients, i, i+1)
-			if len(env.Asked) > 0 {
-				env.Asked = slices.Delete(env.Asked, i, i+1)
+			if len(env.DSNParams) > 0 {
+				env.DSNParams = slices.Delete(env.DSNParams, i, i+1)
 			}
 		}
 	}
@@ -113,7 +113,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			continue
 		}
 		tx := transaction{env: *env}
-		tx.addRecipient(c.Addr.String(), mail.Asked{})
+		tx.addRecipient(c.Addr.String(), mail.DSNParams{})
 		*env, added = tx.env, true
 	}
 	if removed && refused != nil && !added {

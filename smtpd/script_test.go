@@ -211,11 +211,11 @@ var completed = regexp.MustCompile(`(?m)^(Date|Message-ID): (?:\w{3}, \d\d \w{3}
 
 // parameters returns the DSN parameters of the envelope (RFC 3461).
 func parameters(env mail.Envelope) string {
-	if env.EnvelopeID == "" && env.Return == 0 && len(env.Asked) == 0 {
+	if env.EnvelopeID == "" && env.Return == 0 && len(env.DSNParams) == 0 {
 		return ""
 	}
 	out := " {" + strings.TrimSpace(env.EnvelopeID+" "+env.Return.String())
-	for _, a := range env.Asked {
+	for _, a := range env.DSNParams {
 		out += strings.TrimRight("; "+strings.TrimSpace(a.Notify.String()+" "+a.Original), " ")
 	}
 	return out + "}"

@@ -254,7 +254,7 @@ func (s *Server) sizeMax() int64 {
 // transaction.
 func (tx *transaction) copyEnvelope() mail.Envelope {
 	env := tx.env
-	env.Recipients, env.Asked = slices.Clone(env.Recipients), slices.Clone(env.Asked)
+	env.Recipients, env.DSNParams = slices.Clone(env.Recipients), slices.Clone(env.DSNParams)
 	return env
 }
 

@@ -62,10 +62,10 @@ func New(t *testing.T) *Boundary {
 	t.Cleanup(func() { b.f.Close(); db.Close() })
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30,
-		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Left: 3 << 30},
+		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
 			{Name: "memory", Value: -1, Level: api.PressureNormal}}},
 		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour),
-		Peers: []api.PeerStatus{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
+		Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
 	b.createBoundary()
 	return b
@@ -226,7 +226,7 @@ func (b *Boundary) Status(context.Context) api.MemberStatus { return b.Member }
 func (b *Boundary) Ready() []api.Check { return b.Checks }
 
 func (b *Boundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: tables.CARotate, Pin: "new", WasPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: tables.CARotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
 }
 
 func (b *Boundary) CAEnd(der []byte) (string, mail.Time) { return string(der), b.CAExpires }
@@ -236,7 +236,7 @@ func (b *Boundary) TransferLeader(_ context.Context, to mail.MemberID) (mail.Mem
 }
 
 func (b *Boundary) NewToken(_ context.Context, o api.TokenOrder) (string, error) {
-	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.Uses, o.Life.Std()), nil
+	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.Uses, o.Lifetime.Std()), nil
 }
 
 func (b *Boundary) StateHash(context.Context) ([]api.MemberHash, error) { return b.Hashes, nil }

@@ -18,10 +18,10 @@ const (
 
 // Action is a remedy. The most likely one comes first in a list, and a dangerous one last.
 type Action struct {
-	Label   string `json:"label"`          // what the command is for, such as "Restart m3"
-	On      string `json:"on,omitempty"`   // host on which it must be run; empty: any host with access to a member
-	Command string `json:"command"`        // may have several lines
-	Then    string `json:"then,omitempty"` // what follows from it
+	Label   string `json:"label"`            // what the command is for, such as "Restart m3"
+	Host    string `json:"host,omitempty"`   // host on which it must be run; empty: any host with access to a member
+	Command string `json:"command"`          // may have several lines
+	Effect  string `json:"effect,omitempty"` // what follows from it
 }
 
 // Answers are the answers to the three questions that matter to the users of the boundary.
@@ -37,7 +37,7 @@ type Answers struct {
 // StatusAnswer is the answer to one of the three questions of the status.
 type StatusAnswer struct {
 	Value string    `json:"value"`          // ok, warn, no or none
-	Word  string    `json:"word"`           // the answer in a few words, such as "Yes", "Yes, but" or "Not yet"
+	Short string    `json:"short"`          // the answer in a few words, such as "Yes", "Yes, but" or "Not yet"
 	Since mail.Time `json:"since,omitzero"` // since when it is the answer, if that is known
 	Text  string    `json:"text"`           // the answer in one or two sentences
 }

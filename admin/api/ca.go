@@ -9,7 +9,7 @@ import (
 type CAInfo struct {
 	AsOf
 	Pin       string             `json:"pin"`                // of the CA that signs certificates
-	End       mail.Time          `json:"end"`                // when the CA expires
+	Expires   mail.Time          `json:"expires"`            // when the CA expires
 	Rotation  *tables.CARotation `json:"rotation,omitempty"` // missing if no rotation is in progress
 	Members   []CAMember         `json:"members"`
 	Frontends []CAMember         `json:"frontends,omitempty"`
@@ -17,10 +17,10 @@ type CAInfo struct {
 
 // CAMember is the progress of a member or front end in a rotation of the CA.
 type CAMember struct {
-	Name     string `json:"name"`
-	Believes string `json:"believes"` // pin of the newest CA that it trusts
-	Signer   string `json:"signer"`   // pin of the CA that signed its certificate
-	Behind   bool   `json:"behind"`   // the next step of the rotation waits for it
+	Name      string `json:"name"`
+	TrustedCA string `json:"trusted_ca"` // pin of the newest CA that it trusts
+	SigningCA string `json:"signing_ca"` // pin of the CA that signed its certificate
+	Behind    bool   `json:"behind"`     // the next step of the rotation waits for it
 }
 
 // CAOrder is the body of POST /v1/ca/{op}.

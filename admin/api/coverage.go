@@ -34,5 +34,5 @@ type MissingMail struct {
 	Start      mail.Time     `json:"start"`      // delivered at this time or later
 	Deliveries int           `json:"deliveries"` // at most; those that the Safety Net has twice are sent only once
 	Bytes      int64         `json:"bytes"`
-	Time       mail.Duration `json:"time"` // that sending takes at the rate of the boundary
+	Duration   mail.Duration `json:"duration"` // that sending takes at the rate of the boundary
 }

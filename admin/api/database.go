@@ -51,20 +51,20 @@ func (d *Database) DescribeResends(c Copy, messages int) string {
 
 // CopyHealth is the result of checks by a majority of the members.
 type CopyHealth struct {
-	Healthy bool      `json:"healthy"`
-	Since   mail.Time `json:"since"`         // when the result changed last
-	Seen    mail.Time `json:"seen,omitzero"` // last time when the copy was healthy, with an accuracy of a minute
-	Error   string    `json:"error,omitempty"`
+	Healthy     bool      `json:"healthy"`
+	Since       mail.Time `json:"since"`                 // when the result changed last
+	LastHealthy mail.Time `json:"last_healthy,omitzero"` // last time when the copy was healthy, with an accuracy of a minute
+	Error       string    `json:"error,omitempty"`
 
 	StoresNothing bool `json:"stores_nothing,omitempty"` // it answers, but does not store a test message
 }
 
 // Suspicion describes an active copy that has deferred mail, and has stored none since then.
 type Suspicion struct {
-	Since       mail.Time `json:"since"`
-	Text        string    `json:"error"`                       // the last refusal
-	Several     bool      `json:"several_mailboxes,omitempty"` // it has deferred the mail of several mailboxes
-	TestRefused bool      `json:"test_refused,omitempty"`      // a majority of the members finds that it refuses the test message
+	Since            mail.Time `json:"since"`
+	Text             string    `json:"error"`                       // the last refusal
+	SeveralMailboxes bool      `json:"several_mailboxes,omitempty"` // it has deferred the mail of several mailboxes
+	TestRefused      bool      `json:"test_refused,omitempty"`      // a majority of the members finds that it refuses the test message
 }
 
 // Stop has the time, reason and requester of a suspension of automatic activation.
@@ -126,12 +126,12 @@ type DatabaseEvent struct {
 	Times      int       `json:"times,omitempty"` // how often a report was repeated
 }
 
-// Stuck is a database with a dead active copy that the Active Manager cannot replace.
-type Stuck struct {
-	Database string    `json:"database"`
-	Why      string    `json:"why"`
-	Since    mail.Time `json:"since"`
-	Waits    bool      `json:"waits,omitempty"` // another copy will be activated soon
+// StuckDatabase is a database with a dead active copy that the Active Manager cannot replace.
+type StuckDatabase struct {
+	Database          string    `json:"database"`
+	Reason            string    `json:"reason"`
+	Since             mail.Time `json:"since"`
+	ActivationPending bool      `json:"activation_pending,omitempty"` // another copy will be activated soon
 }
 
 // ActiveCopy is the reply of GET /v1/databases/{name}/active. Programs that read mailboxes
@@ -181,7 +181,7 @@ type Activation struct {
 	FromActivation uint64    `json:"from_activation"` // its activation number
 	Copy           string    `json:"copy"`
 	Activation     uint64    `json:"activation"`            // new activation number
-	Through        mail.Time `json:"data_through,omitzero"` // the copy is known to have everything that was delivered before
+	DataThrough    mail.Time `json:"data_through,omitzero"` // the copy is known to have everything that was delivered before
 	Start          mail.Time `json:"start"`                 // mail delivered at this time or later is sent again
 	StartReason    string    `json:"start_reason"`
 	End            mail.Time `json:"end"`               // mail delivered before this time is sent again

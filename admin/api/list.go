@@ -19,9 +19,9 @@ type List[T any] struct {
 	AsOf
 	Items []T  `json:"items"`
 	More  bool `json:"more,omitempty"` // there are more items than the limit allows
-	// Silent names the members that were asked for items and did not reply. Items may be missing then.
+	// Unreachable names the members that were asked for items and did not reply. Items may be missing then.
 	// A reply with one item per line has neither this field nor More.
-	Silent []string `json:"silent,omitempty"`
+	Unreachable []string `json:"unreachable_members,omitempty"`
 }
 
 // HeaderIndex is the reply header with the index of the state, for replies that are not

@@ -7,48 +7,48 @@ import (
 
 // MemberInfo describes a member.
 type MemberInfo struct {
-	ID       mail.MemberID `json:"id"` // queue database ID
-	Name     string        `json:"name"`
-	Site     string        `json:"site,omitempty"`
-	Address  string        `json:"address"`        // cluster address
-	SMTP     string        `json:"smtp,omitempty"` // address of the SMTP listener
-	Host     string        `json:"host,omitempty"` // name of its host
-	State    string        `json:"state"`          // up, down, draining, drained, retired
-	Role     string        `json:"role"`           // leader, voter, non-voter
-	Since    mail.Time     `json:"since,omitzero"` // when the member went up or down last
-	Joined   mail.Time     `json:"joined,omitzero"`
-	From     string        `json:"joined_from,omitempty"` // network address from which the member joined
-	Invited  string        `json:"invited_by,omitempty"`  // operator who created its token
-	Complete uint64        `json:"complete"`              // the member has the content of all messages up to this log index
-	Seen     *PeerStatus   `json:"seen,omitempty"`        // the leader's measurements of the member; missing if the leader does not reply
-	Refill   *Refill       `json:"refill,omitempty"`      // progress of fetching missing content
-	Away     mail.Duration `json:"away,omitempty"`        // how long the member has not replied
-	Contact  mail.Time     `json:"last_contact,omitzero"` // when the member that replies heard from it last
-	Refusal  string        `json:"refusal,omitempty"`     // why the member accepts no mail
-	Drained  mail.Time     `json:"drained,omitzero"`      // when a member that is being drained had no more messages
-	Leaving  bool          `json:"leaving,omitempty"`     // the member is removed when it is drained
-	Left     int           `json:"left,omitempty"`        // messages that still belong to a draining or retired member
-	Notices  []string      `json:"notices,omitempty"`     // unusual conditions, such as a disk that was set back
-	Gap      *Gap          `json:"gap,omitempty"`         // interval whose deliveries are missing from its Primary Safety Net
+	ID                mail.MemberID   `json:"id"` // queue database ID
+	Name              string          `json:"name"`
+	Site              string          `json:"site,omitempty"`
+	Address           string          `json:"address"`        // cluster address
+	SMTP              string          `json:"smtp,omitempty"` // address of the SMTP listener
+	Host              string          `json:"host,omitempty"` // name of its host
+	State             string          `json:"state"`          // up, down, draining, drained, retired
+	Role              string          `json:"role"`           // leader, voter, non-voter
+	Since             mail.Time       `json:"since,omitzero"` // when the member went up or down last
+	Joined            mail.Time       `json:"joined,omitzero"`
+	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address from which the member joined
+	InvitedBy         string          `json:"invited_by,omitempty"`         // operator who created its token
+	CompleteIndex     uint64          `json:"complete_index"`               // the member has the content of all messages up to this log index
+	Progress          *MemberProgress `json:"progress,omitempty"`           // the leader's measurements of the member; missing if the leader does not reply
+	Refill            *Refill         `json:"refill,omitempty"`             // progress of fetching missing content
+	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has not replied
+	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the member that replies heard from it last
+	Refusal           string          `json:"refusal,omitempty"`            // why the member accepts no mail
+	Drained           mail.Time       `json:"drained,omitzero"`             // when a member that is being drained had no more messages
+	Leaving           bool            `json:"leaving,omitempty"`            // the member is removed when it is drained
+	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages that still belong to a draining or retired member
+	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a disk that was set back
+	Gap               *Gap            `json:"gap,omitempty"`                // interval whose deliveries are missing from its Primary Safety Net
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
 	Shortages []string `json:"shortages,omitempty"`
 	Problems  []string `json:"problems,omitempty"` // that the member has reported
 	// mailbox servers whose answers about recipients are unusual
-	Verifying []string `json:"verifying,omitempty"`
+	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 
 	DiskFree  int64 `json:"disk_free,omitempty"`  // free bytes on the disk of its data directory; 0 if unknown
 	DiskTotal int64 `json:"disk_total,omitempty"` // size of that disk in bytes
 	Sessions  int   `json:"smtp_sessions,omitempty"`
 }
 
-// PeerStatus has the leader's measurements of a member.
-type PeerStatus struct {
-	ID           mail.MemberID `json:"id"`
-	LastLease    mail.Duration `json:"last_lease"` // time since the last lease was granted
-	AppliedIndex uint64        `json:"applied_index"`
-	Complete     uint64        `json:"complete"`         // the member has the content of all messages up to this log index
-	ClockOffset  mail.Duration `json:"clock_offset"`     // difference to the leader's clock, never negative
-	Format       uint64        `json:"format,omitempty"` // newest format of log entries that the member's version can read
+// MemberProgress has the leader's measurements of a member.
+type MemberProgress struct {
+	ID            mail.MemberID `json:"id"`
+	LastLease     mail.Duration `json:"last_lease"` // time since the last lease was granted
+	AppliedIndex  uint64        `json:"applied_index"`
+	CompleteIndex uint64        `json:"complete_index"`   // the member has the content of all messages up to this log index
+	ClockOffset   mail.Duration `json:"clock_offset"`     // difference to the leader's clock, never negative
+	Format        uint64        `json:"format,omitempty"` // newest format of log entries that the member's version can read
 }
 
 // MemberOrder is the body of POST /v1/members/{name}/{op}.
@@ -78,19 +78,19 @@ type Leader struct {
 // TokenOrder is the body of POST /v1/tokens.
 type TokenOrder struct {
 	Order
-	Role    string        `json:"role,omitempty"`    // member (the default), frontend, client, reader, monitor, mailbox
-	Replace string        `json:"replace,omitempty"` // name of a member that lost its disk and joins again
-	Uses    int           `json:"uses,omitempty"`    // how often the token can be used; default: 1
-	Life    mail.Duration `json:"life,omitempty"`    // default: 1h
+	Role     string        `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
+	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
+	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
+	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
 }
 
 // Token is the reply with a new token. The token is not stored, so it cannot be shown
 // again.
 type Token struct {
-	Token string        `json:"token"`
-	Role  string        `json:"role"`
-	Uses  int           `json:"uses"`
-	Life  mail.Duration `json:"life"`
+	Token    string        `json:"token"`
+	Role     string        `json:"role"`
+	Uses     int           `json:"uses"`
+	Lifetime mail.Duration `json:"lifetime"`
 	// cluster address of the member that replies, where the new host can join
 	Address string `json:"address,omitempty"`
 }
@@ -128,10 +128,10 @@ type Gap struct {
 }
 
 // Former is a member that was removed, replaced or lost. Its connections are refused.
-type Former = tables.Former
+type Former = tables.FormerMember
 
 // FrontendInfo is a front end or a client of the API that has a certificate.
-type FrontendInfo = tables.Frontend
+type FrontendInfo = tables.Peer
 
 // FrontendOrder is the body of POST /v1/frontends/{name}/{op}.
 type FrontendOrder struct {

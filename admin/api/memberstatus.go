@@ -15,39 +15,39 @@ type MemberStatus struct {
 	AppliedIndex uint64        `json:"applied_index"`
 	Lag          uint64        `json:"lag"` // log entries that are not applied yet
 	// remaining time of the lease; without a lease the member delivers nothing
-	LeaseLeft       mail.Duration `json:"lease_left"`
-	TimeTrusted     bool          `json:"time_trusted"` // the clocks of a majority agree
-	TimeAhead       mail.Duration `json:"time_ahead"`   // how far the time of the boundary is ahead of these clocks
-	DiskFree        int64         `json:"disk_free"`    // free bytes on the disk of the data directory
-	DiskTotal       int64         `json:"disk_total"`   // size of that disk in bytes
-	ContentBytes    int64         `json:"content_bytes"`
-	ContentSegments int           `json:"content_segments"`
-	ContentMissing  int           `json:"content_missing"` // contents that messages need and this member lacks
-	Refill          Refill        `json:"refill"`          // progress of fetching missing content
-	Scrub           Scrub         `json:"scrub"`           // progress of checking stored content for damage
-	StateBytes      int64         `json:"state_bytes"`
-	LogBytes        int64         `json:"log_bytes"`                   // size of the Raft log
-	TrackedSince    mail.Time     `json:"tracked_since,omitzero"`      // when the tracking records of the member begin
-	CertNotAfter    mail.Time     `json:"cert_not_after"`              // when the member's certificate expires
-	SMTPCerts       []Certificate `json:"smtp_certificates,omitempty"` // certificates of the SMTP listeners
-	Sessions        int           `json:"smtp_sessions"`
-	Uptime          mail.Duration `json:"uptime"`
-	Draining        bool          `json:"draining,omitempty"`
-	Pressure        Pressure      `json:"pressure"`
-	Milters         []Milter      `json:"milters,omitempty"`
-	Unusable        []Unusable    `json:"unusable_destinations,omitempty"` // destinations that accept no mail from this member
+	LeaseLeft       mail.Duration         `json:"lease_left"`
+	TimeTrusted     bool                  `json:"time_trusted"` // the clocks of a majority agree
+	TimeAhead       mail.Duration         `json:"time_ahead"`   // how far the time of the boundary is ahead of these clocks
+	DiskFree        int64                 `json:"disk_free"`    // free bytes on the disk of the data directory
+	DiskTotal       int64                 `json:"disk_total"`   // size of that disk in bytes
+	ContentBytes    int64                 `json:"content_bytes"`
+	ContentSegments int                   `json:"content_segments"`
+	ContentMissing  int                   `json:"content_missing"` // contents that messages need and this member lacks
+	Refill          Refill                `json:"refill"`          // progress of fetching missing content
+	Scrub           Scrub                 `json:"scrub"`           // progress of checking stored content for damage
+	StateBytes      int64                 `json:"state_bytes"`
+	LogBytes        int64                 `json:"log_bytes"`                   // size of the Raft log
+	TrackedSince    mail.Time             `json:"tracked_since,omitzero"`      // when the tracking records of the member begin
+	CertNotAfter    mail.Time             `json:"cert_not_after"`              // when the member's certificate expires
+	SMTPCerts       []Certificate         `json:"smtp_certificates,omitempty"` // certificates of the SMTP listeners
+	Sessions        int                   `json:"smtp_sessions"`
+	Uptime          mail.Duration         `json:"uptime"`
+	Draining        bool                  `json:"draining,omitempty"`
+	Pressure        Pressure              `json:"pressure"`
+	Milters         []Milter              `json:"milters,omitempty"`
+	Unusable        []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations that accept no mail from this member
 	// files, settings and listeners that do not work now, or would not after a restart
 	Faults []string `json:"faults,omitempty"`
 	// the leader's measurements of the members; missing if the leader does not reply
-	Peers []PeerStatus `json:"peers,omitempty"`
+	Progress []MemberProgress `json:"progress,omitempty"`
 
 	// problems that the connected front ends report
 	FrontendProblems []string `json:"frontend_problems,omitempty"`
 
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions of members, as this member knows them
 
-	Stuck      []Stuck `json:"stuck_databases,omitempty"` // databases that the Active Manager cannot activate elsewhere
-	WaitingWhy string  `json:"requests_wait,omitempty"`   // why back pressure delays resubmission, and on which member
+	Stuck              []StuckDatabase `json:"stuck_databases,omitempty"`      // databases that the Active Manager cannot activate elsewhere
+	RequestDelayReason string          `json:"request_delay_reason,omitempty"` // why back pressure delays resubmission, and on which member
 
 	Suspicions map[string]Suspicion `json:"suspicions,omitempty"` // active copies that seem to store no mail, by database
 
@@ -83,13 +83,13 @@ type MemberReport struct {
 	Settings Settings        `json:"settings,omitzero"`
 	Alert    Alert           `json:"alert,omitzero"` // the last one that the member knows
 	// mailbox servers whose answers about recipients are unusual
-	Verifying []string `json:"verifying,omitempty"`
+	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 
-	DiskFree  int64     `json:"disk_free,omitempty"`
-	DiskTotal int64     `json:"disk_total,omitempty"`
-	Sessions  int       `json:"smtp_sessions,omitempty"`
-	Accepting float64   `json:"accepting,omitempty"` // messages per second
-	Out       []Outflow `json:"out,omitempty"`       // see MemberStatus
+	DiskFree   int64     `json:"disk_free,omitempty"`
+	DiskTotal  int64     `json:"disk_total,omitempty"`
+	Sessions   int       `json:"smtp_sessions,omitempty"`
+	AcceptRate float64   `json:"accept_rate,omitempty"` // messages per second
+	Out        []Outflow `json:"out,omitempty"`         // see MemberStatus
 }
 
 // MemberProblem is a problem that a member reports about itself.
@@ -109,26 +109,26 @@ type Settings struct {
 // Refill is the progress of fetching missing content. The counts begin with the start of
 // the member.
 type Refill struct {
-	Missing      int64         `json:"missing"`
-	MissingBytes int64         `json:"missing_bytes"`
-	Unavailable  int64         `json:"unavailable,omitempty"` // missing contents that no running member has
-	Counting     bool          `json:"counting,omitempty"`    // more content may be missing than was found so far
-	Left         mail.Duration `json:"left,omitempty"`        // estimated remaining time
-	Fetched      int64         `json:"fetched"`
-	FetchedBytes int64         `json:"fetched_bytes"`
-	Damaged      int64         `json:"damaged"`  // damaged contents that were found
-	Repaired     int64         `json:"repaired"` // damaged contents that were replaced from another member
+	Missing       int64         `json:"missing"`
+	MissingBytes  int64         `json:"missing_bytes"`
+	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that no running member has
+	Counting      bool          `json:"counting,omitempty"`       // more content may be missing than was found so far
+	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated remaining time
+	Fetched       int64         `json:"fetched"`
+	FetchedBytes  int64         `json:"fetched_bytes"`
+	Damaged       int64         `json:"damaged"`  // damaged contents that were found
+	Repaired      int64         `json:"repaired"` // damaged contents that were replaced from another member
 }
 
 // Scrub is the progress of checking stored content for damage.
 type Scrub struct {
-	Pass      int64     `json:"pass"`                 // number of the current or last check
-	Bytes     int64     `json:"bytes"`                // bytes read in this check
-	Of        int64     `json:"of,omitempty"`         // approximate number of bytes to read
-	Done      mail.Time `json:"done,omitzero"`        // when the last check ended
-	Found     int64     `json:"found"`                // damaged contents found since the start of the member
-	LastFound string    `json:"last_found,omitempty"` // the last damage that was found
-	LastAt    mail.Time `json:"last_at,omitzero"`     // when it was found
+	Pass           int64     `json:"pass"`                      // number of the current or last check
+	Bytes          int64     `json:"bytes"`                     // bytes read in this check
+	TotalBytes     int64     `json:"total_bytes,omitempty"`     // approximate number of bytes to read
+	Finished       mail.Time `json:"finished,omitzero"`         // when the last check ended
+	Damaged        int64     `json:"damaged"`                   // damaged contents found since the start of the member
+	LastDamage     string    `json:"last_damage,omitempty"`     // the last damage that was found
+	LastDamageTime mail.Time `json:"last_damage_time,omitzero"` // when it was found
 }
 
 // Milter is a mail filter that checks messages before they are accepted. The counts begin
@@ -145,9 +145,9 @@ type Milter struct {
 	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // messages by decision
 }
 
-// Unusable is a next hop or database that accepts no mail: it is unreachable, lacks the
+// UnusableDestination is a next hop or database that accepts no mail: it is unreachable, lacks the
 // required TLS or password, or defers every message.
-type Unusable struct {
+type UnusableDestination struct {
 	Name  string    `json:"name"`
 	Since mail.Time `json:"since"` // time of the first of the failures in a row
 	Error string    `json:"error"`

@@ -19,11 +19,11 @@ type Pressure struct {
 type Resource struct {
 	Name string `json:"name"` // disk, memory, queue
 	// free bytes (disk), used bytes (memory), active messages (queue); negative if unknown
-	Value  int64  `json:"value"`
-	Level  string `json:"level"`
-	Medium int64  `json:"medium"` // limit at which the level becomes medium
-	High   int64  `json:"high"`   // limit at which the level becomes high
-	Left   int64  `json:"left"`   // distance from the value to the next limit; 0 at the level high
+	Value    int64  `json:"value"`
+	Level    string `json:"level"`
+	Medium   int64  `json:"medium"`   // limit at which the level becomes medium
+	High     int64  `json:"high"`     // limit at which the level becomes high
+	Headroom int64  `json:"headroom"` // distance from the value to the next limit; 0 at the level high
 }
 
 // The levels of back pressure.
@@ -45,7 +45,7 @@ func (p *Pressure) Distance() string {
 		switch {
 		case !r.HasLimit():
 		case k < len(PressureLevels):
-			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.Amount(r.Left), PressureLevels[k]))
+			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.Amount(r.Headroom), PressureLevels[k]))
 		default:
 			parts = append(parts, r.Name+" "+r.Level)
 		}

@@ -23,12 +23,12 @@ type Request struct {
 	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or cancelled, or why it failed
 	StateBy       string    `json:"state_by,omitempty"`      // name of the administrator for the last suspension or cancellation
 	RequestCounts
-	Position mail.Time     `json:"position,omitzero"`         // delivery time that the search has reached
-	Walked   bool          `json:"walked,omitempty"`          // the search is finished; some deliveries may still wait for a member
-	Progress float64       `json:"progress"`                  // from 0 to 1, including the shadow requests
-	Left     mail.Duration `json:"left,omitempty"`            // estimated remaining time
-	Waiting  []RequestWait `json:"waiting,omitempty"`         // deliveries that wait for a member
-	Children []string      `json:"shadow_requests,omitempty"` // IDs of its shadow requests
+	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the search has reached
+	Scanned       bool          `json:"scanned,omitempty"`         // the search is finished; some deliveries may still wait for a member
+	Progress      float64       `json:"progress"`                  // from 0 to 1, including the shadow requests
+	RemainingTime mail.Duration `json:"remaining_time,omitempty"`  // estimated remaining time
+	Waiting       []RequestWait `json:"waiting,omitempty"`         // deliveries that wait for a member
+	Children      []string      `json:"shadow_requests,omitempty"` // IDs of its shadow requests
 }
 
 // RequestFilter selects the deliveries that a resubmit request sends again. They must match
@@ -78,9 +78,9 @@ const LeftOutAlready = "already"
 
 // ServedBy counts the recipients to which one member sends the mail again.
 type ServedBy struct {
-	Member string `json:"member"`
-	Net    string `json:"net"` // primary or shadow: the Safety Net that the mail comes from
-	Count  int    `json:"count"`
+	Member    string `json:"member"`
+	SafetyNet string `json:"safety_net"` // primary or shadow: the Safety Net that the mail comes from
+	Count     int    `json:"count"`
 }
 
 // LeftOut counts matching deliveries that are not sent again, by reason: "already" (this
@@ -103,10 +103,10 @@ type RequestGap struct {
 
 // RequestWait counts deliveries that wait until a member is up.
 type RequestWait struct {
-	Member  string    `json:"member"`
-	Count   int       `json:"count"`
-	Since   mail.Time `json:"since"`
-	Content bool      `json:"content,omitempty"` // they wait for the content, which no running member has
+	Member         string    `json:"member"`
+	Count          int       `json:"count"`
+	Since          mail.Time `json:"since"`
+	ContentMissing bool      `json:"content_missing,omitempty"` // they wait for the content, which no running member has
 }
 
 // OneRequest is the reply to a request for one resubmit request.
@@ -162,12 +162,12 @@ type Plan struct {
 	AsOf
 	RequestFilter
 	RequestCounts
-	Waiting []RequestWait `json:"waiting,omitempty"`              // deliveries that would wait for a member that is down
-	Shadows []Request     `json:"shadow_request_items,omitempty"` // expected shadow requests
-	Total   RequestTotal  `json:"total"`                          // counts including the shadow requests
-	Rate    int           `json:"rate"`                           // messages per second
-	Time    mail.Duration `json:"time"`                           // time that sending takes at this rate
-	Partial bool          `json:"partial,omitempty"`              // planning took too long, so that the counts are too low
+	Waiting  []RequestWait `json:"waiting,omitempty"`              // deliveries that would wait for a member that is down
+	Shadows  []Request     `json:"shadow_request_items,omitempty"` // expected shadow requests
+	Total    RequestTotal  `json:"total"`                          // counts including the shadow requests
+	Rate     int           `json:"rate"`                           // messages per second
+	Duration mail.Duration `json:"duration"`                       // time that sending takes at this rate
+	Partial  bool          `json:"partial,omitempty"`              // planning took too long, so that the counts are too low
 }
 
 // ChangeRequestsOrder is the body of POST /v1/requests/{op}.

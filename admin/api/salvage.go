@@ -22,9 +22,9 @@ type StrandedEntry struct {
 
 // Salvage lists the messages that the boundary has never received.
 type Salvage struct {
-	Name     string            `json:"name"`   // of the boundary
-	Common   uint64            `json:"common"` // last log index that the directory and the boundary have in common
-	Messages []StrandedMessage `json:"messages"`
+	Name        string            `json:"name"`         // of the boundary
+	CommonIndex uint64            `json:"common_index"` // last log index that the directory and the boundary have in common
+	Messages    []StrandedMessage `json:"messages"`
 }
 
 // StrandedMessage is a message that the boundary has never received.

@@ -42,29 +42,29 @@ type BoundaryInfo struct {
 	Protected  bool      `json:"protected"` // the parameter shadow-redundancy-enabled
 	Voters     int       `json:"voters"`
 	VotersUp   int       `json:"voters_up"`
-	Tolerance  int       `json:"failure_tolerance"` // voters that may fail without stopping the boundary
-	Lost       int       `json:"content_lost"`      // messages without content on any member
-	CAEnd      mail.Time `json:"ca_end,omitzero"`   // when the CA expires, and all certificates with it
+	Tolerance  int       `json:"failure_tolerance"`   // voters that may fail without stopping the boundary
+	Lost       int       `json:"content_lost"`        // messages without content on any member
+	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA expires, and all certificates with it
 	// since when a rotation of the CA is in its current step; missing if there is none
-	CAExchange mail.Time        `json:"ca_exchange,omitzero"`
-	Recovery   *tables.Recovery `json:"recovery,omitempty"` // how this generation began after the loss of a majority
-	Restored   *tables.Restored `json:"restored,omitempty"` // the backup that the boundary was restored from
-	Rollback   *tables.Rollback `json:"rollback,omitempty"` // time whose mail may be missing, because all members continued with older disks
+	CARotationSince mail.Time        `json:"ca_rotation_since,omitzero"`
+	Recovery        *tables.Recovery `json:"recovery,omitempty"` // how this generation began after the loss of a majority
+	Restored        *tables.Restored `json:"restored,omitempty"` // the backup that the boundary was restored from
+	Rollback        *tables.Rollback `json:"rollback,omitempty"` // time whose mail may be missing, because all members continued with older disks
 }
 
 // QueueTotals counts the active messages.
 type QueueTotals struct {
-	Messages  int       `json:"messages"`
-	Bytes     int64     `json:"bytes"`
-	Deferred  int       `json:"deferred"`            // messages of which no recipient is due
-	Waiting   int       `json:"waiting_for_content"` // no running member has the content
-	Poison    int       `json:"poison"`              // messages that are set aside because they caused internal errors
-	NoShadow  int       `json:"without_shadow"`      // messages without a shadow server
-	Fewer     int       `json:"fewer_copies"`        // the content may be on fewer members than a majority
-	Unrouted  int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
-	Overdue   int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
-	Oldest    mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
-	Truncated bool      `json:"truncated,omitempty"` // there are more messages than were counted
+	Messages    int       `json:"messages"`
+	Bytes       int64     `json:"bytes"`
+	Deferred    int       `json:"deferred"`            // messages of which no recipient is due
+	Waiting     int       `json:"waiting_for_content"` // no running member has the content
+	Poison      int       `json:"poison"`              // messages that are set aside because they caused internal errors
+	NoShadow    int       `json:"without_shadow"`      // messages without a shadow server
+	FewerCopies int       `json:"fewer_copies"`        // the content may be on fewer members than a majority
+	Unrouted    int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
+	Overdue     int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
+	Oldest      mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
+	Truncated   bool      `json:"truncated,omitempty"` // there are more messages than were counted
 }
 
 // RequestsInfo sums up the resubmit requests.

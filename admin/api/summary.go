@@ -15,7 +15,7 @@ func (st *Status) WriteSummary(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", st.Headline.Text)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, a := range st.Answers.List() {
-		word := a.Word
+		word := a.Short
 		if a.Since != 0 {
 			word += " (for " + mail.FormatDuration(max(st.Now().Sub(a.Since), 0).Round(time.Second)) + ")"
 		}
@@ -38,11 +38,11 @@ func (st *Status) WriteSummary(w io.Writer) {
 // Describe returns what the command is for, where to run it, and what follows.
 func (a *Action) Describe() string {
 	text := a.Label
-	if a.On != "" {
-		text += " (on " + a.On + ")"
+	if a.Host != "" {
+		text += " (on " + a.Host + ")"
 	}
-	if a.Then != "" {
-		text += ". " + a.Then
+	if a.Effect != "" {
+		text += ". " + a.Effect
 	}
 	return text
 }

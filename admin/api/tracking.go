@@ -117,7 +117,7 @@ type Tracked struct {
 	Items []Message `json:"items"` // the newest first
 	More  bool      `json:"more,omitempty"`
 	// members that did not reply; only they know which mail they have rejected
-	Silent []string `json:"silent,omitempty"`
+	Unreachable []string `json:"unreachable_members,omitempty"`
 	// from when on this member has records
 	Since mail.Time `json:"since,omitzero"`
 }

@@ -78,7 +78,7 @@ func (c *Console) previewActivation(r *http.Request, m moment, a *action, order 
 	}
 	count, size, duration := 0, int64(0), mail.Duration(0)
 	if p := planned.Plan; p != nil {
-		count, size, duration = p.Total.Sent, p.Total.Bytes, p.Time
+		count, size, duration = p.Total.Sent, p.Total.Bytes, p.Duration
 	}
 	a.Steps = []string{fmt.Sprintf("From now on, mail for %s goes to copy %s at %s.", name, order.Copy, address)}
 	if count == 0 {

@@ -78,7 +78,7 @@ const now = mail.Time(1_800_000_000_000)
 
 // newStatus returns the status of a healthy boundary.
 func newStatus() api.Status {
-	yes := api.StatusAnswer{Value: api.ValueOK, Word: "Yes", Text: "All is well.", Since: now.Add(-1e12)}
+	yes := api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: "All is well.", Since: now.Add(-1e12)}
 	st := api.Status{AsOf: api.AsOf{Index: 9, Time: now}, Health: "healthy", Headline: api.Headline{Value: api.ValueOK, Text: "Mail flows."},
 		Answers: api.Answers{Accepted: yes, Delivered: yes, Protected: yes}, Boundary: api.BoundaryInfo{Name: "example", Opened: true, Voters: 3, VotersUp: 3, Tolerance: 1},
 		Member: api.MemberStatus{ID: 1, Name: "m1", Leader: 1}, Queue: api.QueueTotals{Messages: 3, Deferred: 1, Oldest: now - 60_000}}

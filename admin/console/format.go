@@ -150,18 +150,20 @@ func destination(queue mail.QueueKey) (name, kind string) {
 // templateFuncs are the functions of all templates.
 func (c *Console) templateFuncs() template.FuncMap {
 	return template.FuncMap{
-		"base":        func() string { return c.access.base },
-		"mark":        drawMark,
-		"icon":        drawIcon,
-		"count":       formatCount,
-		"short":       formatShort,
-		"countOf":     countOf,
-		"rate":        formatRate,
-		"bytes":       formatBytes,
-		"percent":     percent,
-		"about":       func(d mail.Duration) string { return formatAbout(d.Std()) },
-		"words":       strings.Fields,
-		"commandLine": func(label, on, command string) api.Action { return api.Action{Label: label, On: on, Command: command} },
+		"base":    func() string { return c.access.base },
+		"mark":    drawMark,
+		"icon":    drawIcon,
+		"count":   formatCount,
+		"short":   formatShort,
+		"countOf": countOf,
+		"rate":    formatRate,
+		"bytes":   formatBytes,
+		"percent": percent,
+		"about":   func(d mail.Duration) string { return formatAbout(d.Std()) },
+		"words":   strings.Fields,
+		"commandLine": func(label, on, command string) api.Action {
+			return api.Action{Label: label, Host: on, Command: command}
+		},
 		"address": func(a string) template.HTML { // breaks before the @, if it must
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))
 		},

@@ -200,7 +200,7 @@ func (c *Console) resubmission(r *http.Request, form url.Values, order api.AddRe
 	}
 	count, duration := 0, mail.Duration(0)
 	if planned.Plan != nil {
-		count, duration = planned.Plan.Total.Sent, planned.Plan.Time
+		count, duration = planned.Plan.Total.Sent, planned.Plan.Duration
 	}
 	a.Steps = []string{"Nothing matches, so nothing is sent."}
 	if count > 0 {

@@ -145,7 +145,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	if err != nil {
 		return nil, err
 	}
-	p.Silent, p.Since = found.Silent, p.Minute(found.Since)
+	p.Silent, p.Since = found.Unreachable, p.Minute(found.Since)
 	if n := len(found.Items); found.More && n > 0 {
 		given.Set("end", found.Items[n-1].Accepted.String())
 		p.Older = "/messages?" + given.Encode()

@@ -138,7 +138,7 @@ func ignoreMissing(err error) error {
 func summarize(m moment, answers []answer) string {
 	lines := []string{fmt.Sprintf("%s, %s UTC: %s", m.Status.Boundary.Name, m.Now.Std().Format("2006-01-02 15:04"), m.Status.Headline.Text)}
 	for _, a := range answers {
-		lines = append(lines, fmt.Sprintf("%s %s. %s", a.Question, a.Word, a.Text))
+		lines = append(lines, fmt.Sprintf("%s %s. %s", a.Question, a.Short, a.Text))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -164,8 +164,8 @@ func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 		}
 		line := memberLine{MemberInfo: x, Up: x.State != "down", Stored: describeStored(m, &x), For: m.Age(x.Since)}
 		switch {
-		case x.State == "down" && x.Away != 0:
-			line.Mark, line.Word, line.For = "no", "No contact", m.Age(m.Now.Add(-x.Away.Std()))
+		case x.State == "down" && x.UnreachableFor != 0:
+			line.Mark, line.Word, line.For = "no", "No contact", m.Age(m.Now.Add(-x.UnreachableFor.Std()))
 		case x.State == "down":
 			line.Mark, line.Word = "no", "Down"
 		case x.State == "up":
@@ -190,8 +190,8 @@ func describeStored(m moment, x *api.MemberInfo) string {
 		return "unknown"
 	case x.Refill.Counting:
 		return "still counting the missing mail"
-	case x.Refill.Missing > 0 && x.Refill.Left > 0:
-		return fmt.Sprintf("all but %s, %s left", formatCount(int(x.Refill.Missing)), formatSpan(x.Refill.Left.Std()))
+	case x.Refill.Missing > 0 && x.Refill.RemainingTime > 0:
+		return fmt.Sprintf("all but %s, %s left", formatCount(int(x.Refill.Missing)), formatSpan(x.Refill.RemainingTime.Std()))
 	case x.Refill.Missing > 0:
 		return "all but " + formatCount(int(x.Refill.Missing))
 	}

@@ -26,8 +26,8 @@ func describeRequest(m moment, r *api.Request) requestLine {
 	all := float64(max(r.Matched, r.Sent, 1))
 	l := requestLine{Request: *r, Mark: cmp.Or(requestMarks[r.State], "warn"), From: m.Minute(r.Start), Until: m.Minute(r.End), Asked: m.Minute(r.Created),
 		Target: cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender), SentShare: float64(r.Sent) / all, DeliveredShare: float64(r.Delivered) / all}
-	if r.Left > 0 {
-		l.LeftText = formatAbout(r.Left.Std())
+	if r.RemainingTime > 0 {
+		l.LeftText = formatAbout(r.RemainingTime.Std())
 	}
 	return l
 }

@@ -31,14 +31,14 @@ func findSteps(st *api.Status, mail bool) []step {
 		{Title: "Create the boundary", Done: true, Text: fmt.Sprintf("%s is a member of “%s”.", first.Name, st.Boundary.Name)},
 		{Title: "Add two more members", Done: st.Boundary.Opened, Text: "Print a token on this host, then join on each of the other hosts, and paste the token when you are asked for it. It works twice, for one hour.",
 			Commands: []api.Action{
-				{On: first.Name, Command: "mailraft boundary token --uses 2"},
-				{On: "each other host", Command: "mailraft boundary join " + address}}},
+				{Host: first.Name, Command: "mailraft boundary token --uses 2"},
+				{Host: "each other host", Command: "mailraft boundary join " + address}}},
 		{Title: "Define where mail goes", Done: len(st.Databases) > 0, Text: "Name your mailbox server, and the domain that it serves.",
 			Commands: []api.Action{
-				{On: "any member", Command: "mailraft database add DB1 --copy a=lmtp://mbx1.example.test:24"},
-				{On: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"}}},
+				{Host: "any member", Command: "mailraft database add DB1 --copy a=lmtp://mbx1.example.test:24"},
+				{Host: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"}}},
 		{Title: "Send a test message", Done: mail, Text: "It appears here a second later, with the members that have stored it.",
-			Commands: []api.Action{{On: "your computer", Command: "swaks --server " + smtpHost(st) + " --to anna@example.test"}}},
+			Commands: []api.Action{{Host: "your computer", Command: "swaks --server " + smtpHost(st) + " --to anna@example.test"}}},
 	}
 	for i := range steps {
 		if !steps[i].Done {

@@ -14,13 +14,13 @@ import (
 // describeAnswers returns the answers that hold if nothing is wrong.
 func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
-		return api.StatusAnswer{Value: api.ValueOK, Word: "Yes", Text: text}
+		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
 	b := &j.st.Boundary
 	a := api.Answers{Accepted: yes(j.describeAccepted()), Delivered: yes(j.describeDelivered())}
 	a.Protected = yes(fmt.Sprintf("Every message is on at least %d members. %d of %d members may fail.", b.Voters/2+1, b.Tolerance, b.Voters))
 	if b.Voters == 1 { // as configured, or judgeQuorum reports it
-		a.Protected = api.StatusAnswer{Value: api.ValueNone, Word: "No", Text: "Accepted mail is on a single disk, because the boundary has one member."}
+		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: "Accepted mail is on a single disk, because the boundary has one member."}
 	}
 	return a
 }

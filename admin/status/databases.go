@@ -38,8 +38,8 @@ func activeCopy(d *api.Database) api.DatabaseCopy {
 	return api.DatabaseCopy{}
 }
 
-func (j *judgement) findStuck(d *api.Database) *api.Stuck {
-	if i := slices.IndexFunc(j.st.Member.Stuck, func(s api.Stuck) bool { return s.Database == d.Name }); i >= 0 {
+func (j *judgement) findStuck(d *api.Database) *api.StuckDatabase {
+	if i := slices.IndexFunc(j.st.Member.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
 		return &j.st.Member.Stuck[i]
 	}
 	return nil
@@ -51,10 +51,10 @@ func (j *judgement) findObstacle(d *api.Database) string {
 	switch state := d.State(); {
 	case state == api.DatabaseLost:
 		return "no copy is healthy"
-	case state != api.DatabaseDead || stuck != nil && stuck.Waits:
+	case state != api.DatabaseDead || stuck != nil && stuck.ActivationPending:
 		return ""
 	case stuck != nil:
-		return stuck.Why
+		return stuck.Reason
 	case d.Suspended != nil: // the leader does not reply, so there is no other reason
 		return "its activation is suspended"
 	}
@@ -87,7 +87,7 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.", d.Name, verb, english.WordSeries(places, "and"))
 	}
 	if !j.isSuspended(d) {
-		p.remedies = append(p.remedies, api.Action{Label: "If it takes longer than a day, keep the mail", Command: "mailraft queue suspend db/" + d.Name, Then: "Suspended mail is not returned to its senders."})
+		p.remedies = append(p.remedies, api.Action{Label: "If it takes longer than a day, keep the mail", Command: "mailraft queue suspend db/" + d.Name, Effect: "Suspended mail is not returned to its senders."})
 	}
 	j.add(p)
 }
@@ -97,7 +97,7 @@ func useOtherCopy(d *api.Database) []api.Action {
 	for _, c := range d.Copies {
 		if c.Name != d.Active && c.Health != nil && c.Health.Healthy {
 			return []api.Action{{Label: "Or use copy " + c.Name, Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
-				Then: "Mail that this copy lacks is sent again."}}
+				Effect: "Mail that this copy lacks is sent again."}}
 		}
 	}
 	return nil
@@ -136,8 +136,8 @@ func (j *judgement) judgeCopies(d *api.Database) {
 
 // judgeActivation reports what delays or prevents the automatic activation of another copy.
 func (j *judgement) judgeActivation(d *api.Database) {
-	if stuck := j.findStuck(d); stuck != nil && stuck.Waits && d.State() == api.DatabaseDead {
-		j.warn(fmt.Sprintf("database %s: another copy will be activated: %s", d.Name, stuck.Why))
+	if stuck := j.findStuck(d); stuck != nil && stuck.ActivationPending && d.State() == api.DatabaseDead {
+		j.warn(fmt.Sprintf("database %s: another copy will be activated: %s", d.Name, stuck.Reason))
 	}
 	stopped := func(what, resume string, s *api.Stop) {
 		if s != nil {

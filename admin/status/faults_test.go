@@ -37,7 +37,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", "df -h"},
 		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
-			b.Member.Unusable = []api.Unusable{{Name: "DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
+			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
 		}, api.ValueNo, "DB1 has accepted no mail for 20m: 451 4.4.2 no answer for 5m", "127.0.0.1", "systemctl restart dovecot"},
 		{"the only mailbox server does not answer", func(b *admintest.Boundary) { b.SetHealth("DB1", "a", false) },
 			api.ValueNo, "DB1 gets no mail, because its only server 127.0.0.1 does not answer.", "127.0.0.1", "systemctl restart dovecot"},
@@ -49,17 +49,17 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M2: {Problems: ProblemsOf(&m2, "mx2.test", b.Now)}}
 		}, api.ValueWarn, "The SMTP certificate of m2 has expired. Clients that check it send no mail.", "mx2.test", "certbot renew"},
 		{"a majority is lost", func(b *admintest.Boundary) {
-			b.Member.Leader, b.Member.Peers, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
+			b.Member.Leader, b.Member.Progress, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
 			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
 		}, api.ValueNo, "Mail has stopped: m1 cannot reach m2 or m3, and needs one of them.", "mx2.test", "systemctl restart mailraft"},
-		{"a clock is wrong", func(b *admintest.Boundary) { b.Member.Peers[1].ClockOffset = 3 * 24 * 3600 * 1000 },
+		{"a clock is wrong", func(b *admintest.Boundary) { b.Member.Progress[1].ClockOffset = 3 * 24 * 3600 * 1000 },
 			api.ValueWarn, "The clock of m3 is wrong by 3d. Mail flows, because the other clocks agree.", "mx3.test", "timedatectl"},
 		{"a queue was suspended and forgotten", func(b *admintest.Boundary) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true, By: "anna", Reason: "storage upgrade"})
 			b.Pass(3 * day)
 		}, api.ValueNo, "The queue db/DB1 has been suspended for 3d by anna, and mail waits: storage upgrade.", "", "mailraft queue resume db/DB1"},
 		{"a next hop refuses mail", func(b *admintest.Boundary) {
-			b.Member.Unusable = []api.Unusable{{Name: "smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
+			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
 		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
 		{"a database has no healthy copy", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})
@@ -69,7 +69,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		}, api.ValueWarn, "DB2 gets no mail, because none of its copies answers: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},
 		{"a disk has damaged content", func(b *admintest.Boundary) {
 			b.Member.Refill = api.Refill{Damaged: 2, Repaired: 2}
-			b.Member.Scrub = api.Scrub{Found: 2, LastFound: "content 12: wrong checksum", LastAt: b.Now.Add(-time.Hour)}
+			b.Member.Scrub = api.Scrub{Damaged: 2, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now.Add(-time.Hour)}
 		}, api.ValueWarn, "The disk of m1 has damaged stored messages. All of them were replaced from other members.", "mx1.test", "journalctl --dmesg --priority=err"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			if want := (api.Headline{Value: c.value, Text: c.headline}); st.Headline != want {
 				t.Errorf("headline\n%+v, want\n%+v", st.Headline, want)
 			}
-			if len(st.Actions) == 0 || len(st.Actions) > actionsMax || st.Actions[0].Command != c.command || st.Actions[0].On != c.on {
+			if len(st.Actions) == 0 || len(st.Actions) > actionsMax || st.Actions[0].Command != c.command || st.Actions[0].Host != c.on {
 				t.Errorf("remedies %+v, want %q on %q first", st.Actions, c.command, c.on)
 			}
 			if st.Health == "healthy" || len(st.Reasons) == 0 {
@@ -109,7 +109,7 @@ func TestEachProblemHasRemedy(t *testing.T) {
 	b.SetHealth("DB1", "a", false)
 	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 	b.Member.SMTPCerts = []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-time.Hour)}}
-	b.Member.Peers[0].ClockOffset = 60_000
+	b.Member.Progress[0].ClockOffset = 60_000
 	var commands []string
 	for _, a := range currentStatus(t, b).Actions {
 		commands = append(commands, a.Command)
@@ -126,7 +126,7 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 		t.Errorf("headline %+v, want %+v", st.Headline, want)
 	}
 	for _, a := range st.Answers.List() {
-		if a.Value != api.ValueNone || a.Word != "Not yet" {
+		if a.Value != api.ValueNone || a.Short != "Not yet" {
 			t.Errorf("%s: %+v", a.Name, a.StatusAnswer)
 		}
 	}

@@ -24,7 +24,7 @@ func describeFlow(v *tables.View, st *api.Status, waiting map[mail.QueueKey]int)
 			continue
 		}
 		report := st.Member.Reports[m.ID]
-		flow.In = append(flow.In, api.Inflow{Member: m.Name, Rate: roundRate(report.Accepting), State: inflowState(m)})
+		flow.In = append(flow.In, api.Inflow{Member: m.Name, Rate: roundRate(report.AcceptRate), State: inflowState(m)})
 		for _, r := range report.Out {
 			if r.Rate > 0 || waiting[r.Queue] > 0 {
 				out[r.Queue] = addOutflows(out[r.Queue], r)

@@ -112,7 +112,7 @@ func (j *judgement) chooseActions() (actions []api.Action) {
 	for i := range j.problems {
 		lastResort = append(lastResort, j.problems[i].lastResort...)
 		for rank, a := range j.problems[i].remedies {
-			if !slices.ContainsFunc(all, func(b remedy) bool { return a.Command == b.Command && a.On == b.On }) {
+			if !slices.ContainsFunc(all, func(b remedy) bool { return a.Command == b.Command && a.Host == b.Host }) {
 				all = append(all, remedy{a, i, rank})
 			}
 		}
@@ -155,11 +155,11 @@ func sentence(text string) string {
 }
 
 func no(since mail.Time, text string) api.StatusAnswer {
-	return api.StatusAnswer{Value: api.ValueNo, Word: "No", Since: since, Text: text}
+	return api.StatusAnswer{Value: api.ValueNo, Short: "No", Since: since, Text: text}
 }
 
 func yesBut(what string, since mail.Time, text string) api.StatusAnswer {
-	return api.StatusAnswer{Value: api.ValueWarn, Word: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
+	return api.StatusAnswer{Value: api.ValueWarn, Short: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
 }
 
 func (j *judgement) formatAge(t mail.Time) string { return formatSpan(j.now.Sub(t)) }

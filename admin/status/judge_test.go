@@ -33,7 +33,7 @@ func TestHealthJudgement(t *testing.T) {
 		}, "healthy"},
 		{"the CA near its end", func() { b.CAExpires = b.Now.Add(364 * 24 * time.Hour) }, "degraded"},
 		{"far from it", func() { b.CAExpires = b.Now.Add(366 * 24 * time.Hour) }, "healthy"},
-		{"a database takes no mail", func() { b.Member.Unusable = []api.Unusable{{Name: "DB1", Since: b.Now.Add(-unusableMax)}} }, "critical"},
+		{"a database takes no mail", func() { b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Since: b.Now.Add(-unusableMax)}} }, "critical"},
 		{"a next hop takes no mail", func() { b.Member.Unusable[0].Name = "mx:example.org" }, "degraded"},
 		{"not for long", func() { b.Member.Unusable[0].Since++ }, "healthy"},
 		{"redundancy off", func() {
@@ -44,11 +44,11 @@ func TestHealthJudgement(t *testing.T) {
 		}, "healthy"},
 		{"clocks apart", func() { b.Member.TimeTrusted = false }, "critical"},
 		{"agreeing", func() { b.Member.TimeTrusted = true }, "healthy"},
-		{"one clock is off", func() { b.Member.Peers[1].ClockOffset = 72 * 3600 * 1000 }, "degraded"},
-		{"and put right", func() { b.Member.Peers[1].ClockOffset = 10 }, "healthy"},
+		{"one clock is off", func() { b.Member.Progress[1].ClockOffset = 72 * 3600 * 1000 }, "degraded"},
+		{"and put right", func() { b.Member.Progress[1].ClockOffset = 10 }, "healthy"},
 		{"all clocks were ahead", func() { b.Member.TimeAhead = 3600 * 1000 }, "degraded"},
 		{"and time has caught up", func() { b.Member.TimeAhead = 0 }, "healthy"},
-		{"the leader is silent", func() { b.Member.Peers, b.Member.TimeTrusted = nil, false }, "degraded"},
+		{"the leader is silent", func() { b.Member.Progress, b.Member.TimeTrusted = nil, false }, "degraded"},
 		{"one member down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1}) }, "degraded"},
 		{"two members down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1}) }, "critical"},
 		{"no leader", func() { b.Member.Leader = 0 }, "critical"},
@@ -87,7 +87,7 @@ func TestAnswers(t *testing.T) {
 			b.Member.Reports = reports(closed, closed, closed)
 		}, "critical", "No", "Yes", "Yes"},
 		{"the leader has failed, but is not known to be down", func(b *admintest.Boundary) {
-			b.Member.Leader, b.Member.Peers, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
+			b.Member.Leader, b.Member.Progress, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
 			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, "critical", "No", "Yes", "Yes, but"},
 		{"the leader has failed, and another member reports it", func(b *admintest.Boundary) {
@@ -111,7 +111,7 @@ func TestAnswers(t *testing.T) {
 			b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 			b.Pass(overdueMax)
 		}, "critical", "Yes", "No", "Yes"},
-		{"a stranger takes no mail", func(b *admintest.Boundary) { b.Member.Unusable = []api.Unusable{{Name: "mx:example.org"}} }, "degraded", "Yes", "Yes", "Yes"},
+		{"a stranger takes no mail", func(b *admintest.Boundary) { b.Member.Unusable = []api.UnusableDestination{{Name: "mx:example.org"}} }, "degraded", "Yes", "Yes", "Yes"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := admintest.New(t)
@@ -121,8 +121,8 @@ func TestAnswers(t *testing.T) {
 				t.Errorf("health %s, want %s: %q", st.Health, tt.health, st.Reasons)
 			}
 			for i, want := range []string{tt.accepted, tt.delivered, tt.protected} {
-				if a := st.Answers.List()[i]; a.Word != want {
-					t.Errorf("%s: %q, want %q", a.Name, a.Word, want)
+				if a := st.Answers.List()[i]; a.Short != want {
+					t.Errorf("%s: %q, want %q", a.Name, a.Short, want)
 				}
 			}
 		})
@@ -161,7 +161,7 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 	}{{2, false}, {3, true}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.up + 1, VotersUp: c.up},
 			Members: []api.MemberInfo{{Name: "m1", State: "up", Role: "leader"}, {Name: "m2", State: "down", Role: "voter"}},
-			Member:  api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
+			Member:  api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
 		judge(&st, facts{minVoters: 3})
 		remove := func(a api.Action) bool { return a.Command == "mailraft boundary remove m2" }
 		if slices.ContainsFunc(st.Actions, remove) != c.want {
@@ -176,7 +176,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 		want        string
 	}{{3, 3, ""}, {2, 3, "2 voters, fewer than min-voters (3)"}, {1, 3, "UNPROTECTED: one voter"}, {1, 1, ""}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.voters, VotersUp: c.voters, Tolerance: (c.voters - 1) / 2},
-			Member: api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Peers: []api.PeerStatus{{}}}}
+			Member: api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
 		judge(&st, facts{minVoters: c.min})
 		if text := strings.Join(st.Reasons, "; "); (c.want == "") != (st.Health == "healthy") || !strings.Contains(text, c.want) {
 			t.Errorf("%d voters of %d: %s, %s", c.voters, c.min, st.Health, text)
@@ -205,9 +205,9 @@ func TestDatabaseJudgement(t *testing.T) {
 		{"the active one", func() { b.SetHealth("DB1", "b", true) }, "degraded", "active copy a has been dead"},
 		{"and its activation is suspended", func() { stop("suspend-activation") }, "critical", "its activation is suspended"},
 		{"the leader reports the reason", func() {
-			b.Member.Stuck = []api.Stuck{{Database: "DB1", Why: "no other copy can be activated: b: dead"}}
+			b.Member.Stuck = []api.StuckDatabase{{Database: "DB1", Reason: "no other copy can be activated: b: dead"}}
 		}, "critical", "no other copy can be activated: b: dead"},
-		{"it waits", func() { b.Member.Stuck[0].Waits = true }, "degraded", "another copy will be activated: no"},
+		{"it waits", func() { b.Member.Stuck[0].ActivationPending = true }, "degraded", "another copy will be activated: no"},
 		{"another database", func() { b.Member.Stuck[0].Database = "DB2" }, "critical", "its activation is suspended"},
 		{"it is well", func() { b.SetHealth("DB1", "a", true) }, "degraded", "automatic activation is suspended: upgrade"},
 		{"a copy is suspended", func() { stop("resume-activation"); stop("suspend-activation", tables.Copy{Name: "b"}) }, "degraded", "automatic activation of copy b is suspended"},

@@ -53,7 +53,7 @@ func (j *judgement) judgeBoundary() {
 	b := &j.st.Boundary
 	if b.Restored.Suspended() {
 		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
-		j.add(problem{health: api.Critical, text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues", b.Restored.Cut),
+		j.add(problem{health: api.Critical, text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues", b.Restored.BackupTime),
 			headline: text, answers: api.Answers{Delivered: no(0, text)}, remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}}})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
@@ -70,10 +70,10 @@ func (j *judgement) judgeBoundary() {
 		j.add(problem{health: api.Degraded, text: "UNPROTECTED: shadow-redundancy-enabled is false", headline: text, answers: api.Answers{Protected: no(0, text)},
 			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}}})
 	}
-	if b.CAEnd != 0 && b.CAEnd.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAEnd), api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"})
+	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
+		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"})
 	}
-	if b.CAExchange != 0 && j.now.Sub(b.CAExchange) > rotationMax {
+	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
 		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"})
 	}
 }
@@ -191,7 +191,7 @@ func (j *judgement) judgeQueue() {
 		}
 	}
 	unprotected(q.NoShadow, api.StateNoShadow, "%d messages have no shadow server")
-	unprotected(q.Fewer, api.StateFewer, "%d messages may be on fewer members than a majority")
+	unprotected(q.FewerCopies, api.StateFewer, "%d messages may be on fewer members than a majority")
 	isKnown := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, isKnown) {
 		text := fmt.Sprintf("%d messages for mailbox databases have been due for more than %s, and no member delivers them", q.Overdue, mail.FormatDuration(overdueMax))
@@ -215,7 +215,7 @@ func (j *judgement) judgeSuspensions() {
 	}
 	names := strings.Join(queues, " ")
 	p := problem{health: api.Degraded, text: "queues are suspended, and their mail waits: " + names,
-		remedies: []api.Action{{Label: "Deliver this mail again", Command: "mailraft queue resume " + names, Then: waitingIsDelivered}}}
+		remedies: []api.Action{{Label: "Deliver this mail again", Command: "mailraft queue resume " + names, Effect: waitingIsDelivered}}}
 	what := "The queue " + names + " has"
 	switch {
 	case slices.Contains(queues, api.AllQueues):
@@ -256,13 +256,13 @@ func serverOf(c api.DatabaseCopy) string {
 func restartServers(then string, copies ...api.DatabaseCopy) (list []api.Action) {
 	for _, c := range copies {
 		server := serverOf(c)
-		a := api.Action{Label: "Restart the mailbox server of copy " + c.Name + ", for example Dovecot", On: server, Command: "systemctl restart dovecot", Then: then}
+		a := api.Action{Label: "Restart the mailbox server of copy " + c.Name + ", for example Dovecot", Host: server, Command: "systemctl restart dovecot", Effect: then}
 		if strings.HasPrefix(c.Addr, "maildir:") {
-			a = api.Action{Label: "See whether the disk of copy " + c.Name + " is mounted", Command: "df -h " + server, Then: then}
+			a = api.Action{Label: "See whether the disk of copy " + c.Name + " is mounted", Command: "df -h " + server, Effect: then}
 		}
 		if storesNothing(c) {
 			a = inspectStorage(c)
-			a.Then += " The copy counts as failed until it stores a test message."
+			a.Effect += " The copy counts as failed until it stores a test message."
 		}
 		list = append(list, a)
 	}

@@ -33,7 +33,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 	}
 	j.judgeCertificates(m, host)
 	for _, fault := range m.Faults {
-		j.warn(m.Name+": "+fault, api.Action{Label: "Check the configuration of " + m.Name, On: host, Command: "mailraft config check", Then: "Names the file and the error."})
+		j.warn(m.Name+": "+fault, api.Action{Label: "Check the configuration of " + m.Name, Host: host, Command: "mailraft config check", Effect: "Names the file and the error."})
 	}
 	for i := range m.Milters {
 		if x := &m.Milters[i]; x.Away && x.WhenAway != "tempfail" { // with tempfail the member refuses mail, which judgeAcceptance reports
@@ -48,7 +48,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(j.now) < certWarnTime {
 		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter),
-			api.Action{Label: "See why " + m.Name + " could not renew it", On: host, Command: "journalctl -u mailraft -p warning -g certificate"})
+			api.Action{Label: "See why " + m.Name + " could not renew it", Host: host, Command: "journalctl -u mailraft -p warning -g certificate"})
 	}
 	for _, c := range m.SMTPCerts {
 		lifetime := c.NotAfter.Sub(c.NotBefore) // some certificates are valid for a few days only
@@ -58,8 +58,8 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		}
 		p := problem{health: api.Degraded, text: fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
-			remedies: []api.Action{{Label: "Renew the certificate, for example with certbot", On: host, Command: "certbot renew", Then: "mailraft uses the new file by itself."},
-				{Label: "Or see which certificate it is", On: host, Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File}}}
+			remedies: []api.Action{{Label: "Renew the certificate, for example with certbot", Host: host, Command: "certbot renew", Effect: "mailraft uses the new file by itself."},
+				{Label: "Or see which certificate it is", Host: host, Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File}}}
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
 			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
@@ -82,8 +82,8 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	p := &m.Pressure
 	i := slices.IndexFunc(p.Resources, func(r api.Resource) bool { return r.Level == p.Level })
 	if p.Level == api.PressureNormal || i < 0 {
-		if m.WaitingWhy != "" {
-			j.warn("resubmission waits because of back pressure: " + m.WaitingWhy)
+		if m.RequestDelayReason != "" {
+			j.warn("resubmission waits because of back pressure: " + m.RequestDelayReason)
 		}
 		return
 	}
@@ -101,7 +101,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	case "memory":
 		x.text += fmt.Sprintf(": %s is in use, %s begins at %s", r.Amount(r.Value), r.Level, r.Amount(limit))
 		x.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, r.Amount(r.Value), effect)
-		x.remedies = []api.Action{{Label: "See which program needs the memory", On: host, Command: "systemd-cgtop --order=memory"}}
+		x.remedies = []api.Action{{Label: "See which program needs the memory", Host: host, Command: "systemd-cgtop --order=memory"}}
 	default:
 		x.text += fmt.Sprintf(": %s, %s begins at %s", r.Amount(r.Value), r.Level, r.Amount(limit))
 		x.headline = fmt.Sprintf("The queue is too long: %s, and %s.", r.Amount(r.Value), effect)
@@ -114,7 +114,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 // content from the others, but the disk may damage more.
 func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	left := m.Refill.Damaged - m.Refill.Repaired
-	if left <= 0 && (m.Scrub.LastAt == 0 || j.now.Sub(m.Scrub.LastAt) > damageTime) {
+	if left <= 0 && (m.Scrub.LastDamageTime == 0 || j.now.Sub(m.Scrub.LastDamageTime) > damageTime) {
 		return
 	}
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
@@ -122,10 +122,10 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
 	}
-	j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastFound),
+	j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
-		remedies: []api.Action{{Label: "Look for errors of the disk", On: host, Command: "journalctl --dmesg --priority=err"},
-			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Then: "Prints a token with which the new host joins."}}})
+		remedies: []api.Action{{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
+			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."}}})
 }
 
 // judgeOthers adds what other members and front ends report about themselves.

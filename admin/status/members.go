@@ -18,7 +18,7 @@ const restartCommand = "systemctl restart mailraft"
 
 // addMember returns the remedy for a boundary with too few members.
 func addMember(label string) api.Action {
-	return api.Action{Label: label, Command: "mailraft boundary token", Then: "Prints a token with which the next host joins."}
+	return api.Action{Label: label, Command: "mailraft boundary token", Effect: "Prints a token with which the next host joins."}
 }
 
 // hostOf returns the name of the host on which a member runs, or its address.
@@ -35,7 +35,7 @@ func (j *judgement) hostOf(id mail.MemberID) string {
 // judgeSetup reports that the boundary is not open yet, and returns the answers. That is no alarm.
 func (j *judgement) judgeSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
-		return api.StatusAnswer{Value: api.ValueNone, Word: "Not yet", Text: text}
+		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
 	voters := j.st.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
@@ -86,8 +86,8 @@ func (j *judgement) findDown(majority int) (down []*api.MemberInfo, since mail.T
 }
 
 func (j *judgement) downSince(m *api.MemberInfo) mail.Time {
-	if m.Away != 0 {
-		return j.now.Add(-m.Away.Std())
+	if m.UnreachableFor != 0 {
+		return j.now.Add(-m.UnreachableFor.Std())
 	}
 	return m.Since
 }
@@ -135,14 +135,14 @@ func (j *judgement) reportMajorityLost(majority int) {
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself, seconds after enough members are up."),
 			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.", majority, b.Voters, english.WordSeries(names, "or")))}}
 	for i, m := range down[:min(len(down), 3)] {
-		a := api.Action{Label: "Restart " + m.Name + ", or connect it again", On: j.hostOf(m.ID), Command: restartCommand, Then: "Mail flows again a few seconds later."}
+		a := api.Action{Label: "Restart " + m.Name + ", or connect it again", Host: j.hostOf(m.ID), Command: restartCommand, Effect: "Mail flows again a few seconds later."}
 		if i >= missing {
-			a.Label, a.Then = "Or restart "+m.Name, fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
+			a.Label, a.Effect = "Or restart "+m.Name, fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
 		}
 		p.remedies = append(p.remedies, a)
 	}
-	p.lastResort = []api.Action{{Label: "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed", On: j.hostOf(j.st.Member.ID),
-		Command: "mailraft boundary recover --help", Then: "Explains how to continue without them."}}
+	p.lastResort = []api.Action{{Label: "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed", Host: j.hostOf(j.st.Member.ID),
+		Command: "mailraft boundary recover --help", Effect: "Explains how to continue without them."}}
 	j.add(p)
 }
 
@@ -151,7 +151,7 @@ func (j *judgement) reportMajorityLost(majority int) {
 func (j *judgement) reportNoLeader() {
 	j.add(problem{health: api.Critical, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
 		answers:  api.Answers{Accepted: no(0, sendersRetry), Delivered: no(0, "Accepted mail waits on disk until there is a leader.")},
-		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", On: j.hostOf(j.st.Member.ID), Command: "journalctl -u mailraft -p warning --since -10min"}}})
+		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: "journalctl -u mailraft -p warning --since -10min"}}})
 }
 
 // reportVotersDown reports that the boundary works with fewer members.
@@ -173,13 +173,13 @@ func (j *judgement) reportVotersDown() {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
 	for _, m := range down {
-		p.remedies = append(p.remedies, api.Action{Label: "Or, if the disk of " + m.Name + " is lost, replace it", Command: "mailraft boundary token --replace " + m.Name, Then: "Prints a token with which the new host joins."})
+		p.remedies = append(p.remedies, api.Action{Label: "Or, if the disk of " + m.Name + " is lost, replace it", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."})
 	}
 	j.add(p)
 }
 
 func (j *judgement) restartMember(m *api.MemberInfo) api.Action {
-	return api.Action{Label: "Restart " + m.Name, On: j.hostOf(m.ID), Command: restartCommand, Then: "It catches up by itself."}
+	return api.Action{Label: "Restart " + m.Name, Host: j.hostOf(m.ID), Command: restartCommand, Effect: "It catches up by itself."}
 }
 
 // judgeMembers names the members that do not reply, and those whose resources are used up. It suggests to
@@ -187,15 +187,15 @@ func (j *judgement) restartMember(m *api.MemberInfo) api.Action {
 func (j *judgement) judgeMembers() {
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
-		for _, text := range slices.Concat(m.Shortages, m.Verifying) {
+		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
 			j.warn(m.Name + ": " + text)
 		}
 		if m.State == "down" && m.Role == "voter" && j.st.Boundary.VotersUp >= j.minVoters {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{Label: "If " + m.Name + " will not return, remove it", Command: "mailraft boundary remove " + m.Name})
 		}
-		if m.Away != 0 && m.State != "retired" {
-			j.warn(m.Name+": no answer for "+formatSpan(m.Away.Std()), j.restartMember(m))
+		if m.UnreachableFor != 0 && m.State != "retired" {
+			j.warn(m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}
 }
@@ -249,15 +249,15 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 	if c.Name == "disk" || c.Name == "pressure" && strings.Contains(c.Reason, " disk: ") {
 		p.remedies = freeDisk(j.hostOf(id))
 	} else {
-		p.remedies = []api.Action{{Label: "See more", On: j.hostOf(id), Command: cmp.Or(c.Command, "journalctl -u mailraft -p warning --since -10min")}}
+		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, "journalctl -u mailraft -p warning --since -10min")}}
 	}
 	j.add(p)
 }
 
 // freeDisk returns the remedies for a full disk.
 func freeDisk(host string) []api.Action {
-	return []api.Action{{Label: "See how full the disk is, and delete what does not belong there", On: host, Command: "df -h", Then: "Mail is accepted again within seconds."},
-		{Label: "Or keep delivered mail for a shorter time", Command: "mailraft config set safety-net-hold-time=1d", Then: "Releases older mail, usually within a minute. It cannot be sent again then."}}
+	return []api.Action{{Label: "See how full the disk is, and delete what does not belong there", Host: host, Command: "df -h", Effect: "Mail is accepted again within seconds."},
+		{Label: "Or keep delivered mail for a shorter time", Command: "mailraft config set safety-net-hold-time=1d", Effect: "Releases older mail, usually within a minute. It cannot be sent again then."}}
 }
 
 // judgeClocks reports clocks that are wrong. Only the leader has measured the clocks of the other
@@ -265,11 +265,11 @@ func freeDisk(host string) []api.Action {
 func (j *judgement) judgeClocks() {
 	m := &j.st.Member
 	look := func(label, host string) []api.Action {
-		return []api.Action{{Label: label, On: host, Command: "timedatectl"},
-			{Label: "Synchronize it", On: host, Command: "timedatectl set-ntp true", Then: "mailraft notices it within seconds."}}
+		return []api.Action{{Label: label, Host: host, Command: "timedatectl"},
+			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."}}
 	}
 	switch {
-	case len(m.Peers) == 0:
+	case len(m.Progress) == 0:
 		j.warn(m.Name + ": the leader does not reply to this member")
 		return
 	case !m.TimeTrusted:
@@ -278,8 +278,8 @@ func (j *judgement) judgeClocks() {
 		return
 	}
 	for i := range j.st.Members {
-		if p := &j.st.Members[i]; p.Seen != nil && p.Seen.ClockOffset.Std() > clockOffsetMax {
-			offset := formatSpan(p.Seen.ClockOffset.Std())
+		if p := &j.st.Members[i]; p.Progress != nil && p.Progress.ClockOffset.Std() > clockOffsetMax {
+			offset := formatSpan(p.Progress.ClockOffset.Std())
 			j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
 				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", p.Name, offset), remedies: look("Look at the clock of "+p.Name, j.hostOf(p.ID))})
 		}

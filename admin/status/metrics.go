@@ -148,9 +148,9 @@ func (g gauges) sendMembers(members []api.MemberInfo) {
 	states := map[string]int{"up": 0, "down": 0, "draining": 0, "drained": 0, "retired": 0}
 	for _, m := range members {
 		states[m.State]++
-		if m.Seen != nil {
-			g.set(descPeerApplied, float64(m.Seen.AppliedIndex), m.Name)
-			g.set(descClockOffset, m.Seen.ClockOffset.Std().Seconds(), m.Name)
+		if m.Progress != nil {
+			g.set(descPeerApplied, float64(m.Progress.AppliedIndex), m.Name)
+			g.set(descClockOffset, m.Progress.ClockOffset.Std().Seconds(), m.Name)
 		}
 	}
 	for state, n := range states {
@@ -194,7 +194,7 @@ func (g gauges) sendPressure(p *api.Pressure) {
 		if r.HasLimit() {
 			g.set(descPressureLimit, float64(r.Medium), r.Name, api.PressureMedium)
 			g.set(descPressureLimit, float64(r.High), r.Name, api.PressureHigh)
-			g.set(descPressureLeft, float64(r.Left), r.Name)
+			g.set(descPressureLeft, float64(r.Headroom), r.Name)
 		}
 	}
 }
@@ -249,7 +249,7 @@ func (g gauges) sendQueue(q *queueScan) {
 		g.set(descOldest, q.now.Sub(sum.oldest).Seconds(), labels.state, labels.database)
 	}
 	g.set(descNoShadow, float64(q.total.NoShadow))
-	g.set(descFewer, float64(q.total.Fewer))
+	g.set(descFewer, float64(q.total.FewerCopies))
 	g.set(descTruncated, boolValue(q.total.Truncated), "queue")
 }
 

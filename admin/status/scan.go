@@ -117,7 +117,7 @@ type queueSum struct {
 
 func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	b, _ := v.Boundary()
-	q := &queueScan{sums: map[queueLabels]*queueSum{}, overdue: map[string]int{}, waiting: map[mail.QueueKey]int{}, now: v.Tables.Applied().Time, quorumSince: b.HoldSince}
+	q := &queueScan{sums: map[queueLabels]*queueSum{}, overdue: map[string]int{}, waiting: map[mail.QueueKey]int{}, now: v.Tables.Applied().Time, quorumSince: b.QuorumReturned}
 	q.addMessages(v, messagesMax)
 	q.lost = countLostMessages(v, messagesMax)
 	if q.total.Truncated {
@@ -204,8 +204,8 @@ func (q *queueScan) addToTotal(m *tables.Message, state string) {
 	if m.Shadow == 0 {
 		q.total.NoShadow++
 	}
-	if m.Lacks.Copies {
-		q.total.Fewer++
+	if m.Risks.FewerCopies {
+		q.total.FewerCopies++
 	}
 	if q.total.Oldest == 0 || m.Accepted < q.total.Oldest {
 		q.total.Oldest = m.Accepted

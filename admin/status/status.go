@@ -125,9 +125,9 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		}
 	}
 	info.Tolerance = max(0, info.VotersUp-(len(b.Voters)/2+1))
-	_, info.CAEnd = r.CA.CAEnd(b.CA)
+	_, info.CAExpires = r.CA.CAEnd(b.CA)
 	if b.Rotation != nil {
-		info.CAExchange = b.Rotation.Since
+		info.CARotationSince = b.Rotation.Since
 	}
 	return info
 }
@@ -157,7 +157,7 @@ func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) ap
 	}
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
-		if !r.Walked && r.Position != 0 && r.Position < expired {
+		if !r.Scanned && r.Position != 0 && r.Position < expired {
 			info.Pins = append(info.Pins, api.RequestHold{Request: r.ID, From: r.Position})
 		}
 	}

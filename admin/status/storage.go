@@ -28,7 +28,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 	case s.TestRefused:
 		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
 		p.stopped, p.since = []string{d.Name}, s.Since
-	case s.Several:
+	case s.SeveralMailboxes:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
 		p.health, p.stopped, p.since = api.Critical, []string{d.Name}, s.Since
 		p.remedies = append(p.remedies, useOtherCopy(d)...)
@@ -41,7 +41,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 	switch {
 	case d.TestMailbox == "":
 		p.remedies = append(p.remedies, api.Action{Label: "Name a mailbox for test messages, which no person uses",
-			Command: fmt.Sprintf("mailraft database set %s --test-mailbox ADDRESS", d.Name), Then: "Such a server then counts as failed."})
+			Command: fmt.Sprintf("mailraft database set %s --test-mailbox ADDRESS", d.Name), Effect: "Such a server then counts as failed."})
 	case !s.TestRefused:
 		p.remedies = append(p.remedies, api.Action{Label: "See whether the test mailbox " + d.TestMailbox + " is missing or full",
 			Command: "journalctl -u mailraft -g 'test message'"})
@@ -62,10 +62,10 @@ func faultOf(c api.DatabaseCopy) string {
 // inspectStorage returns the first step for a copy that answers, but stores nothing.
 func inspectStorage(c api.DatabaseCopy) api.Action {
 	a := api.Action{Label: "See why copy " + c.Name + " stores nothing, for example with Dovecot",
-		On: serverOf(c), Command: "doveadm log errors",
-		Then: "Its disk may be full or read-only."}
+		Host: serverOf(c), Command: "doveadm log errors",
+		Effect: "Its disk may be full or read-only."}
 	if strings.HasPrefix(c.Addr, "maildir:") {
-		a.Label, a.On, a.Command = "See whether the members may write to copy "+c.Name, "", "ls -l "+serverOf(c)
+		a.Label, a.Host, a.Command = "See whether the members may write to copy "+c.Name, "", "ls -l "+serverOf(c)
 	}
 	return a
 }

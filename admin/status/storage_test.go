@@ -21,9 +21,9 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		headline  string
 		commands  []string
 	}{
-		{"for a moment", api.Suspicion{Several: true}, suspicionMin / 2, "Yes", "Mail flows", nil},
+		{"for a moment", api.Suspicion{SeveralMailboxes: true}, suspicionMin / 2, "Yes", "Mail flows", nil},
 		{"one mailbox", api.Suspicion{}, suspicionMin, "Yes, but", "one mailbox of DB1", []string{"--test-mailbox"}},
-		{"several mailboxes", api.Suspicion{Several: true}, suspicionMin, "No", faultStoresNothing, []string{"activate DB1 --copy b", "--test-mailbox"}},
+		{"several mailboxes", api.Suspicion{SeveralMailboxes: true}, suspicionMin, "No", faultStoresNothing, []string{"activate DB1 --copy b", "--test-mailbox"}},
 		{"the test message", api.Suspicion{TestRefused: true}, time.Second, "No", faultStoresNothing, nil},
 	} {
 		b := admintest.New(t)
@@ -34,8 +34,8 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		tt.suspicion.Since = b.Now.Add(-tt.age)
 		b.Member.Suspicions = map[string]api.Suspicion{"DB1": tt.suspicion}
 		st := currentStatus(t, b)
-		if st.Answers.Delivered.Word != tt.delivered || !strings.Contains(st.Headline.Text, tt.headline) {
-			t.Errorf("%s: delivered: %s; %s", tt.name, st.Answers.Delivered.Word, st.Headline.Text)
+		if st.Answers.Delivered.Short != tt.delivered || !strings.Contains(st.Headline.Text, tt.headline) {
+			t.Errorf("%s: delivered: %s; %s", tt.name, st.Answers.Delivered.Short, st.Headline.Text)
 		}
 		for _, command := range tt.commands {
 			if !strings.Contains(fmt.Sprint(st.Actions), command) {

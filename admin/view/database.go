@@ -34,7 +34,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	for _, c := range d.Copies {
 		x := api.DatabaseCopy{Copy: c}
 		if i := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }); i >= 0 {
-			x.Health = &api.CopyHealth{Healthy: records[i].Healthy, Since: records[i].Since, Seen: records[i].Seen, Error: records[i].Text,
+			x.Health = &api.CopyHealth{Healthy: records[i].Healthy, Since: records[i].Since, LastHealthy: records[i].LastHealthy, Error: records[i].Text,
 				StoresNothing: records[i].StoresNothing}
 		}
 		if c.Name != d.Active {

@@ -21,8 +21,8 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	for _, e := range row.Events {
 		add(e, describeEvent(e))
 	}
-	if row.More > 0 {
-		add(tables.BoundaryEvent{}, fmt.Sprintf("%s more objects were changed; the log of the member that received the command has all of them", humanize.Comma(int64(row.More))))
+	if row.Omitted > 0 {
+		add(tables.BoundaryEvent{}, fmt.Sprintf("%s more objects were changed; the log of the member that received the command has all of them", humanize.Comma(int64(row.Omitted))))
 	}
 	return list
 }

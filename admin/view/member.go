@@ -19,7 +19,7 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 	gaps := map[mail.MemberID]*api.Gap{}
 	for f := range v.Gaps() {
 		gap := describeGap(f)
-		gaps[f.Heir] = &gap
+		gaps[f.Successor] = &gap
 	}
 	for m := range v.Members() {
 		away := self.Away[m.ID]
@@ -30,8 +30,8 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 			m.Up = true // the state may be old, so only the connections count
 		}
 		i := api.MemberInfo{ID: m.ID, Name: m.Name, Site: m.Site, Address: m.Addr, SMTP: m.SMTP, Host: m.Host,
-			State: stateOfMember(m, away != 0), Away: away, Role: "non-voter", Since: m.Since, Joined: m.Joined, Complete: m.Complete,
-			From: m.JoinedFrom, Invited: m.InvitedBy, Drained: m.Drained, Leaving: m.Leaving, Left: m.Left, Gap: gaps[m.ID]}
+			State: stateOfMember(m, away != 0), UnreachableFor: away, Role: "non-voter", Since: m.Since, Joined: m.Joined, CompleteIndex: m.Complete,
+			JoinedFrom: m.JoinedFrom, InvitedBy: m.InvitedBy, Drained: m.Drained, Leaving: m.Leaving, RemainingMessages: m.Remaining, Gap: gaps[m.ID]}
 		if away != 0 {
 			i.Since = now.Add(-away.Std())
 		}
@@ -44,8 +44,8 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 		if m.Retired == 0 {
 			i.Contact = now.Add(-self.Silent[m.ID].Std())
 		}
-		if k := slices.IndexFunc(self.Peers, func(p api.PeerStatus) bool { return p.ID == m.ID }); k >= 0 {
-			i.Seen = &self.Peers[k]
+		if k := slices.IndexFunc(self.Progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
+			i.Progress = &self.Progress[k]
 		}
 		for _, n := range self.Notices {
 			if n.Member == m.ID {
@@ -53,7 +53,7 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 			}
 		}
 		if r, ok := self.Reports[m.ID]; ok {
-			i.Refill, i.Refusal, i.Shortages, i.Verifying = &r.Refill, r.Refusal, r.Shortages, r.Verifying
+			i.Refill, i.Refusal, i.Shortages, i.VerifyWarnings = &r.Refill, r.Refusal, r.Shortages, r.VerifyWarnings
 			for _, p := range r.Problems {
 				i.Problems = append(i.Problems, p.Text)
 			}
@@ -93,6 +93,6 @@ func Gaps(v *tables.View) (list []api.Gap) {
 	return list
 }
 
-func describeGap(f tables.Former) api.Gap {
+func describeGap(f tables.FormerMember) api.Gap {
 	return api.Gap{Member: f.Name, ID: f.ID, Since: f.Joined, Until: f.At}
 }

@@ -45,7 +45,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		ID: m.ID, State: StateOf(m, now), Sender: m.Envelope.ReversePath, Size: m.Content.Size,
 		MessageID: m.Fields.MessageID, Subject: m.Fields.Subject, Accepted: m.Accepted, Finished: m.Finished,
 		Primary: n.Name(m.Primary), Shadow: n.Name(m.Shadow), RecipientsTotal: len(m.Recipients),
-		Origin: m.Origin, Request: RequestOf(m), Parent: m.Parent, FewerCopies: m.Lacks.Copies, Acknowledged: m.Status == tables.StatusAcknowledged,
+		Origin: m.Origin, Request: RequestOf(m), Parent: m.Parent, FewerCopies: m.Risks.FewerCopies, Acknowledged: m.Status == tables.StatusAcknowledged,
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -103,10 +103,10 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 // describeRedirect returns the address and destination that replace a recipient. It is empty if
 // the recipient was not redirected.
 func describeRedirect(m *tables.Message, r *tables.Recipient) string {
-	if r.To < 1 || r.To > len(m.Recipients) {
+	if r.RedirectedTo < 1 || r.RedirectedTo > len(m.Recipients) {
 		return ""
 	}
-	to := &m.Recipients[r.To-1]
+	to := &m.Recipients[r.RedirectedTo-1]
 	return to.Address + " in " + string(to.Destination())
 }
 

@@ -11,10 +11,10 @@ import (
 
 // Request describes a resubmit request.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
-	x := api.Request{ID: r.Name(), State: r.State.String(), OnBehalfOf: n.Name(r.Behalf), RequestFilter: requestFilter(r),
+	x := api.Request{ID: r.Name(), State: r.State.String(), OnBehalfOf: n.Name(r.OnBehalfOf), RequestFilter: requestFilter(r),
 		ResubmitTo: r.ResubmitTo, CorrelationID: r.Correlation, Activation: r.Activation, Again: r.Again, Rate: r.Rate,
-		Reason: r.Reason, By: r.By, Created: r.Created, Ended: r.Ended, BackPressure: r.Auto, StateReason: r.StateReason, StateBy: r.StateBy,
-		RequestCounts: requestCounts(r, n), Position: r.Position(), Walked: r.Scanned}
+		Reason: r.Reason, By: r.By, Created: r.Created, Ended: r.Ended, BackPressure: r.ByBackPressure, StateReason: r.StateReason, StateBy: r.StateBy,
+		RequestCounts: requestCounts(r, n), Position: r.Position(), Scanned: r.Scanned}
 	if r.Parent != 0 {
 		x.Parent = RequestID(r.Parent)
 	}
@@ -25,11 +25,11 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		x.Unresponsive = append(x.Unresponsive, n.Name(m))
 	}
 	for _, w := range r.Waiting {
-		x.Waiting = append(x.Waiting, api.RequestWait{Member: n.Name(w.Member), Count: w.Count, Since: w.Since, Content: w.Content})
+		x.Waiting = append(x.Waiting, api.RequestWait{Member: n.Name(w.Member), Count: w.Count, Since: w.Since, ContentMissing: w.ContentMissing})
 	}
 	x.Progress = requestProgress(v, r)
 	if r.State == tables.RequestRunning && x.Progress > 0 && x.Progress < 1 {
-		x.Left = mail.Duration(float64(now-r.Created) * (1 - x.Progress) / x.Progress)
+		x.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - x.Progress) / x.Progress)
 	}
 	return x
 }
@@ -52,7 +52,7 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 	n := NamesOf(v)
 	root := Request(v, p.Request, n, as.Time)
 	plan := &api.Plan{AsOf: as, RequestFilter: root.RequestFilter, RequestCounts: root.RequestCounts, Waiting: root.Waiting,
-		Rate: p.Rate, Time: mail.Duration(p.Time().Milliseconds()), Partial: !p.Request.Scanned}
+		Rate: p.Rate, Duration: mail.Duration(p.Time().Milliseconds()), Partial: !p.Request.Scanned}
 	plan.Total.Add(&root)
 	for _, s := range p.Shadows {
 		shadow := Request(v, s, n, as.Time)
@@ -76,13 +76,13 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		if s.Shadow {
 			net = "shadow"
 		}
-		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), Net: net, Count: s.Count})
+		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
 	for _, l := range []api.LeftOut{
-		{Reason: api.LeftOutAlready, Count: r.Counts.Already - r.Counts.Underway},
+		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway},
 		{Reason: "underway", Count: r.Counts.Underway},
 		{Reason: "moved", Count: r.Counts.Moved},
-		{Reason: "gone", Count: r.Counts.Gone},
+		{Reason: "gone", Count: r.Counts.Removed},
 		{Reason: "outside", Count: r.Counts.Outside},
 	} {
 		if l.Count > 0 {

@@ -187,7 +187,7 @@ func (s *Selection) matchState(m *tables.Message) bool {
 		case api.StateNoShadow:
 			return m.Active() && m.Shadow == 0
 		case api.StateFewer:
-			return m.Active() && m.Lacks.Copies
+			return m.Active() && m.Risks.FewerCopies
 		case api.StateLost:
 			return m.Lost()
 		case api.StateUnrouted:

@@ -20,15 +20,15 @@ type RenewRequest struct {
 // Trust names the CAs on the disk of a front end by their pins. The boundary needs it to
 // complete a CA rotation, because a CA that it has only sent may not have been stored.
 type Trust struct {
-	Signer   string   `json:"signer"`   // signed the certificate
-	Believes []string `json:"believes"` // all that are trusted
+	SigningCA  string   `json:"signing_ca"`  // signed the certificate
+	TrustedCAs []string `json:"trusted_cas"` // all that are trusted
 }
 
 // TrustOf returns the CAs in creds.
 func TrustOf(creds port.Credentials) Trust {
-	t := Trust{Signer: pki.Pin(creds.CADER)}
+	t := Trust{SigningCA: pki.Pin(creds.CADER)}
 	for _, der := range creds.CAs {
-		t.Believes = append(t.Believes, pki.Pin(der))
+		t.TrustedCAs = append(t.TrustedCAs, pki.Pin(der))
 	}
 	return t
 }

@@ -14,7 +14,7 @@ func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	v := d.state.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	if b.Rotation == nil || b.Rotation.Used {
+	if b.Rotation == nil || b.Rotation.NewCASigns {
 		return nil
 	}
 	if _, untrusted := v.BehindCA(tables.CAUse, b.Rotation.Pin); untrusted {

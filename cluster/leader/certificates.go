@@ -26,7 +26,7 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 		return nil
 	}
 	v := d.state.View()
-	frontends := slices.Collect(v.Frontends())
+	frontends := slices.Collect(v.Peers())
 	v.Close()
 	for _, f := range frontends {
 		if !hasLapsed(f, now) {
@@ -41,7 +41,7 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 	return nil
 }
 
-func hasLapsed(f tables.Frontend, now mail.Time) bool {
+func hasLapsed(f tables.Peer, now mail.Time) bool {
 	life := pki.CertLife
 	if f.Role != "" {
 		life = pki.ClientLife

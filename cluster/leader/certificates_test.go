@@ -13,15 +13,15 @@ func TestHasLapsed(t *testing.T) {
 	joined := mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))
 	for _, c := range []struct {
 		name string
-		f    tables.Frontend
+		f    tables.Peer
 		days int
 		want bool
 	}{
-		{"front end before the end of the grace period", tables.Frontend{Joined: joined}, 120, false},
-		{"front end after it", tables.Frontend{Joined: joined}, 121, true},
-		{"front end with a renewed certificate", tables.Frontend{Joined: joined, Renewed: joined.Add(60 * day)}, 180, false},
-		{"client before the end of the grace period", tables.Frontend{Joined: joined, Role: tables.RoleReader}, 395, false},
-		{"client after it", tables.Frontend{Joined: joined, Role: tables.RoleReader}, 396, true},
+		{"front end before the end of the grace period", tables.Peer{Joined: joined}, 120, false},
+		{"front end after it", tables.Peer{Joined: joined}, 121, true},
+		{"front end with a renewed certificate", tables.Peer{Joined: joined, Renewed: joined.Add(60 * day)}, 180, false},
+		{"client before the end of the grace period", tables.Peer{Joined: joined, Role: tables.RoleReader}, 395, false},
+		{"client after it", tables.Peer{Joined: joined, Role: tables.RoleReader}, 396, true},
 	} {
 		if got := hasLapsed(c.f, joined.Add(time.Duration(c.days)*day-time.Hour)); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)

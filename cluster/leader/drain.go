@@ -58,8 +58,8 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 			continue
 		}
 		now, p := d.node.Boot(), d.passes[m.ID]
-		if m.Walk == nil { // the next entry begins a new pass
-			if m.Left > 0 && p.mustWait(now) {
+		if m.DrainCursor == nil { // the next entry begins a new pass
+			if m.Remaining > 0 && p.mustWait(now) {
 				continue
 			}
 			p.took = 0

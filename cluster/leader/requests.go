@@ -25,7 +25,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int) {
 			continue
 		}
 		list = append(list, resubmit.Request{ID: r.ID, Activation: r.Activation != 0, Rate: r.Rate, Suspended: r.State == tables.RequestSuspended,
-			BackPressure: r.Auto, Ready: safetynet.CanAdvance(v.Tables, &r, now), RetriesQueued: r.RetryCursor != nil})
+			BackPressure: r.ByBackPressure, Ready: safetynet.CanAdvance(v.Tables, &r, now), RetriesQueued: r.RetryCursor != nil})
 	}
 	for i := range list {
 		c := sums[list[i].ID]
@@ -46,6 +46,6 @@ func (t *Term) Suspend(ctx context.Context, id uint64, on bool, reason string) e
 	if on {
 		op = "suspend"
 	}
-	_, err := t.propose(ctx, command.KindRequestChange, command.RequestChange{Op: op, Request: id, Auto: true, Reason: reason, By: t.member})
+	_, err := t.propose(ctx, command.KindRequestChange, command.RequestChange{Op: op, Request: id, ByBackPressure: true, Reason: reason, By: t.member})
 	return err
 }

@@ -43,11 +43,11 @@ func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
 	v.Close()
 	config := d.node.Configuration() // read after the state, so that it is not older
 	switch {
-	case b.ConfigAt == 0:
+	case b.ConfigIndex == 0:
 		return nil
 	case !slices.Equal(config.Servers, raft.DecodeConfiguration(b.Config).Servers):
 		return nil // the last change is not applied here yet
-	case b.NextAt != 0:
+	case b.NextVotersIndex != 0:
 		return d.changeVoters(ctx, term, b)
 	case d.node.Boot() < d.change.pauseUntil:
 		return nil
@@ -95,17 +95,17 @@ func (d *Duties) reconcileMember(ctx context.Context, term uint64, b tables.Boun
 	case mustLeave(m):
 		return false, nil
 	case !configured:
-		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Addr, b.ConfigAt); err == nil {
+		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Addr, b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
 	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID, append(slices.Clone(b.Voters), m.ID)):
-		err = d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: append(slices.Clone(b.Voters), m.ID), Prev: b.ConfigAt})
+		err = d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: append(slices.Clone(b.Voters), m.ID), ConfigIndex: b.ConfigIndex})
 	case string(s.Address) != m.Addr:
 		setAddress := d.node.AddVoter
 		if s.Suffrage == raft.Nonvoter {
 			setAddress = d.node.AddNonvoter
 		}
-		if _, err = setAddress(ctx, m.ID, m.Addr, b.ConfigAt); err == nil {
+		if _, err = setAddress(ctx, m.ID, m.Addr, b.ConfigIndex); err == nil {
 			d.log.Info("member has a new address", "member", m.Name, "address", m.Addr)
 		}
 	default:
@@ -164,11 +164,11 @@ func (d *Duties) removeServer(ctx context.Context, term uint64, b tables.Boundar
 	case m.ID == d.node.ID():
 		return nil
 	case s.Suffrage != raft.Voter:
-		_, err := d.node.RemoveServer(ctx, m.ID, b.ConfigAt)
+		_, err := d.node.RemoveServer(ctx, m.ID, b.ConfigIndex)
 		return err
 	}
 	rest := slices.DeleteFunc(slices.Clone(b.Voters), func(id mail.MemberID) bool { return id == m.ID })
-	return d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: rest, Prev: b.ConfigAt})
+	return d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: rest, ConfigIndex: b.ConfigIndex})
 }
 
 // changeVoters carries out the announced change once a majority of the new
@@ -180,16 +180,16 @@ func (d *Duties) removeServer(ctx context.Context, term uint64, b tables.Boundar
 // proposed the change to Raft.
 func (d *Duties) changeVoters(ctx context.Context, term uint64, b tables.Boundary) error {
 	now := d.node.Boot()
-	if d.change.announced != b.NextAt {
-		d.change = voterChange{announced: b.NextAt, since: now}
+	if d.change.announced != b.NextVotersIndex {
+		d.change = voterChange{announced: b.NextVotersIndex, since: now}
 	}
-	if !majorityComplete(d.node.Heartbeats(), b.Next, b.NextAt) {
+	if !majorityComplete(d.node.Heartbeats(), b.NextVoters, b.NextVotersIndex) {
 		if d.change.proposed || now-d.change.since < changeTimeout {
 			return nil
 		}
 		d.change.pauseUntil = now + changePause
-		d.log.Warn("change of voters aborted: too few of the new voters have all content", "voters", len(b.Next))
-		_, err := d.propose(ctx, term, command.KindVotersAbort, command.VotersAbort{At: b.NextAt, Term: term})
+		d.log.Warn("change of voters aborted: too few of the new voters have all content", "voters", len(b.NextVoters))
+		_, err := d.propose(ctx, term, command.KindVotersAbort, command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: term})
 		return err
 	}
 	err := d.proposeVoters(ctx, b)
@@ -200,19 +200,19 @@ func (d *Duties) changeVoters(ctx context.Context, term uint64, b tables.Boundar
 // proposeVoters proposes the announced change to Raft. Raft refuses it if its
 // configuration is not the one for which the change was announced.
 func (d *Duties) proposeVoters(ctx context.Context, b tables.Boundary) error {
-	if id, ok := firstMissing(b.Voters, b.Next); ok {
-		if _, err := d.node.RemoveServer(ctx, id, b.NextPrev); err != nil {
+	if id, ok := firstMissing(b.Voters, b.NextVoters); ok {
+		if _, err := d.node.RemoveServer(ctx, id, b.NextVotersBase); err != nil {
 			return err
 		}
 		d.log.Info("member is no longer a voter", "member", id)
 		return nil
 	}
-	id, _ := firstMissing(b.Next, b.Voters)
+	id, _ := firstMissing(b.NextVoters, b.Voters)
 	for _, m := range d.members() {
 		if m.ID != id {
 			continue
 		}
-		if _, err := d.node.AddVoter(ctx, m.ID, m.Addr, b.NextPrev); err != nil {
+		if _, err := d.node.AddVoter(ctx, m.ID, m.Addr, b.NextVotersBase); err != nil {
 			return err
 		}
 		d.log.Info("member is a voter", "member", m.Name)

@@ -76,15 +76,15 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 // Progress describes how far a member is with fetching missing content. Counts of work
 // begin with the start of the member.
 type Progress struct {
-	Missing      int64 // contents
-	MissingBytes int64
-	Unavailable  int64         // those of Missing that no running member has
-	Counting     bool          // more may be missing than was counted yet
-	Left         mail.Duration // estimated time until nothing is missing
-	Fetched      int64         // contents fetched from other members
-	FetchedBytes int64
-	Damaged      int64 // copies on this member with a wrong checksum
-	Repaired     int64 // damaged copies that were replaced
+	Missing       int64 // contents
+	MissingBytes  int64
+	Unavailable   int64         // those of Missing that no running member has
+	Counting      bool          // more may be missing than was counted yet
+	RemainingTime mail.Duration // estimated time until nothing is missing
+	Fetched       int64         // contents fetched from other members
+	FetchedBytes  int64
+	Damaged       int64 // copies on this member with a wrong checksum
+	Repaired      int64 // damaged copies that were replaced
 }
 
 // Progress returns the progress for administrators. The survey may have counted content
@@ -105,7 +105,7 @@ func (r *Repairer) Progress() Progress {
 	s.Missing, s.MissingBytes = max(s.Missing, r.survey.contents), max(s.MissingBytes, r.survey.bytes)
 	s.Counting = !r.survey.done
 	if took := time.Since(r.survey.began); r.survey.got > 0 && s.MissingBytes > 0 && !s.Counting {
-		s.Left = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))
+		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))
 	}
 	return s
 }

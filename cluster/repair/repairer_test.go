@@ -41,7 +41,7 @@ func newDisk(t *testing.T, messages int) disk {
 	tx := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: d.fatal}, Batch: b, Log: hclog.NewNullLogger()}
 	tx.PutMember(tables.Member{ID: self, Name: "m1", Up: true})
 	for n := range messages {
-		tx.At, tx.Made = tables.Applied{Index: uint64(n + 1), Term: 1, Time: mail.Time(n + 1)}, 0
+		tx.At, tx.MessagesCreated = tables.Applied{Index: uint64(n + 1), Term: 1, Time: mail.Time(n + 1)}, 0
 		m := tx.Create(mail.Content{ID: contentID(n), Size: int64(len(body(contentID(n))))})
 		m.Primary, m.Finished, m.Status = self, tx.At.Time, tables.StatusFinished
 		tx.Save(m)
@@ -226,7 +226,7 @@ func TestDamagedContentIsReplaced(t *testing.T) {
 		if err := r.Content.Verify(contentID(1)); err != nil {
 			t.Error(err)
 		}
-		if p := r.ScrubProgress(); p.LastAt == 0 || p.LastFound == "" {
+		if p := r.ScrubProgress(); p.LastDamageTime == 0 || p.LastDamage == "" {
 			t.Errorf("the damage is not reported: %+v", p)
 		}
 	})

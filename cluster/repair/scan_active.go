@@ -33,7 +33,7 @@ type serverState struct {
 
 func serverStates(v *tables.View) (all []serverState) {
 	for m := range v.Members() {
-		all = append(all, serverState{m.ID, m.Up, m.Since, m.Handed})
+		all = append(all, serverState{m.ID, m.Up, m.Since, m.HandOverNumber})
 	}
 	return all
 }

@@ -29,13 +29,13 @@ type scrub struct {
 
 // ScrubProgress is the progress of a member's check of its stored content.
 type ScrubProgress struct {
-	Pass      int64     // number of the current pass, or of the last one
-	Bytes     int64     // read in this pass
-	Of        int64     // about how many bytes the current pass will read
-	Done      mail.Time // end of the last pass; zero while a pass is running
-	Found     int64     // damaged contents since the member was started
-	LastFound string    // error of the last damage, also if it was not found by a check
-	LastAt    mail.Time
+	Pass           int64     // number of the current pass, or of the last one
+	Bytes          int64     // read in this pass
+	TotalBytes     int64     // about how many bytes the current pass will read
+	Finished       mail.Time // end of the last pass; zero while a pass is running
+	Damaged        int64     // damaged contents since the member was started
+	LastDamage     string    // error of the last damage, also if it was not found by a check
+	LastDamageTime mail.Time
 }
 
 // ScrubProgress returns the progress of the check for damage.
@@ -138,7 +138,7 @@ func (s *scrub) limitRead(size int64) bool {
 // reportDamage counts a damaged content, and has it fetched again.
 func (s *scrub) reportDamage(c mail.Content, err error) {
 	s.mu.Lock()
-	s.out.Found++
+	s.out.Damaged++
 	s.mu.Unlock()
 	s.r.Refetch(err)
 }
@@ -147,7 +147,7 @@ func (s *scrub) reportDamage(c mail.Content, err error) {
 func (s *scrub) recordDamage(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.out.LastFound, s.out.LastAt = err.Error(), mail.At(cluster.WallTime())
+	s.out.LastDamage, s.out.LastDamageTime = err.Error(), mail.At(cluster.WallTime())
 }
 
 // readLog reads the entries that are in the log when it is called. The store stops
@@ -211,9 +211,9 @@ func (s *scrub) progress() ScrubProgress {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := s.out
-	out.Pass, out.Bytes, out.Done = s.at.Pass, s.at.Bytes, s.at.Done
+	out.Pass, out.Bytes, out.Finished = s.at.Pass, s.at.Bytes, s.at.Done
 	if s.at.Done == 0 {
-		out.Of = s.r.Content.Stats().Bytes
+		out.TotalBytes = s.r.Content.Stats().Bytes
 	}
 	return out
 }

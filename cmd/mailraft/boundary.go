@@ -58,7 +58,7 @@ func createToken(s *session) error {
 		return usageError("--life: %w", err)
 	}
 	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: s.String("role"),
-		Replace: s.String("replace"), Uses: s.Int("uses"), Life: mail.Duration(life.Milliseconds())})
+		Replace: s.String("replace"), Uses: s.Int("uses"), Lifetime: mail.Duration(life.Milliseconds())})
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 		fmt.Fprintln(w, "dry run: no token was created")
 		return
 	}
-	life, command := mail.FormatDuration(t.Life.Std()), "boundary join"
+	life, command := mail.FormatDuration(t.Lifetime.Std()), "boundary join"
 	switch t.Role {
 	case "frontend":
 		command = "frontend join --config FILE"
@@ -117,10 +117,10 @@ func listMembers(s *session) error {
 
 // formatText returns the newest format of log entries that a member supports.
 func formatText(m api.MemberInfo) string {
-	if m.Seen == nil || m.Seen.Format == 0 {
+	if m.Progress == nil || m.Progress.Format == 0 {
 		return "-"
 	}
-	return fmt.Sprint(m.Seen.Format)
+	return fmt.Sprint(m.Progress.Format)
 }
 
 // memberRow returns the columns that "status" and "boundary members" share. The
@@ -128,8 +128,8 @@ func formatText(m api.MemberInfo) string {
 // applied when it last reported to the leader.
 func memberRow(now mail.Time, commit uint64, m api.MemberInfo) []string {
 	behind := "-"
-	if m.Seen != nil {
-		behind = fmt.Sprint(commit - min(commit, m.Seen.AppliedIndex))
+	if m.Progress != nil {
+		behind = fmt.Sprint(commit - min(commit, m.Progress.AppliedIndex))
 	}
 	return []string{m.Name, m.State, m.Role, orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since)}
 }

@@ -34,12 +34,12 @@ func showCA(s *session) error {
 		return err
 	}
 	return printDocument(s, ca, ca.Pin, func(w io.Writer) {
-		fmt.Fprintf(w, "CA %s signs certificates, and is valid until %s\n", ca.Pin, ca.End)
+		fmt.Fprintf(w, "CA %s signs certificates, and is valid until %s\n", ca.Pin, ca.Expires)
 		switch r := ca.Rotation; {
 		case r == nil:
 			fmt.Fprintln(w, "it is not being replaced")
-		case r.Used:
-			fmt.Fprintf(w, "it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.WasPin)
+		case r.NewCASigns:
+			fmt.Fprintf(w, "it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
 		default:
 			fmt.Fprintf(w, "%s replaces it as soon as all members and front ends trust it\n", r.Pin)
 		}
@@ -53,7 +53,7 @@ func showCA(s *session) error {
 			if m.Behind {
 				note = "the next step waits for it"
 			}
-			t.addRow(m.Name, truncateText(orDash(m.Believes), 13), truncateText(orDash(m.Signer), 13), note)
+			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), 13), truncateText(orDash(m.SigningCA), 13), note)
 		}
 		t.Flush()
 	})

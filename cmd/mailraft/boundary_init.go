@@ -77,6 +77,6 @@ func (s *setup) inviteMembers() error {
 	}
 	s.printMembership(st)
 	fmt.Fprintf(s.App.Writer, "Run this command on the two other hosts. It asks for the token, which is valid for %s:\n\n  mailraft boundary join %s\n\n%s\n",
-		mail.FormatDuration(t.Life.Std()), t.Address, t.Token)
+		mail.FormatDuration(t.Lifetime.Std()), t.Address, t.Token)
 	return nil
 }

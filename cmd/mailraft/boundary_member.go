@@ -49,7 +49,7 @@ func listFormerMembers(s *session) error {
 		noun: "former member", header: "member\thow\tsince\tqueue database id\tby\treason",
 		id: func(f api.Former) string { return f.ID.String() },
 		row: func(now mail.Time, f api.Former) []string {
-			return []string{f.Name, f.How, formatAge(now, f.At), f.ID.String(), orDash(f.By), truncateText(f.Reason, 60)}
+			return []string{f.Name, f.Cause, formatAge(now, f.At), f.ID.String(), orDash(f.By), truncateText(f.Reason, 60)}
 		},
 	})
 }
@@ -66,11 +66,11 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	case m.Drained != 0:
 		notes = append(notes, "drained "+formatAge(now, m.Drained)+" ago")
 	}
-	if m.From != "" && now.Sub(m.Joined) < joinNoteTime {
-		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s", formatAge(now, m.Joined), m.From, cmp.Or(m.Invited, "an unknown operator")))
+	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNoteTime {
+		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s", formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
 	}
-	if m.Left > 0 {
-		notes = append(notes, fmt.Sprintf("%d messages left", m.Left))
+	if m.RemainingMessages > 0 {
+		notes = append(notes, fmt.Sprintf("%d messages left", m.RemainingMessages))
 	}
 	if m.Gap != nil {
 		notes = append(notes, "lost its Safety Net from before "+m.Gap.Until.String())
@@ -91,8 +91,8 @@ func refillText(r api.Refill) string {
 	if r.Unavailable > 0 {
 		text += fmt.Sprintf(", %s of them on no running member", humanize.Comma(r.Unavailable))
 	}
-	if r.Left > 0 {
-		text += ", about " + shortDuration(r.Left.Std()) + " left"
+	if r.RemainingTime > 0 {
+		text += ", about " + shortDuration(r.RemainingTime.Std()) + " left"
 	}
 	return text
 }

@@ -240,7 +240,7 @@ func (b *testBoundary) Status(context.Context) api.MemberStatus {
 	s := api.MemberStatus{ID: m1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: m1, Term: 1, CommitIndex: index, AppliedIndex: index,
 		LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30, ContentBytes: 1 << 20, ContentSegments: 1, StateBytes: 4096,
 		Pressure: pressure(b.squeezed.Load()), LogBytes: 65536, CertNotAfter: b.now.Add(60 * 24 * time.Hour), Uptime: 3_600_000,
-		Peers: []api.PeerStatus{{ID: m1, AppliedIndex: index}, {ID: m2, AppliedIndex: index}, {ID: m3, AppliedIndex: index - 2}}}
+		Progress: []api.MemberProgress{{ID: m1, AppliedIndex: index}, {ID: m2, AppliedIndex: index}, {ID: m3, AppliedIndex: index - 2}}}
 	if b.lost.Load() {
 		s.Role, s.Leader = "follower", 0
 	}
@@ -263,12 +263,12 @@ func (b *testBoundary) LastAnswer(mail.Address) (string, mail.Time) { return "",
 
 func pressure(squeezed bool) api.Pressure {
 	p := api.Pressure{Level: "normal", Resources: []api.Resource{
-		{Name: "disk", Value: 5 << 30, Level: "normal", Medium: 2 << 30, High: 1 << 30, Left: 3 << 30},
-		{Name: "memory", Value: 1 << 29, Level: "normal", Medium: math.MaxInt64, High: math.MaxInt64, Left: math.MaxInt64 - 1<<29},
-		{Name: "queue", Value: 3, Level: "normal", Medium: 100_000, High: 1_000_000, Left: 99_997}}}
+		{Name: "disk", Value: 5 << 30, Level: "normal", Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
+		{Name: "memory", Value: 1 << 29, Level: "normal", Medium: math.MaxInt64, High: math.MaxInt64, Headroom: math.MaxInt64 - 1<<29},
+		{Name: "queue", Value: 3, Level: "normal", Medium: 100_000, High: 1_000_000, Headroom: 99_997}}}
 	if squeezed {
 		p.Level = "medium"
-		p.Resources[0] = api.Resource{Name: "disk", Value: 3 << 29, Level: "medium", Medium: 2 << 30, High: 1 << 30, Left: 1 << 29}
+		p.Resources[0] = api.Resource{Name: "disk", Value: 3 << 29, Level: "medium", Medium: 2 << 30, High: 1 << 30, Headroom: 1 << 29}
 	}
 	return p
 }
@@ -277,9 +277,9 @@ func (b *testBoundary) Ready() []api.Check {
 	return []api.Check{{Name: "quorum", OK: !b.lost.Load(), Reason: "no lease"}, {Name: "disk", OK: !b.full.Load(), Reason: "1 GiB is free, 2 GiB must be"}}
 }
 
-// NewCA returns a CA whose certificate consists of its pin. See CAEnd.
+// NewCA returns a CA whose certificate consists of its pin. See CAExpires.
 func (b *testBoundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: tables.CARotate, Pin: "newpin", WasPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: tables.CARotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key")}, nil
 }
 
 func (b *testBoundary) CAEnd(der []byte) (string, mail.Time) {

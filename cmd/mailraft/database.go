@@ -297,7 +297,7 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
 		if h.Healthy {
 			health = "healthy"
 		}
-		changed, seen, text = formatAge(now, h.Since), formatAge(now, h.Seen), h.Error
+		changed, seen, text = formatAge(now, h.Since), formatAge(now, h.LastHealthy), h.Error
 	}
 	replication, slack := "-", "default"
 	if c.Live {

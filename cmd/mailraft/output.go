@@ -74,8 +74,8 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 		more = "; there are more, use --limit N to show them"
 	}
 	fmt.Fprintf(w, "%s %s as of index %d%s\n", humanize.Comma(int64(len(doc.Items))), english.PluralWord(len(doc.Items), l.noun, ""), doc.Index, more)
-	if len(doc.Silent) > 0 {
-		fmt.Fprintf(w, "%s did not reply; %s may be missing\n", strings.Join(doc.Silent, " and "), english.PluralWord(2, l.noun, ""))
+	if len(doc.Unreachable) > 0 {
+		fmt.Fprintf(w, "%s did not reply; %s may be missing\n", strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
 }
 

@@ -121,8 +121,8 @@ func progressText(x *api.OneRequest) string {
 	for _, w := range x.Waiting {
 		text += fmt.Sprintf(", %s waiting for %s", formatCount(w.Count), w.Member)
 	}
-	if x.Left > 0 {
-		text += ", about " + shortDuration(x.Left.Std()) + " left"
+	if x.RemainingTime > 0 {
+		text += ", about " + shortDuration(x.RemainingTime.Std()) + " left"
 	}
 	return text
 }
@@ -205,7 +205,7 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 		fmt.Fprintln(w)
 		t := newTable(w, "served by\tfrom\tdeliveries")
 		for _, x := range c.ServedBy {
-			t.addRow(x.Member, x.Net+" safety net", formatCount(x.Count))
+			t.addRow(x.Member, x.SafetyNet+" safety net", formatCount(x.Count))
 		}
 		t.Flush()
 	}
@@ -279,7 +279,7 @@ func printNeeded(w io.Writer, p *api.Plan) {
 		printCounts(w, &x.RequestCounts)
 	}
 	fmt.Fprintf(w, "\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
-	if t := p.Time.Std(); t >= time.Second {
+	if t := p.Duration.Std(); t >= time.Second {
 		fmt.Fprintf(w, "; this takes at least %s at %d/s", shortDuration(t), p.Rate)
 	}
 	fmt.Fprintln(w)
@@ -291,7 +291,7 @@ func printNeeded(w io.Writer, p *api.Plan) {
 // waitingText describes deliveries that cannot be sent again until a member is up.
 func waitingText(x api.RequestWait) string {
 	text := fmt.Sprintf("%s must wait for %s, which is down", countItems(x.Count, "delivery"), x.Member)
-	if x.Content {
+	if x.ContentMissing {
 		return text + ", because no other member is known to have the content"
 	}
 	return text + ", or until its shadow servers send them after unresponsive-primary-timeout"

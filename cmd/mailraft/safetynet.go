@@ -104,7 +104,7 @@ func showCoverage(s *session) error {
 		for _, c := range list.Items {
 			held := []string{c.Database, formatInt(c.Deliveries), formatSize(c.Bytes)}
 			for _, m := range c.Missing {
-				t.addRow(append(held, m.Copy, formatInt(m.Deliveries), formatSize(m.Bytes), m.Start.String(), shortDuration(m.Time.Std()))...)
+				t.addRow(append(held, m.Copy, formatInt(m.Deliveries), formatSize(m.Bytes), m.Start.String(), shortDuration(m.Duration.Std()))...)
 				held = []string{"", "", ""}
 			}
 			if len(c.Missing) == 0 {

@@ -107,8 +107,8 @@ func printStatus(w io.Writer, st api.Status) {
 	if m.Refill.Damaged > 0 {
 		fmt.Fprintf(w, "        found %d damaged copies of content, repaired %d\n", m.Refill.Damaged, m.Refill.Repaired)
 	}
-	if m.Scrub.LastAt != 0 {
-		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, m.Scrub.LastAt), m.Scrub.LastFound)
+	if m.Scrub.LastDamageTime != 0 {
+		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, m.Scrub.LastDamageTime), m.Scrub.LastDamage)
 	}
 	for _, c := range m.SMTPCerts {
 		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, c.NotAfter)

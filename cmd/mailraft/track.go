@@ -96,8 +96,8 @@ func searchTracking(s *session, q url.Values) error {
 			fmt.Fprintf(w, "; the records begin at %s", found.Since)
 		}
 		fmt.Fprintln(w)
-		if len(found.Silent) > 0 {
-			fmt.Fprintf(w, "%s did not reply; mail that was rejected there is missing\n", strings.Join(found.Silent, " and "))
+		if len(found.Unreachable) > 0 {
+			fmt.Fprintf(w, "%s did not reply; mail that was rejected there is missing\n", strings.Join(found.Unreachable, " and "))
 		}
 	})
 }

@@ -73,14 +73,14 @@ type Mark struct{}
 // only voter. The command is never proposed: an operator writes it into the log of the
 // stopped survivor, after a configuration with that member alone.
 type Recover struct {
-	Generation uint64        `cbor:"1,keyasint"` // the new one
-	Survivor   mail.MemberID `cbor:"2,keyasint"`
-	Certain    uint64        `cbor:"3,keyasint"` // entries up to this index were known to be committed
-	By         string        `cbor:"4,keyasint,omitempty"`
-	Reason     string        `cbor:"5,keyasint,omitempty"`
-	Nonce      uint64        `cbor:"6,keyasint,omitempty"` // random; see tables.Term
-	Config     []byte        `cbor:"7,keyasint,omitempty"` // encoded raft.Configuration before the recovery
-	Last       uint64        `cbor:"8,keyasint,omitempty"` // last log entry before the recovery
+	Generation   uint64        `cbor:"1,keyasint"` // the new one
+	Survivor     mail.MemberID `cbor:"2,keyasint"`
+	CertainIndex uint64        `cbor:"3,keyasint"` // entries up to this index were known to be committed
+	By           string        `cbor:"4,keyasint,omitempty"`
+	Reason       string        `cbor:"5,keyasint,omitempty"`
+	Nonce        uint64        `cbor:"6,keyasint,omitempty"` // random; see tables.Term
+	Config       []byte        `cbor:"7,keyasint,omitempty"` // encoded raft.Configuration before the recovery
+	LastIndex    uint64        `cbor:"8,keyasint,omitempty"` // last log entry before the recovery
 }
 
 // IsRecover reports whether a log entry is a Recover command.

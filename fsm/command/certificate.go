@@ -14,14 +14,14 @@ import (
 //
 // Pin names the new CA. So a repeated command does not count for a later replacement.
 type CAChange struct {
-	Op     string `cbor:"1,keyasint"` // rotate, use, finish
-	Pin    string `cbor:"2,keyasint"`
-	CA     []byte `cbor:"3,keyasint,omitempty"` // rotate: certificate of the new CA, DER
-	CAKey  []byte `cbor:"4,keyasint,omitempty"` // rotate: its key, sealed by package pki
-	WasPin string `cbor:"5,keyasint,omitempty"` // rotate: pin of the present CA
-	Now    bool   `cbor:"6,keyasint,omitempty"` // do not wait for members that have not completed the previous step
-	By     string `cbor:"7,keyasint,omitempty"`
-	Reason string `cbor:"8,keyasint,omitempty"`
+	Op          string `cbor:"1,keyasint"` // rotate, use, finish
+	Pin         string `cbor:"2,keyasint"`
+	CA          []byte `cbor:"3,keyasint,omitempty"` // rotate: certificate of the new CA, DER
+	CAKey       []byte `cbor:"4,keyasint,omitempty"` // rotate: its key, sealed by package pki
+	PreviousPin string `cbor:"5,keyasint,omitempty"` // rotate: pin of the present CA
+	Now         bool   `cbor:"6,keyasint,omitempty"` // do not wait for members that have not completed the previous step
+	By          string `cbor:"7,keyasint,omitempty"`
+	Reason      string `cbor:"8,keyasint,omitempty"`
 }
 
 // MemberCert records that a member has renewed its certificate, and which CA it
@@ -29,27 +29,27 @@ type CAChange struct {
 type MemberCert struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Serial string        `cbor:"2,keyasint"`
-	// Signer is the pin of the CA that signed the certificate. Believes is the pin of
+	// SigningCA is the pin of the CA that signed the certificate. TrustedCA is the pin of
 	// the newest CA that the member trusts and has stored. Empty: not reported.
-	Signer   string `cbor:"3,keyasint,omitempty"`
-	Believes string `cbor:"4,keyasint,omitempty"`
+	SigningCA string `cbor:"3,keyasint,omitempty"`
+	TrustedCA string `cbor:"4,keyasint,omitempty"`
 }
 
 // FrontendChange adds a front end or a client of the API, records its certificate, or
 // removes it.
 type FrontendChange struct {
-	Op     string   `cbor:"1,keyasint"` // FrontendJoin, FrontendRenew, FrontendTrust, FrontendRemove
-	Name   string   `cbor:"2,keyasint"`
-	Serial string   `cbor:"3,keyasint,omitempty"` // join, renew: of the new certificate
-	Was    string   `cbor:"4,keyasint,omitempty"` // renew, trust: of the certificate that the front end presented
-	Site   string   `cbor:"5,keyasint,omitempty"` // join
-	Token  [32]byte `cbor:"6,keyasint,omitempty"` // join: hash
-	By     string   `cbor:"7,keyasint,omitempty"`
-	Reason string   `cbor:"8,keyasint,omitempty"`
-	Client bool     `cbor:"9,keyasint,omitempty"` // join: it is a client of the API
-	// Signer and Believes: see MemberCert. Only join and trust set them.
-	Signer   string `cbor:"10,keyasint,omitempty"`
-	Believes string `cbor:"11,keyasint,omitempty"`
+	Op             string   `cbor:"1,keyasint"` // FrontendJoin, FrontendRenew, FrontendTrust, FrontendRemove
+	Name           string   `cbor:"2,keyasint"`
+	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: of the new certificate
+	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew, trust: of the certificate that the front end presented
+	Site           string   `cbor:"5,keyasint,omitempty"` // join
+	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash
+	By             string   `cbor:"7,keyasint,omitempty"`
+	Reason         string   `cbor:"8,keyasint,omitempty"`
+	Client         bool     `cbor:"9,keyasint,omitempty"` // join: it is a client of the API
+	// SigningCA and TrustedCA: see MemberCert. Only join and trust set them.
+	SigningCA string `cbor:"10,keyasint,omitempty"`
+	TrustedCA string `cbor:"11,keyasint,omitempty"`
 }
 
 // The operations of FrontendChange.

@@ -25,9 +25,9 @@ type DatabaseChange struct {
 // Activate makes another copy of a database the active one. The same entry creates the
 // resubmit request for the mail that this copy lacks.
 type Activate struct {
-	Database string    `cbor:"1,keyasint"`
-	Copy     string    `cbor:"2,keyasint"`
-	Through  mail.Time `cbor:"3,keyasint,omitempty"` // the copy is complete up to this time; zero: the recorded time counts
+	Database    string    `cbor:"1,keyasint"`
+	Copy        string    `cbor:"2,keyasint"`
+	DataThrough mail.Time `cbor:"3,keyasint,omitempty"` // the copy is complete up to this time; zero: the recorded time counts
 	// From and Activation are the active copy and its number that the proposer has
 	// read. The command is refused if they have changed.
 	From       string `cbor:"4,keyasint"`

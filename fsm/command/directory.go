@@ -12,7 +12,7 @@ type Directory struct {
 	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // their versions are assigned when the command is applied
 	Remove    []ObjectName        `cbor:"4,keyasint,omitempty"`
 	Force     bool                `cbor:"5,keyasint,omitempty"` // also remove objects that are in use
-	// GroupsAsOf is one more than Boundary.Groups was when the sender searched the groups for
+	// GroupsAsOf is one more than Boundary.LastGroupVersion was when the sender searched the groups for
 	// removed addresses. The change is refused if a group was written since. Zero means that this
 	// does not matter.
 	GroupsAsOf uint64                 `cbor:"6,keyasint,omitempty"`

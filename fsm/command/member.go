@@ -40,11 +40,11 @@ type MemberChange struct {
 // Raft's configuration. A member proposes it to report changes in its configuration
 // file.
 type MemberSet struct {
-	Member mail.MemberID `cbor:"1,keyasint"`
-	Addr   string        `cbor:"2,keyasint"` // empty: keep the address
-	By     string        `cbor:"3,keyasint,omitempty"`
-	Reason string        `cbor:"4,keyasint,omitempty"`
-	Says   *tables.Says  `cbor:"5,keyasint,omitempty"` // properties that the member reports
+	Member   mail.MemberID          `cbor:"1,keyasint"`
+	Addr     string                 `cbor:"2,keyasint"` // empty: keep the address
+	By       string                 `cbor:"3,keyasint,omitempty"`
+	Reason   string                 `cbor:"4,keyasint,omitempty"`
+	Settings *tables.MemberSettings `cbor:"5,keyasint,omitempty"` // properties that the member reports
 }
 
 // Drain starts or stops draining a member.
@@ -60,11 +60,11 @@ type Drain struct {
 type HandOver struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint,omitempty"`
-	// After is the value of Member.Handed that the owner has read. Each HandOver
+	// Number is the value of Member.HandOverNumber that the owner has read. Each HandOver
 	// increases the counter, so an older one that arrives late is refused. If the owner
 	// does not learn the result of a HandOver, it may deliver those messages again only
 	// after a later one was applied.
-	After uint64 `cbor:"3,keyasint,omitempty"`
+	Number uint64 `cbor:"3,keyasint,omitempty"`
 }
 
 // MemberRemove removes a member from the boundary. A running member is drained first,
@@ -81,13 +81,13 @@ type MemberRemove struct {
 // applied, each accepted message needs a majority of both sets. See
 // "Membership" in DESIGN.md of package fsm.
 type VotersChange struct {
-	Voters []mail.MemberID `cbor:"1,keyasint"`
-	Prev   uint64          `cbor:"2,keyasint"` // index of the configuration to be changed
+	Voters      []mail.MemberID `cbor:"1,keyasint"`
+	ConfigIndex uint64          `cbor:"2,keyasint"` // index of the configuration to be changed
 }
 
 // VotersAbort cancels the announced change. Only the leader that would have changed
 // the configuration proposes it, and only if Raft's latest configuration is committed.
 type VotersAbort struct {
-	At   uint64 `cbor:"1,keyasint"` // index of the VotersChange
-	Term uint64 `cbor:"2,keyasint"`
+	ChangeIndex uint64 `cbor:"1,keyasint"` // index of the VotersChange
+	Term        uint64 `cbor:"2,keyasint"`
 }

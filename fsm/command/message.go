@@ -76,12 +76,12 @@ type Reroute struct {
 // operator decides this, or a member that found the content nowhere. The messages stay
 // queued, but members no longer have to find the content to be complete.
 //
-// If Found is set, the command does the opposite: that member has found the content.
+// If FoundOn is set, the command does the opposite: that member has found the content.
 type ContentLost struct {
-	IDs    []mail.ID     `cbor:"1,keyasint"`
-	Found  mail.MemberID `cbor:"2,keyasint,omitempty"`
-	By     string        `cbor:"3,keyasint,omitempty"`
-	Reason string        `cbor:"4,keyasint,omitempty"`
+	IDs     []mail.ID     `cbor:"1,keyasint"`
+	FoundOn mail.MemberID `cbor:"2,keyasint,omitempty"`
+	By      string        `cbor:"3,keyasint,omitempty"`
+	Reason  string        `cbor:"4,keyasint,omitempty"`
 }
 
 // ContentLostMax limits the messages in one ContentLost command.

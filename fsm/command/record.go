@@ -21,7 +21,7 @@ type Record struct {
 	By      string                 `cbor:"2,keyasint,omitempty"`
 	Reason  string                 `cbor:"3,keyasint,omitempty"`
 	Changes []tables.BoundaryEvent `cbor:"4,keyasint,omitempty"`
-	More    int                    `cbor:"5,keyasint,omitempty"` // changed objects that are not in Changes
+	Omitted int                    `cbor:"5,keyasint,omitempty"` // changed objects that are not in Changes
 }
 
 const (
@@ -55,7 +55,7 @@ func (r Record) shorten() Record {
 	if len(r.Changes) > 0 {
 		c := r.Changes[0]
 		c.Name, c.From, c.To = tables.Short(c.Name), tables.Short(c.From), tables.Short(c.To)
-		r.More += len(r.Changes) - 1
+		r.Omitted += len(r.Changes) - 1
 		r.Changes = []tables.BoundaryEvent{c}
 	}
 	r.By, r.Reason = tables.Short(r.By), tables.Short(r.Reason)

@@ -19,14 +19,14 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if r := checkActivation(t, d, c); r != nil {
 		return command.Answer{Refused: r}
 	}
-	start := MissingSince(t.Tables, d, c.Copy, c.Through, t.Now())
+	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
 	recordDataThrough(t, &d, c.Copy)
 	r := createRequest(t, d, start, c)
 	x := d.Copy(c.Copy)
 	// The copy is known to be complete only up to the start of its request. If it is
 	// replaced later, recordDataThrough takes the progress of the request into account.
 	x.DataThrough = min(r.Start.Add(x.Lag.Std()+safetynet.Slack(t.Params(), *x)), t.Now())
-	d.Active, d.Activation, d.Since, d.Request, d.Lacks = x.Name, r.Activation, t.Now(), r.ID, 0
+	d.Active, d.Activation, d.Since, d.Request, d.MissingFrom = x.Name, r.Activation, t.Now(), r.ID, 0
 	recordProgress(t, &d)
 	t.PutDatabase(d)
 	if r.Start < start.At {
@@ -50,15 +50,15 @@ func checkActivation(t *tables.Tx, d tables.Database, c command.Activate) *mail.
 	case c.From != d.Active || c.Activation != d.Activation:
 		return mail.Replyf(450, "4.3.2", "the active copy of %s is %s with activation %d since %s, not %s with activation %d",
 			d.Name, d.Active, d.Activation, d.Since, c.From, c.Activation)
-	case c.Through < 0:
+	case c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Copy, d.Name)
-	case c.Copy == d.Active && (c.Through == 0 || c.Auto):
+	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto):
 		return mail.Replyf(550, "5.5.0", "copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME", c.Copy, d.Name)
 	case !c.Auto:
-		return checkDataThrough(t, d.Name, c.Copy, c.Through)
+		return checkDataThrough(t, d.Name, c.Copy, c.DataThrough)
 	case c.Term != t.At.Term:
 		return mail.Replyf(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
-	case c.Through != 0:
+	case c.DataThrough != 0:
 		return mail.Replyf(501, "5.5.4", "an automatic activation must not set a data-through time")
 	case t.Settings().Boundary.Restored.Suspended():
 		return mail.Replyf(450, "4.3.2", "no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
@@ -93,7 +93,7 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 	word := "data-through"
 	if s.Through = through; through == 0 {
 		s.Through = c.DataThrough
-		if live := t.HealthOf(d, name).Through; c.Live && live > s.Through {
+		if live := t.HealthOf(d, name).DataThrough; c.Live && live > s.Through {
 			s.Through, word = live, "seen healthy"
 		}
 	}
@@ -128,8 +128,8 @@ func completeThrough(t *tables.Tx, d tables.Database) mail.Time {
 	if from, ok := safetynet.FirstUnsentTo(t, d.Name); ok {
 		through = min(through, from)
 	}
-	if d.Lacks != 0 {
-		through = min(through, d.Lacks)
+	if d.MissingFrom != 0 {
+		through = min(through, d.MissingFrom)
 	}
 	return through
 }

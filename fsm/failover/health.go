@@ -49,14 +49,14 @@ func recordHealth(t *tables.Tx, d tables.Database, v command.CopyHealth) {
 	r.StoresNothing = v.StoresNothing
 	r.NeedsTest = !v.Healthy && (r.NeedsTest || v.StoresNothing)
 	if r.Text = tables.Short(v.Text); v.Healthy {
-		r.Text, r.Seen = "", t.Now()
+		r.Text, r.LastHealthy = "", t.Now()
 	}
 	if v.Healthy && feedsLiveCopies(d) {
-		r.Through = completeThrough(t, d)
+		r.DataThrough = completeThrough(t, d)
 		// An active copy that is down replicates nothing. So the other copies are
 		// complete only up to the time when it was last healthy, however long ago that is.
-		if a := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active }); a >= 0 && records[a].Seen != 0 {
-			r.Through = min(r.Through, records[a].Seen)
+		if a := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active }); a >= 0 && records[a].LastHealthy != 0 {
+			r.DataThrough = min(r.DataThrough, records[a].LastHealthy)
 		}
 	}
 	t.PutHealth(d.Name, records)

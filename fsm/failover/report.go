@@ -77,7 +77,7 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 				x.Name, e.Name, x.DataThrough, source.Name))
 		}
 	}
-	if live := t.HealthOf(e.Database, x.Name).Through; x.Live && began < live {
+	if live := t.HealthOf(e.Database, x.Name).DataThrough; x.Live && began < live {
 		e.addWarning(fmt.Sprintf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
 			"to change this, run: mailraft database copy set %s %s --replication none", x.Name, e.Name, live, e.Name, x.Name))
 	}
@@ -96,7 +96,7 @@ func inheritedThrough(t *tables.Tx, d tables.Database, x, source tables.Copy, be
 	through := d.ReplicationOf(source.Name).ThroughAt(began)
 	health := t.HealthOf(d, source.Name)
 	if source.Live && health.Healthy && max(health.Since, d.Since) < began {
-		through = max(through, health.Through)
+		through = max(through, health.DataThrough)
 	}
 	// A failover to the source would subtract its own margins, so they must not get lost.
 	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), x), 0)
@@ -134,9 +134,9 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		if r.Addr != c.Addr {
 			r = tables.Replication{Copy: c.Name, Addr: c.Addr}
 		}
-		if n := len(r.Progress); n == 0 || r.Progress[n-1].Through != c.DataThrough {
+		if n := len(r.Progress); n == 0 || r.Progress[n-1].DataThrough != c.DataThrough {
 			kept := slices.Clone(r.Progress[max(n+1-progressMax, 0):])
-			r.Progress = append(kept, tables.Progress{At: t.Now(), Through: c.DataThrough})
+			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // no report about the active copy would ever remove them
 			r.Failures, r.Failed = 0, nil

@@ -35,7 +35,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 // admission has the decisions about a submission that was admitted.
 type admission struct {
 	shadow mail.MemberID // zero: the message has no shadow server yet
-	lacks  tables.Lacks  // fewer than a majority may have the content, if the parameters allow that
+	lacks  tables.Risks  // fewer than a majority may have the content, if the parameters allow that
 }
 
 // admitSubmission decides whether a submission can become a message, in the state at this
@@ -46,7 +46,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 		refusal = checkPrimary(t, s)
 	}
 	if refusal == nil {
-		a.lacks.Copies, refusal = checkHolders(t, s)
+		a.lacks.FewerCopies, refusal = checkHolders(t, s)
 	}
 	if refusal != nil {
 		return a, refusal
@@ -116,7 +116,7 @@ func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Re
 	if held := tables.Count(b.Voters, holds); held <= len(b.Voters)/2 {
 		return false, reply.TooFewCopies.Reply(held, len(b.Voters))
 	}
-	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.Next, holds), len(b.Next))
+	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.NextVoters, holds), len(b.NextVoters))
 }
 
 // findDrainingShadow returns a holder that is still being drained, or zero. The primary
@@ -140,7 +140,7 @@ func findDrainingShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace, e.Fields = s.Envelope, s.Trace, s.Fields
-	e.Primary, e.Shadow, e.Holders, e.Lacks, e.Origin = s.Primary, a.shadow, s.Holders, a.lacks, origin
+	e.Primary, e.Shadow, e.Holders, e.Risks, e.Origin = s.Primary, a.shadow, s.Holders, a.lacks, origin
 	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
 	NoteShadow(t, e.Message)
 	addFilterResults(t, e.Message, s)
@@ -176,7 +176,7 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 	if s.Quarantine == "" {
 		return
 	}
-	m.Hold = &tables.Hold{By: tables.HoldFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
+	m.Hold = &tables.Hold{Cause: tables.HoldFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
 	m.Note(tables.Event{Kind: tables.EventQuarantine, At: t.Now(), Member: m.Primary, Text: s.Quarantine})
 }
 
@@ -199,8 +199,8 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 		if r.Kind == directory.Failed {
 			rc.Reply = r.Reply
 		}
-		rc.Listed = r.Listed && follows
-		rc.Asked = asked[r.Original]
+		rc.HasDomainRoute = r.Listed && follows
+		rc.DSNPosition = asked[r.Original]
 		m.Recipients = append(m.Recipients, rc)
 	}
 }

@@ -24,7 +24,7 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
-		e.Rest, e.OnRelease = nil, &tables.OnRelease{Bounce: true, Reply: reply}
+		e.PendingGroups, e.OnRelease = nil, &tables.OnRelease{Bounce: true, Reply: reply}
 	}
 	clearHold(e.Message)
 	return bouncePending(t, e.Message, reply) || expanding
@@ -34,9 +34,9 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 // stopped. Its remaining members are not looked up, so the DSN names the group itself.
 func addGroupsAsRecipients(m *tables.Message) {
 	asked := indexAsked(m)
-	for _, g := range m.Rest {
+	for _, g := range m.PendingGroups {
 		if !g.Expanded() && !slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return r.Address == g.Original }) {
-			m.Recipients = append(m.Recipients, tables.Recipient{Address: g.Original, Asked: asked[g.Original]})
+			m.Recipients = append(m.Recipients, tables.Recipient{Address: g.Original, DSNPosition: asked[g.Original]})
 		}
 	}
 }
@@ -45,8 +45,8 @@ func addGroupsAsRecipients(m *tables.Message) {
 // false if no recipient is pending, or all pending ones were bounced before.
 func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (done bool) {
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && !r.Returned {
-			r.Returned, r.Reply, r.Remote, r.Next = true, reply, "", t.Now()
+		if r := &m.Recipients[i]; r.State == tables.Pending && !r.BouncedByOperator {
+			r.BouncedByOperator, r.Reply, r.Remote, r.Next = true, reply, "", t.Now()
 			done = true
 		}
 	}

@@ -31,9 +31,9 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 		return command.Answer{}
 	}
 	if c.Stop {
-		m.Draining, m.Leaving, m.Drained, m.Left, m.Found, m.Walk = false, false, 0, 0, 0, nil
+		m.Draining, m.Leaving, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = false, false, 0, 0, 0, nil
 		m.By, m.Reason = "", ""
-		m.Handed++
+		m.HandOverNumber++
 	} else {
 		m.By, m.Reason = c.By, c.Reason
 		BeginDrain(t, &m)
@@ -46,8 +46,8 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 // the member.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
 	if !m.Draining {
-		m.Draining, m.Drained, m.Left, m.Found, m.Walk = true, 0, 0, 0, nil
-		m.Handed++
+		m.Draining, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = true, 0, 0, 0, nil
+		m.HandOverNumber++
 	}
 }
 
@@ -58,10 +58,10 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	switch {
 	case !ok || !m.Up || !m.Draining:
 		return command.Refuse(450, "4.3.2", "%s is not being drained", c.Member)
-	case c.After != m.Handed:
-		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d", c.After, m.Handed)
+	case c.Number != m.HandOverNumber:
+		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d", c.Number, m.HandOverNumber)
 	}
-	m.Handed++
+	m.HandOverNumber++
 	t.PutMember(m)
 	n := 0
 	for _, id := range c.IDs {
@@ -81,7 +81,7 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 // the member.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	var after mail.ID
-	copy(after[:], m.Walk)
+	copy(after[:], m.DrainCursor)
 	looked, n, last := 0, 0, true
 	var named []mail.ID
 	for msg := range t.Messages(after) {
@@ -91,7 +91,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		if msg.Primary == m.ID || msg.Shadow == m.ID {
 			named = append(named, msg.ID)
 		}
-		m.Walk = msg.ID[:]
+		m.DrainCursor = msg.ID[:]
 		if looked++; looked == tables.LimitRows(rows) {
 			last = false
 			break
@@ -101,7 +101,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		e := t.Open(id)
 		replaceMember(t, e.Message, m)
 		if e.Primary == m.ID || e.Shadow == m.ID {
-			m.Found++
+			m.RemainingInPass++
 		} else {
 			n++
 		}
@@ -116,8 +116,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 // endPass ends a pass over all messages. If no message names the member any more, the drain
 // or the removal is finished. Otherwise another pass begins.
 func endPass(t *tables.Tx, m *tables.Member) {
-	m.Left, m.Found, m.Walk = m.Found, 0, nil
-	if m.Left > 0 {
+	m.Remaining, m.RemainingInPass, m.DrainCursor = m.RemainingInPass, 0, nil
+	if m.Remaining > 0 {
 		return
 	}
 	if m.Phase == tables.PhaseHolders {

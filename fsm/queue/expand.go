@@ -21,7 +21,7 @@ import (
 // BeginExpansion stores the groups that could not be expanded in this entry. It also marks
 // the recipients that the message has already, so that they get it only once.
 func BeginExpansion(t *tables.Tx, m *tables.Message, rest []directory.GroupRef) {
-	m.Rest, m.Status = rest, tables.StatusExpanding
+	m.PendingGroups, m.Status = rest, tables.StatusExpanding
 	keepGroups(t, m, rest)
 	for i := range m.Recipients {
 		markReached(t, m.ID, &m.Recipients[i])
@@ -35,7 +35,7 @@ func Expand(t *tables.Tx, c command.Expand) command.Answer {
 	if e == nil || !e.Expands() {
 		return command.Answer{}
 	}
-	if len(e.Rest) > 0 {
+	if len(e.PendingGroups) > 0 {
 		createPiece(t, e)
 	} else if releasePieces(t, e.Message) {
 		e.Status, e.OnRelease = tables.StatusQueued, nil
@@ -51,9 +51,9 @@ func Expand(t *tables.Tx, c command.Expand) command.Answer {
 // recipients.
 func createPiece(t *tables.Tx, e *tables.Edit) {
 	seen := func(address string) bool { return t.HasReached(e.ID, address) }
-	found, left := directory.Expand(t.Tables, e.Rest, command.RecipientsPerRow, seen)
+	found, left := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
 	keepGroups(t, e.Message, left)
-	e.Rest = left
+	e.PendingGroups = left
 	if e.Request != 0 {
 		found = filterExpanded(t, e.Message, found)
 	}
@@ -63,7 +63,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	p := t.Create(e.Content)
 	p.Envelope = e.Envelope
 	p.Trace, p.Fields, p.Overlay, p.Accepted = e.Trace, e.Fields, e.Overlay, e.Accepted
-	p.Primary, p.Shadow, p.Holders, p.Lacks, p.ContentLost = e.Primary, e.Shadow, e.Holders, e.Lacks, e.ContentLost
+	p.Primary, p.Shadow, p.Holders, p.Risks, p.ContentLost = e.Primary, e.Shadow, e.Holders, e.Risks, e.ContentLost
 	p.Parent, p.Status, p.Request, p.Origin = e.ID, tables.StatusPiece, e.Request, e.Origin
 	kind := tables.EventReceive
 	if p.Request != 0 {
@@ -71,7 +71,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	}
 	p.Note(tables.Event{Kind: kind, At: t.Now(), Member: e.Primary, Text: "piece of " + e.ID.String()})
 	addRecipients(t, p.Message, found)
-	p.Envelope.Recipients, p.Envelope.Asked = nil, copyAsked(p.Message)
+	p.Envelope.Recipients, p.Envelope.DSNParams = nil, copyAsked(p.Message)
 	for i := range p.Recipients {
 		markReached(t, e.ID, &p.Recipients[i])
 	}

@@ -12,7 +12,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
 	}
-	if c.Found != 0 {
+	if c.FoundOn != 0 {
 		return addFinder(t, c)
 	}
 	n := 0
@@ -32,16 +32,16 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 // addFinder records that a member has found the content of lost messages. Protect then finds
 // a primary server for those that wait.
 func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
-	if m, ok := t.Member(c.Found); !ok || m.Retired != 0 {
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Found)
+	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
+		return command.Refuse(550, "5.1.0", "there is no member %s", c.FoundOn)
 	}
 	n := 0
 	for _, id := range c.IDs {
 		e := t.Open(id)
-		if e == nil || !e.ContentLost || slices.Contains(e.Holders, c.Found) {
+		if e == nil || !e.ContentLost || slices.Contains(e.Holders, c.FoundOn) {
 			continue
 		}
-		e.Holders = append(e.Holders, c.Found)
+		e.Holders = append(e.Holders, c.FoundOn)
 		t.Save(e)
 		n++
 	}

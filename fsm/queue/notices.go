@@ -12,7 +12,7 @@ import (
 
 // Besides failures, a sender is notified of delays, and on request of successful
 // deliveries and the expansion of groups (RFC 3461). Such a notice is pending from the entry
-// that makes it necessary: Recipient.Owes has those about a recipient, Message.Expanded those
+// that makes it necessary: Recipient.PendingNotices has those about a recipient, Message.Expanded those
 // about groups. The primary server then writes the notice. Report stores it and ends the
 // pending state in one entry, so that the sender gets it exactly once.
 
@@ -23,9 +23,9 @@ func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 		return
 	}
 	for i, text := range m.Envelope.Recipients {
-		if n := m.Envelope.Ask(i).Notify; n.Wants(mail.NotifySuccess) &&
+		if n := m.Envelope.DSNParamsOf(i).Notify; n.Wants(mail.NotifySuccess) &&
 			(slices.ContainsFunc(rest, func(g directory.GroupRef) bool { return g.Original == text }) ||
-				slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return len(r.Via) > 0 && r.Asked == i+1 })) {
+				slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == i+1 })) {
 			m.Expanded = append(m.Expanded, i)
 		}
 	}
@@ -57,9 +57,9 @@ func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
 		return false
 	}
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && !r.Delayed && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
-			r.Delayed, owed = true, true
-			r.Owes |= mail.NotifyDelay
+		if r := &m.Recipients[i]; r.State == tables.Pending && !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
+			r.DelayNotified, owed = true, true
+			r.PendingNotices |= mail.NotifyDelay
 		}
 	}
 	return owed
@@ -85,7 +85,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 		if x.Event == 0 {
 			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
 		} else {
-			m.Recipients[x.Recipient].Owes &^= x.Event
+			m.Recipients[x.Recipient].PendingNotices &^= x.Event
 		}
 	}
 	if r.Notice != nil {
@@ -99,50 +99,50 @@ func isOwed(m *tables.Message, x mail.NoticeEvent) bool {
 	if x.Event == 0 {
 		return slices.Contains(m.Expanded, x.Recipient)
 	}
-	return x.Recipient >= 0 && x.Recipient < len(m.Recipients) && m.Recipients[x.Recipient].Owes&x.Event == x.Event
+	return x.Recipient >= 0 && x.Recipient < len(m.Recipients) && m.Recipients[x.Recipient].PendingNotices&x.Event == x.Event
 }
 
 // dropNotices removes all pending notices of a message.
 func dropNotices(m *tables.Message) {
 	m.Expanded = nil
 	for i := range m.Recipients {
-		m.Recipients[i].Owes = 0
+		m.Recipients[i].PendingNotices = 0
 	}
 }
 
-// The sender's requests for notices (RFC 3461) are stored once, in Envelope.Asked. Each
+// The sender's requests for notices (RFC 3461) are stored once, in Envelope.DSNParams. Each
 // recipient has the number of its entry there, so a group of a thousand members does not need
 // a thousand copies.
 
-// indexAsked returns the entry of Envelope.Asked for each envelope recipient that has one,
+// indexAsked returns the entry of Envelope.DSNParams for each envelope recipient that has one,
 // counted from 1. If the sender named an address twice, the first request counts.
 func indexAsked(m *tables.Message) map[string]int {
-	if len(m.Envelope.Asked) == 0 {
+	if len(m.Envelope.DSNParams) == 0 {
 		return nil
 	}
 	asked := make(map[string]int, len(m.Envelope.Recipients))
 	for i, text := range m.Envelope.Recipients {
-		if _, again := asked[text]; !again && !m.Envelope.Ask(i).IsZero() {
+		if _, again := asked[text]; !again && !m.Envelope.DSNParamsOf(i).IsZero() {
 			asked[text] = i + 1
 		}
 	}
 	return asked
 }
 
-// copyAsked returns the entries of Envelope.Asked that the recipients of a piece refer to,
+// copyAsked returns the entries of Envelope.DSNParams that the recipients of a piece refer to,
 // under the same numbers. The others are empty.
-func copyAsked(m *tables.Message) []mail.Asked {
+func copyAsked(m *tables.Message) []mail.DSNParams {
 	most := 0
 	for i := range m.Recipients {
-		most = max(most, m.Recipients[i].Asked)
+		most = max(most, m.Recipients[i].DSNPosition)
 	}
 	if most == 0 {
 		return nil
 	}
-	asked := make([]mail.Asked, most)
+	asked := make([]mail.DSNParams, most)
 	for i := range m.Recipients {
-		if n := m.Recipients[i].Asked; n > 0 {
-			asked[n-1] = m.Envelope.Ask(n - 1)
+		if n := m.Recipients[i].DSNPosition; n > 0 {
+			asked[n-1] = m.Envelope.DSNParamsOf(n - 1)
 		}
 	}
 	return asked

@@ -49,7 +49,7 @@ var operations = map[string]func(*tables.Tx, *tables.Edit, command.MessageChange
 	"redirect": redirectMessage,
 	"suspend": func(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		if e.Hold == nil {
-			e.Hold = &tables.Hold{By: tables.HoldOperator, At: t.Now(), Text: tables.Short(c.Reason)}
+			e.Hold = &tables.Hold{Cause: tables.HoldOperator, At: t.Now(), Text: tables.Short(c.Reason)}
 		}
 		return true
 	},
@@ -111,7 +111,7 @@ func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 func deleteMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	reply := mail.Replyf(550, "5.7.1", "deleted%s", describeOrder(c))
 	if e.Status == tables.StatusExpanding {
-		e.Rest, e.OnRelease = nil, &tables.OnRelease{Reply: reply}
+		e.PendingGroups, e.OnRelease = nil, &tables.OnRelease{Reply: reply}
 		clearHold(e.Message)
 	}
 	deletePending(t, e.Message, reply)
@@ -124,7 +124,7 @@ func deletePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) {
 		if r := &m.Recipients[i]; r.State == tables.Pending {
 			r.State, r.Done, r.Next = tables.Deleted, t.Now(), 0
 			r.Reply = reply
-			r.Owes = 0
+			r.PendingNotices = 0
 		}
 	}
 }

@@ -26,7 +26,7 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 	}
 	m.Note(tables.Event{Kind: tables.EventPoison, At: t.Now(), Member: by, Text: f.Text})
 	if m.Active() && m.Hold == nil {
-		m.Hold = &tables.Hold{By: tables.HoldPoison, At: t.Now(), Text: tables.Short(f.Text)}
+		m.Hold = &tables.Hold{Cause: tables.HoldPoison, At: t.Now(), Text: tables.Short(f.Text)}
 		return
 	}
 	// Nothing is delivered any more, or not now, so a notice to the sender has caused the faults. If an operator

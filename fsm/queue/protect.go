@@ -16,10 +16,10 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	if !ok {
 		return command.Answer{}
 	}
-	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.Protect, c.Rows)
+	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows)
 	n := 0
 	for _, k := range keys {
-		b.Protect = k
+		b.ProtectCursor = k
 		e := t.Open(tables.LastID(k))
 		if e == nil {
 			continue
@@ -32,30 +32,30 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 		}
 	}
 	if last {
-		b.Protect = nil
+		b.ProtectCursor = nil
 	}
 	t.PutBoundary(b)
-	return command.Answer{Count: n, More: b.Protect != nil}
+	return command.Answer{Count: n, More: b.ProtectCursor != nil}
 }
 
 // repairMessage finds a running primary server and a shadow server for a message, if it has
 // none. If a majority has the content now, it no longer lacks copies.
 func repairMessage(t *tables.Tx, m *tables.Message, b tables.Boundary) {
-	if m.Lacks.Owner {
+	if m.Risks.NoOwner {
 		if owner, _ := t.Member(m.Primary); owner.Up {
-			m.Lacks.Owner = false
+			m.Risks.NoOwner = false
 		} else {
 			replacePrimary(t, m, m.Primary)
 		}
 	}
-	if m.Shadow == 0 && !m.Lacks.Owner {
+	if m.Shadow == 0 && !m.Risks.NoOwner {
 		if s := findShadow(t, m); s != 0 {
 			m.Shadow = s
 			NoteShadow(t, m)
 		}
 	}
-	if m.Lacks.Copies {
-		m.Lacks.Copies = !b.Quorum(func(id mail.MemberID) bool {
+	if m.Risks.FewerCopies {
+		m.Risks.FewerCopies = !b.Quorum(func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)
 			return ok && mb.Has(m)
 		})

@@ -11,7 +11,7 @@ import (
 
 // An operator can redirect pending recipients to another address, or to the database that
 // their mailboxes are in now. The old recipient stays in the message, in the state
-// Redirected, and a replacement is added. Recipient.To names the replacement. So if a delivery
+// Redirected, and a replacement is added. Recipient.RedirectedTo names the replacement. So if a delivery
 // to the old recipient had already begun, its outcome is recorded there, and not for the
 // replacement.
 
@@ -47,7 +47,7 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 // cannot be redirected there.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
-	case r.State != tables.Pending || r.Returned:
+	case r.State != tables.Pending || r.BouncedByOperator:
 		return false
 	case to.Address == "":
 		return r.Database != "" && (r.Unrouted || !tables.SameName(r.Database, to.Database))
@@ -57,7 +57,7 @@ func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 
 // leadsTo reports whether a recipient is pending with that address and destination.
 func leadsTo(r *tables.Recipient, to directory.Resolved) bool {
-	return r.State == tables.Pending && !r.Returned && !r.Unrouted && r.Address == to.Address && tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
+	return r.State == tables.Pending && !r.BouncedByOperator && !r.Unrouted && r.Address == to.Address && tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
 }
 
 // CanRedirectSingly reports whether all members know MessageChange.Recipients.
@@ -86,9 +86,9 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		n, own := addReplacement(t, e.Message, i, target)
 		r, to := &e.Recipients[i], &e.Recipients[n]
 		if !own {
-			r.To = n + 1
+			r.RedirectedTo = n + 1
 		}
-		r.State, r.Done, r.Next, r.Owes = tables.Redirected, t.Now(), 0, 0
+		r.State, r.Done, r.Next, r.PendingNotices = tables.Redirected, t.Now(), 0, 0
 		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), describeOrder(c))
 		if len(from) <= 20 {
 			e.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: r.Address, Text: to.Address + " in " + string(to.Destination())})
@@ -108,7 +108,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	}
 	r := &m.Recipients[i]
 	to := tables.Recipient{Address: r.Address, Original: r.Original, Database: target.Database, NextHop: target.NextHop,
-		Next: t.Now(), Via: r.Via, Asked: r.Asked, Delayed: r.Delayed, Listed: target.Listed && canReroute(t.Tables)}
+		Next: t.Now(), Via: r.Via, DSNPosition: r.DSNPosition, DelayNotified: r.DelayNotified, HasDomainRoute: target.Listed && canReroute(t.Tables)}
 	if to.Original == "" {
 		to.Original = r.Address
 	}
@@ -122,7 +122,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 // findReplaced returns the indexes of the recipients that the n-th one replaces.
 func findReplaced(m *tables.Message, n int) (from []int) {
 	for i := range m.Recipients {
-		if m.Recipients[i].To == n+1 {
+		if m.Recipients[i].RedirectedTo == n+1 {
 			from = append(from, i)
 		}
 	}
@@ -133,14 +133,14 @@ func findReplaced(m *tables.Message, n int) (from []int) {
 // may not be necessary any more: it is deleted if all recipients that it replaces have the
 // message.
 func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
-	for r.To != 0 && m.Recipients[r.To-1].State == tables.Redirected { // the replacement was redirected, too
-		r = &m.Recipients[r.To-1]
+	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected { // the replacement was redirected, too
+		r = &m.Recipients[r.RedirectedTo-1]
 	}
-	if r.To == 0 || m.Recipients[r.To-1].State != tables.Pending || !isUnnecessary(m, r.To-1) {
+	if r.RedirectedTo == 0 || m.Recipients[r.RedirectedTo-1].State != tables.Pending || !isUnnecessary(m, r.RedirectedTo-1) {
 		return
 	}
-	to := &m.Recipients[r.To-1]
-	to.State, to.Done, to.Next, to.Owes = tables.Deleted, t.Now(), 0, 0
+	to := &m.Recipients[r.RedirectedTo-1]
+	to.State, to.Done, to.Next, to.PendingNotices = tables.Deleted, t.Now(), 0, 0
 	to.Reply = mail.Replyf(250, "2.1.5", "delivered before it could be redirected")
 }
 

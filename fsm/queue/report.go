@@ -96,7 +96,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 			continue
 		}
 		switch x := &m.Recipients[o.Recipient]; {
-		case x.Returned:
+		case x.BouncedByOperator:
 		case hasMoved(x, o):
 			return a, mail.Replyf(451, "4.3.0", "the directory has another destination for the recipient now")
 		case isOutdated(t, x.Database, o):
@@ -177,10 +177,10 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
 		// A message that is only found must leave the Safety Net some day, however many requests find it. Otherwise
 		// it would outlive the folder for deleted mail, and come back. After a doubt, we may have stored it ourselves.
-		r.Gone = o.Duplicate && !r.InDoubt && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
+		r.LeftSafetyNet = o.Duplicate && !r.InDoubt && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
 	if !m.Silent() && !o.NotifiesSender && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
-		r.Owes |= mail.NotifySuccess
+		r.PendingNotices |= mail.NotifySuccess
 	}
 	m.Note(ev)
 	finishRecipient(t, r, o)
@@ -202,7 +202,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 	// An operator has bounced the message. Either its DSN could not be written, or this is
 	// the outcome of an earlier attempt.
-	if r.Returned {
+	if r.BouncedByOperator {
 		r.Next = min(max(o.Next, t.Now()), t.Now().Add(refusedPause))
 		return
 	}
@@ -242,7 +242,7 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 // longer necessary.
 func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Attempts++
-	r.Owes &^= mail.NotifyDelay
+	r.PendingNotices &^= mail.NotifyDelay
 	r.Done, r.Next, r.Reply, r.Remote = t.Now(), 0, &o.Reply, o.Remote
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
@@ -271,7 +271,7 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 			return
 		}
 	}
-	m.Status, m.Finished, m.Lacks = tables.StatusFinished, t.Now(), tables.Lacks{}
+	m.Status, m.Finished, m.Risks = tables.StatusFinished, t.Now(), tables.Risks{}
 	clearHold(m)
 }
 

@@ -70,10 +70,10 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 // it now. moved is false if the recipient keeps its destination.
 func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
-	if m.Status != tables.StatusQueued || m.Request != 0 || to.State != tables.Pending || to.Returned || to.Database == "" && to.NextHop == "" {
+	if m.Status != tables.StatusQueued || m.Request != 0 || to.State != tables.Pending || to.BouncedByOperator || to.Database == "" && to.NextHop == "" {
 		return to, false
 	}
-	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.Listed)
+	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.HasDomainRoute)
 	renamed := ok && now.Kind == directory.ToMailbox && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
 	switch {
 	case !ok && to.Unrouted:
@@ -93,7 +93,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		}
 		to.Address = now.Address
 	}
-	to.Database, to.NextHop, to.Listed = now.Database, now.NextHop, now.Listed
+	to.Database, to.NextHop, to.HasDomainRoute = now.Database, now.NextHop, now.Listed
 	return to, true
 }
 
@@ -127,5 +127,5 @@ func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 // hasMoved reports whether a pending recipient has got another destination since the attempt
 // with this outcome began.
 func hasMoved(r *tables.Recipient, o mail.Outcome) bool {
-	return o.Queue != "" && r.State == tables.Pending && !r.Returned && o.Queue != r.Destination()
+	return o.Queue != "" && r.State == tables.Pending && !r.BouncedByOperator && o.Queue != r.Destination()
 }

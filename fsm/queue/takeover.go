@@ -34,7 +34,7 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	if !m.Up {
 		return command.Answer{}
 	}
-	m.Up, m.Since, m.Phase, m.Cursor = false, t.Now(), tables.PhasePrimaries, nil
+	m.Up, m.Since, m.Phase, m.TakeoverCursor = false, t.Now(), tables.PhasePrimaries, nil
 	t.PutMember(m)
 	return command.Answer{Count: 1}
 }
@@ -87,12 +87,12 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		table = tables.TabShadow
 	}
 	counts := m.Phase == tables.PhasePrimaries && t.Settings().Boundary.Uses(tables.FormatEvents)
-	if counts && m.Cursor == nil {
+	if counts && m.TakeoverCursor == nil {
 		m.TakenOver = 0
 	}
-	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.Cursor, rows)
+	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
 	for _, k := range keys {
-		m.Cursor = k
+		m.TakeoverCursor = k
 		e := t.Open(tables.LastID(k))
 		if e == nil {
 			continue
@@ -108,7 +108,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		t.Save(e)
 	}
 	if last {
-		m.Cursor = nil
+		m.TakeoverCursor = nil
 		switch {
 		case m.Phase == tables.PhasePrimaries:
 			m.Phase = tables.PhaseShadows
@@ -126,10 +126,10 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 	next := findPrimary(t, m, from)
 	if next == 0 {
-		m.Lacks.Owner = true
+		m.Risks.NoOwner = true
 		return
 	}
-	m.Lacks.Owner = false
+	m.Risks.NoOwner = false
 	m.Primary = next
 	m.Note(tables.Event{Kind: tables.EventTakeover, At: t.Now(), Member: next, Text: "from " + from.String()})
 	if m.Shadow == next || m.Shadow == 0 {
@@ -177,7 +177,7 @@ func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) mail.Membe
 // and no present or announced configuration of Raft. It does nothing for other members.
 func DeleteRetired(t *tables.Tx, m tables.Member) {
 	b, _ := t.Boundary()
-	for _, list := range [][]mail.MemberID{b.Voters, b.Learners, b.Next} {
+	for _, list := range [][]mail.MemberID{b.Voters, b.Learners, b.NextVoters} {
 		if slices.Contains(list, m.ID) {
 			return
 		}

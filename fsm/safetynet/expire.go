@@ -62,7 +62,7 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 // expireMessage removes the expired deliveries of a message from the Safety Net, and
 // the message itself if nothing holds it any more.
 func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) {
-	if e.KeptFor = findPinning(t, e.Message, pinning); e.KeptFor != 0 {
+	if e.KeptForRequest = findPinning(t, e.Message, pinning); e.KeptForRequest != 0 {
 		t.Save(e)
 		return
 	}
@@ -72,19 +72,19 @@ func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) 
 		// If only the Shadow Safety Net still has the message, its deliveries stay until
 		// the message is removed.
 		if r := &e.Recipients[i]; r.Held() && r.Done < cut && e.Status != tables.StatusShadowOnly {
-			r.Gone = true
+			r.LeftSafetyNet = true
 		}
 	}
 	switch {
-	case e.Active() || max(e.Finished, e.PrimaryEnd) >= cut:
+	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
 		// The message expires in the Primary Safety Net. The shadow server has not
 		// acknowledged the discard, so it keeps the message for
 		// message-expiration-timeout longer.
 		e.Note(tables.Event{Kind: tables.EventExpire, At: t.Now(), Member: e.Primary})
-		e.Status, e.PrimaryEnd = tables.StatusShadowOnly, e.Finished.Add(p.MessageExpirationTimeout)
+		e.Status, e.ShadowHoldStart = tables.StatusShadowOnly, e.Finished.Add(p.MessageExpirationTimeout)
 		for i := range e.Recipients {
-			e.Recipients[i].Gone = false // they can still be resubmitted from the Shadow Safety Net
+			e.Recipients[i].LeftSafetyNet = false // they can still be resubmitted from the Shadow Safety Net
 		}
 	default:
 		t.Drop(e)

@@ -17,7 +17,7 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 		now = h.From
 	}
 	if r, ok := t.HeldAfterRestore(now); ok {
-		now = min(now, r.Cut)
+		now = min(now, r.BackupTime)
 	}
 	return max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
 }
@@ -26,13 +26,13 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 // It returns false if mail expires as usual.
 func WhyHeld(t tables.Tables, now mail.Time) (h Held, ok bool) {
 	s := t.Settings()
-	h.From, h.Since = s.Boundary.SilentFrom, s.Boundary.HoldSince
+	h.From, h.Since = s.Boundary.QuorumLost, s.Boundary.QuorumReturned
 	h.Until = h.Since.Add(s.Params.SafetyNetHoldTime)
 	if h.Since == 0 || now >= h.Until {
 		return Held{}, false
 	}
 	for d := range t.Databases() {
-		if d.Active != "" && d.Since < h.Since && t.HealthOf(d, d.Active).Seen < h.Since {
+		if d.Active != "" && d.Since < h.Since && t.HealthOf(d, d.Active).LastHealthy < h.Since {
 			h.Databases = append(h.Databases, d.Name)
 		}
 	}
@@ -53,14 +53,14 @@ type Held struct {
 // isHolding reports whether nothing expires now; see WhyHeld. When that is over, it
 // removes the record of the outage.
 func isHolding(t *tables.Tx) bool {
-	if t.Settings().Boundary.HoldSince == 0 {
+	if t.Settings().Boundary.QuorumReturned == 0 {
 		return false
 	}
 	if _, ok := WhyHeld(t.Tables, t.Now()); ok {
 		return true
 	}
 	b, _ := t.Boundary()
-	b.HoldSince, b.SilentFrom = 0, 0
+	b.QuorumReturned, b.QuorumLost = 0, 0
 	t.PutBoundary(b)
 	return false
 }

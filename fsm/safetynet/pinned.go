@@ -68,7 +68,7 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 	}
 	for _, id := range ids {
 		if e := t.Open(id); e != nil {
-			e.KeptFor = 0
+			e.KeptForRequest = 0
 			t.Save(e)
 		}
 	}

@@ -152,7 +152,7 @@ func countPlanned(r *tables.Request, c choice, n int) {
 // shadowRequestFor returns the shadow request that counts a choice. It is added if
 // needed.
 func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
-	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.Behalf == c.source.onBehalf })
+	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.OnBehalfOf == c.source.onBehalf })
 	if i < 0 {
 		i = len(p.Shadows)
 		p.Shadows = append(p.Shadows, shadowRequest(r, lostPart{c.source.onBehalf, r.Start, r.End}))

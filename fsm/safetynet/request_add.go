@@ -11,7 +11,7 @@ import (
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
 func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
-	if r, ok := requestByKey(t.Tables, c.Key); ok {
+	if r, ok := requestByKey(t.Tables, c.IdempotencyKey); ok {
 		return command.Answer{Count: 1, Text: r.Name()}
 	}
 	r, refusal := parseRequest(t.Tables, c, t.Now())
@@ -54,9 +54,9 @@ func requestByKey(t tables.Tables, key string) (r tables.Request, ok bool) {
 	if key == "" {
 		return tables.Request{}, false
 	}
-	last := t.Settings().Boundary.Requests
+	last := t.Settings().Boundary.LastRequest
 	for n := range min(last, latest) {
-		if r, ok := t.Request(last - n); ok && r.Key == key {
+		if r, ok := t.Request(last - n); ok && r.IdempotencyKey == key {
 			return r, true
 		}
 	}
@@ -73,23 +73,23 @@ func countOpen(t tables.Tables) (n int) {
 // parseRequest checks a command and returns the request that it asks for.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, refusal *mail.Reply) {
 	r = tables.Request{
-		Database:    c.Database,
-		MessageID:   c.MessageID,
-		Start:       c.Start,
-		End:         now + 1, // includes deliveries of the current millisecond
-		Correlation: c.Correlation,
-		Rate:        c.Rate,
-		Again:       c.Again,
-		Reason:      c.Reason,
-		By:          c.By,
-		Key:         c.Key,
+		Database:       c.Database,
+		MessageID:      c.MessageID,
+		Start:          c.Start,
+		End:            now + 1, // includes deliveries of the current millisecond
+		Correlation:    c.Correlation,
+		Rate:           c.Rate,
+		Again:          c.Again,
+		Reason:         c.Reason,
+		By:             c.By,
+		IdempotencyKey: c.IdempotencyKey,
 	}
 	if c.End != 0 {
 		r.End = min(c.End, r.End)
 	}
 	texts := []string{
 		c.Database, c.Recipient, c.Sender, c.MessageID, c.ResubmitTo,
-		c.Unresponsive, c.Correlation, c.Reason, c.By, c.Key,
+		c.Unresponsive, c.Correlation, c.Reason, c.By, c.IdempotencyKey,
 	}
 	for _, s := range texts {
 		if len(s) > requestTextMax {
@@ -197,7 +197,7 @@ func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *table
 func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	return tables.Request{
 		Parent:      r.ID,
-		Behalf:      part.member,
+		OnBehalfOf:  part.member,
 		Database:    r.Database,
 		Recipient:   r.Recipient,
 		Sender:      r.Sender,
@@ -228,7 +228,7 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	held := HeldSince(t, now)
 	for f := range t.Formers() {
 		start, end := max(r.Start, f.Joined), min(r.End, f.At)
-		if f.Lost && start < end && end > held {
+		if f.SafetyNetLost && start < end && end > held {
 			parts = append(parts, lostPart{f.ID, start, end})
 		}
 	}

@@ -28,12 +28,12 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	switch {
 	case c.Op == "cancel":
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
-	case c.Op == "suspend" && (r.State != tables.RequestSuspended || r.Auto && !c.Auto):
+	case c.Op == "suspend" && (r.State != tables.RequestSuspended || r.ByBackPressure && !c.ByBackPressure):
 		// An operator's order replaces that of back pressure, not the reverse.
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
-		r.Auto = c.Auto
-	case c.Op == "resume" && r.State == tables.RequestSuspended && (r.Auto || !c.Auto):
-		r.Auto = false
+		r.ByBackPressure = c.ByBackPressure
+	case c.Op == "resume" && r.State == tables.RequestSuspended && (r.ByBackPressure || !c.ByBackPressure):
+		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
 	default:
 		return command.Answer{}
@@ -45,7 +45,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 func setState(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reason, by string) {
 	r.State, r.StateReason, r.StateBy = s, reason, by
 	if !r.Open() {
-		r.Ended, r.Auto, r.RetryCursor, r.Waiting = t.Now(), false, nil, nil
+		r.Ended, r.ByBackPressure, r.RetryCursor, r.Waiting = t.Now(), false, nil, nil
 	}
 	for _, id := range r.Children {
 		if c := t.EditRequest(id); c != nil && c.Open() {
@@ -71,7 +71,7 @@ func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 		return
 	}
 	if gap := firstGap(t, r.Request); hasUnsent(r.Request, gap) {
-		d.Lacks = firstUnsent(t.Tables, r.Request, gap)
+		d.MissingFrom = firstUnsent(t.Tables, r.Request, gap)
 		t.PutDatabase(d)
 	}
 }

@@ -19,7 +19,7 @@ import (
 // in the same entry. A request that has sent everything continues until its mail is
 // delivered, because queued mail follows the active copy by itself.
 func TakeOverRequests(t *tables.Tx, next *tables.Request) {
-	number := t.Settings().Boundary.Requests + 1
+	number := t.Settings().Boundary.LastRequest + 1
 	for _, r := range unsentRequests(t, next.Database) {
 		extend(t.Tables, next, r.Request, firstUnsent(t.Tables, r.Request, firstGap(t, r.Request)), t.Now())
 		endRequest(t, r, tables.RequestCancelled, fmt.Sprintf("taken over by request %d", number), "")

@@ -61,7 +61,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 	} else {
 		continueScan(t, r, d, rows)
 	}
-	return command.Answer{Count: t.Made, More: CanAdvance(t.Tables, r.Request, t.Now())}
+	return command.Answer{Count: t.MessagesCreated, More: CanAdvance(t.Tables, r.Request, t.Now())}
 }
 
 // Limits of a single Advance, however many rows it asks for. They are checked
@@ -145,7 +145,7 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	// A running member has until the deadline to fetch content that it lacks. After
 	// that, deliveries whose content is still missing become a gap.
 	s := t.Settings()
-	if m := s.Member(w.Member); w.Content && m != nil && m.Up {
+	if m := s.Member(w.Member); w.ContentMissing && m != nil && m.Up {
 		d.awaitFetch = t.Now() < fetchDeadline(s, w, m)
 	}
 	for _, f := range found {
@@ -156,7 +156,7 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 // continueScan resubmits the next deliveries that the scan finds, up to rows of
 // them.
 func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
-	for rows > 0 && !r.Scanned && t.Made < messagesMax && d.resolved < resolvedMax {
+	for rows > 0 && !r.Scanned && t.MessagesCreated < messagesMax && d.resolved < resolvedMax {
 		n := min(rows, messagesMax)
 		if d.resolveAgain {
 			n = 1 // a single message may lead to as many recipients as one entry can take
@@ -198,7 +198,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
 	for _, id := range r.Children {
 		s := t.EditRequest(id)
-		if s == nil || s.Behalf != c.source.onBehalf {
+		if s == nil || s.OnBehalfOf != c.source.onBehalf {
 			continue
 		}
 		// A lost Safety Net may have held more than the interval that was known
@@ -237,7 +237,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
-	e.Lacks.Copies = !s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
+	e.Risks.FewerCopies = !s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
 	// The event needs no text: the row has the request and the original message.
 	e.Note(tables.Event{Kind: tables.EventResubmit, At: t.Now(), Member: e.Primary})

@@ -32,10 +32,10 @@ func count(r *tables.Request, c choice) {
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
 	n.Matched += c.already + c.moved + c.gone
-	n.Already += c.already
+	n.AlreadySent += c.already
 	n.Underway += c.underway
 	n.Moved += c.moved
-	n.Gone += c.gone
+	n.Removed += c.gone
 	n.Outside += c.outside
 }
 

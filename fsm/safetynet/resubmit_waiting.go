@@ -26,7 +26,7 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tab
 	switch {
 	case m == nil || m.Retired != 0:
 		return true // it will not come back
-	case !w.Content:
+	case !w.ContentMissing:
 		return m.Up || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
 	case m.Up && now >= fetchDeadline(s, w, m):
 		return true
@@ -66,11 +66,11 @@ func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 // counts them.
 func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait {
 	i := slices.IndexFunc(r.Waiting, func(w tables.RequestWait) bool {
-		return w.Member == c.source.waitFor && w.Content == c.source.needsContent
+		return w.Member == c.source.waitFor && w.ContentMissing == c.source.needsContent
 	})
 	if i < 0 {
 		i = len(r.Waiting)
-		r.Waiting = append(r.Waiting, tables.RequestWait{Member: c.source.waitFor, Since: now, Content: c.source.needsContent})
+		r.Waiting = append(r.Waiting, tables.RequestWait{Member: c.source.waitFor, Since: now, ContentMissing: c.source.needsContent})
 	}
 	r.Waiting[i].Count += len(c.selected)
 	return r.Waiting[i]

@@ -8,35 +8,35 @@ import (
 
 // Boundary is the row about the boundary as a whole.
 type Boundary struct {
-	Boundary   string          `cbor:"1,keyasint"` // random identity
-	Name       string          `cbor:"2,keyasint"`
-	Generation uint64          `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
-	CA         []byte          `cbor:"4,keyasint"`
-	CAKey      []byte          `cbor:"5,keyasint"` // private key, encrypted
-	Created    mail.Time       `cbor:"6,keyasint"`
-	Opened     bool            `cbor:"7,keyasint,omitempty"` // mail is accepted, because there were min-voters once
-	Term       uint64          `cbor:"8,keyasint,omitempty"`
-	Leader     mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
-	Voters     []mail.MemberID `cbor:"10,keyasint,omitempty"`
-	Learners   []mail.MemberID `cbor:"11,keyasint,omitempty"`
-	Config     []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
-	ConfigAt   uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
-	Groups     uint64          `cbor:"14,keyasint,omitempty"` // last version number of a group
-	Protect    []byte          `cbor:"15,keyasint,omitempty"` // last index key that Protect has processed
-	SpanWas    mail.Duration   `cbor:"16,keyasint,omitempty"` // shadow-resubmit-time-span before its last change
-	SpanAt     mail.Time       `cbor:"17,keyasint,omitempty"` // time of that change
-	Next       []mail.MemberID `cbor:"18,keyasint,omitempty"` // announced voters; see command.VotersChange
-	NextAt     uint64          `cbor:"19,keyasint,omitempty"` // log index of the announcement; zero: the voters do not change
-	NextPrev   uint64          `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
-	Requests   uint64          `cbor:"21,keyasint,omitempty"` // number of the last resubmit request
-	HoldSince  mail.Time       `cbor:"22,keyasint,omitempty"` // when the quorum returned after an outage; nothing in the Safety Net expires until databases are healthy again
-	SilentFrom mail.Time       `cbor:"23,keyasint,omitempty"` // when that outage began
-	HeldFrom   mail.Time       `cbor:"24,keyasint,omitempty"` // mail delivered before may have expired, because the hold time was shorter then
-	Recovery   *Recovery       `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
-	Rotation   *CARotation     `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
-	Restored   *Restored       `cbor:"27,keyasint,omitempty"` // backup from which the boundary was restored; nil: none
-	Rollback   *Rollback       `cbor:"29,keyasint,omitempty"` // last time that mail may have been lost because all disks were older; nil: none
-	Format     uint64          `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
+	Boundary         string          `cbor:"1,keyasint"` // random identity
+	Name             string          `cbor:"2,keyasint"`
+	Generation       uint64          `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
+	CA               []byte          `cbor:"4,keyasint"`
+	CAKey            []byte          `cbor:"5,keyasint"` // private key, encrypted
+	Created          mail.Time       `cbor:"6,keyasint"`
+	Opened           bool            `cbor:"7,keyasint,omitempty"` // mail is accepted, because there were min-voters once
+	Term             uint64          `cbor:"8,keyasint,omitempty"`
+	Leader           mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
+	Voters           []mail.MemberID `cbor:"10,keyasint,omitempty"`
+	Learners         []mail.MemberID `cbor:"11,keyasint,omitempty"`
+	Config           []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
+	ConfigIndex      uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
+	LastGroupVersion uint64          `cbor:"14,keyasint,omitempty"` // last version number of a group
+	ProtectCursor    []byte          `cbor:"15,keyasint,omitempty"` // last index key that Protect has processed
+	PreviousSpan     mail.Duration   `cbor:"16,keyasint,omitempty"` // shadow-resubmit-time-span before its last change
+	SpanChanged      mail.Time       `cbor:"17,keyasint,omitempty"` // time of that change
+	NextVoters       []mail.MemberID `cbor:"18,keyasint,omitempty"` // announced voters; see command.VotersChange
+	NextVotersIndex  uint64          `cbor:"19,keyasint,omitempty"` // log index of the announcement; zero: the voters do not change
+	NextVotersBase   uint64          `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
+	LastRequest      uint64          `cbor:"21,keyasint,omitempty"` // number of the last resubmit request
+	QuorumReturned   mail.Time       `cbor:"22,keyasint,omitempty"` // when the quorum returned after an outage; nothing in the Safety Net expires until databases are healthy again
+	QuorumLost       mail.Time       `cbor:"23,keyasint,omitempty"` // when that outage began
+	HeldFrom         mail.Time       `cbor:"24,keyasint,omitempty"` // mail delivered before may have expired, because the hold time was shorter then
+	Recovery         *Recovery       `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
+	Rotation         *CARotation     `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
+	Restored         *Restored       `cbor:"27,keyasint,omitempty"` // backup from which the boundary was restored; nil: none
+	Rollback         *Rollback       `cbor:"29,keyasint,omitempty"` // last time that mail may have been lost because all disks were older; nil: none
+	Format           uint64          `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
 }
 
 // Boundary returns the row about the boundary. ok is false before the boundary was
@@ -52,7 +52,7 @@ func (t *Tx) PutBoundary(b Boundary) { t.Put(BoundaryKey, b) }
 // Quorum reports whether a majority of the voters satisfies has. While the set of
 // voters changes, this must be true for the old and the new set.
 func (b *Boundary) Quorum(has func(mail.MemberID) bool) bool {
-	return majority(b.Voters, has) && (b.NextAt == 0 || majority(b.Next, has))
+	return majority(b.Voters, has) && (b.NextVotersIndex == 0 || majority(b.NextVoters, has))
 }
 
 func majority(voters []mail.MemberID, has func(mail.MemberID) bool) bool {
@@ -91,8 +91,8 @@ const SpanMemory = 30 * time.Second
 func (t Tables) LongestSpan() time.Duration {
 	span := t.Params().ShadowResubmitTimeSpan
 	b, _ := t.Boundary()
-	if t.Applied().Time < b.SpanAt.Add(SpanMemory) {
-		span = max(span, b.SpanWas.Std())
+	if t.Applied().Time < b.SpanChanged.Add(SpanMemory) {
+		span = max(span, b.PreviousSpan.Std())
 	}
 	return span
 }
@@ -100,14 +100,14 @@ func (t Tables) LongestSpan() time.Duration {
 // Recovery describes how the present generation of the boundary began, after a
 // majority of the voters was lost.
 type Recovery struct {
-	Generation uint64        `cbor:"1,keyasint" json:"generation"`
-	At         mail.Time     `cbor:"2,keyasint" json:"at"`
-	Index      uint64        `cbor:"3,keyasint" json:"index"`
-	Certain    uint64        `cbor:"4,keyasint" json:"certain_index"` // entries after this one may have been only in the log of the survivor
-	Survivor   mail.MemberID `cbor:"5,keyasint" json:"survivor"`
-	By         string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
-	Reason     string        `cbor:"7,keyasint,omitempty" json:"reason,omitempty"`
-	Config     []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration before the recovery
+	Generation   uint64        `cbor:"1,keyasint" json:"generation"`
+	At           mail.Time     `cbor:"2,keyasint" json:"at"`
+	Index        uint64        `cbor:"3,keyasint" json:"index"`
+	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"` // entries after this one may have been only in the log of the survivor
+	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"`
+	By           string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
+	Reason       string        `cbor:"7,keyasint,omitempty" json:"reason,omitempty"`
+	Config       []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration before the recovery
 }
 
 // Rollback describes the time whose mail may be missing, because a majority of the members was set
@@ -122,12 +122,12 @@ type Rollback struct {
 
 // Restored describes the backup from which a boundary was restored.
 type Restored struct {
-	Was     string    `cbor:"1,keyasint" json:"was"`                        // identity of the boundary in the backup
-	Index   uint64    `cbor:"2,keyasint" json:"index"`                      // last log index in the backup
-	Cut     mail.Time `cbor:"3,keyasint" json:"cut"`                        // time of the backup; later events are unknown
-	Resumed mail.Time `cbor:"4,keyasint,omitempty" json:"resumed,omitzero"` // when an operator resumed delivery; zero: not yet
-	By      string    `cbor:"5,keyasint,omitempty" json:"by,omitempty"`
-	Reason  string    `cbor:"6,keyasint,omitempty" json:"reason,omitempty"`
+	PreviousID string    `cbor:"1,keyasint" json:"previous_id"`                // identity of the boundary in the backup
+	Index      uint64    `cbor:"2,keyasint" json:"index"`                      // last log index in the backup
+	BackupTime mail.Time `cbor:"3,keyasint" json:"backup_time"`                // time of the backup; later events are unknown
+	Resumed    mail.Time `cbor:"4,keyasint,omitempty" json:"resumed,omitzero"` // when an operator resumed delivery; zero: not yet
+	By         string    `cbor:"5,keyasint,omitempty" json:"by,omitempty"`
+	Reason     string    `cbor:"6,keyasint,omitempty" json:"reason,omitempty"`
 }
 
 // Suspended reports whether the boundary was restored from a backup, and no operator

@@ -62,13 +62,13 @@ const FormatEvents = 4
 
 // BoundaryEvents are the events that one log entry has caused.
 type BoundaryEvents struct {
-	Index  uint64          `cbor:"-"` // of the log entry; it is in the key
-	At     mail.Time       `cbor:"1,keyasint"`
-	By     string          `cbor:"2,keyasint,omitempty"` // administrator who has proposed the entry; empty: an event can have its own
-	Reason string          `cbor:"3,keyasint,omitempty"`
-	Events []BoundaryEvent `cbor:"4,keyasint,omitempty"`
-	More   int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
-	Order  uint64          `cbor:"6,keyasint,omitempty"` // number of the administrator's order; zero: the entry has none
+	Index   uint64          `cbor:"-"` // of the log entry; it is in the key
+	At      mail.Time       `cbor:"1,keyasint"`
+	By      string          `cbor:"2,keyasint,omitempty"` // administrator who has proposed the entry; empty: an event can have its own
+	Reason  string          `cbor:"3,keyasint,omitempty"`
+	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
+	Omitted int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
+	Order   uint64          `cbor:"6,keyasint,omitempty"` // number of the administrator's order; zero: the entry has none
 }
 
 // isFrequent reports whether the events are deleted when there are too many.

@@ -6,14 +6,14 @@ import (
 
 // CARotation is an exchange of the boundary's CA that is not finished.
 type CARotation struct {
-	Pin    string    `cbor:"1,keyasint" json:"pin"`            // pin of the new CA
-	WasPin string    `cbor:"2,keyasint" json:"was_pin"`        // pin of the old CA
-	CA     []byte    `cbor:"3,keyasint" json:"-"`              // certificate of the CA that does not sign: first the new one, then the old one
-	CAKey  []byte    `cbor:"4,keyasint,omitempty" json:"-"`    // private key of the new CA, encrypted; empty once it signs
-	Used   bool      `cbor:"5,keyasint,omitempty" json:"used"` // the new CA signs
-	Since  mail.Time `cbor:"6,keyasint" json:"since"`          // when this step began
-	By     string    `cbor:"7,keyasint,omitempty" json:"by"`   // operator that began the exchange
-	Reason string    `cbor:"8,keyasint,omitempty" json:"reason"`
+	Pin         string    `cbor:"1,keyasint" json:"pin"`                    // pin of the new CA
+	PreviousPin string    `cbor:"2,keyasint" json:"previous_pin"`           // pin of the old CA
+	CA          []byte    `cbor:"3,keyasint" json:"-"`                      // certificate of the CA that does not sign: first the new one, then the old one
+	CAKey       []byte    `cbor:"4,keyasint,omitempty" json:"-"`            // private key of the new CA, encrypted; empty once it signs
+	NewCASigns  bool      `cbor:"5,keyasint,omitempty" json:"new_ca_signs"` // the new CA signs
+	Since       mail.Time `cbor:"6,keyasint" json:"since"`                  // when this step began
+	By          string    `cbor:"7,keyasint,omitempty" json:"by"`           // operator that began the exchange
+	Reason      string    `cbor:"8,keyasint,omitempty" json:"reason"`
 }
 
 // The steps of an exchange of the CA; see command.CAChange.
@@ -25,7 +25,7 @@ const (
 
 // Next returns the next step of the exchange: CAUse, then CAFinish.
 func (r *CARotation) Next() string {
-	if r.Used {
+	if r.NewCASigns {
 		return CAFinish
 	}
 	return CAUse
@@ -39,7 +39,7 @@ func (t Tables) BehindCA(op, pin string) (name string, ok bool) {
 			return m.Name, true
 		}
 	}
-	for f := range t.Frontends() {
+	for f := range t.Peers() {
 		if f.BehindCA(op, pin) {
 			return "front end " + f.Name, true
 		}
@@ -50,12 +50,12 @@ func (t Tables) BehindCA(op, pin string) (name string, ok bool) {
 // BehindCA reports whether the member is not ready for a step. It must trust the new
 // CA before that is used, and must have a certificate from it before the old CA is
 // dropped.
-func (m *Member) BehindCA(op, pin string) bool { return behindCA(op, pin, m.Believes, m.Signer) }
+func (m *Member) BehindCA(op, pin string) bool { return behindCA(op, pin, m.TrustedCA, m.SigningCA) }
 
 // BehindCA is like Member.BehindCA for a front end. API clients never delay a step:
 // their users must enroll them again.
-func (f *Frontend) BehindCA(op, pin string) bool {
-	return f.Role == "" && behindCA(op, pin, f.Believes, f.Signer)
+func (f *Peer) BehindCA(op, pin string) bool {
+	return f.Role == "" && behindCA(op, pin, f.TrustedCA, f.SigningCA)
 }
 
 func behindCA(op, pin, believes, signer string) bool {

@@ -9,15 +9,15 @@ import (
 // CopyRecord is the health of a database copy. A copy has none before it was probed
 // at its present address.
 type CopyRecord struct {
-	Copy    string    `cbor:"1,keyasint" json:"copy"`
-	Addr    string    `cbor:"2,keyasint" json:"address"`
-	Healthy bool      `cbor:"3,keyasint,omitempty" json:"healthy"`
-	Since   mail.Time `cbor:"4,keyasint" json:"since"`                   // last change of Healthy
-	Seen    mail.Time `cbor:"5,keyasint,omitempty" json:"seen,omitzero"` // last time it was found healthy; zero: never
-	Text    string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`
-	// Through is set for a live copy: at Seen it had all mail delivered before this
+	Copy        string    `cbor:"1,keyasint" json:"copy"`
+	Addr        string    `cbor:"2,keyasint" json:"address"`
+	Healthy     bool      `cbor:"3,keyasint,omitempty" json:"healthy"`
+	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // last change of Healthy
+	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // last time it was found healthy; zero: never
+	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`
+	// DataThrough is set for a live copy: at Seen it had all mail delivered before this
 	// time. The active copy must have been healthy, too.
-	Through mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
+	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
 
 	StoresNothing bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"` // it answers, but does not store a test message
 	// NeedsTest is set from StoresNothing until the copy is healthy again, even if it stops answering in between.

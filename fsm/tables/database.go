@@ -10,15 +10,15 @@ import (
 
 // Database is a mailbox database.
 type Database struct {
-	Name       string    `cbor:"1,keyasint"`
-	Active     string    `cbor:"2,keyasint,omitempty"` // name of the active copy
-	Activation uint64    `cbor:"3,keyasint"`           // number of the present activation, from 1
-	Copies     []Copy    `cbor:"4,keyasint"`
-	Since      mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
-	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
-	Request    uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
-	Lacks      mail.Time `cbor:"8,keyasint,omitempty"` // set if Request has ended without sending everything: the first missing delivery
-	Verify     bool      `cbor:"9,keyasint,omitempty"` // its domains are verified; see directory.Domain
+	Name        string    `cbor:"1,keyasint"`
+	Active      string    `cbor:"2,keyasint,omitempty"` // name of the active copy
+	Activation  uint64    `cbor:"3,keyasint"`           // number of the present activation, from 1
+	Copies      []Copy    `cbor:"4,keyasint"`
+	Since       mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
+	Suspended   *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
+	Request     uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
+	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"` // set if Request has ended without sending everything: the first missing delivery
+	Verify      bool      `cbor:"9,keyasint,omitempty"` // its domains are verified; see directory.Domain
 
 	// TestMailbox gets a test message if a copy seems to store no mail. Without it, such a copy is not replaced automatically.
 	TestMailbox string `cbor:"11,keyasint,omitempty"`
@@ -91,7 +91,7 @@ func (t Tables) Databases() iter.Seq[Database] { return Rows[Database](t, Tab(ta
 // PutDatabase writes a database. If it begins or ceases to be verified, its domains change as well.
 func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
-		t.Known, t.DirectoryChanged = nil, true
+		t.CachedSettings, t.DirectoryChanged = nil, true
 	}
 	t.Put(Tab(tabDatabase).Text(strings.ToLower(d.Name)), d)
 }

@@ -16,10 +16,10 @@ func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 		}
 		return d, ok
 	}
-	if t.Known == nil {
+	if t.CachedSettings == nil {
 		return read()
 	}
-	return lookUp(&t.Known.Names, &t.Known.Names.Domains, name, read)
+	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Domains, name, read)
 }
 
 // StoredDomain returns a domain with its own settings, without those of its database.
@@ -34,20 +34,20 @@ func (t Tables) Mailbox(k string) (m directory.Mailbox, ok bool) {
 		ok = t.Load(Tab(tabDirectory).Byte('m').Text(k), &m)
 		return m, ok
 	}
-	if t.Known == nil {
+	if t.CachedSettings == nil {
 		return read()
 	}
-	return lookUp(&t.Known.Names, &t.Known.Names.Mailboxes, k, read)
+	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Mailboxes, k, read)
 }
 
 // Group implements directory.Lookup; version 0 is the current one.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
-	if version == 0 && t.Known != nil && t.Known.Names.isKnownNoGroup(k) {
+	if version == 0 && t.CachedSettings != nil && t.CachedSettings.Names.isKnownNoGroup(k) {
 		return g, false
 	}
 	if version == 0 && !t.Load(Tab(tabDirectory).Byte('G').Text(k), &version) {
-		if t.Known != nil {
-			t.Known.Names.rememberNoGroup(k)
+		if t.CachedSettings != nil {
+			t.CachedSettings.Names.rememberNoGroup(k)
 		}
 		return g, false
 	}
@@ -84,9 +84,9 @@ func (t *Tx) RefGroup(address string, version uint64, by int) bool {
 func (t *Tx) PutGroup(g directory.Group) {
 	t.DeleteGroup(g.Key())
 	b, _ := t.Boundary()
-	b.Groups++
+	b.LastGroupVersion++
 	t.PutBoundary(b)
-	g.Version = b.Groups
+	g.Version = b.LastGroupVersion
 	t.Put(Tab(tabDirectory).Byte('g').Str(g.Key()).U64(g.Version), GroupRow{Group: g, Refs: 1})
 	t.Put(Tab(tabDirectory).Byte('G').Text(g.Key()), g.Version)
 }

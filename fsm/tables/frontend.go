@@ -7,23 +7,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Frontend is a front end, or a client of the API, that may connect. Its certificate
+// Peer is a front end, or a client of the API, that may connect. Its certificate
 // must have one of the serial numbers in this row, so removing the row shuts it out
 // at once. Members need no such row, because former members are recorded instead.
-type Frontend struct {
-	Name    string    `cbor:"1,keyasint" json:"name"`
-	Site    string    `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
-	Serial  string    `cbor:"3,keyasint" json:"serial"`                  // serial number of its newest certificate
-	Was     string    `cbor:"4,keyasint,omitempty" json:"was,omitempty"` // serial number of the one before; still valid, because the answer with the new one may have been lost
-	Joined  mail.Time `cbor:"5,keyasint" json:"joined"`
-	Renewed mail.Time `cbor:"6,keyasint,omitempty" json:"renewed,omitzero"`
-	Token   [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token that it joined with
+type Peer struct {
+	Name           string    `cbor:"1,keyasint" json:"name"`
+	Site           string    `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
+	Serial         string    `cbor:"3,keyasint" json:"serial"`                              // serial number of its newest certificate
+	PreviousSerial string    `cbor:"4,keyasint,omitempty" json:"previous_serial,omitempty"` // serial number of the one before; still valid, because the answer with the new one may have been lost
+	Joined         mail.Time `cbor:"5,keyasint" json:"joined"`
+	Renewed        mail.Time `cbor:"6,keyasint,omitempty" json:"renewed,omitzero"`
+	Token          [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token that it joined with
 	// Role is one of ClientRoles for an API client, and empty for a front end.
 	Role string `cbor:"8,keyasint,omitempty" json:"role,omitempty"`
-	// Signer is the pin of the CA that signed its certificate, and Believes that of the
+	// SigningCA is the pin of the CA that signed its certificate, and TrustedCA that of the
 	// newest CA that it trusts. For an API client both are from when it joined.
-	Signer   string `cbor:"9,keyasint,omitempty" json:"signer,omitempty"`
-	Believes string `cbor:"10,keyasint,omitempty" json:"believes,omitempty"`
+	SigningCA string `cbor:"9,keyasint,omitempty" json:"signing_ca,omitempty"`
+	TrustedCA string `cbor:"10,keyasint,omitempty" json:"trusted_ca,omitempty"`
 }
 
 // The roles of API clients, as in their tokens.
@@ -37,34 +37,33 @@ const (
 // ClientRoles are the roles of API clients.
 var ClientRoles = []string{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
 
-// Shows reports whether a certificate with this serial number is valid for the front
-// end.
-func (f *Frontend) Shows(serial string) bool {
-	return serial != "" && (serial == f.Serial || serial == f.Was)
+// HasSerial reports whether a certificate with this serial number is valid for the peer.
+func (f *Peer) HasSerial(serial string) bool {
+	return serial != "" && (serial == f.Serial || serial == f.PreviousSerial)
 }
 
-// Frontend returns a front end or an API client. The case of the name does not
+// Peer returns a front end or an API client. The case of the name does not
 // matter.
-func (t Tables) Frontend(name string) (f Frontend, ok bool) {
-	ok = t.Load(Tab(tabFrontend).Text(strings.ToLower(name)), &f)
+func (t Tables) Peer(name string) (f Peer, ok bool) {
+	ok = t.Load(Tab(tabPeer).Text(strings.ToLower(name)), &f)
 	return f, ok
 }
 
-// Frontends iterates over the front ends and API clients by name.
-func (t Tables) Frontends() iter.Seq[Frontend] { return Rows[Frontend](t, Tab(tabFrontend)) }
+// Peers iterates over the front ends and API clients by name.
+func (t Tables) Peers() iter.Seq[Peer] { return Rows[Peer](t, Tab(tabPeer)) }
 
-// PutFrontend writes a front end or an API client.
-func (t *Tx) PutFrontend(f Frontend) { t.Put(Tab(tabFrontend).Text(strings.ToLower(f.Name)), f) }
+// PutPeer writes a front end or an API client.
+func (t *Tx) PutPeer(f Peer) { t.Put(Tab(tabPeer).Text(strings.ToLower(f.Name)), f) }
 
-// DeleteFrontend deletes a front end or an API client.
-func (t *Tx) DeleteFrontend(f Frontend) { t.Delete(Tab(tabFrontend).Text(strings.ToLower(f.Name))) }
+// DeletePeer deletes a front end or an API client.
+func (t *Tx) DeletePeer(f Peer) { t.Delete(Tab(tabPeer).Text(strings.ToLower(f.Name))) }
 
-// DeleteFrontends deletes all front ends and API clients.
-func (t *Tx) DeleteFrontends() { t.DeleteRange(Tab(tabFrontend), Tab(tabFrontend).End()) }
+// DeletePeers deletes all front ends and API clients.
+func (t *Tx) DeletePeers() { t.DeleteRange(Tab(tabPeer), Tab(tabPeer).End()) }
 
-// CountFrontends returns the number of front ends and API clients.
-func (t Tables) CountFrontends() (n int) {
-	for range t.Scan(Tab(tabFrontend), Tab(tabFrontend).End()) {
+// CountPeers returns the number of front ends and API clients.
+func (t Tables) CountPeers() (n int) {
+	for range t.Scan(Tab(tabPeer), Tab(tabPeer).End()) {
 		n++
 	}
 	return n

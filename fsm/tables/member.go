@@ -11,36 +11,36 @@ import (
 // Member is a member of the boundary, or a retired one that something still refers
 // to.
 type Member struct {
-	ID       mail.MemberID `cbor:"1,keyasint"`
-	Name     string        `cbor:"2,keyasint"`
-	Site     string        `cbor:"3,keyasint,omitempty"`
-	Addr     string        `cbor:"4,keyasint"`           // cluster port, host:port
-	SMTP     string        `cbor:"5,keyasint,omitempty"` // address where it accepts mail, for display
-	Host     string        `cbor:"6,keyasint,omitempty"` // its host name in mail
-	Serial   string        `cbor:"7,keyasint,omitempty"` // serial number of its certificate
-	Up       bool          `cbor:"8,keyasint,omitempty"`
-	Draining bool          `cbor:"9,keyasint,omitempty"`
-	Since    mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
-	Joined   mail.Time     `cbor:"11,keyasint,omitempty"`
-	Complete uint64        `cbor:"12,keyasint,omitempty"`          // it has the content of all messages up to this log index, except given up ones
-	Phase    Phase         `cbor:"13,keyasint,omitempty"`          // progress of the takeover of its messages
-	Cursor   []byte        `cbor:"14,keyasint,omitempty"`          // last index key that the phase has processed
-	Token    *[32]byte     `cbor:"15,keyasint,omitempty" json:"-"` // hash of the token that it joined with; the first member has none
-	Retired  mail.Time     `cbor:"16,keyasint,omitempty"`          // when it became a former member; the row stays until nothing refers to it
-	Leaving  bool          `cbor:"17,keyasint,omitempty"`          // it is removed after it is drained
-	Drained  mail.Time     `cbor:"18,keyasint,omitempty"`          // when it was completely drained
-	Left     int           `cbor:"19,keyasint,omitempty"`          // messages that still referred to it in the last complete pass over all messages
-	Found    int           `cbor:"20,keyasint,omitempty"`          // such messages in the current pass so far
-	Walk     []byte        `cbor:"21,keyasint,omitempty"`          // last message of the current pass
-	Handed   uint64        `cbor:"22,keyasint,omitempty"`          // number that a HandOver must name to be valid; it grows with each one
-	By       string        `cbor:"23,keyasint,omitempty"`          // operator that drains or removes it
-	Reason   string        `cbor:"24,keyasint,omitempty"`
-	Commit   uint64        `cbor:"25,keyasint,omitempty"` // highest commit index that it has reported; it must never return with a shorter log
-	Starts   uint64        `cbor:"26,keyasint,omitempty"` // highest start counter that it has reported
+	ID              mail.MemberID `cbor:"1,keyasint"`
+	Name            string        `cbor:"2,keyasint"`
+	Site            string        `cbor:"3,keyasint,omitempty"`
+	Addr            string        `cbor:"4,keyasint"`           // cluster port, host:port
+	SMTP            string        `cbor:"5,keyasint,omitempty"` // address where it accepts mail, for display
+	Host            string        `cbor:"6,keyasint,omitempty"` // its host name in mail
+	Serial          string        `cbor:"7,keyasint,omitempty"` // serial number of its certificate
+	Up              bool          `cbor:"8,keyasint,omitempty"`
+	Draining        bool          `cbor:"9,keyasint,omitempty"`
+	Since           mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
+	Joined          mail.Time     `cbor:"11,keyasint,omitempty"`
+	Complete        uint64        `cbor:"12,keyasint,omitempty"`          // it has the content of all messages up to this log index, except given up ones
+	Phase           Phase         `cbor:"13,keyasint,omitempty"`          // progress of the takeover of its messages
+	TakeoverCursor  []byte        `cbor:"14,keyasint,omitempty"`          // last index key that the phase has processed
+	Token           *[32]byte     `cbor:"15,keyasint,omitempty" json:"-"` // hash of the token that it joined with; the first member has none
+	Retired         mail.Time     `cbor:"16,keyasint,omitempty"`          // when it became a former member; the row stays until nothing refers to it
+	Leaving         bool          `cbor:"17,keyasint,omitempty"`          // it is removed after it is drained
+	Drained         mail.Time     `cbor:"18,keyasint,omitempty"`          // when it was completely drained
+	Remaining       int           `cbor:"19,keyasint,omitempty"`          // messages that still referred to it in the last complete pass over all messages
+	RemainingInPass int           `cbor:"20,keyasint,omitempty"`          // such messages in the current pass so far
+	DrainCursor     []byte        `cbor:"21,keyasint,omitempty"`          // last message of the current pass
+	HandOverNumber  uint64        `cbor:"22,keyasint,omitempty"`          // number that a HandOver must name to be valid; it grows with each one
+	By              string        `cbor:"23,keyasint,omitempty"`          // operator that drains or removes it
+	Reason          string        `cbor:"24,keyasint,omitempty"`
+	Commit          uint64        `cbor:"25,keyasint,omitempty"` // highest commit index that it has reported; it must never return with a shorter log
+	Starts          uint64        `cbor:"26,keyasint,omitempty"` // highest start counter that it has reported
 	// CompleteActive is like Complete, but only for active messages.
 	CompleteActive uint64 `cbor:"27,keyasint,omitempty"`
-	Believes       string `cbor:"28,keyasint,omitempty"` // pin of the newest CA that it trusts
-	Signer         string `cbor:"29,keyasint,omitempty"` // pin of the CA that signed its certificate
+	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin of the newest CA that it trusts
+	SigningCA      string `cbor:"29,keyasint,omitempty"` // pin of the CA that signed its certificate
 	JoinedFrom     string `cbor:"30,keyasint,omitempty"` // network address from which it joined
 	InvitedBy      string `cbor:"31,keyasint,omitempty"` // operator who created its token
 	TakenOver      int    `cbor:"32,keyasint,omitempty"` // active messages that got another owner in the current or last takeover
@@ -71,15 +71,17 @@ const (
 	PhaseHolders   Phase = 3 // only if retired: its Safety Net entries and all other references get another member
 )
 
-// Says is what a member reports from its own configuration.
-type Says struct {
+// MemberSettings is what a member reports from its own configuration.
+type MemberSettings struct {
 	SMTP string `cbor:"1,keyasint,omitempty"` // address where it accepts mail
 	Host string `cbor:"2,keyasint,omitempty"` // its host name in mail
 	Site string `cbor:"3,keyasint,omitempty"`
 }
 
-// Says returns what the member has reported last.
-func (m *Member) Says() Says { return Says{SMTP: m.SMTP, Host: m.Host, Site: m.Site} }
+// Settings returns what the member has reported last.
+func (m *Member) Settings() MemberSettings {
+	return MemberSettings{SMTP: m.SMTP, Host: m.Host, Site: m.Site}
+}
 
 // Member returns a member. A retired one has a row as long as anything refers to it.
 func (t Tables) Member(id mail.MemberID) (m Member, ok bool) {

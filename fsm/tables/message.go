@@ -25,7 +25,7 @@ type Message struct {
 	Shadow      mail.MemberID   `cbor:"8,keyasint,omitempty"`  // shadow server; zero: none
 	Holders     []mail.MemberID `cbor:"12,keyasint,omitempty"` // members known to have the content; those that have it by Member.Complete need not be listed
 	ContentLost bool            `cbor:"29,keyasint,omitempty"` // the content was missing on all members; since then only Holders have it, if any
-	Lacks       Lacks           `cbor:"18,keyasint,omitzero"`
+	Risks       Risks           `cbor:"18,keyasint,omitzero"`
 	Status      Status          `cbor:"9,keyasint,omitempty"`
 	Hold        *Hold           `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: nothing holds it back
 	Faults      int             `cbor:"27,keyasint,omitempty"` // how many of the last attempts in a row crashed the member, or failed because of an internal error
@@ -33,17 +33,17 @@ type Message struct {
 	Events      []Event         `cbor:"13,keyasint,omitempty"`
 
 	// Safety Net.
-	Finished   mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active
-	PrimaryEnd mail.Time     `cbor:"20,keyasint,omitempty"` // StatusShadowOnly: when the hold time of the shadow begins
-	KeptFor    uint64        `cbor:"24,keyasint,omitempty"` // request for which it is kept after its hold time
-	LostWith   mail.MemberID `cbor:"23,keyasint,omitempty"` // former member that had it in its Primary Safety Net, which was lost
+	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active
+	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // StatusShadowOnly: when the hold time of the shadow begins
+	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // request for which it is kept after its hold time
+	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // former member that had it in its Primary Safety Net, which was lost
 
 	// Expansion of large groups.
-	Parent    mail.ID              `cbor:"15,keyasint,omitzero"`  // set if the expansion of this message has created the present one
-	Rest      []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups that must still be expanded
-	Groups    []directory.GroupRef `cbor:"21,keyasint,omitempty"` // versions of groups that are kept for the expansion
-	OnRelease *OnRelease           `cbor:"19,keyasint,omitempty"` // StatusExpanding: what happens to the pieces; nil: they are delivered
-	Expanded  []int                `cbor:"28,keyasint,omitempty"` // expanded envelope recipients about which the sender must still be sent a DSN
+	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // set if the expansion of this message has created the present one
+	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups that must still be expanded
+	Groups        []directory.GroupRef `cbor:"21,keyasint,omitempty"` // versions of groups that are kept for the expansion
+	OnRelease     *OnRelease           `cbor:"19,keyasint,omitempty"` // StatusExpanding: what happens to the pieces; nil: they are delivered
+	Expanded      []int                `cbor:"28,keyasint,omitempty"` // expanded envelope recipients about which the sender must still be sent a DSN
 
 	// DSNs and resubmissions.
 	Origin  mail.ID `cbor:"14,keyasint,omitzero"`  // DSN: the message that it is about; resubmission: the original message
@@ -68,13 +68,13 @@ func (m *Message) Silent() bool { return m.Bounce() || m.Request != 0 }
 // released together with the message. While the message is held back they are, too, so
 // that a later deletion or bounce applies to them.
 func (m *Message) Expands() bool {
-	return m.Status == StatusExpanding && (len(m.Rest) > 0 || m.Hold == nil || m.OnRelease != nil)
+	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || m.Hold == nil || m.OnRelease != nil)
 }
 
 // NeedsNotice reports whether the sender must still be sent a DSN about a success, a delay
 // or an expansion.
 func (m *Message) NeedsNotice() bool {
-	return len(m.Expanded) > 0 || slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Owes != 0 })
+	return len(m.Expanded) > 0 || slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.PendingNotices != 0 })
 }
 
 // OriginOf returns the message as it was first accepted: for a resubmission the
@@ -136,7 +136,7 @@ func (t Tables) IsContentMissing(m *Message) bool {
 // WaitsForContent reports whether no running member can deliver the message, because
 // the content is missing.
 func (m *Message) WaitsForContent() bool {
-	return m.Lacks.Owner || m.Active() && m.ownerLacksContent()
+	return m.Risks.NoOwner || m.Active() && m.ownerLacksContent()
 }
 
 // ownerLacksContent reports whether the content was given up and the owner has not

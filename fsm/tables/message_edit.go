@@ -27,8 +27,8 @@ func (t *Tx) Open(id mail.ID) *Edit {
 // Create returns a new message with the given content, and counts its reference to
 // the content. It is not stored before Save.
 func (t *Tx) Create(c mail.Content) *Edit {
-	id := mail.NewID(t.Now(), t.At.Index, t.Made)
-	t.Made++
+	id := mail.NewID(t.Now(), t.At.Index, t.MessagesCreated)
+	t.MessagesCreated++
 	c.NotAfter = 0 // it only limits when an upload may become a message
 	k := Tab(tabContent).Bytes(c.ID[:])
 	row := contentRow{Content: c}

@@ -18,7 +18,7 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 {
 			ks = append(ks, Tab(TabShadow).Mem(m.Shadow).Id(m.ID))
 		}
-		if m.Shadow == 0 || m.Lacks != (Lacks{}) {
+		if m.Shadow == 0 || m.Risks != (Risks{}) {
 			ks = append(ks, Tab(TabNeed).Id(m.ID))
 		}
 		if m.Expands() {
@@ -32,12 +32,12 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 && m.Status == StatusFinished {
 			ks = append(ks, Tab(tabDiscard).Mem(m.Shadow).Id(m.ID))
 		}
-		if m.KeptFor == 0 {
-			ks = append(ks, Tab(TabExpiry).Time(max(m.Finished, m.PrimaryEnd)).Id(m.ID))
+		if m.KeptForRequest == 0 {
+			ks = append(ks, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).Id(m.ID))
 		}
 	}
-	if m.KeptFor != 0 {
-		ks = append(ks, Tab(TabPinned).U64(m.KeptFor).Id(m.ID))
+	if m.KeptForRequest != 0 {
+		ks = append(ks, Tab(TabPinned).U64(m.KeptForRequest).Id(m.ID))
 	}
 	if m.ContentLost {
 		ks = append(ks, Tab(tabLost).Id(m.ID))
@@ -55,7 +55,7 @@ func (m *Message) Indexes() []Key {
 		r := &m.Recipients[i]
 		if r.Held() {
 			ks = append(ks, m.DeliveryKey(i))
-			if m.Status != StatusShadowOnly && m.KeptFor == 0 { // otherwise its deliveries stay as long as the row
+			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 { // otherwise its deliveries stay as long as the row
 				ks = append(ks, Tab(TabExpiry).Time(r.Done).Id(m.ID))
 			}
 		}
@@ -78,7 +78,7 @@ func (m *Message) dueKeys() []Key {
 			continue
 		}
 		d := r.Destination()
-		if m.HeldBy(HoldPoison) || parked && !r.Returned {
+		if m.HeldBy(HoldPoison) || parked && !r.BouncedByOperator {
 			ks = append(ks, Tab(tabParked).Queue(d).Id(m.ID))
 			continue
 		}

@@ -16,7 +16,7 @@ func TestMayHaveArrived(t *testing.T) {
 		"taken over":          {Message{Events: []Event{{Kind: EventReceive}, {Kind: EventTakeover}}}, Recipient{}, true},
 		"sent to an old copy": {Message{Events: []Event{{Kind: EventReceive}, {Kind: EventStale}}}, Recipient{}, true},
 		"moved":               {Message{Events: []Event{{Kind: EventReceive}, {Kind: EventUncertain}, {Kind: EventRedirected}}}, Recipient{}, true},
-		"redirected":          {Message{Recipients: []Recipient{{State: Redirected, To: 2}, {}}}, Recipient{}, true},
+		"redirected":          {Message{Recipients: []Recipient{{State: Redirected, RedirectedTo: 2}, {}}}, Recipient{}, true},
 		"incomplete history":  {Message{Events: make([]Event, eventsMax)}, Recipient{}, true},
 	} {
 		if got := c.message.MayHaveArrived(&c.recipient); got != c.want {

@@ -9,32 +9,32 @@ import (
 // Recipient is one delivery of a message. The categorizer sets its destination when
 // the message is accepted.
 type Recipient struct {
-	Address    string         `cbor:"1,keyasint"`
-	Original   string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
-	Database   string         `cbor:"3,keyasint,omitempty"` // database of a mailbox
-	NextHop    string         `cbor:"4,keyasint,omitempty"` // where mail to an outside recipient goes
-	State      RecipientState `cbor:"5,keyasint,omitempty"`
-	Attempts   int            `cbor:"6,keyasint,omitempty"`
-	Next       mail.Time      `cbor:"7,keyasint,omitempty"`  // Pending: time of the next attempt
-	Done       mail.Time      `cbor:"8,keyasint,omitempty"`  // when its outcome was applied; this is the delivery time
-	Reply      *mail.Reply    `cbor:"9,keyasint,omitempty"`  // reply to the last attempt
-	Remote     string         `cbor:"10,keyasint,omitempty"` // server that sent Reply
-	Copy       string         `cbor:"11,keyasint,omitempty"` // database copy of the last attempt
-	Activation uint64         `cbor:"12,keyasint,omitempty"` // its activation number
-	Via        []string       `cbor:"13,keyasint,omitempty"` // groups through which the address was found
-	Gone       bool           `cbor:"14,keyasint,omitempty"` // its hold time is over, so it is not in the Safety Net any more
+	Address       string         `cbor:"1,keyasint"`
+	Original      string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
+	Database      string         `cbor:"3,keyasint,omitempty"` // database of a mailbox
+	NextHop       string         `cbor:"4,keyasint,omitempty"` // where mail to an outside recipient goes
+	State         RecipientState `cbor:"5,keyasint,omitempty"`
+	Attempts      int            `cbor:"6,keyasint,omitempty"`
+	Next          mail.Time      `cbor:"7,keyasint,omitempty"`  // Pending: time of the next attempt
+	Done          mail.Time      `cbor:"8,keyasint,omitempty"`  // when its outcome was applied; this is the delivery time
+	Reply         *mail.Reply    `cbor:"9,keyasint,omitempty"`  // reply to the last attempt
+	Remote        string         `cbor:"10,keyasint,omitempty"` // server that sent Reply
+	Copy          string         `cbor:"11,keyasint,omitempty"` // database copy of the last attempt
+	Activation    uint64         `cbor:"12,keyasint,omitempty"` // its activation number
+	Via           []string       `cbor:"13,keyasint,omitempty"` // groups through which the address was found
+	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"` // its hold time is over, so it is not in the Safety Net any more
 
 	Resubmitted bool `cbor:"15,keyasint,omitempty"` // part of a resubmission: waits behind new mail
 	Duplicate   bool `cbor:"16,keyasint,omitempty"` // part of a resubmission: the mailbox had the message already
 
-	Asked   int         `cbor:"17,keyasint,omitempty"` // position in Envelope.Asked of what the sender requested for it, from 1; zero: nothing
-	Owes    mail.Notify `cbor:"18,keyasint,omitempty"` // DSNs that the sender must still be sent: success, delay
-	Delayed bool        `cbor:"19,keyasint,omitempty"` // a DSN about the delay was sent, or is in Owes
+	DSNPosition    int         `cbor:"17,keyasint,omitempty"` // position in Envelope.DSNParams of what the sender requested for it, from 1; zero: nothing
+	PendingNotices mail.Notify `cbor:"18,keyasint,omitempty"` // DSNs that the sender must still be sent: success, delay
+	DelayNotified  bool        `cbor:"19,keyasint,omitempty"` // a DSN about the delay was sent, or is in PendingNotices
 
-	Returned bool `cbor:"20,keyasint,omitempty"` // Pending: bounced by an operator; Reply is for the DSN
-	To       int  `cbor:"21,keyasint,omitempty"` // Redirected: position of the recipient in its place, from 1; zero: that one was a recipient already
-	Listed   bool `cbor:"22,keyasint,omitempty"` // NextHop is that of its domain, and not of the default route
-	Unrouted bool `cbor:"23,keyasint,omitempty"` // Pending: the directory has no destination for it any more; Database or NextHop is the last one
+	BouncedByOperator bool `cbor:"20,keyasint,omitempty"` // Pending: bounced by an operator; Reply is for the DSN
+	RedirectedTo      int  `cbor:"21,keyasint,omitempty"` // Redirected: position of the recipient in its place, from 1; zero: that one was a recipient already
+	HasDomainRoute    bool `cbor:"22,keyasint,omitempty"` // NextHop is that of its domain, and not of the default route
+	Unrouted          bool `cbor:"23,keyasint,omitempty"` // Pending: the directory has no destination for it any more; Database or NextHop is the last one
 
 	Missing         bool `cbor:"24,keyasint,omitempty"` // part of a resubmission: the mailbox was searched, and lacked the message
 	InDoubt         bool `cbor:"25,keyasint,omitempty"` // an attempt has sent the whole message, but its result does not count
@@ -58,7 +58,7 @@ const (
 	// the Safety Net like a delivery, so that later requests find it.
 	Undelivered RecipientState = 6
 
-	// Redirected by an operator to another recipient; see Recipient.To.
+	// Redirected by an operator to another recipient; see Recipient.RedirectedTo.
 	Redirected RecipientState = 7
 
 	// Rejected is only in tracking records: the message was never accepted. Attempts is the
@@ -76,13 +76,13 @@ func (s RecipientState) MarshalText() ([]byte, error) { return []byte(s.String()
 
 // Held reports whether the delivery is in the Safety Net.
 func (r *Recipient) Held() bool {
-	return (r.State == Delivered || r.State == Undelivered) && !r.Gone
+	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }
 
 // Destination returns the queue in which the recipient waits.
 func (r *Recipient) Destination() mail.QueueKey {
 	switch {
-	case r.Returned && r.State == Pending:
+	case r.BouncedByOperator && r.State == Pending:
 		return mail.FailQueue
 	case r.Unrouted && r.State == Pending:
 		return mail.UnroutedQueue
@@ -113,8 +113,8 @@ func (r *Recipient) SetDestination(queue mail.QueueKey) {
 // Asked returns what the sender requested for a recipient (RFC 3461). A member of a
 // group causes no report about its success, because the sender gets one report for
 // the whole group.
-func (m *Message) Asked(r *Recipient) mail.Asked {
-	a := m.Envelope.Ask(r.Asked - 1)
+func (m *Message) Asked(r *Recipient) mail.DSNParams {
+	a := m.Envelope.DSNParamsOf(r.DSNPosition - 1)
 	if len(r.Via) > 0 {
 		a.Notify = a.Notify.WithoutSuccess()
 	}

@@ -24,8 +24,8 @@ type FailedMailbox struct {
 
 // Progress is a value of Copy.DataThrough, and the time at which it was recorded.
 type Progress struct {
-	At      mail.Time `cbor:"1,keyasint"`
-	Through mail.Time `cbor:"2,keyasint,omitempty"`
+	At          mail.Time `cbor:"1,keyasint"`
+	DataThrough mail.Time `cbor:"2,keyasint,omitempty"`
 }
 
 // ReplicationOf returns the record of a copy, or an empty one if there is none.
@@ -43,7 +43,7 @@ func (d *Database) ReplicationOf(copy string) *Replication {
 func (r *Replication) ThroughAt(at mail.Time) mail.Time {
 	through := at
 	for _, p := range slices.Backward(r.Progress) {
-		through = min(through, p.Through)
+		through = min(through, p.DataThrough)
 		if p.At < at {
 			return through
 		}

@@ -18,10 +18,10 @@ import (
 // that Shadow Safety Nets send in place of one unavailable Primary Safety Net. The
 // parent does its work.
 type Request struct {
-	ID       uint64        `cbor:"1,keyasint"`
-	Parent   uint64        `cbor:"2,keyasint,omitempty"` // set for a shadow request
-	Behalf   mail.MemberID `cbor:"3,keyasint,omitempty"` // shadow request: member with the unavailable Primary Safety Net
-	Children []uint64      `cbor:"4,keyasint,omitempty"` // shadow requests
+	ID         uint64        `cbor:"1,keyasint"`
+	Parent     uint64        `cbor:"2,keyasint,omitempty"` // set for a shadow request
+	OnBehalfOf mail.MemberID `cbor:"3,keyasint,omitempty"` // shadow request: member with the unavailable Primary Safety Net
+	Children   []uint64      `cbor:"4,keyasint,omitempty"` // shadow requests
 
 	// The filter. At least one of the first four is set, and empty ones match
 	// everything.
@@ -42,11 +42,11 @@ type Request struct {
 	By           string          `cbor:"18,keyasint,omitempty"`
 	Created      mail.Time       `cbor:"19,keyasint"`
 
-	State       RequestState `cbor:"20,keyasint"`
-	Ended       mail.Time    `cbor:"21,keyasint,omitempty"`
-	Auto        bool         `cbor:"22,keyasint,omitempty"` // suspended by back pressure, not by an operator
-	StateReason string       `cbor:"23,keyasint,omitempty"` // why it was suspended, cancelled or failed
-	StateBy     string       `cbor:"24,keyasint,omitempty"`
+	State          RequestState `cbor:"20,keyasint"`
+	Ended          mail.Time    `cbor:"21,keyasint,omitempty"`
+	ByBackPressure bool         `cbor:"22,keyasint,omitempty"` // suspended by back pressure, not by an operator
+	StateReason    string       `cbor:"23,keyasint,omitempty"` // why it was suspended, cancelled or failed
+	StateBy        string       `cbor:"24,keyasint,omitempty"`
 
 	// Progress. Advance first retries queued mail, then scans the Safety Net.
 	RetryCursor []byte `cbor:"25,keyasint,omitempty"` // last key of queued mail that was retried; nil when all was
@@ -60,8 +60,8 @@ type Request struct {
 	First    mail.Time       `cbor:"32,keyasint,omitempty"` // earliest delivery time that matched
 	Last     mail.Time       `cbor:"33,keyasint,omitempty"` // latest delivery time that matched
 
-	Expanding int    `cbor:"34,keyasint,omitempty"` // messages whose groups are still being expanded
-	Key       string `cbor:"35,keyasint,omitempty"` // idempotency key of the command that created it
+	Expanding      int    `cbor:"34,keyasint,omitempty"` // messages whose groups are still being expanded
+	IdempotencyKey string `cbor:"35,keyasint,omitempty"` // idempotency key of the command that created it
 }
 
 // RequestState is the state of a request. The numbers are stored: never change
@@ -108,12 +108,12 @@ type RequestCounts struct {
 	Failed     int `cbor:"7,keyasint,omitempty" json:"failed"`     // given up, or deleted by an operator
 
 	// Skipped deliveries, by reason.
-	Already int `cbor:"8,keyasint,omitempty" json:"already"`  // this request has sent the message to the mailbox, or another one is sending it
-	Moved   int `cbor:"9,keyasint,omitempty" json:"moved"`    // the mailbox is in another database now
-	Gone    int `cbor:"10,keyasint,omitempty" json:"gone"`    // the mailbox was removed
-	Outside int `cbor:"11,keyasint,omitempty" json:"outside"` // the address leads outside now
+	AlreadySent int `cbor:"8,keyasint,omitempty" json:"already_sent"` // this request has sent the message to the mailbox, or another one is sending it
+	Moved       int `cbor:"9,keyasint,omitempty" json:"moved"`        // the mailbox is in another database now
+	Removed     int `cbor:"10,keyasint,omitempty" json:"removed"`     // the mailbox was removed
+	Outside     int `cbor:"11,keyasint,omitempty" json:"outside"`     // the address leads outside now
 
-	Underway int `cbor:"12,keyasint,omitempty" json:"underway"` // part of Already: sent by another request that has no outcome yet
+	Underway int `cbor:"12,keyasint,omitempty" json:"underway"` // part of AlreadySent: sent by another request that has no outcome yet
 	Deferred int `cbor:"13,keyasint,omitempty" json:"deferred"` // pending recipients whose last attempt was deferred (4xx)
 }
 
@@ -122,10 +122,10 @@ func (c RequestCounts) Pending() int { return c.Sent - c.Delivered - c.Failed }
 
 // RequestWait counts deliveries that wait for a member; see WaitingKey.
 type RequestWait struct {
-	Member  mail.MemberID `cbor:"1,keyasint" json:"member"`
-	Count   int           `cbor:"2,keyasint" json:"count"`
-	Since   mail.Time     `cbor:"3,keyasint" json:"since"`
-	Content bool          `cbor:"4,keyasint,omitempty" json:"content,omitempty"` // no running member has the content
+	Member         mail.MemberID `cbor:"1,keyasint" json:"member"`
+	Count          int           `cbor:"2,keyasint" json:"count"`
+	Since          mail.Time     `cbor:"3,keyasint" json:"since"`
+	ContentMissing bool          `cbor:"4,keyasint,omitempty" json:"content_missing,omitempty"` // no running member has the content
 }
 
 // RequestGap is a part of the interval from which some mail is not held any more.
@@ -189,7 +189,7 @@ func (r *Request) Wants(x directory.Resolved) bool {
 // Request.Waiting counts them by member.
 func WaitingKey(request uint64, w RequestWait) Key {
 	k := Tab(TabWaiting).U64(request).Mem(w.Member)
-	if w.Content {
+	if w.ContentMissing {
 		return k.Byte(1)
 	}
 	return k.Byte(0)

@@ -41,9 +41,9 @@ func (t *Tx) shareRequest(e *RequestEdit) *RequestEdit {
 // NewRequest gives a request the next number. It is stored at the end of the entry.
 func (t *Tx) NewRequest(r Request) *RequestEdit {
 	b, _ := t.Boundary()
-	b.Requests++
+	b.LastRequest++
 	t.Put(Tab(tabBoundary), b)
-	r.ID = b.Requests
+	r.ID = b.LastRequest
 	return t.shareRequest(&RequestEdit{Request: &r})
 }
 

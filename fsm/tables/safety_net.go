@@ -92,15 +92,15 @@ type HeldRow struct {
 
 // HeldRecipient is one delivery of a HeldRow.
 type HeldRecipient struct {
-	Database string         `cbor:"3,keyasint,omitempty"`
-	State    RecipientState `cbor:"5,keyasint,omitempty"`
-	Done     mail.Time      `cbor:"8,keyasint,omitempty"`
-	Gone     bool           `cbor:"14,keyasint,omitempty"`
+	Database      string         `cbor:"3,keyasint,omitempty"`
+	State         RecipientState `cbor:"5,keyasint,omitempty"`
+	Done          mail.Time      `cbor:"8,keyasint,omitempty"`
+	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"`
 }
 
 // Held reports whether the delivery is in the Safety Net, like Recipient.Held.
 func (r *HeldRecipient) Held() bool {
-	return (r.State == Delivered || r.State == Undelivered) && !r.Gone
+	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }
 
 // HeldRows iterates over all message rows by ID. This takes a third of the time that

@@ -22,8 +22,8 @@ type Settings struct {
 
 // Settings returns the cached settings, or reads them.
 func (t Tables) Settings() *Settings {
-	if t.Known != nil {
-		return t.Known
+	if t.CachedSettings != nil {
+		return t.CachedSettings
 	}
 	s := &Settings{Params: t.readParams()}
 	s.Boundary, _ = t.Boundary()
@@ -77,8 +77,8 @@ func (s *Settings) SameSite(m *Member, other mail.MemberID) bool {
 // Params returns the parameters of the boundary, with defaults for those that were
 // not set.
 func (t Tables) Params() params.Params {
-	if t.Known != nil {
-		return t.Known.Params
+	if t.CachedSettings != nil {
+		return t.CachedSettings.Params
 	}
 	return t.readParams()
 }

@@ -31,9 +31,9 @@ const (
 // Hold says why an active message is not delivered. It ends when an operator resumes,
 // bounces or deletes the message.
 type Hold struct {
-	By   HoldReason `cbor:"1,keyasint" json:"-"`
-	At   mail.Time  `cbor:"2,keyasint" json:"at"`
-	Text string     `cbor:"3,keyasint,omitempty" json:"text"`
+	Cause HoldReason `cbor:"1,keyasint" json:"-"`
+	At    mail.Time  `cbor:"2,keyasint" json:"at"`
+	Text  string     `cbor:"3,keyasint,omitempty" json:"text"`
 }
 
 // HoldReason is what holds a message back. The numbers are stored: never change them.
@@ -47,7 +47,7 @@ const (
 )
 
 // HeldBy reports whether the message is held back for the given reason.
-func (m *Message) HeldBy(r HoldReason) bool { return m.Hold != nil && m.Hold.By == r }
+func (m *Message) HeldBy(r HoldReason) bool { return m.Hold != nil && m.Hold.Cause == r }
 
 // Quarantine returns why a filter has put the message into quarantine, or "" if it is
 // not in quarantine.
@@ -58,11 +58,11 @@ func (m *Message) Quarantine() string {
 	return m.Hold.Text
 }
 
-// Lacks is the protection that an active message should have, and has not. The command
+// Risks is the protection that an active message should have, and has not. The command
 // Protect repairs it. A missing shadow server is shown by Message.Shadow.
-type Lacks struct {
-	Copies bool `cbor:"1,keyasint,omitempty"` // fewer members than a majority have the content
-	Owner  bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
+type Risks struct {
+	FewerCopies bool `cbor:"1,keyasint,omitempty"` // fewer members than a majority have the content
+	NoOwner     bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
 }
 
 // OnRelease is an operator's order about a message whose groups are being expanded. It

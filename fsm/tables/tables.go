@@ -14,8 +14,8 @@ import (
 // batch of the entries that are being applied.
 type Tables struct {
 	state.Reader
-	Fatal func(error) // stops the process
-	Known *Settings   // cached settings; nil: they must be read
+	Fatal          func(error) // stops the process
+	CachedSettings *Settings   // cached settings; nil: they must be read
 }
 
 // View is the state at one applied index. It must be closed.

@@ -16,11 +16,11 @@ import (
 // far, and collects them in one batch.
 type Tx struct {
 	Tables
-	Batch *state.Batch
-	At    Applied      // position and time of the entry that is being applied
-	Made  int          // messages that the current entry has created
-	Freed int64        // contents that lost their last message in this batch
-	Held  []HeldChange // changes of the Safety Net in this batch
+	Batch           *state.Batch
+	At              Applied      // position and time of the entry that is being applied
+	MessagesCreated int          // messages that the current entry has created
+	Freed           int64        // contents that lost their last message in this batch
+	Held            []HeldChange // changes of the Safety Net in this batch
 
 	Events           []BoundaryEvent // that the current entry has caused so far
 	DirectoryChanged bool            // by this batch
@@ -67,7 +67,7 @@ func (t *Tx) Delete(k Key) {
 
 // DeleteRange removes all keys in [low, high).
 func (t *Tx) DeleteRange(low, high Key) {
-	t.Known = nil
+	t.CachedSettings = nil
 	t.Batch.DeleteRange(low, high)
 }
 
@@ -79,9 +79,9 @@ func (t *Tx) forgetSettings(k Key) {
 		if k[2] == 'g' || k[2] == 'n' || k[2] == 'r' { // versions of groups, next hops and refused imports are not cached
 			return
 		}
-		t.Known, t.DirectoryChanged = nil, true
+		t.CachedSettings, t.DirectoryChanged = nil, true
 	case tabParam, tabBoundary, tabMember, tabQueueStop:
-		t.Known = nil
+		t.CachedSettings = nil
 	}
 }
 

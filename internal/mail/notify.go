@@ -99,11 +99,11 @@ const (
 	OriginalMax   = 500
 )
 
-// Asked contains the parameters NOTIFY and ORCPT of one recipient (RFC 3461 §4.1 and §4.2).
-type Asked struct {
+// DSNParams contains the parameters NOTIFY and ORCPT of one recipient (RFC 3461 §4.1 and §4.2).
+type DSNParams struct {
 	Notify   Notify `cbor:"1,keyasint,omitempty"`
 	Original string `cbor:"2,keyasint,omitempty"` // ORCPT decoded, with its type: "rfc822;bob@example.org"
 }
 
 // IsZero reports whether RCPT had neither parameter.
-func (a Asked) IsZero() bool { return a == Asked{} }
+func (a DSNParams) IsZero() bool { return a == DSNParams{} }

@@ -21,17 +21,17 @@ type Envelope struct {
 	// recipients fail, even if they were accepted by mistake.
 	Relay bool `cbor:"5,keyasint,omitempty"`
 
-	EnvelopeID string  `cbor:"6,keyasint,omitempty"` // ENVID decoded (RFC 3461 §4.4); may be empty
-	Return     Return  `cbor:"7,keyasint,omitempty"` // RET
-	Asked      []Asked `cbor:"8,keyasint,omitempty"` // for each of Recipients; empty if no RCPT had parameters
+	EnvelopeID string      `cbor:"6,keyasint,omitempty"` // ENVID decoded (RFC 3461 §4.4); may be empty
+	Return     Return      `cbor:"7,keyasint,omitempty"` // RET
+	DSNParams  []DSNParams `cbor:"8,keyasint,omitempty"` // for each of Recipients; empty if no RCPT had parameters
 }
 
-// Ask returns the parameters of the n-th recipient.
-func (e *Envelope) Ask(n int) Asked {
-	if n < 0 || n >= len(e.Asked) {
-		return Asked{}
+// DSNParamsOf returns the parameters of the n-th recipient.
+func (e *Envelope) DSNParamsOf(n int) DSNParams {
+	if n < 0 || n >= len(e.DSNParams) {
+		return DSNParams{}
 	}
-	return e.Asked[n]
+	return e.DSNParams[n]
 }
 
 // Trace describes how a message was received. It becomes the Received field, which is added at

@@ -31,12 +31,12 @@ func (b *boundary) awaitRenewal(n int) {
 	b.eventually("members renew with the new CA", func() error {
 		i, have := b.caInfo(), 0
 		for _, m := range i.Members {
-			if m.Signer == i.Pin {
+			if m.SigningCA == i.Pin {
 				have++
 			}
 		}
-		late := slices.ContainsFunc(i.Frontends, func(f api.CAMember) bool { return f.Signer != i.Pin })
-		if i.Rotation == nil || !i.Rotation.Used || have < n || late {
+		late := slices.ContainsFunc(i.Frontends, func(f api.CAMember) bool { return f.SigningCA != i.Pin })
+		if i.Rotation == nil || !i.Rotation.NewCASigns || have < n || late {
 			return fmt.Errorf("%+v", i)
 		}
 		return nil

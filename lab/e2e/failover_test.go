@@ -146,7 +146,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 			total, open := 0, false
 			for _, r := range all {
 				total += r.Sent
-				open = open || r.ID == id && !r.Walked
+				open = open || r.ID == id && !r.Scanned
 			}
 			if total < n {
 				return fmt.Errorf("%d", total)

@@ -160,8 +160,8 @@ func TestFetchMissedMessages(t *testing.T) {
 		if err == nil && (st.Member.ContentMissing > 0 || st.Member.Lag > 0) {
 			err = fmt.Errorf("content of %d messages is missing, %d log entries behind", st.Member.ContentMissing, st.Member.Lag)
 		}
-		if err == nil && st.Members[1].Complete < uint64(10_000) {
-			err = fmt.Errorf("complete up to %d", st.Members[1].Complete)
+		if err == nil && st.Members[1].CompleteIndex < uint64(10_000) {
+			err = fmt.Errorf("complete up to %d", st.Members[1].CompleteIndex)
 		}
 		return err
 	})

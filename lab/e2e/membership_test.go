@@ -37,7 +37,7 @@ func (b *boundary) awaitVoters(names ...string) {
 		ms := b.members()
 		text := ""
 		for _, m := range ms {
-			text += fmt.Sprintf("%s %s %s left=%d; ", m.Name, m.State, m.Role, m.Left)
+			text += fmt.Sprintf("%s %s %s left=%d; ", m.Name, m.State, m.Role, m.RemainingMessages)
 		}
 		if len(ms) != len(names) {
 			return errors.New(text)
@@ -83,7 +83,7 @@ func TestLostDisk(t *testing.T) {
 	time.Sleep(2 * time.Second)
 	stop()
 	out := b.cli("boundary", "former", "-o", "jsonl")
-	if strings.Count(out, `"how":"replaced"`) != 2 {
+	if strings.Count(out, `"cause":"replaced"`) != 2 {
 		t.Errorf("former members: %s", out)
 	}
 	if out := b.cli("boundary", "members"); strings.Count(out, "lost its Safety Net from before") != 2 {
@@ -175,7 +175,7 @@ func TestDrain(t *testing.T) {
 	b.cli("boundary", "drain", leader.Name, "--reason", "new disk")
 	b.eventually("the member is drained", func() error {
 		for _, m := range b.members() {
-			if m.Name == leader.Name && m.State == "drained" && m.Left == 0 {
+			if m.Name == leader.Name && m.State == "drained" && m.RemainingMessages == 0 {
 				return nil
 			}
 		}

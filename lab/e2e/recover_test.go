@@ -42,7 +42,7 @@ func (b *boundary) awaitCaughtUp(m *loopback.Member) {
 			err = fmt.Errorf("applied %d of %d, content of %d messages missing", s.Member.AppliedIndex, lead.Member.CommitIndex, s.Member.ContentMissing)
 		}
 		for _, x := range s.Members {
-			if err == nil && x.ID == s.Member.ID && (x.Seen == nil || x.Seen.Complete < lead.Member.AppliedIndex) {
+			if err == nil && x.ID == s.Member.ID && (x.Progress == nil || x.Progress.CompleteIndex < lead.Member.AppliedIndex) {
 				err = errors.New("content is not confirmed as complete")
 			}
 		}

@@ -43,8 +43,8 @@ func TestRollingUpgrade(t *testing.T) {
 		b.eventually(fmt.Sprintf("%d members are shown with the new format", i+1), func() error {
 			formats := map[uint64]int{}
 			for _, m := range b.members() {
-				if m.Seen != nil {
-					formats[m.Seen.Format]++
+				if m.Progress != nil {
+					formats[m.Progress.Format]++
 				}
 			}
 			if formats[fsm.Format+1] != i+1 || formats[fsm.Format] != 2-i {

@@ -85,7 +85,7 @@ func (o *operator) isComplete() bool {
 			}
 			n++
 		}
-		if n != len(o.machines) || len(b.Voters) != n || b.NextAt != 0 {
+		if n != len(o.machines) || len(b.Voters) != n || b.NextVotersIndex != 0 {
 			return
 		}
 		for m := range v.Messages(mail.ID{}) {

@@ -132,11 +132,11 @@ func (r *run) checkMember(i int, m *loopback.Member, upTo uint64) error {
 		return fmt.Errorf("applied %d of %d", s.Member.AppliedIndex, upTo)
 	case s.Member.ContentMissing > 0 || s.Member.Refill.Counting:
 		return fmt.Errorf("the content of %d messages is missing", s.Member.ContentMissing)
-	case damaged && !s.Member.Scrub.Done.Std().After(at):
+	case damaged && !s.Member.Scrub.Finished.Std().After(at):
 		return errors.New("the disk was not checked since it was damaged")
 	}
 	for _, x := range s.Members {
-		if x.ID == s.Member.ID && (x.Seen == nil || x.Seen.Complete < upTo) {
+		if x.ID == s.Member.ID && (x.Progress == nil || x.Progress.CompleteIndex < upTo) {
 			return errors.New("its content is not confirmed as complete")
 		}
 	}

@@ -181,7 +181,7 @@ func TestProblemsAreNotOverWithoutLeader(t *testing.T) {
 func TestMessage(t *testing.T) {
 	st := api.Status{Health: critical, Headline: api.Headline{Text: "Mail has stopped."}, Reasons: []string{"m2: no answer for 3m; see: mailraft boundary members"}}
 	st.Boundary.Name, st.Member.Name = "example", "m1"
-	st.Members = []api.MemberInfo{{Name: "m1", State: "up"}, {Name: "m2", State: "down", Away: 1}, {Name: "m3", State: "down", Away: 1}}
+	st.Members = []api.MemberInfo{{Name: "m1", State: "up"}, {Name: "m2", State: "down", UnreachableFor: 1}, {Name: "m3", State: "down", UnreachableFor: 1}}
 	m := newMessage(&st, []string{"12:00 new: m2"})
 	text, err := encode(m, "mx1.example.org", "ops@example.net", time.Unix(0, 0))
 	if err != nil {

@@ -102,7 +102,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 	defer cancel()
 	signer, newest := pinsOf(&b)
 	err = auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendJoin, Name: name, Site: req.Site, Serial: serial, Token: token.Hash(), Client: req.Client != "",
-		Signer: signer, Believes: newest})
+		SigningCA: signer, TrustedCA: newest})
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -134,7 +134,7 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 	if err != nil {
 		return "", c, err
 	}
-	return token.String(), command.TokenAdd{Hash: token.Hash(), Role: o.Role, Until: now.Add(o.Life.Std()), Uses: o.Uses, Replace: o.Replace, By: o.By, Reason: o.Reason}, nil
+	return token.String(), command.TokenAdd{Hash: token.Hash(), Role: o.Role, Until: now.Add(o.Lifetime.Std()), Uses: o.Uses, Replace: o.Replace, By: o.By, Reason: o.Reason}, nil
 }
 
 // waitForCA returns the boundary and the state machine time once the boundary has a

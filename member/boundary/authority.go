@@ -61,10 +61,10 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if err != nil {
 		return c, err
 	}
-	return command.CAChange{Op: tables.CARotate, Pin: pki.Pin(ca.Cert()), WasPin: pki.Pin(b.CA), CA: ca.Cert(), CAKey: sealed}, nil
+	return command.CAChange{Op: tables.CARotate, Pin: pki.Pin(ca.Cert()), PreviousPin: pki.Pin(b.CA), CA: ca.Cert(), CAKey: sealed}, nil
 }
 
-// CAEnd returns the pin of a CA certificate, and when it expires.
+// CAExpires returns the pin of a CA certificate, and when it expires.
 func (auth *Authority) CAEnd(der []byte) (pin string, end mail.Time) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {

@@ -94,12 +94,12 @@ func (auth *Authority) recordCertificate() {
 	b, _ := v.Boundary()
 	v.Close()
 	newest, signer := auth.trustedPins(&b)
-	if err != nil || !ok || self.Serial == peer.Serial && self.Believes == newest && self.Signer == signer {
+	if err != nil || !ok || self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer {
 		return
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, recordTime)
 	defer cancel()
-	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, Signer: signer, Believes: newest}); err != nil {
+	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}); err != nil {
 		auth.Logger.Debug("cannot record the certificate and the trusted CAs, will retry", "error", err)
 	}
 }
@@ -124,7 +124,7 @@ func (auth *Authority) followCA() error {
 	}
 	// A new certificate is needed when another CA signs. Before that step of a rotation,
 	// there is nothing to renew.
-	if !signed && (b.Rotation == nil || b.Rotation.Used) {
+	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
 		if err := auth.trustCAs(append(slices.Clone(want), creds.CADER), at); err != nil {
 			return err
 		}
@@ -170,7 +170,7 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 func (auth *Authority) trustedPins(b *tables.Boundary) (newest, signer string) {
 	creds := auth.Identity.Credentials()
 	newest, signer = pki.Pin(b.CA), pki.Pin(creds.CADER)
-	if r := b.Rotation; r != nil && !r.Used && slices.ContainsFunc(creds.CAs, func(o []byte) bool { return bytes.Equal(o, r.CA) }) {
+	if r := b.Rotation; r != nil && !r.NewCASigns && slices.ContainsFunc(creds.CAs, func(o []byte) bool { return bytes.Equal(o, r.CA) }) {
 		newest = r.Pin
 	}
 	return newest, signer

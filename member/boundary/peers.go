@@ -54,7 +54,7 @@ func (p *Peers) checkMember(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
 	if f, was := v.Former(peer.Member); was {
-		return fmt.Errorf("%s (%s) was %s and %w; join anew with: mailraft boundary token%s", f.Name, f.ID, f.How, ErrFormer, replaceFlag(f))
+		return fmt.Errorf("%s (%s) was %s and %w; join anew with: mailraft boundary token%s", f.Name, f.ID, f.Cause, ErrFormer, replaceFlag(f))
 	}
 	return nil
 }
@@ -69,8 +69,8 @@ func (p *Peers) isRemoved(peer pki.Identity) bool {
 
 // replaceFlag returns the flag that a token needs to bring a former member back under
 // its old name. It is empty if the name is free.
-func replaceFlag(f tables.Former) string {
-	if f.How == tables.HowRemoved {
+func replaceFlag(f tables.FormerMember) string {
+	if f.Cause == tables.CauseRemoved {
 		return ""
 	}
 	return " --replace " + f.Name
@@ -109,7 +109,7 @@ func (p *Peers) DropRemoved(ctx context.Context, conns Port) {
 func (p *Peers) allowFrontend(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
-	if f, ok := v.Frontend(peer.Name); !ok || f.Role != "" || !f.Shows(peer.Serial) {
+	if f, ok := v.Peer(peer.Name); !ok || f.Role != "" || !f.HasSerial(peer.Serial) {
 		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; join again with: mailraft boundary token --role frontend", peer.Name)
 	}
 	return nil
@@ -120,8 +120,8 @@ func (p *Peers) allowFrontend(peer pki.Identity) error {
 func (p *Peers) ClientRole(peer pki.Identity) (string, error) {
 	v := p.state.View()
 	defer v.Close()
-	f, ok := v.Frontend(peer.Name)
-	if !ok || f.Role == "" || !f.Shows(peer.Serial) {
+	f, ok := v.Peer(peer.Name)
+	if !ok || f.Role == "" || !f.HasSerial(peer.Serial) {
 		return "", fmt.Errorf("client %s is not enrolled, or was removed; enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil

@@ -23,7 +23,7 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 	if err != nil {
 		return r, err
 	}
-	if err := auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendRenew, Name: peer.Name, Serial: serial, Was: peer.Serial}); err != nil {
+	if err := auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendRenew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}); err != nil {
 		return r, err
 	}
 	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}
@@ -36,12 +36,12 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 // RecordTrust records which CAs a front end trusts.
 func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enroll.Trust) error {
 	b, _ := auth.boundaryAt()
-	if len(t.Signer) != len(pki.Pin(b.CA)) {
+	if len(t.SigningCA) != len(pki.Pin(b.CA)) {
 		return mail.Replyf(501, "5.5.4", "malformed request")
 	}
-	c := command.FrontendChange{Op: command.FrontendTrust, Name: peer.Name, Was: peer.Serial, Signer: t.Signer, Believes: t.Signer}
-	if _, newest := pinsOf(&b); slices.Contains(t.Believes, newest) {
-		c.Believes = newest
+	c := command.FrontendChange{Op: command.FrontendTrust, Name: peer.Name, PreviousSerial: peer.Serial, SigningCA: t.SigningCA, TrustedCA: t.SigningCA}
+	if _, newest := pinsOf(&b); slices.Contains(t.TrustedCAs, newest) {
+		c.TrustedCA = newest
 	}
 	return auth.changeFrontend(ctx, c)
 }
@@ -66,8 +66,8 @@ func (auth *Authority) RenewClient(ctx context.Context, peer pki.Identity, leaf 
 func (auth *Authority) renewedLately(peer pki.Identity) bool {
 	v := auth.State.View()
 	defer v.Close()
-	f, ok := v.Frontend(peer.Name)
-	return ok && f.Was == peer.Serial && v.Tables.Applied().Time < f.Renewed.Add(renewAgain)
+	f, ok := v.Peer(peer.Name)
+	return ok && f.PreviousSerial == peer.Serial && v.Tables.Applied().Time < f.Renewed.Add(renewAgain)
 }
 
 // renewAgain is how long a client must wait before it renews the same certificate

@@ -208,7 +208,7 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	f, was := v.Former(who.Member)
 	switch {
 	case was:
-		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, f.How, f.At)
+		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, f.Cause, f.At)
 	case fork != 0:
 		mine.Denied = fmt.Sprintf("it has another history since entry %d", fork)
 	case serving && theirs.Generation > b.Generation && b.Generation != 0:

@@ -104,11 +104,11 @@ func (q *Queue) handOver(d Deliverer) (left int, err error) {
 		}
 	}
 	v.Close()
-	after := self.Handed
+	after := self.HandOverNumber
 	for len(ids) > 0 && q.ctx.Err() == nil {
 		some := ids[:min(len(ids), handOverMax)]
 		ids = ids[len(some):]
-		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, After: after})
+		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, Number: after})
 		if err != nil {
 			return 0, err
 		}
@@ -123,7 +123,7 @@ func (q *Queue) handOver(d Deliverer) (left int, err error) {
 // false if it did not succeed.
 func (q *Queue) voidHandOvers(lease Lease) bool {
 	self, _ := q.ownRow(lease)
-	_, err := q.proposeHandOver(command.HandOver{Member: q.Self, After: self.Handed})
+	_, err := q.proposeHandOver(command.HandOver{Member: q.Self, Number: self.HandOverNumber})
 	return err == nil
 }
 

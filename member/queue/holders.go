@@ -35,7 +35,7 @@ func (h *Holders) Peers() []replica.Peer {
 	ps := make([]replica.Peer, 0, len(s.Members))
 	for _, p := range s.Members {
 		if p.ID != h.self && p.Retired == 0 {
-			voter := s.Voter(p.ID) || slices.Contains(s.Boundary.Next, p.ID)
+			voter := s.Voter(p.ID) || slices.Contains(s.Boundary.NextVoters, p.ID)
 			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Addr, Voter: voter})
 		}
 	}
@@ -72,7 +72,7 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return true
 	}
-	return (s.Boundary.NextAt == 0 || isMajority(s, holders)) && h.hasShadow(s, holders, false)
+	return (s.Boundary.NextVotersIndex == 0 || isMajority(s, holders)) && h.hasShadow(s, holders, false)
 }
 
 func isMajority(s *tables.Settings, holders []mail.MemberID) bool {

@@ -18,7 +18,7 @@ func pendingNotices(m *tables.Message) (list []deliver.PendingNotice) {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		for _, event := range []mail.Notify{mail.NotifySuccess, mail.NotifyDelay} {
-			if r.Owes&event == 0 {
+			if r.PendingNotices&event == 0 {
 				continue
 			}
 			t := deliver.PendingNotice{Recipient: deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, InGroup: len(r.Via) > 0, Asked: m.Asked(r)},
@@ -30,7 +30,7 @@ func pendingNotices(m *tables.Message) (list []deliver.PendingNotice) {
 		}
 	}
 	for _, i := range m.Expanded {
-		list = append(list, deliver.PendingNotice{Recipient: deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], Asked: m.Envelope.Ask(i)}})
+		list = append(list, deliver.PendingNotice{Recipient: deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], Asked: m.Envelope.DSNParamsOf(i)}})
 	}
 	return list
 }

@@ -191,7 +191,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 	}
 	after := map[int][]int{} // for each recipient, those that were redirected to it: their deliveries must end first
 	for i := range m.Recipients {
-		for n := m.Recipients[i].To; n > 0; n = m.Recipients[n-1].To {
+		for n := m.Recipients[i].RedirectedTo; n > 0; n = m.Recipients[n-1].RedirectedTo {
 			after[n-1] = append(after[n-1], i)
 		}
 	}
@@ -209,7 +209,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 			dr.LastReply = r.Reply.Text
 		}
 		if to.Key == mail.FailQueue && r.Reply != nil {
-			dr.Refused, dr.Returned = *r.Reply, r.Returned
+			dr.Refused, dr.Returned = *r.Reply, r.BouncedByOperator
 		}
 		j.Recipients = append(j.Recipients, dr)
 	}

@@ -137,8 +137,8 @@ func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error)
 func (p *recoveryPlan) newEntries(o RecoverOrder) ([]*raft.Log, error) {
 	e := newSoleMemberLog(p.self, p.report.LastTime)
 	err := errors.Join(e.markLost(p.report.unheldIDs(), o.By, "the boundary was recovered on "+p.self.Name),
-		e.addCommand(command.KindRecover, command.Recover{Generation: p.report.Generation + 1, Survivor: p.self.ID, Certain: p.report.CertainIndex, By: o.By, Reason: o.Reason,
-			Nonce: rand.Uint64(), Config: p.report.config, Last: p.report.LastIndex}))
+		e.addCommand(command.KindRecover, command.Recover{Generation: p.report.Generation + 1, Survivor: p.self.ID, CertainIndex: p.report.CertainIndex, By: o.By, Reason: o.Reason,
+			Nonce: rand.Uint64(), Config: p.report.config, LastIndex: p.report.LastIndex}))
 	return e.logs, err
 }
 

@@ -145,11 +145,11 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	if len(recipients) == 0 {
 		return e
 	}
-	e.Recipients, e.Asked = nil, nil
+	e.Recipients, e.DSNParams = nil, nil
 	for _, i := range recipients {
 		r := &m.Recipients[i]
 		e.Recipients = append(e.Recipients, r.Address)
-		e.Asked = append(e.Asked, m.Asked(r))
+		e.DSNParams = append(e.DSNParams, m.Asked(r))
 	}
 	return e
 }

@@ -165,7 +165,7 @@ func countRecipient(d *backup.Database, r *tables.Recipient, size int64) {
 	switch {
 	case r.State == tables.Pending:
 		d.Pending++
-	case r.State == tables.Delivered && !r.Gone:
+	case r.State == tables.Delivered && !r.LeftSafetyNet:
 		d.Delivered++
 		if d.Oldest == 0 || r.Done < d.Oldest {
 			d.Oldest = r.Done

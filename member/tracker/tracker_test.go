@@ -279,7 +279,7 @@ func TestADeliveryIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T) {
 	id := b.accept("anna@example.org", "")
 	b.apply(func(t *tables.Tx) {
 		e := t.Open(id)
-		e.KeptFor = 1
+		e.KeptForRequest = 1
 		t.Save(e)
 	})
 	follow(t, tr)
@@ -312,7 +312,7 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	for _, id := range ids {
 		b.apply(func(t *tables.Tx) {
 			e := t.Open(id)
-			e.KeptFor = 1
+			e.KeptForRequest = 1
 			t.Save(e)
 		})
 	}
