@@ -126,6 +126,7 @@ func init() {
 		command.KindCA:            handler(changeCA),
 		command.KindFrontend:      handler(changeFrontend),
 		command.KindUseFormat:     handler(setFormat),
+		command.KindMailCounts:    handler(recordMailCounts),
 		command.KindMark:          handler(func(t *tables.Tx, _ command.Mark) command.Answer { return command.Answer{} }),
 	}
 	for kind, l := range later {

@@ -26,6 +26,7 @@ func init() {
 		"reroute": func(s *script, a args) string {
 			return s.apply(command.KindReroute, command.Reroute{IDs: s.idList(a.words)})
 		},
+		"mail-counts": (*script).mailCounts,
 		"recipients":  (*script).recipientAnswers,
 		"tell":        (*script).tell,
 		"term-start":  (*script).termStart,

@@ -31,7 +31,7 @@ func (m *Member) openAdmin() error {
 		return err
 	}
 	s := admin.New(admin.Config{State: m.fsm, Proposer: proposer{m}, Contents: contents{m}, Host: host{m}, Boundary: m, CA: m.authority, Backup: m.newSaver(), Recipients: m.verifier, CatchUp: m.catchUp, FindMember: m.addresses.Find, Salvage: m.queue.Salvage,
-		Inventory: m.readInventory, Tracking: m.searchTracking, Rates: m.rates.Sum,
+		Inventory: m.readInventory, Tracking: m.searchTracking, Rates: m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
 		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
 	socket, health := m.newHTTP("socket", s.API()), admin.PublicServer(m.withProfiles(s.Health()), m.log.Named("health"))

@@ -25,7 +25,6 @@ import (
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/member/peering"
-	"mailraft/member/rates"
 	"mailraft/member/tracker"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
@@ -54,7 +53,7 @@ type Member struct {
 	inventories *inventory.Reader
 	milters     []*milter.Filter // in the order of the configuration
 	tracker     *tracker.Tracker
-	rates       *rates.History
+	stopRates   func() // stores the last counts of mail; set by startRates
 
 	transports map[string]deliver.Transport // by the scheme of the address
 	alerter    *alert.Alerter
@@ -86,7 +85,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			m.close()
 		}
 	}()
-	for _, step := range []func() error{m.openDirectory, m.openStores, m.openCluster, m.openTracker, m.openMail, m.openRates, m.openAdmin, m.openPorts} {
+	for _, step := range []func() error{m.openDirectory, m.openStores, m.openCluster, m.openTracker, m.openMail, m.openAdmin, m.openPorts} {
 		if err := step(); err != nil {
 			return nil, datadir.AddRemedy(&c, err)
 		}
@@ -186,7 +185,7 @@ func (m *Member) startServices() {
 	m.work.Go(m.introduce)
 	m.work.Go(m.countDeliveries)
 	m.work.Go(m.awaitReady)
-	m.work.Go(func() { m.rates.Run(m.ctx) })
+	m.startRates()
 	m.work.Go(func() { m.alerter.Run(m.ctx) })
 	m.work.Go(m.observeStatus)
 	m.work.Go(m.serveMembers)
@@ -233,6 +232,7 @@ func (m *Member) Stop() {
 	}
 	m.logCloseError("SMTP", m.smtp.Close())
 	m.stopDelivery() // before Raft stops, because the last results must be recorded
+	m.stopRates()
 	m.handOver()
 	m.cancel()
 	m.close()

@@ -404,6 +404,15 @@ func TestOneMember(t *testing.T) {
 	h.stop(0)
 	h.start(0)
 	h.ready()
+	v := h.members[0].fsm.View()
+	accepted := uint64(0)
+	for count := range v.MailCounts(0, h.members[0].now().Add(time.Hour)) {
+		accepted += count.Accepted
+	}
+	v.Close()
+	if accepted < 10 {
+		t.Errorf("after a restart, the state counts %d of 10 accepted messages", accepted)
+	}
 	h.send(10)
 	h.sameState()
 }

@@ -4,19 +4,39 @@ import (
 	"context"
 	"slices"
 
+	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
-	"mailraft/member/datadir"
 	"mailraft/member/rates"
 )
 
-// openRates opens the numbers of mail by minute. It never fails, because mail does not depend on them.
-func (m *Member) openRates() error {
-	m.rates = rates.Open(rates.Config{Self: m.id.ID, Dir: m.cfg.Path(datadir.DirRates), Now: m.ratesTime, Count: m.countMail, Queue: m.queueLength, Peers: m.connectedPeers,
-		Ask: func(ctx context.Context, addr string, request []byte) ([]byte, error) {
-			return m.caller.Call(ctx, addr, kindRates, request)
-		}, Logger: m.log.Named("rates")})
-	return nil
+// startRates starts to record how much mail this member handles in each minute.
+func (m *Member) startRates() {
+	recorder := rates.NewRecorder(rates.Config{
+		Now:     m.ratesTime,
+		Totals:  m.countMail,
+		Queue:   m.queueLength,
+		Propose: m.ProposeAndApply,
+		Logger:  m.log.Named("rates"),
+	})
+	ctx, cancel := context.WithCancel(m.ctx)
+	stopped := make(chan struct{})
+	m.work.Go(func() {
+		defer close(stopped)
+		recorder.Run(ctx)
+	})
+	m.stopRates = func() {
+		cancel()
+		<-stopped
+		recorder.Flush(m.ctx)
+	}
+}
+
+// sumRates returns the mail of the boundary in the last minutes.
+func (m *Member) sumRates(minutes int) api.Rates {
+	v := m.fsm.View()
+	defer v.Close()
+	return rates.Sum(v.Tables, m.ratesTime(), minutes)
 }
 
 // ratesTime returns the time of the boundary. That time stands still without a quorum, so the member
@@ -36,9 +56,9 @@ var refusedStages = []string{"mail", "rcpt", "message"}
 const badSequence = 503
 
 // countMail returns what this member has accepted, rejected and delivered since its start.
-func (m *Member) countMail() rates.Counts {
+func (m *Member) countMail() rates.Totals {
 	received, sent := m.smtp.Counts(), m.deliverer.Counts()
-	c := rates.Counts{Accepted: uint64(received.Received), Delivered: sent.Delivered + sent.Relayed, Deferred: sent.Deferred}
+	c := rates.Totals{Accepted: uint64(received.Received), Delivered: sent.Delivered + sent.Relayed, Deferred: sent.Deferred}
 	for r, n := range received.Rejects {
 		if r.Code != badSequence && slices.Contains(refusedStages, r.Stage) {
 			c.Rejected += uint64(n)
@@ -48,12 +68,12 @@ func (m *Member) countMail() rates.Counts {
 }
 
 // queueLength returns the number of active messages of the boundary, as back pressure has counted them.
-// Without a quorum it returns -1, because other members may have changed the queue.
-func (m *Member) queueLength() int {
+// Without a quorum the number is not known, because other members may have changed the queue.
+func (m *Member) queueLength() (messages int, known bool) {
 	for _, r := range m.Pressure().Resources {
 		if r.Name == "queue" && m.node.Lease().Valid() {
-			return int(r.Value)
+			return int(r.Value), true
 		}
 	}
-	return -1
+	return 0, false
 }

@@ -65,6 +65,14 @@ type Rollback struct {
 	Reason string    `cbor:"3,keyasint,omitempty"`
 }
 
+// MailCounts records how much mail a member has handled in some minutes.
+type MailCounts struct {
+	Counts []tables.MailCount `cbor:"1,keyasint"` // at most MailCountsMax
+}
+
+// MailCountsMax limits the counts of one entry.
+const MailCountsMax = 300
+
 // Mark asks every member for the hash of its state at this entry.
 type Mark struct{}
 

@@ -61,6 +61,7 @@ const (
 	KindRollback      Kind = 43 // Rollback: mail may be missing, because a majority continued with older disks
 	KindReroute       Kind = 44 // Reroute: queued messages follow a change of the directory
 	KindRecipients    Kind = 45 // RecipientAnswers: record which recipients mailbox servers know
+	KindMailCounts    Kind = 46 // MailCounts: record how much mail a member has handled
 )
 
 // KindSkippable marks kinds that a member may skip if it does not know them. Any

@@ -53,6 +53,7 @@ const (
 	tabStranded     = 'U' // begin and nonce of that term, index, id: messages that can still be salvaged
 	tabEvents       = 'J' // log index: events of the boundary
 	tabFrequent     = 'Q' // index: number, log index: events that are deleted when there are too many
+	tabMailCount    = 'M' // minute, nonce: mail that a member has handled in that minute
 )
 
 // Keys of the tables that have one row.

@@ -66,7 +66,7 @@ var importTable = []struct {
 	{pkg: "member/boundary", only: []string{"fsm", "cluster", "admin/api", "member/config", "member/datadir", "member/proposal", "internal/files", "internal/mail"}, why: "manages identities and certificates, but no mail"},
 	{pkg: "member/recovery", only: []string{"fsm", "cluster/replica", "cluster/repair", "cluster/enroll", "store", "store/backup", "admin/api", "member/boundary", "member/config", "member/datadir", "internal/files", "internal/mail"}, why: "works on a directory; only the backup needs a running member"},
 	{pkg: "member/tracker", only: []string{"admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/mail"}, why: "reads the state, and never changes it"},
-	{pkg: "member/rates", only: []string{"admin/api", "cluster", "internal/mail"}, why: "stores numbers that the member counts"},
+	{pkg: "member/rates", only: []string{"admin/api", "cluster", "fsm/command", "fsm/tables", "internal/mail"}, why: "stores numbers that the member counts"},
 	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/directory", "resubmit", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
 	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/maildir", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},

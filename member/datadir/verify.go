@@ -29,8 +29,6 @@ const (
 
 	// DirTracking has the tracking records. They can be copied from other members.
 	DirTracking = "tracking"
-	// DirRates has the numbers of accepted and delivered mail by minute. They can be copied, too.
-	DirRates = "rates"
 )
 
 // verifier checks a data directory that is not in use.

@@ -3,104 +3,113 @@ package rates
 import (
 	"context"
 	"errors"
-	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// testMember is a member with a History. It knows all others that are running.
+// testMember is a member with a running Recorder.
 type testMember struct {
-	*History
 	stop func()
 
 	mu     sync.Mutex
-	counts Counts // guarded by mu
+	counts Totals // guarded by mu
 }
 
 // change changes the counts as clients and mailbox servers do.
-func (m *testMember) change(f func(*Counts)) {
+func (m *testMember) change(f func(*Totals)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f(&m.counts)
 }
 
 // count returns the counts.
-func (m *testMember) count() (c Counts) {
-	m.change(func(now *Counts) { c = *now })
+func (m *testMember) count() (c Totals) {
+	m.change(func(now *Totals) { c = *now })
 	return c
 }
 
+// testBoundary is a state machine that all test members share.
 type testBoundary struct {
 	t       *testing.T
-	dir     string
-	mu      sync.Mutex
-	members map[mail.MemberID]*testMember // guarded by mu
-}
+	members map[mail.MemberID]*testMember // running ones
 
-// member returns a running member, or nil.
-func (b *testBoundary) member(id mail.MemberID) *testMember {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.members[id]
-}
-
-// running returns the running members.
-func (b *testBoundary) running() map[mail.MemberID]*testMember {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return maps.Clone(b.members)
+	mu          sync.Mutex
+	state       *admintest.Boundary // guarded by mu
+	noQuorum    bool                // guarded by mu
+	loseAnswers bool                // guarded by mu
 }
 
 func newTestBoundary(t *testing.T, ids ...mail.MemberID) *testBoundary {
-	b := &testBoundary{t: t, dir: t.TempDir(), members: map[mail.MemberID]*testMember{}}
+	time.Sleep(time.Until(admintest.Start.Std().Truncate(time.Hour).Add(time.Hour)))
+	b := &testBoundary{t: t, state: admintest.New(t), members: map[mail.MemberID]*testMember{}}
 	for _, id := range ids {
 		b.start(id)
 	}
 	return b
 }
 
+func now() mail.Time { return mail.At(time.Now()) }
+
+func (b *testBoundary) member(id mail.MemberID) *testMember { return b.members[id] }
+
+// change changes the faults of the boundary.
+func (b *testBoundary) change(f func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	f()
+}
+
+// propose waits for ten seconds if there is no quorum, as a member does.
+func (b *testBoundary) propose(ctx context.Context, kind command.Kind, body any) (command.Answer, error) {
+	b.mu.Lock()
+	if b.noQuorum {
+		b.mu.Unlock()
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		<-ctx.Done()
+		return command.Answer{}, ctx.Err()
+	}
+	defer b.mu.Unlock()
+	b.state.Now = now()
+	answer, err := b.state.Propose(ctx, kind, body)
+	if b.loseAnswers {
+		return command.Answer{}, errors.New("result unknown")
+	}
+	return answer, err
+}
+
+func (b *testBoundary) sum(minutes int) api.Rates {
+	v := b.state.View()
+	defer v.Close()
+	return Sum(v.Tables, now(), minutes)
+}
+
 func (b *testBoundary) start(id mail.MemberID) *testMember {
 	m := &testMember{}
-	m.History = Open(Config{Self: id, Dir: filepath.Join(b.dir, id.String()), Now: func() mail.Time { return mail.At(time.Now()) },
-		Count: m.count, Queue: func() int { c := m.count(); return int(c.Accepted - c.Delivered) }, Logger: hclog.NewNullLogger(),
-		Peers: func() map[mail.MemberID]string {
-			peers := map[mail.MemberID]string{}
-			for other := range b.running() {
-				if other != id {
-					peers[other] = other.String()
-				}
-			}
-			return peers
-		},
-		Ask: func(_ context.Context, addr string, request []byte) ([]byte, error) {
-			other, err := mail.ParseMemberID(addr)
-			m := b.member(other)
-			if err != nil || m == nil {
-				return nil, errors.New("not running")
-			}
-			return m.HandleCopy(request)
-		}})
-	b.mu.Lock()
+	queue := func() (int, bool) {
+		c := m.count()
+		return int(c.Accepted - c.Delivered), true
+	}
+	recorder := NewRecorder(Config{Now: now, Totals: m.count, Queue: queue, Propose: b.propose, Logger: hclog.NewNullLogger()})
 	b.members[id] = m
-	b.mu.Unlock()
 	ctx, cancel := context.WithCancel(b.t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { m.Run(ctx) })
+	running.Go(func() { recorder.Run(ctx) })
 	m.stop = func() {
 		cancel()
 		running.Wait()
-		b.mu.Lock()
-		defer b.mu.Unlock()
+		recorder.Flush(b.t.Context())
 		delete(b.members, id)
 	}
 	synctest.Wait()
@@ -108,7 +117,7 @@ func (b *testBoundary) start(id mail.MemberID) *testMember {
 }
 
 func (b *testBoundary) stop() {
-	for _, m := range b.running() {
+	for _, m := range b.members {
 		m.stop()
 	}
 }
@@ -124,35 +133,32 @@ func perMinute(rates []float64) (list []int) {
 func TestMembersKnowTheMailOfAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, 1, 2)
-		b.member(1).change(func(c *Counts) { *c = Counts{Accepted: 60, Rejected: 6, Delivered: 20, Deferred: 30} })
-		b.member(2).change(func(c *Counts) { *c = Counts{Accepted: 120, Delivered: 100, Deferred: 3} })
+		b.member(1).change(func(c *Totals) { *c = Totals{Accepted: 60, Rejected: 6, Delivered: 20, Deferred: 30} })
+		b.member(2).change(func(c *Totals) { *c = Totals{Accepted: 120, Delivered: 100, Deferred: 3} })
 		time.Sleep(time.Minute + settleTime)
-		b.member(2).change(func(c *Counts) { c.Accepted += 12 })
+		b.member(2).change(func(c *Totals) { c.Accepted += 12 })
 		b.member(2).stop()
-		b.member(1).change(func(c *Counts) { c.Accepted++ })
+		b.member(1).change(func(c *Totals) { c.Accepted++ })
 		time.Sleep(time.Minute)
-		third := b.start(3) // has never seen the second member
 		defer b.stop()
-		for name, m := range map[string]*testMember{"first": b.member(1), "new": third} {
-			r := m.Sum(4)
-			if got := perMinute(r.Accepted); !slices.Equal(got, []int{-1, -1, 180, 1}) {
-				t.Errorf("%s member: accepted %v", name, got)
-			}
-			if got := perMinute(r.Delivered)[2]; got != 120 {
-				t.Errorf("%s member: delivered %v", name, got)
-			}
-			if got := perMinute(r.Deferred)[2]; got != 33 {
-				t.Errorf("%s member: deferred %v", name, got)
-			}
-			if got := perMinute(r.Rejected)[2]; got != 6 {
-				t.Errorf("%s member: rejected %v", name, got)
-			}
-			if !slices.Equal(r.Queue, []int{-1, -1, 40, 41}) {
-				t.Errorf("%s member: queue %v", name, r.Queue)
-			}
-			if want := time.Now().Truncate(time.Minute).Add(-4 * time.Minute); !r.Start.Std().Equal(want) || r.Step.Std() != time.Minute {
-				t.Errorf("%s member: the rates begin at %s with step %s, want %s", name, r.Start, r.Step.Std(), want)
-			}
+		r := b.sum(4)
+		if got := perMinute(r.Accepted); !slices.Equal(got, []int{-1, -1, 180, 13}) {
+			t.Errorf("accepted %v", got)
+		}
+		if got := perMinute(r.Delivered)[2]; got != 120 {
+			t.Errorf("delivered %v", got)
+		}
+		if got := perMinute(r.Deferred)[2]; got != 33 {
+			t.Errorf("deferred %v", got)
+		}
+		if got := perMinute(r.Rejected)[2]; got != 6 {
+			t.Errorf("rejected %v", got)
+		}
+		if !slices.Equal(r.Queue, []int{-1, -1, 40, 41}) {
+			t.Errorf("queue %v", r.Queue)
+		}
+		if want := time.Now().Truncate(time.Minute).Add(-4 * time.Minute); !r.Start.Std().Equal(want) || r.Step.Std() != time.Minute {
+			t.Errorf("the rates begin at %s with step %s, want %s", r.Start, r.Step.Std(), want)
 		}
 	})
 }
@@ -160,57 +166,75 @@ func TestMembersKnowTheMailOfAll(t *testing.T) {
 func TestRestartLosesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, 1)
-		b.member(1).change(func(c *Counts) { c.Accepted = 5 })
+		b.member(1).change(func(c *Totals) { c.Accepted = 5 })
 		time.Sleep(80 * time.Second)
-		b.member(1).change(func(c *Counts) { c.Accepted = 7 })
+		b.member(1).change(func(c *Totals) { c.Accepted = 7 })
 		b.member(1).stop()
-		b.start(1).change(func(c *Counts) { c.Accepted = 40 })
+		b.start(1).change(func(c *Totals) { c.Accepted = 40 })
 		time.Sleep(time.Minute)
 		defer b.stop()
-		if got := perMinute(b.member(1).Sum(2).Accepted); !slices.Equal(got, []int{5, 42}) {
+		if got := perMinute(b.sum(2).Accepted); !slices.Equal(got, []int{5, 42}) {
 			t.Errorf("accepted %v, want 5 and 2+40", got)
 		}
 	})
 }
 
-func TestDamagedFilesAreReplaced(t *testing.T) {
-	for name, damage := range map[string]func(path string) error{
-		"missing":   os.Remove,
-		"too short": func(path string) error { return os.Truncate(path, 1000) },
-		"changed": func(path string) error {
-			b, err := os.ReadFile(path)
-			for i := range b {
-				b[i] ^= 0x10
-			}
-			return errors.Join(err, os.WriteFile(path, b, 0o600))
-		},
-		"a directory": func(path string) error {
-			return errors.Join(os.Remove(path), os.MkdirAll(filepath.Join(path, "x"), 0o700))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				b := newTestBoundary(t, 1, 2)
-				b.member(1).change(func(c *Counts) { c.Accepted = 5 })
-				time.Sleep(time.Minute + settleTime)
-				path := b.member(1).rings[1].file.Name()
-				b.member(1).stop()
-				if err := damage(path); err != nil {
-					t.Fatal(err)
-				}
-				b.start(1)
-				time.Sleep(settleTime)
-				if got := perMinute(b.member(1).Sum(1).Accepted); !slices.Equal(got, []int{5}) {
-					t.Errorf("after a restart: accepted %v, want the 5 that the other member knows", got)
-				}
-				b.stop()
-				if got := perMinute(b.start(1).Sum(1).Accepted); !slices.Equal(got, []int{5}) {
-					t.Errorf("after another restart: accepted %v, want the 5 from the new file", got)
-				}
-				b.stop()
-			})
-		})
-	}
+func TestIdleMinuteDiffersFromOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1)
+		time.Sleep(time.Minute + settleTime)
+		b.stop()
+		time.Sleep(time.Minute)
+		if r := b.sum(2); !slices.Equal(r.Accepted, []float64{0, unknown}) || !slices.Equal(r.Queue, []int{0, unknown}) {
+			t.Errorf("accepted %v and queue %v, want 0 and unknown", r.Accepted, r.Queue)
+		}
+	})
+}
+
+func TestMinutesWithoutQuorumAreProposedLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1)
+		defer b.stop()
+		b.change(func() { b.noQuorum = true })
+		time.Sleep(time.Minute / 2)
+		const minutes = command.MailCountsMax + 20
+		for range minutes {
+			b.member(1).change(func(c *Totals) { c.Rejected += 6 })
+			time.Sleep(time.Minute)
+		}
+		b.change(func() { b.noQuorum = false })
+		time.Sleep(time.Minute)
+		want := append(slices.Repeat([]int{6}, minutes), 0)
+		if got := perMinute(b.sum(minutes + 1).Rejected); !slices.Equal(got, want) {
+			t.Errorf("rejected %v, want %v", got, want)
+		}
+	})
+}
+
+func TestRepeatedProposalCountsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1)
+		defer b.stop()
+		b.change(func() { b.loseAnswers = true })
+		b.member(1).change(func(c *Totals) { c.Accepted = 5 })
+		time.Sleep(3*time.Minute + settleTime)
+		if got := perMinute(b.sum(3).Accepted); !slices.Equal(got, []int{5, 0, 0}) {
+			t.Errorf("accepted %v, want 5 only once", got)
+		}
+	})
+}
+
+func TestStopWithoutQuorumIsQuick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1)
+		b.change(func() { b.noQuorum = true })
+		time.Sleep(time.Minute + time.Second) // the member now waits for its proposal
+		began := time.Now()
+		b.stop()
+		if took := time.Since(began); took > flushTime {
+			t.Errorf("stopping took %s", took)
+		}
+	})
 }
 
 func TestLongTimesHaveLargerSteps(t *testing.T) {
@@ -219,7 +243,7 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 		defer b.stop()
 		time.Sleep(time.Minute / 2)
 		for range 2 * 60 {
-			b.member(1).change(func(c *Counts) { c.Accepted += 6 })
+			b.member(1).change(func(c *Totals) { c.Accepted += 6 })
 			time.Sleep(time.Minute)
 		}
 		for _, c := range []struct {
@@ -228,7 +252,7 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 		}{
 			{1, 1, time.Minute}, {60, 60, time.Minute}, {360, 360, time.Minute}, {24 * 60, 288, 5 * time.Minute}, {api.RatesMinutesMax, 336, 30 * time.Minute},
 		} {
-			r := b.member(1).Sum(c.minutes)
+			r := b.sum(c.minutes)
 			if len(r.Accepted) != c.values || r.Step.Std() != c.step || len(r.Queue) != len(r.Accepted) {
 				t.Errorf("%d minutes: %d values with step %s, want %d with %s", c.minutes, len(r.Accepted), r.Step.Std(), c.values, c.step)
 			}
@@ -239,15 +263,8 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 	})
 }
 
-func TestMembersOfThePastAreForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := newTestBoundary(t, 1, 2)
-		time.Sleep(time.Minute + settleTime)
-		b.member(2).stop()
-		time.Sleep(minutesKept * time.Minute)
-		if files, err := os.ReadDir(b.member(1).Dir); err != nil || len(files) != 1 {
-			t.Errorf("a week later there are %d files, want one (%v)", len(files), err)
-		}
-		b.stop()
-	})
+func TestStateKeepsAllMinutesOfTheAPI(t *testing.T) {
+	if tables.MailCountsKept != api.RatesMinutesMax*time.Minute {
+		t.Errorf("the state keeps %s, and the API offers %d minutes", tables.MailCountsKept, api.RatesMinutesMax)
+	}
 }

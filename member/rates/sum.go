@@ -5,75 +5,77 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
-// steps are the possible intervals between two values, in minutes.
-var steps = []uint32{1, 2, 5, 10, 15, 30}
+const (
+	// settleTime is how long after its end a minute is shown. By then, all members have proposed their counts.
+	settleTime = 10 * time.Second
+	// valuesMax limits how many values there are for a long time.
+	valuesMax = 360
+	// unknown is the value in api.Rates for a step without counts.
+	unknown = -1
+)
 
-// valuesMax limits how many values there are for a long time.
-const valuesMax = 360
+// steps are the possible intervals between two values.
+var steps = []time.Duration{time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute}
 
-// Sum returns the mail of all members in the last minutes, at most those of seven days.
-func (h *History) Sum(minutes int) api.Rates {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	end := minuteOf(h.Now().Add(-settleTime))
-	count := uint32(min(max(minutes, 1), minutesKept))
-	step := steps[0]
+// Sum returns the mail of all members in the last minutes before now.
+func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
+	span := time.Duration(minutes) * time.Minute
+	var step time.Duration
 	for _, step = range steps {
-		if count <= valuesMax*step {
+		if span <= valuesMax*step {
 			break
 		}
 	}
-	begin := (end - count) / step * step
-	sums := api.Rates{Start: mail.Time(begin) * mail.Time(time.Minute.Milliseconds()), Step: mail.Duration(time.Duration(step) * time.Minute / time.Millisecond)}
-	for at := begin; at < end; at += step {
-		s := h.sumMinutes(at, min(at+step, end))
-		sums.Accepted = append(sums.Accepted, s.perSecond(s.accepted))
-		sums.Delivered = append(sums.Delivered, s.perSecond(s.delivered))
-		sums.Deferred = append(sums.Deferred, s.perSecond(s.deferred))
-		sums.Rejected = append(sums.Rejected, s.perSecond(s.rejected))
-		sums.Queue = append(sums.Queue, s.queue)
+	end := minuteOf(now.Add(-settleTime))
+	begin := mail.At(end.Add(-span).Std().Truncate(step))
+	rates := api.Rates{Start: begin, Step: mail.Duration(step.Milliseconds())}
+	for at := begin; at < end; at = at.Add(step) {
+		s := sumMinutes(t, at, min(at.Add(step), end))
+		rates.Accepted = append(rates.Accepted, s.perSecond(s.Accepted))
+		rates.Delivered = append(rates.Delivered, s.perSecond(s.Delivered))
+		rates.Deferred = append(rates.Deferred, s.perSecond(s.Deferred))
+		rates.Rejected = append(rates.Rejected, s.perSecond(s.Rejected))
+		rates.Queue = append(rates.Queue, s.queue)
 	}
-	return sums
+	return rates
 }
 
 // sum is the mail of all members in some minutes.
 type sum struct {
-	known                                   int // minutes
-	accepted, rejected, delivered, deferred uint64
-	queue                                   int // at the end; -1: unknown
+	Totals
+	minutes int // for which a member has counts
+	queue   int // at the end, or unknown
 }
 
-// perSecond returns an average, or -1 if no minute is known.
-func (s *sum) perSecond(count uint64) float64 {
-	if s.known == 0 {
-		return -1
+// perSecond returns the average of a total over the minutes that have counts.
+func (s *sum) perSecond(total uint64) float64 {
+	if s.minutes == 0 {
+		return unknown
 	}
 	const precision = 10_000
-	return math.Round(precision*float64(count)/(60*float64(s.known))) / precision
+	return math.Round(precision*float64(total)/(60*float64(s.minutes))) / precision
 }
 
-// sumMinutes adds up the minutes in [begin, end). A member without a record was down, or is not known
-// to have handled mail. The caller holds mu.
-func (h *History) sumMinutes(begin, end uint32) sum {
-	s := sum{queue: -1}
-	for minute := begin; minute < end; minute++ {
-		known, queue := 0, -1
-		for _, ring := range h.rings {
-			if r, ok := ring.find(minute); ok {
-				known = 1
-				s.accepted += uint64(r.Accepted)
-				s.rejected += uint64(r.Rejected)
-				s.delivered += uint64(r.Delivered)
-				s.deferred += uint64(r.Deferred)
-				queue = max(queue, int(r.Queue)) // each member counts the queue of the whole boundary
-			}
+// sumMinutes adds up the minutes in [begin, end).
+func sumMinutes(t tables.Tables, begin, end mail.Time) sum {
+	s := sum{queue: unknown}
+	var lastMinute, queueMinute mail.Time
+	for count := range t.MailCounts(begin, end) {
+		if count.Minute != lastMinute {
+			lastMinute = count.Minute
+			s.minutes++
 		}
-		s.known += known
-		if queue >= 0 {
-			s.queue = queue
+		s.Accepted += count.Accepted
+		s.Rejected += count.Rejected
+		s.Delivered += count.Delivered
+		s.Deferred += count.Deferred
+		// Each member counts the queue of the whole boundary, so the highest number of the last minute is used.
+		if count.HasQueue && (count.Minute > queueMinute || count.Queue > s.queue) {
+			queueMinute, s.queue = count.Minute, count.Queue
 		}
 	}
 	return s

@@ -1,0 +1,33 @@
+package fsm
+
+import (
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+)
+
+// recordMailCounts applies MailCounts, and deletes expired counts. A repeated entry writes the same
+// rows again, so nothing is counted twice.
+func recordMailCounts(t *tables.Tx, c command.MailCounts) command.Answer {
+	if len(c.Counts) > command.MailCountsMax {
+		return command.Refuse(501, "5.5.4", "more than %d counts of mail", command.MailCountsMax)
+	}
+	oldest := t.Ago(tables.MailCountsKept)
+	for _, count := range c.Counts {
+		if count.Minute >= oldest {
+			t.PutMailCount(count)
+		}
+	}
+
+	// An entry can delete more rows than it can add, so a backlog of expired rows shrinks.
+	var expired []tables.MailCount
+	for count := range t.MailCounts(0, oldest) {
+		expired = append(expired, count)
+		if len(expired) == 2*command.MailCountsMax {
+			break
+		}
+	}
+	for _, count := range expired {
+		t.DeleteMailCount(count)
+	}
+	return command.Answer{}
+}
