@@ -15,6 +15,7 @@ import (
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (a api.Activation, err error) {
@@ -110,7 +111,7 @@ func (s *Server) commitActivation(ctx context.Context, a *api.Activation, c comm
 			a.Request, a.Start, a.End, a.StartReason = x.Name(), x.Start, x.End, e.Text
 		}
 	}
-	s.logChanges(api.Order{By: c.By, Reason: c.Reason}, a.Index, api.ChangeItem{Kind: "database", Name: a.Database, Action: "activate",
+	s.logChanges(api.Order{By: c.By, Reason: c.Reason}, a.Index, api.ChangeItem{Kind: ops.Database, Name: a.Database, Action: ops.Activate,
 		From: fmt.Sprintf("copy %s, activation %d", a.From, a.FromActivation), To: fmt.Sprintf("copy %s, activation %d, request %s", a.Copy, a.Activation, a.Request)})
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
 )
 
 // addressChange adds, changes or removes a mailbox or a group.
@@ -32,7 +33,7 @@ const (
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.findMailbox(x.Address)
 	if d.writeMailbox(old, ok, x.KeepSources(old)) {
-		d.warnImported(old.SourceNames(), "mailbox", x.Address)
+		d.warnImported(old.SourceNames(), ops.Mailbox, x.Address)
 	}
 }
 
@@ -44,7 +45,7 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, x api.Mailbox
 	if exists {
 		c.before = old.Keys()
 	}
-	c.item = d.describeChange("mailbox", x.Address, exists, formatMailbox(old), formatMailbox(x), x.Validate(), x.Database)
+	c.item = d.describeChange(ops.Mailbox, x.Address, exists, formatMailbox(old), formatMailbox(x), x.Validate(), x.Database)
 	if x.Validate() == nil { // without valid addresses, no other check makes sense
 		d.changes = append(d.changes, c)
 	}
@@ -56,7 +57,7 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	old, ok := d.v.Group(x.Key(), 0)
 	x.Sources = old.Sources
 	if d.writeGroup(old, ok, x) {
-		d.warnImported(old.Sources, "group", x.Address)
+		d.warnImported(old.Sources, ops.Group, x.Address)
 	}
 }
 
@@ -69,7 +70,7 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, x api.Addr
 	if exists {
 		c.before = c.after
 	}
-	c.item = d.describeChange("group", x.Address, exists, formatGroup(old), formatGroup(x), x.Validate(), "")
+	c.item = d.describeChange(ops.Group, x.Address, exists, formatGroup(old), formatGroup(x), x.Validate(), "")
 	if x.Validate() == nil {
 		d.changes = append(d.changes, c)
 	}
@@ -78,22 +79,22 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, x api.Addr
 
 func (d *directoryPlan) removeMailbox(name string) {
 	x, ok := d.findMailbox(name)
-	d.removeObject("mailbox", name, ok, formatMailbox(x), x.Keys())
-	d.warnImported(x.SourceNames(), "mailbox", name)
+	d.removeObject(ops.Mailbox, name, ok, formatMailbox(x), x.Keys())
+	d.warnImported(x.SourceNames(), ops.Mailbox, name)
 }
 
 func (d *directoryPlan) removeGroup(name string) {
 	x, ok := d.v.Group(api.AddressGroup{Address: name}.Key(), 0)
-	d.removeObject("group", name, ok, formatGroup(x), []string{x.Key()})
-	d.warnImported(x.Sources, "group", name)
+	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
+	d.warnImported(x.Sources, ops.Group, name)
 }
 
-func (d *directoryPlan) removeObject(kind, name string, exists bool, from string, keys []string) {
+func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
 	if !exists {
 		d.fail(http.StatusNotFound, kind, name, "there is no %s %q", kind, name)
 		return
 	}
-	d.changes = append(d.changes, addressChange{item: api.ChangeItem{Kind: kind, Name: name, Action: "remove", From: from}, key: keys[0], before: keys, size: 1,
+	d.changes = append(d.changes, addressChange{item: api.ChangeItem{Kind: kind, Name: name, Action: ops.Remove, From: from}, key: keys[0], before: keys, size: 1,
 		write: func(c *command.Directory) {
 			c.Remove = append(c.Remove, command.ObjectName{Kind: kind, Name: name})
 		}})
@@ -110,20 +111,20 @@ func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
 }
 
 // warnImported warns an administrator who changes an imported object.
-func (d *directoryPlan) warnImported(sources []string, kind, name string) {
+func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
-		d.plan.warnings = append(d.plan.warnings, kind+" "+name+" comes from the import of "+strings.Join(sources, ", ")+"; the next import may undo this change")
+		d.plan.warnings = append(d.plan.warnings, string(kind)+" "+name+" comes from the import of "+strings.Join(sources, ", ")+"; the next import may undo this change")
 	}
 }
 
 // checkAddresses finds addresses that would belong to two objects, that are in domains without
 // mailboxes, or that are removed although they are members of groups.
 func (d *directoryPlan) checkAddresses() {
-	owners := map[string]int{}   // changes by the keys of the addresses that their objects have afterwards
-	changed := map[string]bool{} // kinds and keys of the changed objects
+	owners := map[string]int{}               // changes by the keys of the addresses that their objects have afterwards
+	changed := map[command.ObjectName]bool{} // kinds and keys of the changed objects
 	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
 	for i, c := range d.changes {
-		changed[c.item.Kind+" "+c.key] = true
+		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
 			switch other, ok := owners[k]; {
 			case ok && d.changes[other].key == c.key && d.changes[other].item.Kind == c.item.Kind:
@@ -141,10 +142,10 @@ func (d *directoryPlan) checkAddresses() {
 	}
 	for _, c := range d.changes {
 		for _, k := range c.after {
-			if m, ok := d.v.Mailbox(k); ok && !changed["mailbox "+m.Key()] {
+			if m, ok := d.v.Mailbox(k); ok && !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
 				d.failChange(c, "%s belongs to mailbox %s", k, m.Address)
 			}
-			if g, ok := d.v.Group(k, 0); ok && !changed["group "+k] {
+			if g, ok := d.v.Group(k, 0); ok && !changed[command.ObjectName{Kind: ops.Group, Name: k}] {
 				d.failChange(c, "%s is a group", g.Address)
 			}
 		}
@@ -158,12 +159,12 @@ func (d *directoryPlan) checkAddresses() {
 }
 
 func (d *directoryPlan) failChange(c addressChange, format string, a ...any) {
-	d.fail(http.StatusUnprocessableEntity, c.item.Kind, c.item.Name, c.item.Kind+" "+c.item.Name+": "+format, a...)
+	d.fail(http.StatusUnprocessableEntity, c.item.Kind, c.item.Name, string(c.item.Kind)+" "+c.item.Name+": "+format, a...)
 }
 
 // findMemberships finds groups that contain removed addresses after the change. Everybody who
 // writes to such a group would get a bounce.
-func (d *directoryPlan) findMemberships(changed map[string]bool, domains func(string) (api.Domain, bool)) {
+func (d *directoryPlan) findMemberships(changed map[command.ObjectName]bool, domains func(string) (api.Domain, bool)) {
 	rejected := map[string][]string{} // removed addresses, with the groups that contain them
 	for _, k := range d.removed {
 		if x, ok := domains(k[strings.LastIndexByte(k, '@')+1:]); ok && x.Kind == api.Accepted && !x.AnyMailbox && !x.Verify {
@@ -182,7 +183,7 @@ func (d *directoryPlan) findMemberships(changed map[string]bool, domains func(st
 		}
 	}
 	for g := range d.v.Groups() {
-		if !changed["group "+g.Key()] {
+		if !changed[command.ObjectName{Kind: ops.Group, Name: g.Key()}] {
 			search(g)
 		}
 	}
@@ -195,7 +196,7 @@ func (d *directoryPlan) findMemberships(changed map[string]bool, domains func(st
 	}
 	for _, k := range d.removed {
 		if groups := rejected[k]; len(groups) > 0 {
-			d.inUse = append(d.inUse, api.ObjectProblem{Kind: "mailbox", Name: k, Text: k + " is a member of " + truncateText(strings.Join(groups, ", "), 200) + "; senders to the group would get a bounce"})
+			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Mailbox, Name: k, Text: k + " is a member of " + truncateText(strings.Join(groups, ", "), 200) + "; senders to the group would get a bounce"})
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // showCA returns the CA, and which members and front ends are ready for the next step of its
@@ -35,7 +36,7 @@ func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInf
 // planCA starts a rotation of the CA, or takes its next step.
 func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p plan, err error) {
 	b, _ := v.Boundary()
-	if r.PathValue("op") == tables.CARotate {
+	if pathOp(r) == ops.Rotate {
 		if b.Rotation != nil {
 			return p, api.Problemf(http.StatusConflict, "a rotation of the CA is already in progress; see: mailraft boundary ca show")
 		}
@@ -44,7 +45,7 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 			return p, err
 		}
 		c.By, c.Reason = order.By, order.Reason
-		p.add(api.ChangeItem{Kind: "ca", Name: c.Pin, Action: tables.CARotate, From: c.PreviousPin, To: c.Pin})
+		p.add(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin})
 		p.addStep(command.KindCA, c)
 		return p, nil
 	}
@@ -55,10 +56,10 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 		return p, err
 	}
 	op := b.Rotation.Next()
-	if op == tables.CAUse {
+	if op == ops.Use {
 		p.warnings = append(p.warnings, "the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
-	p.add(api.ChangeItem{Kind: "ca", Name: b.Rotation.Pin, Action: op})
+	p.add(api.ChangeItem{Kind: ops.CA, Name: b.Rotation.Pin, Action: op})
 	p.addStep(command.KindCA, command.CAChange{Op: op, Pin: b.Rotation.Pin, Now: order.Now, By: order.By, Reason: order.Reason})
 	return p, nil
 }
@@ -111,7 +112,7 @@ func planFrontend(r *http.Request, v *tables.View, order api.FrontendOrder) (p p
 	if !ok {
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
 	}
-	p.add(api.ChangeItem{Kind: "front end", Name: f.Name, Action: r.PathValue("op"), From: f.Serial})
-	p.addStep(command.KindFrontend, command.FrontendChange{Op: command.FrontendRemove, Name: f.Name, By: order.By, Reason: order.Reason})
+	p.add(api.ChangeItem{Kind: ops.Frontend, Name: f.Name, Action: pathOp(r), From: f.Serial})
+	p.addStep(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: f.Name, By: order.By, Reason: order.Reason})
 	return p, nil
 }

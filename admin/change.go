@@ -8,6 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/internal/mail/ops"
 )
 
 // plan is a change that is not committed yet.
@@ -34,11 +35,11 @@ func (p *plan) addStep(kind command.Kind, body any) {
 
 // skipItem marks an item as unchanged, with the reason.
 func skipItem(item *api.ChangeItem, reason string) {
-	item.Action, item.From, item.To, item.Reason = "skip", "", "", reason
+	item.Action, item.From, item.To, item.Reason = ops.Skip, "", "", reason
 }
 
 // isChange reports whether the item is a change, and not one that is skipped or unnecessary.
-func isChange(i api.ChangeItem) bool { return i.Action != "skip" && i.Action != "none" }
+func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 
 // commitPlan commits a plan, or with DryRun reports the expected change. If a step fails, the
 // steps before it stay committed, and the error gives their number. Repeating the request continues the

@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
@@ -84,29 +85,29 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	old, exists := v.Database(order.Name)
 	next := withSettings(old, order.Verify, order.TestMailbox)
 	switch {
-	case order.Op == "add" && exists:
+	case order.Op == ops.Add && exists:
 		return p, api.Problemf(http.StatusConflict, "there is already a database %s", old.Name)
-	case order.Op == "add":
+	case order.Op == ops.Add:
 		if err := (api.Mailbox{Address: "x@x", Database: order.Name}).Validate(); err != nil {
 			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
 		if err := s.newVerifying(r, v).checkFormat(next.Verify); err != nil {
 			return p, err
 		}
-		p.add(api.ChangeItem{Kind: "database", Name: order.Name, Action: "add", To: formatSettings(next)})
+		p.add(api.ChangeItem{Kind: ops.Database, Name: order.Name, Action: ops.Add, To: formatSettings(next)})
 	case !exists:
 		return p, api.NotFoundf("there is no database %q", order.Name)
-	case order.Op == "set":
+	case order.Op == ops.Set:
 		return s.newVerifying(r, v).planSettings(old, next, order.Order)
-	case order.Op == "remove":
+	case order.Op == ops.Remove:
 		var copies []string
 		for _, c := range old.Copies {
 			copies = append(copies, c.Name+": "+formatCopy(c))
 		}
-		p.add(api.ChangeItem{Kind: "database", Name: old.Name, Action: "remove", From: strings.Join(copies, ", ")})
-	case order.Op == "suspend-activation" || order.Op == "resume-activation":
+		p.add(api.ChangeItem{Kind: ops.Database, Name: old.Name, Action: ops.Remove, From: strings.Join(copies, ", ")})
+	case order.Op == ops.SuspendActivation || order.Op == ops.ResumeActivation:
 		return planActivationStop(old, order)
-	case !slices.Contains([]string{"copy-add", "copy-set", "copy-remove"}, order.Op):
+	case !slices.Contains([]ops.Op{ops.CopyAdd, ops.CopySet, ops.CopyRemove}, order.Op):
 		return p, api.BadRequestf("there is no operation %q for databases", order.Op)
 	case len(order.Copies) == 0:
 		return p, api.BadRequestf("%s needs at least one copy", order.Op)
@@ -129,7 +130,7 @@ func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order 
 		}
 		item.Name = order.Name + "/" + c.Name
 		p.add(item)
-		if item.Action == "remove" {
+		if item.Action == ops.Remove {
 			continue
 		}
 		if known := findCopy(next, c.Name); known != nil {
@@ -163,24 +164,27 @@ func (s *Server) warnResends(v *tables.View, d tables.Database, copies []api.Cop
 // planActivationStop suspends or resumes automatic activation, of some copies or of the whole
 // database.
 func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err error) {
-	op := strings.TrimSuffix(order.Op, "-activation")
+	op := ops.Suspend
+	if order.Op == ops.ResumeActivation {
+		op = ops.Resume
+	}
 	change := command.DatabaseChange{Op: order.Op, Name: d.Name, By: order.By, Reason: order.Reason}
-	addItem := func(kind, name string, stop *api.Stop) {
+	addItem := func(kind ops.Object, name string, stop *api.Stop) {
 		item := api.ChangeItem{Kind: kind, Name: name, Action: op}
-		if op == "resume" && stop == nil {
+		if op == ops.Resume && stop == nil {
 			skipItem(&item, "its activation is not suspended")
 		}
 		p.add(item)
 	}
 	if len(order.Copies) == 0 {
-		addItem("database", d.Name, d.Suspended)
+		addItem(ops.Database, d.Name, d.Suspended)
 	}
 	for _, c := range order.Copies {
 		known := findCopy(d, c.Name)
 		if known == nil {
 			return plan{}, noSuchCopy(d, c.Name)
 		}
-		addItem("copy", d.Name+"/"+c.Name, known.Suspended)
+		addItem(ops.Copy, d.Name+"/"+c.Name, known.Suspended)
 		change.Copies = append(change.Copies, api.Copy{Name: c.Name})
 	}
 	p.addStep(command.KindDatabase, change)
@@ -188,22 +192,22 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 }
 
 // describeCopyChange returns the item for a change of a copy, without its name.
-func describeCopyChange(d tables.Database, op string, c api.Copy) (api.ChangeItem, error) {
+func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeItem, error) {
 	known := findCopy(d, c.Name)
-	if op == "copy-set" && known != nil {
+	if op == ops.CopySet && known != nil {
 		c.DataThrough = keepDataThrough(*known, c)
 	}
-	item := api.ChangeItem{Kind: "copy", Action: "add", To: formatCopy(c)}
+	item := api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: formatCopy(c)}
 	switch op {
-	case "copy-set", "copy-remove":
+	case ops.CopySet, ops.CopyRemove:
 		if known == nil {
 			return item, noSuchCopy(d, c.Name)
 		}
-		item.Action, item.From = "set", formatCopy(*known)
-		if op == "copy-remove" {
-			item.Action, item.To = "remove", ""
+		item.Action, item.From = ops.Set, formatCopy(*known)
+		if op == ops.CopyRemove {
+			item.Action, item.To = ops.Remove, ""
 		} else if item.From == item.To {
-			item.Action = "none"
+			item.Action = ops.None
 		}
 	default:
 		if known != nil {

@@ -14,11 +14,12 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.DirectoryOrder) (plan, error) {
 	switch order.Mode {
-	case "", "add", "set":
+	case "", ops.Add, ops.Set:
 	default:
 		return plan{}, api.BadRequestf("mode: %q is neither add nor set", order.Mode)
 	}
@@ -34,11 +35,11 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 	}
 	for _, n := range order.Remove {
 		switch n.Kind {
-		case "mailbox":
+		case ops.Mailbox:
 			d.removeMailbox(n.Name)
-		case "group":
+		case ops.Group:
 			d.removeGroup(n.Name)
-		case "domain", "next-hop":
+		case ops.Domain, ops.NextHop:
 		default:
 			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown kind of object %q", n.Kind)
 		}
@@ -51,7 +52,7 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 // anything is changed.
 type directoryPlan struct {
 	v            *tables.View
-	mode         string
+	mode         ops.Op
 	force        bool     // also remove objects that are in use
 	forceEntries bool     // like force, but false while some members do not know this field of log entries
 	newDatabases []string // databases that the plan adds
@@ -72,7 +73,7 @@ func newDirectoryPlan(v *tables.View, force bool) *directoryPlan {
 }
 
 // fail adds a problem of an object.
-func (d *directoryPlan) fail(status int, kind, name, format string, a ...any) {
+func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
 	text := fmt.Sprintf(format, a...)
 	d.problems = append(d.problems, &api.Problem{Status: status, Text: text, Objects: []api.ObjectProblem{{Kind: kind, Name: name, Text: text}}})
 }
@@ -83,21 +84,21 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
 		old, ok := d.v.StoredDomain(x.Key())
-		item := d.describeChange("domain", x.Name, ok, formatDomain(old), formatDomain(x), x.Validate(), x.Database)
+		item := d.describeChange(ops.Domain, x.Name, ok, formatDomain(old), formatDomain(x), x.Validate(), x.Database)
 		d.plan.add(item)
 		if isChange(item) {
 			d.domains.Domains = append(d.domains.Domains, x)
 			if err := d.verifying.checkDomain(x); err != nil {
-				d.fail(problemFromError(err).Status, "domain", x.Name, "%v", err)
+				d.fail(problemFromError(err).Status, ops.Domain, x.Name, "%v", err)
 			}
 		}
 	}
 	for _, n := range remove {
-		if n.Kind != "domain" {
+		if n.Kind != ops.Domain {
 			continue
 		}
 		if _, ok := d.v.Domain(directory.DomainKey(n.Name)); !ok {
-			d.fail(http.StatusNotFound, "domain", n.Name, "there is no domain %q", n.Name)
+			d.fail(http.StatusNotFound, ops.Domain, n.Name, "there is no domain %q", n.Name)
 		}
 		d.domains.Remove = append(d.domains.Remove, command.ObjectName(n))
 	}
@@ -133,7 +134,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 			invalid = errors.New("ca: it contains no certificate in PEM format")
 		}
 		old, ok := d.v.NextHop(x.Address)
-		item := d.describeChange("next-hop", x.Address, ok, old.Settings(), x.Settings(), invalid, "")
+		item := d.describeChange(ops.NextHop, x.Address, ok, old.Settings(), x.Settings(), invalid, "")
 		d.plan.add(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
@@ -143,44 +144,44 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		}
 	}
 	for _, n := range remove {
-		if n.Kind != "next-hop" {
+		if n.Kind != ops.NextHop {
 			continue
 		}
 		old, ok := d.v.NextHop(n.Name)
 		if !ok {
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "there is no next-hop %q", n.Name)
 		}
-		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: "remove", From: old.Settings()})
+		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		c.Remove = append(c.Remove, n.Name)
 	}
 	for _, text := range fsm.NextHopsInUse(d.v.Tables, c.Remove) {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: "next-hop", Text: text})
+		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.NextHop, Text: text})
 	}
 	end()
 }
 
 // describeChange returns the item for an object that is added or changed. Its action is "none" if
 // the object stays the same. from and to describe the object before and after the change.
-func (d *directoryPlan) describeChange(kind, name string, exists bool, from, to string, invalid error, database string) api.ChangeItem {
+func (d *directoryPlan) describeChange(kind ops.Object, name string, exists bool, from, to string, invalid error, database string) api.ChangeItem {
 	if !exists {
 		from = ""
 	}
-	item := api.ChangeItem{Kind: kind, Name: name, Action: "add", From: from, To: to}
+	item := api.ChangeItem{Kind: kind, Name: name, Action: ops.Add, From: from, To: to}
 	switch {
 	case invalid != nil:
 		d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %v", kind, name, invalid)
 	case database != "" && !d.hasDatabase(database):
 		d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: there is no database %q", kind, name, database)
-	case exists && d.mode == "add":
+	case exists && d.mode == ops.Add:
 		d.fail(http.StatusConflict, kind, name, "there is already a %s %s; change it with set", kind, name)
-	case !exists && d.mode == "set":
+	case !exists && d.mode == ops.Set:
 		d.fail(http.StatusNotFound, kind, name, "there is no %s %s; create it with add", kind, name)
 	}
 	if exists {
-		item.Action = "set"
+		item.Action = ops.Set
 	}
 	if from == to {
-		item.Action = "none"
+		item.Action = ops.None
 	}
 	return item
 }
@@ -211,7 +212,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	d.addEntries()
 	for _, n := range d.domains.Remove {
 		old, _ := d.v.StoredDomain(directory.DomainKey(n.Name))
-		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: "remove", From: formatDomain(old)})
+		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
 	}
 	if len(d.domains.Remove) > 0 {
 		d.plan.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.forceEntries})
@@ -238,11 +239,11 @@ func (d *directoryPlan) checkDomains() {
 		c.write(&all)
 	}
 	for _, text := range fsm.DomainsInUse(d.v.Tables, all) {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: "domain", Text: text})
+		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Domain, Text: text})
 	}
 	for _, n := range d.domains.Remove {
 		if used := d.countVerified(n.Name); used > 0 {
-			d.inUse = append(d.inUse, api.ObjectProblem{Kind: "domain", Name: n.Name, Text: fmt.Sprintf(
+			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Domain, Name: n.Name, Text: fmt.Sprintf(
 				"domain %s: the mailbox server has accepted %d of its recipients that are not in the directory; they would get no more mail", n.Name, used)})
 		}
 	}

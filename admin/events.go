@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // eventFilter selects events of the boundary by the query parameters of the same names.
@@ -37,8 +38,8 @@ func parseEventFilter(r *http.Request) (f eventFilter, err error) {
 		f.kinds = strings.Split(text, ",")
 	}
 	for _, k := range f.kinds {
-		if !slices.Contains(api.BoundaryEventKinds, k) {
-			return f, api.BadRequestf("kind: %q is not one of %s", k, strings.Join(api.BoundaryEventKinds, ", "))
+		if !slices.Contains(api.BoundaryEventKinds, api.BoundaryEventKind(k)) {
+			return f, api.BadRequestf("kind: %q is not one of %s", k, ops.List(api.BoundaryEventKinds))
 		}
 	}
 	f.by, f.object = q.Get("by"), q.Get("object")
@@ -46,10 +47,10 @@ func parseEventFilter(r *http.Request) (f eventFilter, err error) {
 }
 
 func (f *eventFilter) matches(e api.BoundaryEvent) bool {
-	return (f.kinds == nil || slices.Contains(f.kinds, e.Kind)) &&
+	return (f.kinds == nil || slices.Contains(f.kinds, string(e.Kind))) &&
 		(f.by == "" || strings.EqualFold(f.by, e.By)) &&
-		(f.object == "" || strings.EqualFold(f.object, e.Object) || strings.EqualFold(f.object, e.Name) ||
-			e.Object == "copy" && strings.HasPrefix(strings.ToLower(e.Name), strings.ToLower(f.object)+"/"))
+		(f.object == "" || strings.EqualFold(f.object, string(e.Object)) || strings.EqualFold(f.object, e.Name) ||
+			e.Object == ops.Copy && strings.HasPrefix(strings.ToLower(e.Name), strings.ToLower(f.object)+"/"))
 }
 
 // listBoundaryEvents returns the events of the boundary, the newest first.

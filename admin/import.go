@@ -13,6 +13,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
 )
 
 // importDirectory carries out an import. If it needs the consent of an administrator, that is
@@ -93,7 +94,7 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	if err == nil {
 		err = fmt.Errorf("its database is missing; use --database NAME, or set the database of domain %s", domain.Name)
 	}
-	d.fail(http.StatusUnprocessableEntity, "mailbox", m.Address, "mailbox %s: %v", m.Address, err)
+	d.fail(http.StatusUnprocessableEntity, ops.Mailbox, m.Address, "mailbox %s: %v", m.Address, err)
 	return m, false
 }
 
@@ -130,11 +131,11 @@ func usedAddresses(doc api.Document) map[string]bool {
 func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api.Order) error {
 	old, exists := d.v.Database(x.Name)
 	wanted := withSettings(old, x.Verify, x.TestMailbox)
-	op, name := "copy-add", old.Name
+	op, name := ops.CopyAdd, old.Name
 	if !exists {
-		op, name = "add", x.Name
+		op, name = ops.Add, x.Name
 		d.newDatabases = append(d.newDatabases, x.Name)
-		d.plan.add(api.ChangeItem{Kind: "database", Name: x.Name, Action: "add", To: formatSettings(wanted)})
+		d.plan.add(api.ChangeItem{Kind: ops.Database, Name: x.Name, Action: ops.Add, To: formatSettings(wanted)})
 	}
 	d.verifying.useDatabase(x.Name, wanted.Verify, x.Copies)
 	if exists && (wanted.Verify != old.Verify || wanted.TestMailbox != old.TestMailbox) {
@@ -151,7 +152,7 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 	for _, c := range x.Copies {
 		copyOp := op
 		if known := findCopy(old, c.Name); known != nil {
-			copyOp = "copy-set"
+			copyOp = ops.CopySet
 			if c.Addr == known.Addr { // a report may have updated the time since the file was written
 				c.DataThrough = known.DataThrough
 			}
@@ -163,13 +164,13 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 		item.Name = name + "/" + c.Name
 		d.plan.add(item)
 		switch item.Action {
-		case "add":
+		case ops.Add:
 			add = append(add, c)
-		case "set":
+		case ops.Set:
 			set = append(set, c)
 		}
 	}
-	change := func(op string, copies []api.Copy) {
+	change := func(op ops.Op, copies []api.Copy) {
 		d.plan.addStep(command.KindDatabase, command.DatabaseChange{Op: op, Name: name, Copies: copies, By: by.By, Reason: by.Reason,
 			Verify: wanted.Verify, TestMailbox: wanted.TestMailbox})
 	}
@@ -177,7 +178,7 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 		change(op, add)
 	}
 	if len(set) > 0 {
-		change("copy-set", set)
+		change(ops.CopySet, set)
 	}
 	d.plan.warnings = append(d.plan.warnings, warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: x.Copies}})...)
 	next := tables.Database{Name: name, Active: old.Active, Copies: x.Copies}

@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // importAddresses plans the import of a list that may be imported again and again. It removes what
@@ -17,37 +18,37 @@ import (
 // not change what an administrator or another source has set.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	known := d.countImported(source)
-	listed := map[string]bool{} // kinds and keys of the objects in the document
+	listed := map[api.ObjectName]bool{} // kinds and keys of the objects in the document
 	used := usedAddresses(doc)
 	for _, m := range doc.Mailboxes {
 		x := api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		listed["mailbox "+x.Key()] = true
+		listed[api.ObjectName{Kind: ops.Mailbox, Name: x.Key()}] = true
 		d.importMailbox(x, source, used)
 	}
 	for _, g := range doc.Groups {
 		x := api.AddressGroup{Address: g.Address, Members: g.Members}
-		listed["group "+x.Key()] = true
+		listed[api.ObjectName{Kind: ops.Group, Name: x.Key()}] = true
 		d.importGroup(x, source, used)
 	}
 	for m := range uniqueMailboxes(d.v) {
-		if listed["mailbox "+m.Key()] || !slices.Contains(m.SourceNames(), source) {
+		if listed[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
 		}
 		if x, left := m.DropImport(source); left {
 			d.writeMailbox(m, true, x)
 		} else {
-			d.removeObject("mailbox", m.Address, true, formatMailbox(m), m.Keys())
+			d.removeObject(ops.Mailbox, m.Address, true, formatMailbox(m), m.Keys())
 		}
 	}
 	for g := range d.v.Groups() {
-		if listed["group "+g.Key()] || !slices.Contains(g.Sources, source) {
+		if listed[api.ObjectName{Kind: ops.Group, Name: g.Key()}] || !slices.Contains(g.Sources, source) {
 			continue
 		}
 		x := g
 		if x.Sources = slices.DeleteFunc(slices.Clone(g.Sources), func(s string) bool { return s == source }); len(x.Sources) > 0 {
 			d.writeGroup(g, true, x)
 		} else {
-			d.removeObject("group", g.Address, true, formatGroup(g), []string{g.Key()})
+			d.removeObject(ops.Group, g.Address, true, formatGroup(g), []string{g.Key()})
 		}
 	}
 	d.imported, d.source = known, source
@@ -76,7 +77,7 @@ const removedMax = 5
 // checkShrinking asks for consent if an import removes many addresses.
 func (d *directoryPlan) checkShrinking() {
 	if n := len(d.removed); d.source != "" && n*100 > d.imported*removedMax {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: "import", Name: d.source, Text: fmt.Sprintf(
+		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Import, Name: d.source, Text: fmt.Sprintf(
 			"it removes %d of the %d addresses that come from %s, which is more than %d %%, such as %s", n, d.imported, d.source, removedMax, strings.Join(d.removed[:min(n, 3)], ", "))})
 	}
 }
@@ -92,7 +93,7 @@ func (d *directoryPlan) importMailbox(x api.Mailbox, source string, used map[str
 		return // a list of valid addresses does not tell a mailbox from an alias or a group
 	}
 	if exists && x.Database != "" && !tables.SameName(x.Database, old.Database) && !d.force && isOfOthers(old.Sources, source) {
-		d.addConflict("mailbox", x.Address, old.SourceNames(), "database "+old.Database)
+		d.addConflict(ops.Mailbox, x.Address, old.SourceNames(), "database "+old.Database)
 	}
 	if x, ok := d.completeMailbox(x); ok {
 		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
@@ -107,7 +108,7 @@ func (d *directoryPlan) importGroup(x api.AddressGroup, source string, used map[
 	case isOurs || !isSame && d.force:
 		x.Sources = []string{source}
 	case !isSame:
-		d.addConflict("group", x.Address, old.Sources, "other members")
+		d.addConflict(ops.Group, x.Address, old.Sources, "other members")
 		return
 	default:
 		if x.Sources = old.Sources; len(x.Sources) > 0 && !slices.Contains(x.Sources, source) {
@@ -133,7 +134,7 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 }
 
 // addConflict asks for consent to replace what an administrator or another source has set.
-func (d *directoryPlan) addConflict(kind, name string, sources []string, has string) {
+func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []string, has string) {
 	who := "an administrator"
 	if len(sources) > 0 {
 		who = "the import of " + strings.Join(sources, ", ")

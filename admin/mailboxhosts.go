@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // hostPlan moves databases away from a mailbox server before its maintenance, and back afterwards.
@@ -29,7 +30,7 @@ type hostPlan struct {
 
 func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.MailboxHostOrder) (plan, error) {
 	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), by: order.By}
-	if p.reason = p.away(); r.PathValue("op") != api.HostVacate {
+	if p.reason = p.away(); pathOp(r) != ops.Vacate {
 		p.reason = "back to " + p.host
 	}
 	if order.Reason != "" {
@@ -46,10 +47,10 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Mail
 				continue
 			}
 			found = true
-			if r.PathValue("op") == api.HostVacate {
+			if pathOp(r) == ops.Vacate {
 				p.vacate(d, c)
 			} else {
-				p.release(d, c, r.PathValue("op") == api.HostReturn)
+				p.release(d, c, pathOp(r) == ops.Return)
 			}
 		}
 	}
@@ -79,7 +80,7 @@ func isOnHost(c api.Copy, host string) bool {
 // activates another.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
-		p.changeActivation(d, c, "suspend")
+		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
 	}
 	if c.Name != d.Active {
 		return
@@ -97,7 +98,7 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 // it was active before.
 func (p *hostPlan) release(d tables.Database, c api.Copy, back bool) {
 	if c.Suspended != nil && strings.HasPrefix(c.Suspended.Reason, p.away()) {
-		p.changeActivation(d, c, "resume")
+		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
 	switch {
 	case !back || c.Name == d.Active || !p.hasLeft(d, c.Name):
@@ -127,9 +128,9 @@ func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
 // away returns the beginning of the reason of everything that vacate changes.
 func (p *hostPlan) away() string { return "away from " + strings.ToLower(p.host) }
 
-func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action string) {
-	p.add(api.ChangeItem{Kind: "copy", Name: d.Name + "/" + c.Name, Action: action})
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: action + "-activation", Name: d.Name,
+func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
+	p.add(api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: action})
+	p.addStep(command.KindDatabase, command.DatabaseChange{Op: op, Name: d.Name,
 		Copies: []api.Copy{{Name: c.Name}}, By: p.by, Reason: p.reason})
 }
 
@@ -140,14 +141,14 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnings = append(p.warnings,
 			fmt.Sprintf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text))
 	}
-	p.add(api.ChangeItem{Kind: "database", Name: d.Name, Action: "activate", From: d.Active, To: fmt.Sprintf("%s, with the mail delivered since %s", c.Name, start)})
+	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: fmt.Sprintf("%s, with the mail delivered since %s", c.Name, start)})
 	p.warnings = append(p.warnings, p.server.warnResends(p.v, d, []api.Copy{c})...)
 	p.addStep(command.KindActivate, command.Activate{Database: d.Name, Copy: c.Name, From: d.Active, Activation: d.Activation,
 		By: p.by, Reason: p.reason})
 }
 
 func (p *hostPlan) stay(d tables.Database, reason string) {
-	item := api.ChangeItem{Kind: "database", Name: d.Name}
+	item := api.ChangeItem{Kind: ops.Database, Name: d.Name}
 	skipItem(&item, reason)
 	p.add(item)
 }

@@ -15,6 +15,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func (s *Server) listMembers(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.MemberInfo], error) {
@@ -36,19 +37,19 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	if err != nil {
 		return p, err
 	}
-	item := api.ChangeItem{Kind: "member", Name: m.Name, Action: r.PathValue("op")}
-	drain := command.Drain{Member: m.ID, Stop: item.Action == "undrain", By: order.By, Reason: order.Reason}
+	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: pathOp(r)}
+	drain := command.Drain{Member: m.ID, Stop: item.Action == ops.Undrain, By: order.By, Reason: order.Reason}
 	switch item.Action {
-	case "remove":
+	case ops.Remove:
 		return s.planRemoval(r.Context(), v, m, order)
-	case "drain":
+	case ops.Drain:
 		if m.Draining {
 			skipItem(&item, "already being drained")
 		} else if err := checkShadowServers(v, m, order); err != nil {
 			return p, err
 		}
 		p.warnings = warnTooFewMembers(v, m)
-	case "undrain":
+	case ops.Undrain:
 		if !m.Draining {
 			skipItem(&item, "not being drained")
 		}
@@ -70,7 +71,7 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 	if err != nil {
 		return c, err
 	}
-	item := api.ChangeItem{Kind: "member", Name: m.Name, Action: "set", From: m.Addr, To: order.Address}
+	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: order.Address}
 	if !order.DryRun {
 		if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
 			return c, api.Problemf(http.StatusConflict, "%s does not answer at %s: %v", m.Name, order.Address, err)
@@ -106,7 +107,7 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 		return p, err
 	}
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, By: order.By, Reason: order.Reason}
-	p.add(api.ChangeItem{Kind: "member", Name: m.Name, Action: "remove"})
+	p.add(api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Remove})
 	p.addStep(command.KindMemberRemove, remove)
 	return p, nil
 }
@@ -136,7 +137,7 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 		if u.Active {
 			where = "not delivered yet"
 		}
-		p.add(api.ChangeItem{Kind: "message", Name: u.ID.String(), Action: "give-up", To: fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender)})
+		p.add(api.ChangeItem{Kind: ops.Message, Name: u.ID.String(), Action: ops.GiveUp, To: fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender)})
 		if len(ids) == lostPerEntry || i == len(list)-1 {
 			p.addStep(command.KindContentLost, command.ContentLost{IDs: ids, By: order.By, Reason: "only " + dead.Name + " had the content"})
 			ids = nil
@@ -202,7 +203,7 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 	if id == was.Leader {
 		return l, nil // it led already
 	}
-	item := api.ChangeItem{Kind: "member", Name: l.Member, Action: "lead"}
+	item := api.ChangeItem{Kind: ops.Member, Name: l.Member, Action: ops.Lead}
 	// A Tick changes nothing. It only carries the record.
 	done, err := s.propose(r.Context(), command.KindTick, s.addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
 	if err != nil {
@@ -248,7 +249,7 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		t.Address = self.Addr
 	}
 	v.Close()
-	s.logChanges(order.Order, 0, api.ChangeItem{Kind: "token", Name: t.Role, Action: "add", To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
+	s.logChanges(order.Order, 0, api.ChangeItem{Kind: ops.Token, Name: t.Role, Action: ops.Add, To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
 	return t, nil
 }
 
@@ -268,7 +269,7 @@ func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan,
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
 		return p, api.Problemf(http.StatusConflict, "there is nothing to confirm: no mail is reported as missing")
 	}
-	p.add(api.ChangeItem{Kind: "boundary", Name: b.Name, Action: "confirm-loss"})
+	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.ConfirmLoss})
 	p.addStep(command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
 	return p, nil
 }

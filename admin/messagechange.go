@@ -14,11 +14,12 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including
 // those that the filter does not select. Redirect affects only the selected recipients.
-var wholeMessageVerbs = []string{"delete", "bounce"}
+var wholeMessageVerbs = []ops.Op{ops.Delete, ops.Bounce}
 
 // idsPerEntry limits the number of messages that one log entry changes.
 const idsPerEntry = 500
@@ -26,17 +27,17 @@ const idsPerEntry = 500
 // planMessages plans an operation on the selected messages. It skips messages that the operation
 // would not change, and those for which it would affect more recipients than the operator has asked for.
 func (s *Server) planMessages(r *http.Request, v *tables.View, order api.MessageOrder) (p plan, err error) {
-	op := r.PathValue("op")
+	op := pathOp(r)
 	selection, err := selectForChange(r, v, order)
 	if err != nil {
 		return p, err
 	}
-	if order.Text != "" && op != "bounce" {
+	if order.Text != "" && op != ops.Bounce {
 		return p, api.BadRequestf("only bounce takes a text for the sender")
 	}
 	c := command.MessageChange{Op: op, Reason: order.Reason, By: order.By, Database: order.Database, To: order.To, Text: order.Text}
-	if op == "remove" {
-		c.Op = "delete"
+	if op == ops.Remove {
+		c.Op = ops.Delete
 	}
 	to, err := resolveRedirect(v, &c)
 	if err != nil {
@@ -50,10 +51,10 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		if changed == limit {
 			break
 		}
-		item := api.ChangeItem{Kind: "message", Name: m.ID.String(), Action: op, To: formatRedirect(to)}
+		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
 		hasOthers := false
-		if c.Op == "redirect" {
+		if c.Op == ops.Redirect {
 			redirected, hasOthers = findRedirectable(selection.Within(m), m, to)
 		}
 		reason, refusal := explainSkip(m, &c, redirected), ""
@@ -84,7 +85,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		case len(c.IDs) == idsPerEntry:
 			p.addMessages(&c, nil)
 		}
-		if op == "retry" || op == "resume" {
+		if op == ops.Retry || op == ops.Resume {
 			addQueues(waiting, m)
 		}
 	}
@@ -125,10 +126,10 @@ func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*
 
 // skipUnselected returns an item for each message that the selection names by its ID, but excludes by
 // another condition, such as a recipient that the message does not have.
-func skipUnselected(v *tables.View, s *view.Selection, op string) (items []api.ChangeItem) {
+func skipUnselected(v *tables.View, s *view.Selection, op ops.Op) (items []api.ChangeItem) {
 	for _, id := range s.IDs {
 		if m, ok := v.Message(id); ok && !s.Match(m) {
-			item := api.ChangeItem{Kind: "message", Name: id.String(), Action: op}
+			item := api.ChangeItem{Kind: ops.Message, Name: id.String(), Action: op}
 			skipItem(&item, "it does not match the other filters")
 			items = append(items, item)
 		}
@@ -149,9 +150,9 @@ func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 // other operations. It corrects the case of the database name in c.
 func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Resolved, err error) {
 	switch {
-	case c.Op != "redirect" && c.Database+c.To != "":
+	case c.Op != ops.Redirect && c.Database+c.To != "":
 		return to, api.BadRequestf("only redirect takes a database or an address")
-	case c.Op != "redirect":
+	case c.Op != ops.Redirect:
 		return to, nil
 	case (c.Database == "") == (c.To == ""):
 		return to, api.BadRequestf("redirect needs either a database or an address")
@@ -231,25 +232,25 @@ func explainSkip(m *tables.Message, c *command.MessageChange, redirected []strin
 	switch {
 	case !m.Active():
 		return "finished at " + m.Finished.String()
-	case c.Op == "suspend" && m.Hold != nil:
+	case c.Op == ops.Suspend && m.Hold != nil:
 		return "already suspended"
-	case c.Op == "resume" && m.Hold == nil:
+	case c.Op == ops.Resume && m.Hold == nil:
 		return "not suspended"
-	case c.Op == "retry" && m.HeldBy(tables.HoldPoison):
+	case c.Op == ops.Retry && m.HeldBy(tables.HoldPoison):
 		return "set aside as poison; resume it"
-	case c.Op == "retry" && m.Hold != nil:
+	case c.Op == ops.Retry && m.Hold != nil:
 		return "suspended; resume it"
-	case c.Op == "retry" && m.WaitsForContent():
+	case c.Op == ops.Retry && m.WaitsForContent():
 		return "no running member has its content"
-	case m.Request != 0 && (c.Op == "bounce" || c.Op == "redirect"):
+	case m.Request != 0 && (c.Op == ops.Bounce || c.Op == ops.Redirect):
 		return "created by a resubmit request; cancel the request, or remove the message"
-	case c.Op == "redirect" && m.Status == tables.StatusExpanding && m.Hold != nil:
+	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Hold != nil:
 		return "the members of its group are not known while it is suspended; resume or remove it"
-	case c.Op == "redirect" && m.Status == tables.StatusExpanding:
+	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding:
 		return "the members of its group are being added; try again"
-	case c.Op == "redirect" && len(redirected) == 0:
+	case c.Op == ops.Redirect && len(redirected) == 0:
 		return "no pending recipient can be redirected to that address"
-	case c.Op == "bounce" && m.Status != tables.StatusExpanding && !slices.ContainsFunc(m.Recipients, canBounce):
+	case c.Op == ops.Bounce && m.Status != tables.StatusExpanding && !slices.ContainsFunc(m.Recipients, canBounce):
 		return "already bounced"
 	}
 	return ""

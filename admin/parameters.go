@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // listParameters returns all parameters, or those that the query names. The names of Exchange Server
@@ -70,9 +71,9 @@ func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (
 		if err := d.Set(&next, cmp.Or(set[name], d.Default)); err != nil {
 			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
-		item := api.ChangeItem{Kind: "parameter", Name: name, Action: "set", From: d.Text(old), To: d.Text(next)}
+		item := api.ChangeItem{Kind: ops.Parameter, Name: name, Action: ops.Set, From: d.Text(old), To: d.Text(next)}
 		if item.From == item.To {
-			item.Action = "none"
+			item.Action = ops.None
 		}
 		p.add(item)
 	}

@@ -15,6 +15,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Queue], error) {
@@ -159,14 +160,14 @@ func sortByKey[T any](m map[string]T) iter.Seq[T] {
 }
 
 func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrder) (p plan, err error) {
-	op := r.PathValue("op")
+	op := pathOp(r)
 	if err := checkSelection(len(order.Keys) > 0, order.All); err != nil {
 		return p, err
 	}
 	if slices.Contains(order.Keys, "") {
 		return p, api.BadRequestf("the name of a queue is empty; to change all queues, use --all")
 	}
-	if op == "retry" {
+	if op == ops.Retry {
 		return planQueueRetry(v, order)
 	}
 	suspended := map[mail.QueueKey]bool{}
@@ -175,7 +176,7 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 	}
 	keys := order.Keys
 	switch {
-	case order.All && op == "suspend":
+	case order.All && op == ops.Suspend:
 		keys = []mail.QueueKey{mail.EveryQueue}
 	case order.All:
 		keys = slices.Sorted(maps.Keys(suspended))
@@ -189,13 +190,13 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 		if k == mail.FailQueue || k == mail.UnroutedQueue {
 			return p, api.BadRequestf("the queue %s cannot be suspended", k)
 		}
-		item := api.ChangeItem{Kind: "queue", Name: cmp.Or(string(k), api.AllQueues), Action: op}
-		if op == "resume" && !suspended[k] {
+		item := api.ChangeItem{Kind: ops.Queue, Name: cmp.Or(string(k), api.AllQueues), Action: op}
+		if op == ops.Resume && !suspended[k] {
 			skipItem(&item, "not suspended")
 		}
 		p.add(item)
 		if isChange(item) {
-			p.addStep(command.KindQueue, command.QueueChange{Key: k, Suspend: op == "suspend", Reason: order.Reason, By: order.By})
+			p.addStep(command.KindQueue, command.QueueChange{Key: k, Suspend: op == ops.Suspend, Reason: order.Reason, By: order.By})
 		}
 	}
 	return p, nil
@@ -224,7 +225,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 				return p, err
 			}
 		}
-		item := api.ChangeItem{Kind: "queue", Name: string(k), Action: "retry", To: fmt.Sprintf("%d messages", len(waiting[k]))}
+		item := api.ChangeItem{Kind: ops.Queue, Name: string(k), Action: ops.Retry, To: fmt.Sprintf("%d messages", len(waiting[k]))}
 		if len(waiting[k]) == 0 {
 			skipItem(&item, "no message waits for a later attempt")
 		}
@@ -233,7 +234,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 			p.warnings = append(p.warnings, warnSuspended(v, k)...)
 		}
 		for batch := range slices.Chunk(waiting[k], idsPerEntry) {
-			p.addStep(command.KindMessage, command.MessageChange{Op: "retry", IDs: batch, Queue: k, Reason: order.Reason, By: order.By})
+			p.addStep(command.KindMessage, command.MessageChange{Op: ops.Retry, IDs: batch, Queue: k, Reason: order.Reason, By: order.By})
 		}
 	}
 	return p, nil

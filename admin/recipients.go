@@ -11,6 +11,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // verifying checks changes after which mailbox servers are asked whether recipients exist. Such a change
@@ -95,12 +96,12 @@ func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan,
 			}
 		}
 	}
-	item := api.ChangeItem{Kind: "database", Name: d.Name, Action: "set", From: formatSettings(d), To: formatSettings(next)}
+	item := api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Set, From: formatSettings(d), To: formatSettings(next)}
 	if item.From == item.To {
-		item.Action = "none"
+		item.Action = ops.None
 	}
 	p.add(item)
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: "set", Name: d.Name, Verify: next.Verify, TestMailbox: next.TestMailbox,
+	p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Set, Name: d.Name, Verify: next.Verify, TestMailbox: next.TestMailbox,
 		By: by.By, Reason: by.Reason})
 	return p, nil
 }
@@ -153,7 +154,7 @@ func planForgetting(_ *http.Request, v *tables.View, order api.RecipientsOrder) 
 		if _, asked := directory.FindUnlisted(v, a); !asked {
 			return p, api.Problemf(http.StatusConflict, "no mailbox server is asked for %s; see: mailraft directory resolve %s", text, text)
 		}
-		p.add(api.ChangeItem{Kind: "recipient", Name: text, Action: "forget"})
+		p.add(api.ChangeItem{Kind: ops.Recipient, Name: text, Action: ops.Forget})
 	}
 	p.addStep(command.KindRecipients, command.RecipientAnswers{Forget: order.Addresses, By: order.By, Reason: order.Reason})
 	return p, nil

@@ -7,6 +7,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // logChanges writes a line to the log of this member for each object that an administrator has
@@ -25,7 +26,7 @@ func (s *Server) logChanges(o api.Order, index uint64, items ...api.ChangeItem) 
 
 // isRecorded reports whether an item belongs into the log and the events. Reports about copies do not,
 // because programs send them every few seconds.
-func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != "report" }
+func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
 
 // addRecord adds to a command which objects it changes, so that this becomes part of the events of the
 // boundary. It returns the command itself if it changes none, or if some members run an older version.

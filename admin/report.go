@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // planCopyReport plans to record a report. Mailbox servers get the reply, so it must say nothing
@@ -24,16 +25,16 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 		return p, err
 	}
 	c, through := d.Copy(order.Copy), order.DataThrough.Of(v.Tables.Applied().Time)
-	item := api.ChangeItem{Kind: "copy", Name: d.Name + "/" + c.Name, Action: "report", From: c.DataThrough.String(), To: through.String()}
+	item := api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: ops.Report, From: c.DataThrough.String(), To: through.String()}
 	hasFailures := len(order.Failed) > 0 || d.ReplicationOf(c.Name).Failures > 0
 	switch {
 	case c.Name == d.Active:
 		skipItem(&item, "it is the active copy; if it was restored, activate it with data-through")
 	case through == c.DataThrough && !hasFailures:
-		item.Action = "none"
+		item.Action = ops.None
 	}
 	p.add(item)
-	change := command.DatabaseChange{Op: "report", Name: d.Name, By: tables.Short(order.By), Reason: tables.Short(order.Reason),
+	change := command.DatabaseChange{Op: ops.Report, Name: d.Name, By: tables.Short(order.By), Reason: tables.Short(order.Reason),
 		Copies: []api.Copy{{Name: c.Name, DataThrough: through}}, From: order.From, Failures: len(order.Failed)}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // listRequests returns the open resubmit requests. With all=true, it includes those that have
@@ -82,7 +83,7 @@ func (s *Server) addRequest(r *http.Request, order api.AddRequestOrder) (added a
 		return added, err
 	}
 	added.Index, added.ID = a.Index, a.Text
-	s.logChanges(order.Order, added.Index, api.ChangeItem{Kind: "request", Name: added.ID, Action: "add", To: "database=" + c.Database + " start=" + c.Start.String()})
+	s.logChanges(order.Order, added.Index, api.ChangeItem{Kind: ops.Request, Name: added.ID, Action: ops.Add, To: "database=" + c.Database + " start=" + c.Start.String()})
 	return added, nil
 }
 
@@ -117,7 +118,7 @@ func warnExpired(v *tables.View, c command.RequestAdd, now mail.Time) []string {
 
 // planRequests changes all requests of the order. If one does not exist, it changes none.
 func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder) (p plan, err error) {
-	op := r.PathValue("op")
+	op := pathOp(r)
 	if len(order.IDs) == 0 {
 		return p, api.BadRequestf("ids: no request given")
 	}
@@ -126,7 +127,7 @@ func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder
 		if err != nil {
 			return plan{}, err
 		}
-		item := api.ChangeItem{Kind: "request", Name: x.Name(), Action: op, From: x.State.String()}
+		item := api.ChangeItem{Kind: ops.Request, Name: x.Name(), Action: op, From: x.State.String()}
 		if reason := explainSkippedRequest(x, op); reason != "" {
 			skipItem(&item, reason)
 		}
@@ -140,15 +141,15 @@ func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder
 
 // explainSkippedRequest returns the reason why an operation would have no effect on a request. It
 // is empty if the operation has an effect.
-func explainSkippedRequest(x tables.Request, op string) string {
+func explainSkippedRequest(x tables.Request, op ops.Op) string {
 	switch {
 	case !x.Open():
 		return "it is " + x.State.String()
 	case x.Parent != 0:
 		return "it is part of request " + view.RequestID(x.Parent)
-	case op == "suspend" && x.State == tables.RequestSuspended && !x.ByBackPressure:
+	case op == ops.Suspend && x.State == tables.RequestSuspended && !x.ByBackPressure:
 		return "already suspended"
-	case op == "resume" && x.State != tables.RequestSuspended:
+	case op == ops.Resume && x.State != tables.RequestSuspended:
 		return "not suspended"
 	}
 	return ""

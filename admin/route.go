@@ -9,17 +9,17 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // route is one kind of request.
 type route struct {
 	pattern string   // method and path, as http.ServeMux expects them
-	ops     []string // values of {op} in the path
+	ops     []ops.Op // values of {op} in the path
 	summary string
 	query   []string // names of query parameters
 	order   any      // an empty request body; nil if there is none
@@ -101,13 +101,13 @@ type orderPointer[T any] interface {
 	Common() *api.Order
 }
 
-// changeRoute returns a route that plans a change from the current state, and commits it. ops are
+// changeRoute returns a route that plans a change from the current state, and commits it. allowed are
 // the values of {op} in the pattern.
-func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, ops []string,
+func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, allowed []ops.Op,
 	makePlan func(r *http.Request, v *tables.View, order T) (plan, error)) route {
 	rt := orderRoute[T, api.Change, P](s, pattern, summary, func(r *http.Request, order T) (c api.Change, err error) {
-		if op := r.PathValue("op"); ops != nil && !slices.Contains(ops, op) {
-			return c, api.NotFoundf("there is no operation %q here, only %s", op, strings.Join(ops, ", "))
+		if op := pathOp(r); allowed != nil && !slices.Contains(allowed, op) {
+			return c, api.NotFoundf("there is no operation %q here, only %s", op, ops.List(allowed))
 		}
 		v, as, err := s.openCurrentView(r.Context())
 		if err != nil {
@@ -120,7 +120,7 @@ func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, o
 		}
 		return s.commitPlan(r, as, *P(&order).Common(), p)
 	})
-	rt.ops = ops
+	rt.ops = allowed
 	return rt
 }
 
@@ -144,6 +144,9 @@ func readOrder(w http.ResponseWriter, r *http.Request, into any) error {
 	}
 	return nil
 }
+
+// pathOp returns the operation in the path of a request.
+func pathOp(r *http.Request) ops.Op { return ops.Op(r.PathValue("op")) }
 
 func isTrue(q url.Values, name string) bool { return q.Get(name) == "true" }
 

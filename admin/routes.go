@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // routes returns all requests that the API answers. docs/openapi.json is generated from them.
@@ -29,7 +30,7 @@ func (s *Server) mailRoutes() []route {
 		s.trackingRoute(),
 		listRoute(s, "GET /v1/queues", "List queues", api.FilterNames, s.listQueues),
 		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property", filterAnd("by"), s.summarizeQueues),
-		changeRoute(s, "POST /v1/queues/{op}", "Suspend, resume or retry queues", []string{"suspend", "resume", "retry"}, s.planQueues),
+		changeRoute(s, "POST /v1/queues/{op}", "Suspend, resume or retry queues", []ops.Op{ops.Suspend, ops.Resume, ops.Retry}, s.planQueues),
 		listRoute(s, "GET /v1/safetynet", "List deliveries in the Safety Net", api.FilterNames, listDeliveries),
 		showRoute(s, "GET /v1/safetynet/coverage", "Show deliveries by hour, and the mail that each passive copy would get if it were activated", s.describeCoverage),
 		listRoute(s, "GET /v1/safetynet/summary", "Sum up the Safety Net by database or hour", filterAnd("by"), summarizeSafetyNet),
@@ -68,7 +69,7 @@ func (s *Server) databaseRoutes() []route {
 		changeRoute(s, "POST /v1/databases", "Add, change and remove databases and copies", nil, s.planDatabase),
 		orderRoute(s, "POST /v1/databases/{name}/activate", "Activate a copy of a database", s.activateCopy),
 		changeRoute(s, "POST /v1/mailbox-hosts/{host}/{op}", "Move databases away from a mailbox server, or back",
-			[]string{api.HostVacate, api.HostReturn, api.HostResume}, s.planMailboxHost),
+			[]ops.Op{ops.Vacate, ops.Return, ops.Resume}, s.planMailboxHost),
 		s.reportRoute(),
 	}
 }
@@ -82,7 +83,7 @@ func (s *Server) requestRoutes() []route {
 		listRoute(s, "GET /v1/requests", "List resubmit requests", []string{"all", "database"}, listRequests),
 		showRoute(s, "GET /v1/requests/{id}", "Show a resubmit request", showRequest),
 		orderRoute(s, "POST /v1/requests", "Add a resubmit request", s.addRequest),
-		changeRoute(s, "POST /v1/requests/{op}", "Suspend, resume or cancel resubmit requests", []string{"suspend", "resume", "cancel"}, planRequests),
+		changeRoute(s, "POST /v1/requests/{op}", "Suspend, resume or cancel resubmit requests", []ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, planRequests),
 	}
 }
 
@@ -95,16 +96,16 @@ func (s *Server) boundaryRoutes() []route {
 		orderRoute(s, "POST /v1/alerts/test", "Send a test alert from the member that replies", s.testAlert),
 		listRoute(s, "GET /v1/members", "List members", nil, s.listMembers),
 		listRoute(s, "GET /v1/members/former", "List members that were removed", nil, listObjects((*tables.View).Formers)),
-		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member", []string{"drain", "undrain", "remove"}, s.planMember),
+		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member", []ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
 		orderRoute(s, "POST /v1/members/{name}/set", "Tell this member where another one is", s.findMovedMember),
 		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back", nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),
 		orderRoute(s, "POST /v1/tokens", "Create a token with which a member, front end or client can join", s.createToken),
 		listRoute(s, "GET /v1/frontends", "List front ends", nil, listObjects(frontends)),
 		listRoute(s, "GET /v1/clients", "List clients of the API", nil, listObjects(apiClients)),
-		changeRoute(s, "POST /v1/frontends/{name}/{op}", "Remove a front end or client", []string{"remove"}, planFrontend),
+		changeRoute(s, "POST /v1/frontends/{name}/{op}", "Remove a front end or client", []ops.Op{ops.Remove}, planFrontend),
 		showRoute(s, "GET /v1/ca", "Show the CA and the progress of its rotation", s.showCA),
-		changeRoute(s, "POST /v1/ca/{op}", "Start or continue a rotation of the CA", []string{tables.CARotate, tables.CAFinish}, s.planCA),
+		changeRoute(s, "POST /v1/ca/{op}", "Start or continue a rotation of the CA", []ops.Op{ops.Rotate, ops.Finish}, s.planCA),
 		orderRoute(s, "POST /v1/state/hash", "Compare the state of all members", s.compareStates),
 		orderRoute(s, "POST /v1/salvage", "Find the messages of a data directory that the boundary has never received", s.findStranded),
 		{pattern: "POST " + api.PathSalvaged, summary: "Accept such a message; the body is a command in CBOR and the content", reply: api.Salvaged{}, handler: s.acceptSalvaged},

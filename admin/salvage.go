@@ -11,6 +11,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // findStranded returns the messages of a data directory that the boundary has never received.
@@ -28,7 +29,7 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	}
 	commands := listStranded(o, reply.CommonIndex)
 	if !o.DryRun {
-		items := []api.ChangeItem{{Kind: "boundary", Name: b.Name, Action: "salvage", To: fmt.Sprintf("%d undelivered messages", len(o.Messages))}}
+		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: fmt.Sprintf("%d undelivered messages", len(o.Messages))}}
 		for _, c := range commands {
 			a, err := s.propose(r.Context(), command.KindSalvage, s.addRecord(o.Order, c, items))
 			if err != nil {

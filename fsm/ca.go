@@ -4,6 +4,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // changeCA applies CAChange.
@@ -13,21 +14,21 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	switch {
 	case b.Boundary == "":
 		return command.Refuse(550, "5.5.0", "there is no boundary yet")
-	case c.Op == tables.CARotate && r != nil && r.Pin == c.Pin:
+	case c.Op == ops.Rotate && r != nil && r.Pin == c.Pin:
 		return command.Answer{}
-	case c.Op == tables.CARotate && r != nil:
+	case c.Op == ops.Rotate && r != nil:
 		return command.Refuse(450, "4.3.2", "an exchange of the CA is under way; see: mailraft boundary ca show")
-	case c.Op == tables.CARotate && (c.Pin == "" || c.Pin == c.PreviousPin || len(c.CA) == 0 || len(c.CAKey) == 0):
+	case c.Op == ops.Rotate && (c.Pin == "" || c.Pin == c.PreviousPin || len(c.CA) == 0 || len(c.CAKey) == 0):
 		return command.Refuse(501, "5.5.4", "a new CA needs a certificate, a key and a pin of its own")
-	case c.Op == tables.CARotate:
+	case c.Op == ops.Rotate:
 		b.Rotation = &tables.CARotation{Pin: c.Pin, PreviousPin: c.PreviousPin, CA: c.CA, CAKey: c.CAKey, Since: t.Now(), By: c.By, Reason: c.Reason}
-	case c.Op != tables.CAUse && c.Op != tables.CAFinish:
+	case c.Op != ops.Use && c.Op != ops.Finish:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	case r == nil || r.Pin != c.Pin:
 		return command.Refuse(550, "5.5.0", "no exchange for that CA is under way")
-	case c.Op == tables.CAUse && r.NewCASigns:
+	case c.Op == ops.Use && r.NewCASigns:
 		return command.Answer{}
-	case c.Op == tables.CAFinish && !r.NewCASigns:
+	case c.Op == ops.Finish && !r.NewCASigns:
 		return command.Refuse(450, "4.3.2", "the new CA is not used yet")
 	default:
 		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
@@ -39,10 +40,10 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// advanceCA carries out the step CAUse or CAFinish.
-func advanceCA(b *tables.Boundary, op string, now mail.Time) {
+// advanceCA carries out the step ops.Use or ops.Finish.
+func advanceCA(b *tables.Boundary, op ops.Op, now mail.Time) {
 	r := *b.Rotation
-	if op == tables.CAFinish {
+	if op == ops.Finish {
 		b.Rotation = nil
 		return
 	}

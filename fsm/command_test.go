@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // commands are the words that a script line may begin with.
@@ -113,7 +114,7 @@ func (s *script) apply(k command.Kind, body any) string {
 // 3 to 1.
 func (s *script) by(a args) string {
 	s.order = &command.Record{Order: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
-		Changes: []tables.BoundaryEvent{{Object: a.get("object", "parameter"), Name: a.word(1), Action: a.get("action", "set"), From: a.word(2), To: a.word(3)}}}
+		Changes: []tables.BoundaryEvent{{Object: ops.Object(a.get("object", "parameter")), Name: a.word(1), Action: ops.Op(a.get("action", "set")), From: a.word(2), To: a.word(3)}}}
 	return ""
 }
 
@@ -485,8 +486,8 @@ func (s *script) contentLost(a args) string {
 
 // changeCA rotate new was=old; use new; finish new now.
 func (s *script) changeCA(a args) string {
-	c := command.CAChange{Op: a.word(0), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
-	if c.Op == tables.CARotate && c.Pin != "" {
+	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
+	if c.Op == ops.Rotate && c.Pin != "" {
 		c.CA, c.CAKey = []byte("ca "+c.Pin), []byte("key "+c.Pin)
 	}
 	return s.apply(command.KindCA, c)
@@ -494,7 +495,7 @@ func (s *script) changeCA(a args) string {
 
 // changeFrontend join fe1 01 token=secret; renew fe1 02 was=01; remove fe1.
 func (s *script) changeFrontend(a args) string {
-	c := command.FrontendChange{Op: a.word(0), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")}
+	c := command.FrontendChange{Op: ops.Op(a.word(0)), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")}
 	c.Token[1] = a.get("token", "x")[0]
 	return s.apply(command.KindFrontend, c)
 }
@@ -531,7 +532,7 @@ func (s *script) directory(a args) string {
 	case "group":
 		d.Groups = append(d.Groups, directory.Group{Address: word(1), Members: list("members")})
 	case "remove":
-		d.Remove = append(d.Remove, command.ObjectName{Kind: word(1), Name: word(2)})
+		d.Remove = append(d.Remove, command.ObjectName{Kind: ops.Object(word(1)), Name: word(2)})
 	default:
 		s.fail("directory knows no %q", word(0))
 	}
@@ -566,7 +567,7 @@ func (s *script) groupOf(a args) string {
 // settings for all of them. Reports are "database report DB2 b=-1h", with times
 // relative to now. Copies to suspend are given as words.
 func (s *script) database(a args) string {
-	c := command.DatabaseChange{Op: a.word(0), Name: a.word(1), By: a.get("by", ""), Reason: a.get("reason", ""), Verify: a.get("verify", "") == "true"}
+	c := command.DatabaseChange{Op: ops.Op(a.word(0)), Name: a.word(1), By: a.get("by", ""), Reason: a.get("reason", ""), Verify: a.get("verify", "") == "true"}
 	c.From = a.get("from", "")
 	all := tables.Copy{Lag: s.millis(a, "lag"), Slack: s.millis(a, "slack"), Site: a.get("site", ""), Live: a.has("live"), Preference: s.int(a.get("preference", "0"))}
 	if a.has("data-through") {
@@ -593,7 +594,7 @@ func (s *script) database(a args) string {
 // database. request suspend 7: by number.
 func (s *script) request(a args) string {
 	if a.word(0) != "add" {
-		return s.apply(command.KindRequestChange, command.RequestChange{Op: a.word(0), Request: uint64(s.int(a.word(1))), ByBackPressure: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
+		return s.apply(command.KindRequestChange, command.RequestChange{Op: ops.Op(a.word(0)), Request: uint64(s.int(a.word(1))), ByBackPressure: a.word(2) == "auto", Reason: a.get("reason", ""), By: a.get("by", "")})
 	}
 	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipient: a.get("recipient", ""), Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
@@ -670,7 +671,7 @@ func (s *script) queue(a args) string {
 }
 
 func (s *script) message(a args) string {
-	return s.apply(command.KindMessage, command.MessageChange{Op: a.word(0), IDs: s.idList(a.words[1:]), Reason: a.get("reason", ""), By: a.get("by", ""),
+	return s.apply(command.KindMessage, command.MessageChange{Op: ops.Op(a.word(0)), IDs: s.idList(a.words[1:]), Reason: a.get("reason", ""), By: a.get("by", ""),
 		Database: a.get("database", ""), To: a.get("to", ""), Queue: mail.QueueKey(a.get("queue", "")), Text: a.get("text", ""),
 		Recipients: strings.Fields(strings.ReplaceAll(a.get("recipients", ""), ",", " "))})
 }

@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // changeDirectory applies Directory: it removes and writes objects, all or none. New
@@ -75,7 +76,7 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 		goes[command.ObjectName{Kind: n.Kind, Name: directory.Mailbox{Address: n.Name}.Key()}] = true
 	}
 	for _, m := range c.Mailboxes {
-		goes[command.ObjectName{Kind: "mailbox", Name: m.Key()}] = true
+		goes[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] = true
 	}
 	for _, d := range c.Domains {
 		if err := d.Validate(); err != nil {
@@ -96,10 +97,10 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 			return r
 		}
 		for _, k := range m.Keys() {
-			if other, ok := t.Mailbox(k); ok && other.Key() != m.Key() && !goes[command.ObjectName{Kind: "mailbox", Name: other.Key()}] {
+			if other, ok := t.Mailbox(k); ok && other.Key() != m.Key() && !goes[command.ObjectName{Kind: ops.Mailbox, Name: other.Key()}] {
 				return mail.Replyf(501, "5.5.4", "mailbox %s: %s belongs to mailbox %s", m.Address, k, other.Address)
 			}
-			if g, ok := t.Group(k, 0); ok && !goes[command.ObjectName{Kind: "group", Name: k}] {
+			if g, ok := t.Group(k, 0); ok && !goes[command.ObjectName{Kind: ops.Group, Name: k}] {
 				return mail.Replyf(501, "5.5.4", "mailbox %s: %s is a group", m.Address, g.Address)
 			}
 		}
@@ -108,7 +109,7 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 		if err := g.Validate(); err != nil {
 			return mail.Replyf(501, "5.5.4", "group %s: %v", g.Address, err)
 		}
-		if m, ok := t.Mailbox(g.Key()); ok && !goes[command.ObjectName{Kind: "mailbox", Name: m.Key()}] {
+		if m, ok := t.Mailbox(g.Key()); ok && !goes[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
 			return mail.Replyf(501, "5.5.4", "group %s: the address belongs to mailbox %s", g.Address, m.Address)
 		}
 		if r := claim(g.Address, g.Key()); r != nil {
@@ -116,7 +117,7 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 		}
 	}
 	for _, n := range c.Remove {
-		if !slices.Contains([]string{"domain", "mailbox", "group"}, n.Kind) {
+		if !slices.Contains([]ops.Object{ops.Domain, ops.Mailbox, ops.Group}, n.Kind) {
 			return mail.Replyf(501, "5.5.4", "unknown kind of object %q", n.Kind)
 		}
 	}
@@ -127,18 +128,18 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 	for _, name := range names {
 		switch name.Kind {
-		case "domain":
+		case ops.Domain:
 			if d, ok := t.Domain(directory.DomainKey(name.Name)); ok {
 				t.DeleteDomain(d)
 				n++
 			}
-		case "mailbox":
+		case ops.Mailbox:
 			k := directory.Mailbox{Address: name.Name}.Key()
 			if m, ok := t.Mailbox(k); ok && m.Key() == k { // a mailbox cannot be removed by the name of an alias
 				t.DeleteMailbox(m)
 				n++
 			}
-		case "group":
+		case ops.Group:
 			if t.DeleteGroup(directory.Group{Address: name.Name}.Key()) {
 				n++
 			}

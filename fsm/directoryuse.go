@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Objects that are in use are removed only if the command forces it. The administrator gets a
@@ -55,7 +56,7 @@ func checkHomes(t *tables.Tx, c command.Directory) *mail.Reply {
 func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (directory.Domain, bool) {
 	changed := map[string]*directory.Domain{}
 	for _, n := range c.Remove {
-		if n.Kind == "domain" {
+		if n.Kind == ops.Domain {
 			changed[directory.DomainKey(n.Name)] = nil
 		}
 	}
@@ -92,7 +93,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 		}
 	}
 	for _, n := range c.Remove {
-		if n.Kind == "domain" {
+		if n.Kind == ops.Domain {
 			consider(n.Name)
 		}
 	}
@@ -135,18 +136,18 @@ func countAddress(lost map[string]*addressCount, address string) {
 func countAddresses(t tables.Tables, lost map[string]*addressCount, c command.Directory) {
 	changed := map[command.ObjectName]bool{}
 	for _, n := range c.Remove {
-		if n.Kind != "domain" {
+		if n.Kind != ops.Domain {
 			changed[command.ObjectName{Kind: n.Kind, Name: directory.Mailbox{Address: n.Name}.Key()}] = true
 		}
 	}
 	for _, m := range c.Mailboxes {
-		changed[command.ObjectName{Kind: "mailbox", Name: m.Key()}] = true
+		changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] = true
 		for _, k := range m.Keys() {
 			countAddress(lost, k)
 		}
 	}
 	for _, g := range c.Groups {
-		changed[command.ObjectName{Kind: "group", Name: g.Key()}] = true
+		changed[command.ObjectName{Kind: ops.Group, Name: g.Key()}] = true
 		countAddress(lost, g.Key())
 	}
 	countUnchanged(t, lost, changed)
@@ -159,12 +160,12 @@ func countUnchanged(t tables.Tables, lost map[string]*addressCount, changed map[
 		if lost[address[strings.LastIndexByte(address, '@')+1:]] == nil {
 			continue
 		}
-		if m, _ := t.Mailbox(address); !changed[command.ObjectName{Kind: "mailbox", Name: m.Key()}] { // the address may be an alias
+		if m, _ := t.Mailbox(address); !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] { // the address may be an alias
 			countAddress(lost, address)
 		}
 	}
 	for address := range t.GroupKeys() {
-		if !changed[command.ObjectName{Kind: "group", Name: address}] {
+		if !changed[command.ObjectName{Kind: ops.Group, Name: address}] {
 			countAddress(lost, address)
 		}
 	}

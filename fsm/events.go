@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // recordEvents writes the events that the present entry has caused into one row. Most of them are
@@ -62,10 +63,10 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 			events = append(events, e)
 		}
 	}
-	add(b.Leader != was.Leader, tables.BoundaryEvent{Kind: tables.BoundaryLeader, Object: "member", Name: nameMembers(after, b.Leader), From: nameMembers(before, was.Leader)})
+	add(b.Leader != was.Leader, tables.BoundaryEvent{Kind: tables.BoundaryLeader, Object: ops.Member, Name: nameMembers(after, b.Leader), From: nameMembers(before, was.Leader)})
 	add(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{Kind: tables.BoundaryVoters, From: nameMembers(before, was.Voters...), To: nameMembers(after, b.Voters...)})
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRecovered, Object: "member", Name: nameMembers(after, r.Survivor), By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRecovered, Object: ops.Member, Name: nameMembers(after, r.Survivor), By: r.By, Reason: r.Reason})
 	}
 	if r := b.Restored; r != nil && b.Boundary != was.Boundary {
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRestored, From: r.BackupTime.String(), By: r.By, Reason: r.Reason})
@@ -76,11 +77,11 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restored boundary has another CA
 	case r != nil && old == nil:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: r.Pin, Action: tables.CARotate, By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: r.Pin, Action: ops.Rotate, By: r.By, Reason: r.Reason})
 	case r != nil && r.NewCASigns != old.NewCASigns:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: r.Pin, Action: tables.CAUse})
+		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: r.Pin, Action: ops.Use})
 	case r == nil && old != nil:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: "ca", Name: old.Pin, Action: tables.CAFinish})
+		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: old.Pin, Action: ops.Finish})
 	}
 	return events
 }
@@ -91,7 +92,7 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 		m, was := &after.Members[i], before.Member(after.Members[i].ID)
 		add := func(happened bool, e tables.BoundaryEvent) {
 			if happened {
-				e.Object, e.Name = "member", m.Name
+				e.Object, e.Name = ops.Member, m.Name
 				events = append(events, e)
 			}
 		}
@@ -106,7 +107,7 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
 			f, _ := t.Former(m.ID)
-			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberLeft, Action: f.Cause, By: f.By, Reason: f.Reason})
+			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberLeft, Action: ops.Op(f.Cause), By: f.By, Reason: f.Reason})
 		}
 	}
 	return events

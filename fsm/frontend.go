@@ -5,27 +5,28 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // changeFrontend applies FrontendChange.
 func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	f, known := t.Peer(c.Name)
 	switch c.Op {
-	case command.FrontendJoin:
+	case ops.Join:
 		return joinFrontend(t, c, f, known)
-	case command.FrontendRenew, command.FrontendTrust, command.FrontendRemove:
+	case ops.Renew, ops.Trust, ops.Remove:
 	default:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	}
 	switch {
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no front end %q", c.Name)
-	case c.Op == command.FrontendRemove:
+	case c.Op == ops.Remove:
 		t.DeletePeer(f)
 		return command.Answer{Count: 1}
-	case c.Op == command.FrontendRenew && c.Serial == "" || !f.HasSerial(c.PreviousSerial): // the certificate that the front end presented
+	case c.Op == ops.Renew && c.Serial == "" || !f.HasSerial(c.PreviousSerial): // the certificate that the front end presented
 		return command.Refuse(535, "5.7.8", "this certificate of front end %s is not valid any more", f.Name)
-	case c.Op == command.FrontendTrust:
+	case c.Op == ops.Trust:
 		f.SigningCA, f.TrustedCA = c.SigningCA, c.TrustedCA
 	default: // FrontendRenew
 		f.Serial, f.PreviousSerial, f.Renewed = c.Serial, c.PreviousSerial, t.Now()
@@ -67,7 +68,7 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known
 		if c.Client {
 			old.Role = k.Role
 		}
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: "front end", Name: c.Name, To: k.Role, By: k.By})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: ops.Frontend, Name: c.Name, To: k.Role, By: k.By})
 	}
 	old.Name, old.Site, old.Serial, old.PreviousSerial, old.Token = c.Name, c.Site, c.Serial, "", c.Token
 	old.SigningCA, old.TrustedCA = c.SigningCA, c.TrustedCA

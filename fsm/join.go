@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // addToken applies TokenAdd. It also removes expired tokens.
@@ -31,7 +32,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		}
 	}
 	if _, repeated := t.Token(c.Hash); !repeated {
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: "token", Name: c.Role, To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: ops.Token, Name: c.Role, To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
 	}
 	t.PutToken(row)
 	return command.Answer{}

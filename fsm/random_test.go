@@ -18,6 +18,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // world creates random commands, including absurd ones, and remembers what was
@@ -212,7 +213,7 @@ func (w *world) step() {
 	case n < 88:
 		w.expandSome()
 	case n < 93:
-		c := command.MessageChange{Op: []string{"retry", "suspend", "resume", "resume", "delete", "bounce", "redirect", "redirect"}[w.rng.IntN(8)], IDs: []mail.ID{w.id()}}
+		c := command.MessageChange{Op: []ops.Op{"retry", "suspend", "resume", "resume", "delete", "bounce", "redirect", "redirect"}[w.rng.IntN(8)], IDs: []mail.ID{w.id()}}
 		if w.chance(2) {
 			c.Database = []string{"DB1", "DB2"}[w.rng.IntN(2)]
 		} else {
@@ -256,7 +257,7 @@ func (w *world) requests() {
 		}
 		w.request(c)
 	case n < 6:
-		w.do(command.KindRequestChange, command.RequestChange{Op: pick("suspend", "resume", "resume", "cancel", "burn"), Request: number, ByBackPressure: w.chance(2)})
+		w.do(command.KindRequestChange, command.RequestChange{Op: ops.Op(pick("suspend", "resume", "resume", "cancel", "burn")), Request: number, ByBackPressure: w.chance(2)})
 	case n < 7:
 		c := command.Configure{Set: map[string]string{"shadow-resubmit-recipients": pick("original", "resolved"), "unresponsive-primary-timeout": pick("1s", "20s")}}
 		w.do(command.KindConfigure, command.Recorded{Command: c, Record: command.Record{Order: w.rng.Uint64N(5), By: pick("ann", ""), Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "x"}}}})
@@ -403,8 +404,8 @@ func (w *world) databases() {
 	}
 	name := []string{"DB1", "DB2"}[w.rng.IntN(2)]
 	for range 3 {
-		ops := []string{"add", "remove", "copy-add", "copy-add", "copy-set", "copy-remove", "report", "suspend-activation", "resume-activation"}
-		w.do(command.KindDatabase, command.DatabaseChange{Op: ops[w.rng.IntN(len(ops))], Name: name, Copies: []tables.Copy{c}})
+		changes := []ops.Op{"add", "remove", "copy-add", "copy-add", "copy-set", "copy-remove", "report", "suspend-activation", "resume-activation"}
+		w.do(command.KindDatabase, command.DatabaseChange{Op: changes[w.rng.IntN(len(changes))], Name: name, Copies: []tables.Copy{c}})
 		w.do(command.KindHealth, command.Health{Term: w.term - w.rng.Uint64N(5)/4, Copies: []command.CopyHealth{{Database: name, Copy: c.Name, Addr: c.Addr, Healthy: w.chance(2)},
 			{Database: "db1", Copy: "a", Addr: "maildir:/x", Healthy: w.chance(2)}}})
 	}
@@ -492,9 +493,9 @@ func (w *world) generation() {
 	w.do(command.KindMemberCert, command.MemberCert{Member: w.member(), SigningCA: []string{"", "old", "new"}[w.rng.IntN(3)], TrustedCA: []string{"", "old", "new"}[w.rng.IntN(3)]})
 	serials := []string{"", "1", "2", "3"}
 	w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{7}, Role: "frontend", Until: begin.Add(24 * time.Hour * 365), Uses: 2})
-	w.do(command.KindFrontend, command.FrontendChange{Op: []string{command.FrontendJoin, command.FrontendRenew, command.FrontendTrust, command.FrontendRemove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
+	w.do(command.KindFrontend, command.FrontendChange{Op: []ops.Op{ops.Join, ops.Renew, ops.Trust, ops.Remove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
 		Serial: serials[w.rng.IntN(4)], PreviousSerial: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
-	w.do(command.KindCA, command.CAChange{Op: []string{tables.CARotate, tables.CAUse, tables.CAFinish}[w.rng.IntN(3)], Pin: []string{"old", "new"}[w.rng.IntN(2)], CA: []byte{1}, CAKey: []byte{2}, Now: w.chance(2)})
+	w.do(command.KindCA, command.CAChange{Op: []ops.Op{ops.Rotate, ops.Use, ops.Finish}[w.rng.IntN(3)], Pin: []string{"old", "new"}[w.rng.IntN(2)], CA: []byte{1}, CAKey: []byte{2}, Now: w.chance(2)})
 }
 
 func (w *world) memberRow(id mail.MemberID) (tables.Member, bool) {

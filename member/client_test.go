@@ -19,6 +19,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/member/boundary"
 )
 
@@ -108,7 +109,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	}
 
 	last := h.oldClient(dir, "monitor", serial())
-	h.propose(command.KindFrontend, command.FrontendChange{Op: command.FrontendRemove, Name: "monitor"})
+	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "monitor"})
 	if err := use(); err == nil || !strings.Contains(err.Error(), "refuses this certificate") || serial() != last {
 		t.Errorf("after the removal: renewed %t, %v", serial() != last, err)
 	}
@@ -147,7 +148,7 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	h.propose(command.KindFrontend, command.FrontendChange{Op: command.FrontendRemove, Name: "monitor"})
+	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "monitor"})
 	conn.SetReadDeadline(time.Now().Add(time.Minute)) // sooner than an idle connection is closed
 	if _, err := r.ReadByte(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the connection is still open: %v", err)
@@ -177,7 +178,7 @@ func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
 		h.t.Fatal(err)
 	}
 	serial = serialOf(h.t, cert)
-	h.propose(command.KindFrontend, command.FrontendChange{Op: command.FrontendRenew, Name: name, Serial: serial, PreviousSerial: was})
+	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Renew, Name: name, Serial: serial, PreviousSerial: was})
 	if _, err := enroll.Replace(dir, enroll.Renewal{Cert: cert, CAs: creds.CAs}); err != nil {
 		h.t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -84,7 +85,7 @@ func (b *Boundary) createBoundary() {
 	for i, id := range []mail.MemberID{M1, M2, M3} {
 		b.Must(command.KindMemberUp, command.MemberChange{Member: id, Addr: fmt.Sprintf("127.0.0.1:%d", i+1), SMTP: "127.0.0.1:2525", Host: fmt.Sprintf("mx%d.test", i+1), Site: "north"})
 	}
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Add, Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
 	b.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}}})
 }
 
@@ -173,7 +174,7 @@ func (b *Boundary) AcceptSamples() (delivered, deferred, ready, suspended mail.I
 		Reply: mail.Reply{Code: 451, Enhanced: "4.3.0", Text: "mailbox busy"}})
 	ready = b.Accept(3, "", 2000, "eve@example.test")
 	suspended = b.Accept(4, "fay@other.test", 3000, "bob@example.test")
-	b.Must(command.KindMessage, command.MessageChange{Op: "suspend", IDs: []mail.ID{suspended}})
+	b.Must(command.KindMessage, command.MessageChange{Op: ops.Suspend, IDs: []mail.ID{suspended}})
 	return delivered, deferred, ready, suspended
 }
 
@@ -226,7 +227,7 @@ func (b *Boundary) Status(context.Context) api.MemberStatus { return b.Member }
 func (b *Boundary) Ready() []api.Check { return b.Checks }
 
 func (b *Boundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: tables.CARotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: ops.Rotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
 }
 
 func (b *Boundary) CAEnd(der []byte) (string, mail.Time) { return string(der), b.CAExpires }

@@ -1,5 +1,9 @@
 package api
 
+import (
+	"mailraft/internal/mail/ops"
+)
+
 // Order has the fields that every request for a change may contain.
 type Order struct {
 	DryRun bool   `json:"dry_run,omitempty"` // report the change without committing it
@@ -24,11 +28,11 @@ type Change struct {
 type ChangeItem struct {
 	// message, queue, parameter, domain, mailbox, group, next-hop, database, copy, member,
 	// ca, front end, request, recipient
-	Kind string `json:"kind"`
-	Name string `json:"name"`
+	Kind ops.Object `json:"kind"`
+	Name string     `json:"name"`
 	// add, set, remove, retry, suspend, resume, and other operations; "skip" and "none"
 	// change nothing
-	Action string `json:"action"`
+	Action ops.Op `json:"action"`
 	From   string `json:"from,omitempty"`   // value before the change
 	To     string `json:"to,omitempty"`     // value after the change
 	Reason string `json:"reason,omitempty"` // why the item is skipped

@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Database describes a mailbox database.
@@ -159,13 +160,6 @@ type ActivateOrder struct {
 	FromActivation uint64 `json:"from_activation,omitempty"`
 }
 
-// The operations on the databases of a mailbox server.
-const (
-	HostVacate = "vacate" // activate copies on other hosts, and none on this one until the databases return
-	HostReturn = "return" // undo this: activate the copies on this host again
-	HostResume = "resume" // only allow their automatic activation again
-)
-
 // MailboxHostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
 type MailboxHostOrder struct {
 	Order
@@ -211,7 +205,7 @@ type FailedMailbox = tables.FailedMailbox
 type DatabaseOrder struct {
 	Order
 	// add, set, remove, copy-add, copy-set, copy-remove, suspend-activation, resume-activation
-	Op   string `json:"op"`
+	Op   ops.Op `json:"op"`
 	Name string `json:"name"`
 	// for copy-remove and activation only their names; suspend-activation and
 	// resume-activation without copies apply to the database

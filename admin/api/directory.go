@@ -4,6 +4,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // The objects of the directory and the copies of databases have the same JSON in the API and
@@ -59,7 +60,7 @@ type RecipientsOrder struct {
 // Without a mode both are allowed.
 type DirectoryOrder struct {
 	Order
-	Mode      string         `json:"mode,omitempty"`
+	Mode      ops.Op         `json:"mode,omitempty"`
 	Domains   []Domain       `json:"domains,omitempty"`
 	Mailboxes []Mailbox      `json:"mailboxes,omitempty"`
 	Groups    []AddressGroup `json:"groups,omitempty"`
@@ -70,8 +71,8 @@ type DirectoryOrder struct {
 
 // ObjectName names an object to remove from the directory.
 type ObjectName struct {
-	Kind string `json:"kind"` // domain, mailbox, group, next-hop
-	Name string `json:"name"`
+	Kind ops.Object `json:"kind"` // domain, mailbox, group, next-hop
+	Name string     `json:"name"`
 }
 
 // Document has the whole directory and all databases in one file.

@@ -3,6 +3,7 @@ package api
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Message describes a message.
@@ -107,4 +108,4 @@ type MessageOrder struct {
 }
 
 // MessageVerbs are the operations on messages. "delete" and "remove" are the same.
-var MessageVerbs = []string{"retry", "suspend", "resume", "bounce", "redirect", "remove", "delete"}
+var MessageVerbs = []ops.Op{ops.Retry, ops.Suspend, ops.Resume, ops.Bounce, ops.Redirect, ops.Remove, ops.Delete}

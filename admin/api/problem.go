@@ -3,6 +3,8 @@ package api
 import (
 	"fmt"
 	"net/http"
+
+	"mailraft/internal/mail/ops"
 )
 
 // Problem is an error reply of the API.
@@ -20,9 +22,9 @@ type Problem struct {
 
 // ObjectProblem is the problem of one object in a request.
 type ObjectProblem struct {
-	Kind string `json:"kind"`
-	Name string `json:"name"`
-	Text string `json:"text"`
+	Kind ops.Object `json:"kind"`
+	Name string     `json:"name"`
+	Text string     `json:"text"`
 }
 
 // Error implements error. Text contains the problem of a single object.

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail/ops"
 )
 
 // action is a change that an administrator is about to make. A dialog shows what will happen, asks for the
@@ -177,3 +178,6 @@ func (c *Console) change(ctx context.Context, path string, q url.Values, body an
 	}
 	return "", api.Problemf(http.StatusConflict, "nothing was changed")
 }
+
+// pathOp returns the operation in the path of a request.
+func pathOp(r *http.Request) ops.Op { return ops.Op(r.PathValue("op")) }

@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // throughOptions are the times up to which an administrator may say that a copy is complete.
@@ -103,11 +104,11 @@ func (c *Console) previewActivation(r *http.Request, m moment, a *action, order 
 
 // planMember drains a member, or returns it to service.
 func (c *Console) planMember(r *http.Request, _ url.Values, m moment, preview bool) (*action, error) {
-	name, op := r.PathValue("name"), r.PathValue("op")
-	a := &action{back: "/", Command: "mailraft boundary " + op + " " + quoteShell(name)}
+	name, op := r.PathValue("name"), pathOp(r)
+	a := &action{back: "/", Command: "mailraft boundary " + string(op) + " " + quoteShell(name)}
 	done := ""
 	switch op {
-	case "drain":
+	case ops.Drain:
 		a.Title, a.Button, a.Example, done = "Drain "+name, "Drain "+name, "kernel update", name+" is being drained."
 		a.Steps = []string{
 			name + " accepts no new mail. Clients use the other members.",
@@ -120,14 +121,14 @@ func (c *Console) planMember(r *http.Request, _ url.Values, m moment, preview bo
 		case tolerance == 1:
 			a.Note = "While " + name + " is stopped, no other member may fail."
 		}
-	case "undrain":
+	case ops.Undrain:
 		a.Title, a.Button, a.Example, done = "Return "+name+" to service", "Return to service", "the kernel is updated", name+" accepts mail again."
 		a.Steps = []string{name + " accepts and delivers mail again."}
 	default:
 		return nil, api.NotFoundf("there is no such page")
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		return c.change(ctx, "/v1/members/"+url.PathEscape(name)+"/"+op, nil, api.MemberOrder{Order: o}, done)
+		return c.change(ctx, "/v1/members/"+url.PathEscape(name)+"/"+string(op), nil, api.MemberOrder{Order: o}, done)
 	}
 	if preview { // the member refuses to drain if the others could not accept mail
 		_, err := a.commit(r.Context(), api.Order{DryRun: true})

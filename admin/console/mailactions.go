@@ -10,21 +10,22 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // planQueue suspends, resumes or retries a queue.
 func (c *Console) planQueue(r *http.Request, form url.Values, m moment, _ bool) (*action, error) {
-	key, op := form.Get("key"), r.PathValue("op")
+	key, op := form.Get("key"), pathOp(r)
 	name, _ := destination(mail.QueueKey(key))
 	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	arguments := quoteShell(key)
 	if key == api.AllQueues {
 		name, order, arguments = "all destinations", api.QueueOrder{All: true}, "--all"
 	}
-	a := &action{back: "/queues", Command: "mailraft queue " + op + " " + arguments}
+	a := &action{back: "/queues", Command: "mailraft queue " + string(op) + " " + arguments}
 	done := ""
 	switch op {
-	case "suspend":
+	case ops.Suspend:
 		a.Title, a.Button, a.Example = "Suspend delivery to "+name, "Suspend", "maintenance on the mailbox server until 16:00"
 		a.Steps = []string{
 			"Nothing is delivered to " + name + " until you resume it.",
@@ -32,16 +33,16 @@ func (c *Console) planQueue(r *http.Request, form url.Values, m moment, _ bool) 
 			"Meanwhile, no message is returned to its sender because of its age.",
 		}
 		done = "Delivery to " + name + " is suspended."
-	case "resume":
+	case ops.Resume:
 		a.Title, a.Button, a.Now, done = "Resume delivery to "+name, "Resume", true, "Delivery to "+name+" is resumed."
-	case "retry":
+	case ops.Retry:
 		a.Title, a.Button, a.Now, done = "Try again now", "Retry now", true, "The members try again now. The result appears in a moment."
 	default:
 		return nil, api.NotFoundf("there is no such page")
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		order.Order = o
-		return c.change(ctx, "/v1/queues/"+op, nil, order, done)
+		return c.change(ctx, "/v1/queues/"+string(op), nil, order, done)
 	}
 	return a, nil
 }
@@ -67,24 +68,24 @@ func waitingText(n int) string {
 }
 
 // messageAction returns the common part of the actions on one message.
-func (c *Console) messageAction(r *http.Request, op, done string, fill func(*api.MessageOrder)) (*action, mail.ID, error) {
+func (c *Console) messageAction(r *http.Request, op ops.Op, done string, fill func(*api.MessageOrder)) (*action, mail.ID, error) {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
 		return nil, id, api.BadRequestf("%v", err)
 	}
-	a := &action{back: "/messages/" + id.String(), Command: "mailraft message " + op + " " + id.String()}
+	a := &action{back: "/messages/" + id.String(), Command: "mailraft message " + string(op) + " " + id.String()}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		order := api.MessageOrder{Order: o, IDs: []mail.ID{id}}
 		if fill != nil {
 			fill(&order)
 		}
-		return c.change(ctx, "/v1/messages/"+op, nil, order, done)
+		return c.change(ctx, "/v1/messages/"+string(op), nil, order, done)
 	}
 	return a, id, nil
 }
 
 func (c *Console) planRetry(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
-	a, _, err := c.messageAction(r, "retry", "The message is tried again now. The result appears in a moment.", nil)
+	a, _, err := c.messageAction(r, ops.Retry, "The message is tried again now. The result appears in a moment.", nil)
 	if err == nil {
 		a.Title, a.Button, a.Now = "Try this message again now", "Retry now", true
 	}
@@ -93,7 +94,7 @@ func (c *Console) planRetry(r *http.Request, _ url.Values, _ moment, _ bool) (*a
 
 func (c *Console) planRedirect(r *http.Request, form url.Values, _ moment, _ bool) (*action, error) {
 	to := form.Get("to")
-	a, id, err := c.messageAction(r, "redirect", "The message is redirected.", func(o *api.MessageOrder) { o.To, o.All = to, true })
+	a, id, err := c.messageAction(r, ops.Redirect, "The message is redirected.", func(o *api.MessageOrder) { o.To, o.All = to, true })
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +119,7 @@ func (c *Console) planRedirect(r *http.Request, form url.Values, _ moment, _ boo
 }
 
 func (c *Console) planBounce(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
-	a, id, err := c.messageAction(r, "bounce", "The message is returned to its sender.", nil)
+	a, id, err := c.messageAction(r, ops.Bounce, "The message is returned to its sender.", nil)
 	if err != nil {
 		return nil, err
 	}
@@ -215,19 +216,19 @@ func (c *Console) resubmission(r *http.Request, form url.Values, order api.AddRe
 
 // planRequestChange pauses, continues or cancels a resubmit request.
 func (c *Console) planRequestChange(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
-	id, op := r.PathValue("id"), r.PathValue("op")
+	id, op := r.PathValue("id"), pathOp(r)
 	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return nil, err
 	}
-	a := &action{Now: true, Command: "mailraft resubmit " + op + " " + id, back: "/requests/" + id}
+	a := &action{Now: true, Command: "mailraft resubmit " + string(op) + " " + id, back: "/requests/" + id}
 	done := ""
 	switch op {
-	case "suspend":
+	case ops.Suspend:
 		a.Title, a.Button, done = "Pause request "+id, "Pause", "Request "+id+" is paused."
-	case "resume":
+	case ops.Resume:
 		a.Title, a.Button, done = "Continue request "+id, "Continue", "Request "+id+" continues."
-	case "cancel":
+	case ops.Cancel:
 		a.Now, a.Danger, a.Title, a.Button, a.Example, done = false, true, "Cancel request "+id, "Cancel request", "the old copy is back", "Request "+id+" is cancelled."
 		a.Steps = []string{
 			fmt.Sprintf("%s that were found are not sent.", countDeliveries(max(doc.Total.Matched-doc.Total.Sent, 0))),
@@ -240,7 +241,7 @@ func (c *Console) planRequestChange(r *http.Request, _ url.Values, _ moment, _ b
 		return nil, api.NotFoundf("there is no such page")
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		return c.change(ctx, "/v1/requests/"+op, nil, api.ChangeRequestsOrder{Order: o, IDs: []string{id}}, done)
+		return c.change(ctx, "/v1/requests/"+string(op), nil, api.ChangeRequestsOrder{Order: o, IDs: []string{id}}, done)
 	}
 	return a, nil
 }

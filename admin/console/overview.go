@@ -13,6 +13,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // overview answers whether mail flows, and shows what to do if it does not.
@@ -256,13 +257,20 @@ type eventLine struct {
 }
 
 // eventMarks are the marks of events that are not changes by administrators.
-var eventMarks = map[string]string{"member-down": "no", "copy-down": "no", "no-quorum": "no", "member-up": "ok", "copy-up": "ok", "takeover": "ok", "activate": "again"}
+var eventMarks = map[api.BoundaryEventKind]string{
+	api.EventMemberDown: "no",
+	api.EventCopyDown:   "no",
+	api.EventMemberUp:   "ok",
+	api.EventCopyUp:     "ok",
+	api.EventTakeover:   "ok",
+	api.EventActivate:   "again",
+}
 
 func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
 	line := eventLine{Mark: eventMarks[e.Kind], Text: e.Text, Time: m.Minute(e.Time)}
 	if line.Mark == "" {
-		line.Icon = cmp.Or(map[string]string{"parameter": "parameter", "database": "database", "copy": "database", "queue": "queue", "message": "mail",
-			"mailbox": "mail", "domain": "mail", "group": "mail", "request": "again"}[e.Object], "clock")
+		line.Icon = cmp.Or(map[ops.Object]string{ops.Parameter: "parameter", ops.Database: "database", ops.Copy: "database", ops.Queue: "queue", ops.Message: "mail",
+			ops.Mailbox: "mail", ops.Domain: "mail", ops.Group: "mail", ops.Request: "again"}[e.Object], "clock")
 	}
 	var details []string
 	if e.Reason != "" {

@@ -11,6 +11,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func TestHealthJudgement(t *testing.T) {
@@ -191,7 +192,7 @@ func TestDatabaseJudgement(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	stop := func(op string, copies ...tables.Copy) {
-		b.Must(command.KindDatabase, command.DatabaseChange{Op: op, Name: "DB1", Copies: copies, Reason: "upgrade"})
+		b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Op(op), Name: "DB1", Copies: copies, Reason: "upgrade"})
 	}
 	for _, tt := range []struct {
 		name   string

@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
 )
@@ -64,8 +65,8 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryToken:
 		return fmt.Sprintf("A token for a %s was created", e.Name)
 	case tables.BoundaryCA:
-		return map[string]string{tables.CARotate: "Members begin to trust a new CA", tables.CAUse: "The new CA signs certificates",
-			tables.CAFinish: "Members no longer trust the old CA"}[e.Action]
+		return map[ops.Op]string{ops.Rotate: "Members begin to trust a new CA", ops.Use: "The new CA signs certificates",
+			ops.Finish: "Members no longer trust the old CA"}[e.Action]
 	case tables.BoundaryRecovered:
 		return fmt.Sprintf("The boundary continued with member %s alone, after the others were lost", e.Name)
 	case tables.BoundaryRestored:
@@ -73,7 +74,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryRollback:
 		return "A majority of the members continued with older disks, so mail may be missing"
 	}
-	return e.Kind // of a newer version
+	return string(e.Kind) // of a newer version
 }
 
 // clientNoun returns the word for a host with a role that is not a member.
@@ -85,21 +86,21 @@ func clientNoun(role string) string {
 }
 
 // changeTexts describe what an administrator has done to an object.
-var changeTexts = map[string]string{
-	"add": "was added", "set": "was changed", "remove": "was removed", "suspend": "was suspended", "resume": "was resumed",
-	"retry": "is tried again at once", "redirect": "was redirected", "bounce": "was returned to its sender", "cancel": "was canceled",
-	"give-up": "was given up", "forget": "was forgotten", "drain": "is being drained", "undrain": "is in service again",
-	"lead": "was made the leader", "salvage": "got the mail of an old data directory", "confirm-loss": "no longer warns about missing mail",
+var changeTexts = map[ops.Op]string{
+	ops.Add: "was added", ops.Set: "was changed", ops.Remove: "was removed", ops.Suspend: "was suspended", ops.Resume: "was resumed",
+	ops.Retry: "is tried again at once", ops.Redirect: "was redirected", ops.Bounce: "was returned to its sender", ops.Cancel: "was canceled",
+	ops.GiveUp: "was given up", ops.Forget: "was forgotten", ops.Drain: "is being drained", ops.Undrain: "is in service again",
+	ops.Lead: "was made the leader", ops.Salvage: "got the mail of an old data directory", ops.ConfirmLoss: "no longer warns about missing mail",
 }
 
 func describeChange(e tables.BoundaryEvent) string {
-	noun := strings.ReplaceAll(e.Object, "-", " ")
-	if (e.Object == "database" || e.Object == "copy") && (e.Action == "suspend" || e.Action == "resume") {
+	noun := strings.ReplaceAll(string(e.Object), "-", " ")
+	if (e.Object == ops.Database || e.Object == ops.Copy) && (e.Action == ops.Suspend || e.Action == ops.Resume) {
 		noun = "automatic activation of " + noun
 	}
 	text, ok := changeTexts[e.Action]
 	if !ok {
-		text = e.Action
+		text = string(e.Action)
 	}
 	if noun != "" {
 		noun = strings.ToUpper(noun[:1]) + noun[1:]

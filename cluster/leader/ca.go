@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // useNewCA lets the new certificate authority sign as soon as all members and
@@ -17,10 +17,10 @@ func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	if b.Rotation == nil || b.Rotation.NewCASigns {
 		return nil
 	}
-	if _, untrusted := v.BehindCA(tables.CAUse, b.Rotation.Pin); untrusted {
+	if _, untrusted := v.BehindCA(ops.Use, b.Rotation.Pin); untrusted {
 		return nil
 	}
-	a, err := d.propose(ctx, term, command.KindCA, command.CAChange{Op: tables.CAUse, Pin: b.Rotation.Pin})
+	a, err := d.propose(ctx, term, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
 	if err == nil && a.Refused == nil {
 		d.log.Info("all members and front ends trust the new CA, it signs from now on", "pin", b.Rotation.Pin)
 	}

@@ -9,6 +9,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 const (
@@ -32,7 +33,7 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 		if !hasLapsed(f, now) {
 			continue
 		}
-		if _, err := d.propose(ctx, term, command.KindFrontend, command.FrontendChange{Op: command.FrontendRemove, Name: f.Name}); err != nil {
+		if _, err := d.propose(ctx, term, command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: f.Name}); err != nil {
 			return err
 		}
 		d.log.Info("removed a client, because its certificate ended long ago", "name", f.Name, "role", f.Role)

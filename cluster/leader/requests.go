@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 	"mailraft/resubmit"
 )
 
@@ -42,9 +43,9 @@ func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Piece
 
 // Suspend implements resubmit.Requests.
 func (t *Term) Suspend(ctx context.Context, id uint64, on bool, reason string) error {
-	op := "resume"
+	op := ops.Resume
 	if on {
-		op = "suspend"
+		op = ops.Suspend
 	}
 	_, err := t.propose(ctx, command.KindRequestChange, command.RequestChange{Op: op, Request: id, ByBackPressure: true, Reason: reason, By: t.member})
 	return err

@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -21,14 +22,14 @@ func boundaryCommand() *cli.Command {
 			boundaryInitCommand(),
 			boundaryTokenCommand(),
 			boundaryJoinCommand(),
-			memberChange("drain", "stop accepting mail on a member and hand its messages over to the others", []cli.Flag{
+			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others", []cli.Flag{
 				&cli.BoolFlag{Name: "now", Usage: "drain even if the remaining members are too few to accept mail"}}),
-			memberChange("undrain", "let a drained member accept mail again; also cancels its removal", nil),
-			memberChange("remove", "remove a member permanently; a running member is drained first", []cli.Flag{
+			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal", nil),
+			memberChange(ops.Remove, "remove a member permanently; a running member is drained first", []cli.Flag{
 				&cli.BoolFlag{Name: "now", Usage: "remove without draining; other members take its messages over when its lease has expired"},
 				&cli.BoolFlag{Name: "dead", Usage: "treat the member as lost permanently; fails if it is running"},
 				&cli.StringFlag{Name: "consent", Usage: "`NAME` of the member, to confirm that you give up content that only this member has"}}),
-			memberChange("set", "tell this member the new address of another member that it cannot find", []cli.Flag{
+			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
 				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
 			{Name: "former", Usage: "list members that were removed or replaced", Flags: withMemberFlags(), Action: askMember(0, 0, listFormerMembers)},
 			{Name: "transfer-leader", Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: withMemberFlags(changeFlags()), Action: askMember(0, 1, transferLeader)},

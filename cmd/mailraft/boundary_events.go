@@ -3,10 +3,10 @@ package main
 import (
 	"fmt"
 	"net/url"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -18,7 +18,7 @@ func boundaryEventsCommand() *cli.Command {
 		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
 			example("mailraft boundary events --kind change --by anna --start 30d"),
 		Flags: withMemberFlags([]cli.Flag{
-			text("kind", "`KIND`, or several with commas: "+strings.Join(api.BoundaryEventKinds, ", ")),
+			text("kind", "`KIND`, or several with commas: "+ops.List(api.BoundaryEventKinds)),
 			text("by", "`NAME` of the administrator"),
 			text("object", "`NAME` of an object, such as min-voters, m3 or DB1, or a kind of objects, such as parameter"),
 			text("start", "happened at `TIME` or later, such as "+momentForms),

@@ -10,19 +10,20 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
 )
 
 // memberChange returns a command that changes one member.
-func memberChange(op, usage string, own []cli.Flag) *cli.Command {
+func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
 	return &cli.Command{
-		Name: op, Usage: usage, ArgsUsage: "NAME", Flags: withMemberFlags(own, changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: withMemberFlags(own, changeFlags()),
 		Action: askMember(1, 1, func(s *session) error {
-			err := s.sendChange(apiPath("members", s.Args().First(), op), nil,
+			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil,
 				api.MemberOrder{Order: s.newOrder(), Now: s.Bool("now"), Dead: s.Bool("dead"), Consent: s.String("consent"), Address: s.String("address")})
-			if err == nil && s.output == "table" && !s.Bool("dry-run") && (op == "drain" || op == "remove") {
+			if err == nil && s.output == "table" && !s.Bool("dry-run") && (op == ops.Drain || op == ops.Remove) {
 				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
 			}
 			return err

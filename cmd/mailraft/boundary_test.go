@@ -20,6 +20,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/member/alert"
 	"mailraft/store/state"
 
@@ -279,7 +280,7 @@ func (b *testBoundary) Ready() []api.Check {
 
 // NewCA returns a CA whose certificate consists of its pin. See CAExpires.
 func (b *testBoundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: tables.CARotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: ops.Rotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key")}, nil
 }
 
 func (b *testBoundary) CAEnd(der []byte) (string, mail.Time) {

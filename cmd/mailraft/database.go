@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -34,7 +35,7 @@ func databaseCommand() *cli.Command {
 			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: withMemberFlags(), Action: askMember(1, 1, showDatabase)},
 			verifyDatabaseCommand(),
 			{Name: "remove", Usage: "remove a database that no domain and no mailbox uses", ArgsUsage: "NAME", Flags: withMemberFlags(changeFlags()),
-				Action: askMember(1, 1, func(s *session) error { return changeDatabase(s, "remove", nil) })},
+				Action: askMember(1, 1, func(s *session) error { return changeDatabase(s, ops.Remove, nil) })},
 			{Name: "copy", Usage: "add, change or remove copies of a database", Subcommands: []*cli.Command{
 				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: withMemberFlags(copyFlags(), changeFlags()), Action: askMember(2, 3, addCopy)},
 				{Name: "set", Usage: "change the given properties of a copy", ArgsUsage: "DATABASE COPY",
@@ -109,7 +110,7 @@ func parseCopy(text string) (api.Copy, error) {
 	return api.Copy{Name: name, Addr: addr}, nil
 }
 
-func changeDatabase(s *session, op string, copies []api.Copy) error {
+func changeDatabase(s *session, op ops.Op, copies []api.Copy) error {
 	order := api.DatabaseOrder{Order: s.newOrder(), Op: op, Name: s.Args().First(), Copies: copies}
 	if s.IsSet("verify") {
 		order.Verify = new(s.Bool("verify"))
@@ -124,7 +125,7 @@ func setDatabase(s *session) error {
 	if !s.IsSet("verify") && !s.IsSet("test-mailbox") {
 		return usageError("want --test-mailbox ADDRESS, --verify or --verify=false")
 	}
-	return changeDatabase(s, "set", nil)
+	return changeDatabase(s, ops.Set, nil)
 }
 
 func addDatabase(s *session) error {
@@ -146,7 +147,7 @@ func addDatabase(s *session) error {
 			}
 		}
 	}
-	return changeDatabase(s, "add", copies)
+	return changeDatabase(s, ops.Add, copies)
 }
 
 func addCopy(s *session) error {
@@ -158,7 +159,7 @@ func addCopy(s *session) error {
 	if err != nil {
 		return err
 	}
-	return changeDatabase(s, "copy-add", []api.Copy{c})
+	return changeDatabase(s, ops.CopyAdd, []api.Copy{c})
 }
 
 func setCopy(s *session) error {
@@ -175,7 +176,7 @@ func setCopy(s *session) error {
 	if err := fillCopy(s, &c); err != nil {
 		return err
 	}
-	return changeDatabase(s, "copy-set", []api.Copy{c})
+	return changeDatabase(s, ops.CopySet, []api.Copy{c})
 }
 
 func removeCopies(s *session) error {
@@ -187,7 +188,7 @@ func removeCopies(s *session) error {
 	for _, n := range names {
 		copies = append(copies, api.Copy{Name: n})
 	}
-	return changeDatabase(s, "copy-remove", copies)
+	return changeDatabase(s, ops.CopyRemove, copies)
 }
 
 func databaseListing() listing[api.Database] {

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail/ops"
 )
 
 func activateCopy(s *session) error {
@@ -13,9 +14,9 @@ func activateCopy(s *session) error {
 	case away != "" && back != "":
 		return usageError("--away-from and --back-to cannot be used together")
 	case away != "":
-		return changeHost(s, away, api.HostVacate)
+		return changeHost(s, away, ops.Vacate)
 	case back != "":
-		return changeHost(s, back, api.HostReturn)
+		return changeHost(s, back, ops.Return)
 	case s.Args().Len() == 0 || s.String("copy") == "":
 		return usageError("name a database and --copy, or use --away-from or --back-to")
 	}
@@ -34,16 +35,16 @@ func activateCopy(s *session) error {
 
 // changeHost changes the databases with copies on a mailbox server. It returns an error if a
 // database could not be moved, so that a script does not stop the server.
-func changeHost(s *session, host, op string) error {
+func changeHost(s *session, host string, op ops.Op) error {
 	if s.Args().Len() > 0 || s.String("copy") != "" {
 		return usageError("a host applies to all its databases; omit the database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, op), nil, api.MailboxHostOrder{Order: s.newOrder()})
+	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, api.MailboxHostOrder{Order: s.newOrder()})
 	if err != nil {
 		return err
 	}
 	for _, i := range c.Items {
-		if i.Action == "skip" {
+		if i.Action == ops.Skip {
 			return exit{exitFailed, fmt.Errorf("database %s %s", i.Name, i.Reason)}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -38,7 +39,7 @@ func activationCommands() []*cli.Command {
 			}, changeFlags()),
 			Action: askMember(1, 1, reportCopy)},
 		{Name: "suspend-activation", Usage: "suspend the automatic activation of another copy when the active one fails", ArgsUsage: "DATABASE",
-			Flags: withMemberFlags([]cli.Flag{optional}, changeFlags()), Action: askMember(1, 1, activationChange("suspend-activation"))},
+			Flags: withMemberFlags([]cli.Flag{optional}, changeFlags()), Action: askMember(1, 1, activationChange(ops.SuspendActivation))},
 		{Name: "resume-activation", Usage: "resume the automatic activation of copies", ArgsUsage: "[DATABASE]",
 			Flags:  withMemberFlags([]cli.Flag{optional, &cli.StringFlag{Name: "host", Usage: "`HOST` from which the databases were moved away; they stay where they are"}}, changeFlags()),
 			Action: askMember(0, 1, resumeActivation)},
@@ -62,7 +63,7 @@ func reportCopy(s *session) error {
 	return err
 }
 
-func activationChange(op string) func(*session) error {
+func activationChange(op ops.Op) func(*session) error {
 	return func(s *session) error {
 		var copies []api.Copy
 		if name := s.String("copy"); name != "" {
@@ -74,12 +75,12 @@ func activationChange(op string) func(*session) error {
 
 func resumeActivation(s *session) error {
 	if host := s.String("host"); host != "" {
-		return changeHost(s, host, api.HostResume)
+		return changeHost(s, host, ops.Resume)
 	}
 	if s.Args().Len() == 0 {
 		return usageError("name a database, or use --host")
 	}
-	return activationChange("resume-activation")(s)
+	return activationChange(ops.ResumeActivation)(s)
 }
 
 func databaseHistory(s *session) error {

@@ -8,6 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -42,16 +43,16 @@ type objectKind[T any] struct {
 }
 
 func objectCommand[T any](k objectKind[T]) *cli.Command {
-	put := func(mode string) func(*session) error {
+	put := func(mode ops.Op) func(*session) error {
 		return func(s *session) error { return putObject(s, k, mode) }
 	}
 	return &cli.Command{
 		Name: k.name, Usage: "manage " + k.plural, Description: k.usage,
 		Subcommands: []*cli.Command{
 			{Name: "add", Usage: "add a " + k.list.noun, ArgsUsage: k.argument, Description: example("mailraft directory " + k.name + " add " + k.example),
-				Flags: withMemberFlags(k.flags, changeFlags()), Action: askMember(1, 1, put("add"))},
+				Flags: withMemberFlags(k.flags, changeFlags()), Action: askMember(1, 1, put(ops.Add))},
 			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
-				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("change it even if addresses get no more mail")}, changeFlags()), Action: askMember(1, 1, put("set"))},
+				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("change it even if addresses get no more mail")}, changeFlags()), Action: askMember(1, 1, put(ops.Set))},
 			{Name: "list", Usage: "list " + k.plural, Flags: withMemberFlags([]cli.Flag{limitFlag("")}),
 				Action: askMember(0, 0, func(s *session) error {
 					q := newQuery()
@@ -63,7 +64,7 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 			{Name: "show", Usage: "show a " + k.list.noun, ArgsUsage: k.argument, Flags: withMemberFlags(), Action: askMember(1, 1, func(s *session) error { return showObject(s, k) })},
 			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
 				Flags:  withMemberFlags([]cli.Flag{forceFlag("remove them even if they are in use")}, changeFlags()),
-				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, k.name) })},
+				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
 		},
 	}
 }
@@ -73,10 +74,10 @@ func forceFlag(usage string) cli.Flag {
 }
 
 // putObject adds an object, or changes the given properties of an existing one.
-func putObject[T any](s *session, k objectKind[T], mode string) error {
+func putObject[T any](s *session, k objectKind[T], mode ops.Op) error {
 	name := s.Args().First()
 	var one api.One[T]
-	if mode == "set" {
+	if mode == ops.Set {
 		var err error
 		if one, err = getObject(s, k); err != nil {
 			return err
@@ -103,7 +104,7 @@ func showObject[T any](s *session, k objectKind[T]) error {
 	return printObject(s, one, k.list)
 }
 
-func removeObjects(s *session, kind string) error {
+func removeObjects(s *session, kind ops.Object) error {
 	names, err := s.readNames(0)
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
@@ -31,15 +32,15 @@ func messageCommand() *cli.Command {
 				Flags: withMemberFlags([]cli.Flag{raw}), Action: askMember(1, 1, catMessage)},
 			trackCommand(),
 			messageExportCommand(),
-			messageChange("retry", "try to deliver messages now"),
-			messageChange("suspend", "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
-			messageChange("resume", "resume the delivery of messages that are suspended or set aside as poison"),
-			messageChange("bounce", "return messages to their senders, for all pending recipients",
+			messageChange(ops.Retry, "try to deliver messages now"),
+			messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
+			messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
+			messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
 				&cli.StringFlag{Name: "text", Usage: "explanation that the sender gets; without it, the notice says only that an administrator has returned the message"}),
-			messageChange("redirect", "deliver messages to another database or address, for the pending recipients that the filter selects",
+			messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
 				&cli.StringFlag{Name: "to-database", Usage: "`NAME` of another mailbox database that has the same mailboxes"},
 				&cli.StringFlag{Name: "to", Usage: "`ADDRESS` of one mailbox, or of a recipient in another mail system"}),
-			messageChange("remove", "remove messages for all pending recipients, without a notice to the sender"),
+			messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender"),
 		},
 	}
 }
@@ -245,17 +246,17 @@ func allMessagesFlag() *cli.BoolFlag {
 }
 
 // messageChange returns a command that changes messages.
-func messageChange(op, usage string, own ...cli.Flag) *cli.Command {
+func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	var aliases []string
-	if op == "remove" {
+	if op == ops.Remove {
 		aliases = []string{"delete"}
 	}
 	all := allMessagesFlag()
-	if op == "redirect" {
+	if op == ops.Redirect {
 		all.Usage += "; with --to, redirect all pending recipients of the selected messages"
 	}
 	return &cli.Command{
-		Name: op, Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: withMemberFlags(append(own, all), filterFlags(), changeFlags()),
+		Name: string(op), Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: withMemberFlags(append(own, all), filterFlags(), changeFlags()),
 		Action: askMember(0, -1, func(s *session) error {
 			q, err := s.readFilter("id")
 			if err != nil {
@@ -270,7 +271,7 @@ func messageChange(op, usage string, own ...cli.Flag) *cli.Command {
 				o.IDs = append(o.IDs, id)
 			}
 			q.Del("id") // ids are sent in the body, because a URL has a limited length
-			return s.sendChange(apiPath("messages", op), q, o)
+			return s.sendChange(apiPath("messages", string(op)), q, o)
 		}),
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -118,7 +119,7 @@ func (s *session) sendChange(route string, q url.Values, body any) error {
 		return err
 	}
 	for _, i := range c.Items {
-		if c.Count == 0 && i.Action == "skip" {
+		if c.Count == 0 && i.Action == ops.Skip {
 			return exit{exitFailed, fmt.Errorf("nothing was changed: %s %s: %s", i.Kind, i.Name, i.Reason)}
 		}
 	}
@@ -152,7 +153,7 @@ func (s *session) printChange(c api.Change) error {
 				if err := e.Encode(i); err != nil {
 					return err
 				}
-			case i.Action != "skip" && i.Action != "none":
+			case i.Action != ops.Skip && i.Action != ops.None:
 				fmt.Fprintln(s.out, i.Name)
 			}
 		}
@@ -160,11 +161,11 @@ func (s *session) printChange(c api.Change) error {
 	}
 	t, rows := newTable(s.out, ""), 0
 	for _, i := range c.Items {
-		if i.Action == "none" {
+		if i.Action == ops.None {
 			continue
 		}
 		if rows++; rows <= changesShown {
-			t.addRow(i.Action, i.Kind, i.Name, truncateText(changeText(i.From, i.To)+i.Reason, changeWidth))
+			t.addRow(string(i.Action), string(i.Kind), i.Name, truncateText(changeText(i.From, i.To)+i.Reason, changeWidth))
 		}
 	}
 	t.Flush()

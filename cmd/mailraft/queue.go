@@ -5,6 +5,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -24,9 +25,9 @@ func queueCommand() *cli.Command {
 			{Name: "summary", Usage: "count pending messages in groups", ArgsUsage: "[QUEUE…|-]",
 				Description: "The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" + example("mailraft queue summary --by error"),
 				Flags:       withMemberFlags(summaryFlags, filterFlags()), Action: askMember(0, -1, summarizeQueues)},
-			queueChange("suspend", "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
-			queueChange("resume", "resume deliveries to suspended destinations"),
-			queueChange("retry", "try to deliver deferred messages now"),
+			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
+			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
+			queueChange(ops.Retry, "try to deliver deferred messages now"),
 		},
 	}
 }
@@ -104,10 +105,10 @@ func agesRow(_ mail.Time, x api.QueueGroup) []string {
 }
 
 // queueChange returns a command that changes the queues of some destinations.
-func queueChange(op, usage string) *cli.Command {
+func queueChange(op ops.Op, usage string) *cli.Command {
 	all := &cli.BoolFlag{Name: "all", Usage: "select all destinations"}
 	return &cli.Command{
-		Name: op, Usage: usage, ArgsUsage: "QUEUE…|-", Flags: withMemberFlags([]cli.Flag{all}, changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "QUEUE…|-", Flags: withMemberFlags([]cli.Flag{all}, changeFlags()),
 		Action: askMember(0, -1, func(s *session) error {
 			keys, err := s.readNames(0)
 			if err != nil {
@@ -120,7 +121,7 @@ func queueChange(op, usage string) *cli.Command {
 			for _, key := range keys {
 				order.Keys = append(order.Keys, mail.QueueKey(key))
 			}
-			return s.sendChange(apiPath("queues", op), nil, order)
+			return s.sendChange(apiPath("queues", string(op)), nil, order)
 		}),
 	}
 }

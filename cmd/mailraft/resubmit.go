@@ -9,6 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
@@ -33,9 +34,9 @@ func resubmitCommand() *cli.Command {
 			{Name: "show", Usage: "show one request", ArgsUsage: "ID", Flags: withMemberFlags([]cli.Flag{
 				&cli.BoolFlag{Name: "watch", Usage: "show the progress until the request has ended"}}), Action: askMember(1, 1, showRequest),
 				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1."},
-			requestChange("suspend", "pause requests; messages that were already created are still delivered"),
-			requestChange("resume", "continue suspended requests"),
-			requestChange("cancel", "end requests; messages that were already created are still delivered"),
+			requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
+			requestChange(ops.Resume, "continue suspended requests"),
+			requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
 		},
 	}
 }
@@ -157,9 +158,9 @@ func formatPercent(f float64) string { return fmt.Sprintf("%d%%", int(100*f)) }
 func formatCount(n int) string { return humanize.Comma(int64(n)) }
 
 // requestChange returns a command that changes requests.
-func requestChange(op, usage string) *cli.Command {
+func requestChange(op ops.Op, usage string) *cli.Command {
 	return &cli.Command{
-		Name: op, Usage: usage, ArgsUsage: "ID…|-", Flags: withMemberFlags(changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "ID…|-", Flags: withMemberFlags(changeFlags()),
 
 		Action: askMember(1, -1, func(s *session) error {
 			ids, err := s.readNames(0)
@@ -167,7 +168,7 @@ func requestChange(op, usage string) *cli.Command {
 				return err
 			}
 
-			return s.sendChange(apiPath("requests", op), nil, api.ChangeRequestsOrder{Order: s.newOrder(), IDs: ids})
+			return s.sendChange(apiPath("requests", string(op)), nil, api.ChangeRequestsOrder{Order: s.newOrder(), IDs: ids})
 		}),
 	}
 }

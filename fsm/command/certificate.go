@@ -3,18 +3,19 @@ package command
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // CAChange replaces the CA of the boundary in three steps, so that members always
 // trust each other's certificates:
 //
-//   - rotate: members trust the new CA as well, but do not use it yet;
-//   - use: the new CA signs certificates, and members renew theirs;
-//   - finish: members no longer trust the old CA.
+// - rotate: members trust the new CA as well, but do not use it yet;
+// - use: the new CA signs certificates, and members renew theirs;
+// - finish: members no longer trust the old CA.
 //
 // Pin names the new CA. So a repeated command does not count for a later replacement.
 type CAChange struct {
-	Op          string `cbor:"1,keyasint"` // rotate, use, finish
+	Op          ops.Op `cbor:"1,keyasint"` // rotate, use, finish
 	Pin         string `cbor:"2,keyasint"`
 	CA          []byte `cbor:"3,keyasint,omitempty"` // rotate: certificate of the new CA, DER
 	CAKey       []byte `cbor:"4,keyasint,omitempty"` // rotate: its key, sealed by package pki
@@ -38,7 +39,7 @@ type MemberCert struct {
 // FrontendChange adds a front end or a client of the API, records its certificate, or
 // removes it.
 type FrontendChange struct {
-	Op             string   `cbor:"1,keyasint"` // FrontendJoin, FrontendRenew, FrontendTrust, FrontendRemove
+	Op             ops.Op   `cbor:"1,keyasint"` // join, renew, trust, remove
 	Name           string   `cbor:"2,keyasint"`
 	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: of the new certificate
 	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew, trust: of the certificate that the front end presented
@@ -51,14 +52,6 @@ type FrontendChange struct {
 	SigningCA string `cbor:"10,keyasint,omitempty"`
 	TrustedCA string `cbor:"11,keyasint,omitempty"`
 }
-
-// The operations of FrontendChange.
-const (
-	FrontendJoin   = "join"
-	FrontendRenew  = "renew"
-	FrontendTrust  = "trust" // record which CAs it trusts
-	FrontendRemove = "remove"
-)
 
 // What returns "client" or "front end", for messages to the operator.
 func (c *FrontendChange) What() string {

@@ -3,11 +3,12 @@ package command
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	Op     string        `cbor:"1,keyasint"` // add, set, remove, copy-add, copy-set, copy-remove, report, suspend-activation, resume-activation
+	Op     ops.Op        `cbor:"1,keyasint"` // add, set, remove, copy-add, copy-set, copy-remove, report, suspend-activation, resume-activation
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
 	By     string        `cbor:"4,keyasint,omitempty"`

@@ -3,6 +3,7 @@ package command
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
 )
 
 // Directory adds, replaces and removes objects of the directory, all or none.
@@ -21,8 +22,8 @@ type Directory struct {
 
 // ObjectName names an object to remove.
 type ObjectName struct {
-	Kind string `cbor:"1,keyasint"` // domain, mailbox, group
-	Name string `cbor:"2,keyasint"`
+	Kind ops.Object `cbor:"1,keyasint"` // domain, mailbox, group
+	Name string     `cbor:"2,keyasint"`
 }
 
 // NextHops adds, replaces and removes settings of next hops, all or none.

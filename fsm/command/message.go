@@ -3,6 +3,7 @@ package command
 import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Accept accepts a message. It is queued on its primary server, which delivers it, and
@@ -103,7 +104,7 @@ type QueueChange struct {
 
 // MessageChange is an operator's change to queued messages.
 type MessageChange struct {
-	Op     string    `cbor:"1,keyasint"` // retry, delete, suspend, resume, bounce, redirect
+	Op     ops.Op    `cbor:"1,keyasint"` // retry, delete, suspend, resume, bounce, redirect
 	IDs    []mail.ID `cbor:"2,keyasint"`
 	Reason string    `cbor:"3,keyasint,omitempty"`
 	By     string    `cbor:"4,keyasint,omitempty"`

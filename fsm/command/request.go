@@ -2,6 +2,7 @@ package command
 
 import (
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender and
@@ -32,7 +33,7 @@ type Advance struct {
 
 // RequestChange suspends, resumes or cancels a request and its shadow requests.
 type RequestChange struct {
-	Op             string `cbor:"1,keyasint"` // suspend, resume, cancel
+	Op             ops.Op `cbor:"1,keyasint"` // suspend, resume, cancel
 	Request        uint64 `cbor:"2,keyasint"`
 	ByBackPressure bool   `cbor:"3,keyasint,omitempty"` // ordered by back pressure, which resumes only requests that it has suspended
 	Reason         string `cbor:"4,keyasint,omitempty"`

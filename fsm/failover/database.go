@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Database applies DatabaseChange. Answer.Text has the warnings for the operator, one on
@@ -14,19 +15,19 @@ import (
 func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	d, ok := t.Database(c.Name)
 	switch {
-	case c.Op == "add" && ok:
+	case c.Op == ops.Add && ok:
 		return command.Refuse(550, "5.5.0", "database %s already exists", d.Name)
-	case c.Op == "add" && !isDatabaseName(c.Name):
+	case c.Op == ops.Add && !isDatabaseName(c.Name):
 		return command.Refuse(501, "5.5.4", "database name %q: use 1 to 64 letters, digits, dots, - or _", c.Name)
-	case c.Op != "add" && !ok:
+	case c.Op != ops.Add && !ok:
 		return command.Refuse(550, "5.1.0", "there is no database %q", c.Name)
 	case c.TestMailbox != "" && !isTestMailbox(c.TestMailbox):
 		return command.Refuse(501, "5.1.3", "test mailbox %q: use an address, such as mailraft-test@example.org", c.TestMailbox)
-	case c.Op == "remove":
+	case c.Op == ops.Remove:
 		return removeDatabase(t, d, c)
 	}
 	e := &databaseEdit{Database: d}
-	if c.Op == "add" {
+	if c.Op == ops.Add {
 		h, _ := t.History(c.Name) // a removed database of this name: continue its activation numbers
 		e.Database = tables.Database{Name: c.Name, Activation: h.Activation, Verify: c.Verify && usesVerify(t), TestMailbox: c.TestMailbox}
 		e.addEvent(tables.HistoryAdd, "", "")
@@ -85,7 +86,7 @@ func usesVerify(t *tables.Tx) bool { return t.Settings().Boundary.Uses(tables.Fo
 
 func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
-	case "set":
+	case ops.Set:
 		if !usesVerify(t) {
 			return mail.Replyf(501, "5.5.4", "unknown operation %q", c.Op)
 		}
@@ -96,17 +97,17 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		}
 		e.addEvent(tables.HistorySet, "", text)
 		return nil
-	case "add", "copy-add":
+	case ops.Add, ops.CopyAdd:
 		return addCopies(t, e, c.Copies)
-	case "copy-set":
+	case ops.CopySet:
 		return setCopies(t, e, c.Copies)
-	case "copy-remove":
+	case ops.CopyRemove:
 		return removeCopies(e, c.Copies)
-	case "report":
+	case ops.Report:
 		return reportCopies(t, e, c)
-	case "suspend-activation":
+	case ops.SuspendActivation:
 		return e.setSuspended(c.Copies, &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason)}, tables.HistorySuspend)
-	case "resume-activation":
+	case ops.ResumeActivation:
 		return e.setSuspended(c.Copies, nil, tables.HistoryResume)
 	default:
 		return mail.Replyf(501, "5.5.4", "unknown operation %q", c.Op)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // Limits of a database's history, in events.
@@ -30,8 +31,8 @@ func addHistory(t *tables.Tx, d tables.Database, events ...tables.HistoryEvent) 
 // reportEvent adds an event of a database to those of the boundary. Other changes are recorded by the
 // administrators' commands.
 func reportEvent(t *tables.Tx, database string, e tables.HistoryEvent) {
-	copy := tables.BoundaryEvent{Object: "copy", Name: database + "/" + e.Copy, Reason: tables.Short(e.Text)}
-	activation := tables.BoundaryEvent{Kind: tables.BoundaryActivate, Object: "database", Name: database, From: e.From, To: e.Copy, Count: int(e.Request),
+	copy := tables.BoundaryEvent{Object: ops.Copy, Name: database + "/" + e.Copy, Reason: tables.Short(e.Text)}
+	activation := tables.BoundaryEvent{Kind: tables.BoundaryActivate, Object: ops.Database, Name: database, From: e.From, To: e.Copy, Count: int(e.Request),
 		By: tables.Short(e.By), Reason: tables.Short(e.Reason)}
 	switch e.Kind {
 	case tables.HistoryUnhealthy:

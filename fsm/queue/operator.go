@@ -4,6 +4,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // destinationMax is the longest name of a destination, in bytes. The name becomes part of a
@@ -42,18 +43,18 @@ func markResumed(t *tables.Tx) {
 
 // operations has a function for each MessageChange.Op. It changes an active message, and
 // returns false if there was nothing to change.
-var operations = map[string]func(*tables.Tx, *tables.Edit, command.MessageChange) bool{
-	"retry":    retryMessage,
-	"delete":   deleteMessage,
-	"bounce":   bounceMessage,
-	"redirect": redirectMessage,
-	"suspend": func(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
+var operations = map[ops.Op]func(*tables.Tx, *tables.Edit, command.MessageChange) bool{
+	ops.Retry:    retryMessage,
+	ops.Delete:   deleteMessage,
+	ops.Bounce:   bounceMessage,
+	ops.Redirect: redirectMessage,
+	ops.Suspend: func(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		if e.Hold == nil {
 			e.Hold = &tables.Hold{Cause: tables.HoldOperator, At: t.Now(), Text: tables.Short(c.Reason)}
 		}
 		return true
 	},
-	"resume": func(_ *tables.Tx, e *tables.Edit, _ command.MessageChange) bool {
+	ops.Resume: func(_ *tables.Tx, e *tables.Edit, _ command.MessageChange) bool {
 		clearHold(e.Message)
 		return true
 	},
@@ -65,7 +66,7 @@ func Message(t *tables.Tx, c command.MessageChange) command.Answer {
 	if !ok {
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	}
-	if c.Op == "redirect" {
+	if c.Op == ops.Redirect {
 		if _, refusal := Redirection(t.Tables, c); refusal != nil {
 			return command.Answer{Refused: refusal}
 		}
@@ -76,7 +77,7 @@ func Message(t *tables.Tx, c command.MessageChange) command.Answer {
 		if e == nil || !e.Active() || !change(t, e, c) {
 			continue
 		}
-		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: c.Op + describeOrder(c)})
+		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: string(c.Op) + describeOrder(c)})
 		finishMessage(t, e.Message)
 		t.Save(e)
 		n++

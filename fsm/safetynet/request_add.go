@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
@@ -25,7 +26,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 		r.Gaps = append(r.Gaps, g)
 	}
 	r = AddRequest(t, r)
-	t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryRequest, Object: "request", Name: r.Name(), To: describeSelection(c), By: tables.Short(r.By), Reason: tables.Short(r.Reason)})
+	t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryRequest, Object: ops.Request, Name: r.Name(), To: describeSelection(c), By: tables.Short(r.By), Reason: tables.Short(r.Reason)})
 	return command.Answer{Count: 1, Text: r.Name()}
 }
 

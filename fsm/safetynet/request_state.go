@@ -5,6 +5,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // RequestChange applies RequestChange. A cancelled request creates no more
@@ -16,23 +17,23 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 		return command.Refuse(550, "5.1.0", "there is no resubmit request %d", c.Request)
 	case len(c.Reason) > requestTextMax || len(c.By) > requestTextMax:
 		return command.Refuse(501, "5.5.4", "reason or name too long: at most %d bytes", requestTextMax)
-	case !slices.Contains([]string{"suspend", "resume", "cancel"}, c.Op):
+	case !slices.Contains([]ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, c.Op):
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	case r.Parent != 0:
 		return command.Refuse(550, "5.5.0", "request %d is part of request %d; %s request %d instead", r.ID, r.Parent, c.Op, r.Parent)
-	case !r.Open() && c.Op == "cancel":
+	case !r.Open() && c.Op == ops.Cancel:
 		return command.Answer{}
 	case !r.Open():
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
 	}
 	switch {
-	case c.Op == "cancel":
+	case c.Op == ops.Cancel:
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
-	case c.Op == "suspend" && (r.State != tables.RequestSuspended || r.ByBackPressure && !c.ByBackPressure):
+	case c.Op == ops.Suspend && (r.State != tables.RequestSuspended || r.ByBackPressure && !c.ByBackPressure):
 		// An operator's order replaces that of back pressure, not the reverse.
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
 		r.ByBackPressure = c.ByBackPressure
-	case c.Op == "resume" && r.State == tables.RequestSuspended && (r.ByBackPressure || !c.ByBackPressure):
+	case c.Op == ops.Resume && r.State == tables.RequestSuspended && (r.ByBackPressure || !c.ByBackPressure):
 		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
 	default:

@@ -7,47 +7,51 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // BoundaryEvent is something that happened to the boundary, or an object that an administrator has
 // changed. It has names instead of IDs, because it is kept for longer than members and databases.
 type BoundaryEvent struct {
-	Kind   string `cbor:"1,keyasint,omitempty"` // BoundaryLeader and others; empty: an administrator has changed the object
-	Object string `cbor:"2,keyasint,omitempty"` // kind of the object, such as "member"
-	Name   string `cbor:"3,keyasint,omitempty"` // name of the object
-	Action string `cbor:"4,keyasint,omitempty"` // how an administrator has changed it
-	From   string `cbor:"5,keyasint,omitempty"` // value before
-	To     string `cbor:"6,keyasint,omitempty"` // value after
-	Count  int    `cbor:"7,keyasint,omitempty"` // BoundaryTakeover: messages; BoundaryActivate: number of the resubmit request
-	By     string `cbor:"8,keyasint,omitempty"`
-	Reason string `cbor:"9,keyasint,omitempty"`
+	Kind   BoundaryEventKind `cbor:"1,keyasint,omitempty"` // BoundaryLeader and others; empty: an administrator has changed the object
+	Object ops.Object        `cbor:"2,keyasint,omitempty"` // kind of the object, such as "member"
+	Name   string            `cbor:"3,keyasint,omitempty"` // name of the object
+	Action ops.Op            `cbor:"4,keyasint,omitempty"` // how an administrator has changed it
+	From   string            `cbor:"5,keyasint,omitempty"` // value before
+	To     string            `cbor:"6,keyasint,omitempty"` // value after
+	Count  int               `cbor:"7,keyasint,omitempty"` // BoundaryTakeover: messages; BoundaryActivate: number of the resubmit request
+	By     string            `cbor:"8,keyasint,omitempty"`
+	Reason string            `cbor:"9,keyasint,omitempty"`
 }
 
-// What happens to a boundary. The names are stored and are part of the API: never change them.
+// BoundaryEventKind is what has happened to a boundary.
+type BoundaryEventKind string
+
+// The kinds of events. The names are stored and are part of the API: never change them.
 const (
-	BoundaryLeader        = "leader"         // a member has become the leader
-	BoundaryVoters        = "voters"         // other members vote
-	BoundaryMemberJoined  = "member-joined"  // by the administrator who has created its token
-	BoundaryMemberDown    = "member-down"    // a member does not answer
-	BoundaryMemberUp      = "member-up"      // a member is in service again
-	BoundaryMemberAddress = "member-address" // a member has another cluster address
-	BoundaryMemberDrained = "member-drained" // no message needs a member any more
-	BoundaryMemberLeft    = "member-left"    // a member was removed, replaced or lost
-	BoundaryClientJoined  = "client-joined"  // a front end or a client of the API got a certificate
-	BoundaryTakeover      = "takeover"       // the queue of a member that is down has other owners
-	BoundaryCopyDown      = "copy-down"      // a majority of the members cannot reach a database copy
-	BoundaryCopyUp        = "copy-up"
-	BoundaryActivate      = "activate" // another copy of a database became the active one
-	BoundaryRequest       = "request"  // an administrator sends delivered mail again
-	BoundaryToken         = "token"    // an administrator has created a token with which hosts can join
-	BoundaryCA            = "ca"       // a step of the rotation of the CA
-	BoundaryRecovered     = "recovered"
-	BoundaryRestored      = "restored"
-	BoundaryRollback      = "rollback" // a majority of the members continued with older disks
+	BoundaryLeader        BoundaryEventKind = "leader"         // a member has become the leader
+	BoundaryVoters        BoundaryEventKind = "voters"         // other members vote
+	BoundaryMemberJoined  BoundaryEventKind = "member-joined"  // by the administrator who has created its token
+	BoundaryMemberDown    BoundaryEventKind = "member-down"    // a member does not answer
+	BoundaryMemberUp      BoundaryEventKind = "member-up"      // a member is in service again
+	BoundaryMemberAddress BoundaryEventKind = "member-address" // a member has another cluster address
+	BoundaryMemberDrained BoundaryEventKind = "member-drained" // no message needs a member any more
+	BoundaryMemberLeft    BoundaryEventKind = "member-left"    // a member was removed, replaced or lost
+	BoundaryClientJoined  BoundaryEventKind = "client-joined"  // a front end or a client of the API got a certificate
+	BoundaryTakeover      BoundaryEventKind = "takeover"       // the queue of a member that is down has other owners
+	BoundaryCopyDown      BoundaryEventKind = "copy-down"      // a majority of the members cannot reach a database copy
+	BoundaryCopyUp        BoundaryEventKind = "copy-up"
+	BoundaryActivate      BoundaryEventKind = "activate" // another copy of a database became the active one
+	BoundaryRequest       BoundaryEventKind = "request"  // an administrator sends delivered mail again
+	BoundaryToken         BoundaryEventKind = "token"    // an administrator has created a token with which hosts can join
+	BoundaryCA            BoundaryEventKind = "ca"       // a step of the rotation of the CA
+	BoundaryRecovered     BoundaryEventKind = "recovered"
+	BoundaryRestored      BoundaryEventKind = "restored"
+	BoundaryRollback      BoundaryEventKind = "rollback" // a majority of the members continued with older disks
 )
 
 // frequentKinds are the events that an unreliable network or server can cause again and again.
-var frequentKinds = []string{BoundaryLeader, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp}
+var frequentKinds = []BoundaryEventKind{BoundaryLeader, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp}
 
 const (
 	// BoundaryEventLife is for how long events are kept.

@@ -2,6 +2,7 @@ package tables
 
 import (
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // CARotation is an exchange of the boundary's CA that is not finished.
@@ -16,24 +17,17 @@ type CARotation struct {
 	Reason      string    `cbor:"8,keyasint,omitempty" json:"reason"`
 }
 
-// The steps of an exchange of the CA; see command.CAChange.
-const (
-	CARotate = "rotate"
-	CAUse    = "use"
-	CAFinish = "finish"
-)
-
-// Next returns the next step of the exchange: CAUse, then CAFinish.
-func (r *CARotation) Next() string {
+// Next returns the next step of the exchange: ops.Use, then ops.Finish.
+func (r *CARotation) Next() ops.Op {
 	if r.NewCASigns {
-		return CAFinish
+		return ops.Finish
 	}
-	return CAUse
+	return ops.Use
 }
 
 // BehindCA returns the name of a member or front end that is not ready for a step, and
 // would be shut out by it. pin identifies the new CA. ok is false if all are ready.
-func (t Tables) BehindCA(op, pin string) (name string, ok bool) {
+func (t Tables) BehindCA(op ops.Op, pin string) (name string, ok bool) {
 	for m := range t.Members() {
 		if m.Retired == 0 && m.BehindCA(op, pin) {
 			return m.Name, true
@@ -50,16 +44,18 @@ func (t Tables) BehindCA(op, pin string) (name string, ok bool) {
 // BehindCA reports whether the member is not ready for a step. It must trust the new
 // CA before that is used, and must have a certificate from it before the old CA is
 // dropped.
-func (m *Member) BehindCA(op, pin string) bool { return behindCA(op, pin, m.TrustedCA, m.SigningCA) }
+func (m *Member) BehindCA(op ops.Op, pin string) bool {
+	return behindCA(op, pin, m.TrustedCA, m.SigningCA)
+}
 
 // BehindCA is like Member.BehindCA for a front end. API clients never delay a step:
 // their users must enroll them again.
-func (f *Peer) BehindCA(op, pin string) bool {
+func (f *Peer) BehindCA(op ops.Op, pin string) bool {
 	return f.Role == "" && behindCA(op, pin, f.TrustedCA, f.SigningCA)
 }
 
-func behindCA(op, pin, believes, signer string) bool {
-	if op == CAUse {
+func behindCA(op ops.Op, pin, believes, signer string) bool {
+	if op == ops.Use {
 		return believes != pin
 	}
 	return signer != pin

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/member/datadir"
 )
 
@@ -101,7 +102,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
 	signer, newest := pinsOf(&b)
-	err = auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendJoin, Name: name, Site: req.Site, Serial: serial, Token: token.Hash(), Client: req.Client != "",
+	err = auth.changeFrontend(ctx, command.FrontendChange{Op: ops.Join, Name: name, Site: req.Site, Serial: serial, Token: token.Hash(), Client: req.Client != "",
 		SigningCA: signer, TrustedCA: newest})
 	if err != nil {
 		return enroll.Response{}, err

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 	"mailraft/member/datadir"
 	"mailraft/member/proposal"
 
@@ -61,7 +62,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if err != nil {
 		return c, err
 	}
-	return command.CAChange{Op: tables.CARotate, Pin: pki.Pin(ca.Cert()), PreviousPin: pki.Pin(b.CA), CA: ca.Cert(), CAKey: sealed}, nil
+	return command.CAChange{Op: ops.Rotate, Pin: pki.Pin(ca.Cert()), PreviousPin: pki.Pin(b.CA), CA: ca.Cert(), CAKey: sealed}, nil
 }
 
 // CAExpires returns the pin of a CA certificate, and when it expires.

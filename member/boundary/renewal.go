@@ -10,6 +10,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Renew renews the certificate of a front end or of an API client. The state
@@ -23,7 +24,7 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 	if err != nil {
 		return r, err
 	}
-	if err := auth.changeFrontend(ctx, command.FrontendChange{Op: command.FrontendRenew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}); err != nil {
+	if err := auth.changeFrontend(ctx, command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}); err != nil {
 		return r, err
 	}
 	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}
@@ -39,7 +40,7 @@ func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enr
 	if len(t.SigningCA) != len(pki.Pin(b.CA)) {
 		return mail.Replyf(501, "5.5.4", "malformed request")
 	}
-	c := command.FrontendChange{Op: command.FrontendTrust, Name: peer.Name, PreviousSerial: peer.Serial, SigningCA: t.SigningCA, TrustedCA: t.SigningCA}
+	c := command.FrontendChange{Op: ops.Trust, Name: peer.Name, PreviousSerial: peer.Serial, SigningCA: t.SigningCA, TrustedCA: t.SigningCA}
 	if _, newest := pinsOf(&b); slices.Contains(t.TrustedCAs, newest) {
 		c.TrustedCA = newest
 	}

@@ -16,6 +16,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // The formats of files.
@@ -86,7 +87,7 @@ func Parse(content []byte, o Options) *File {
 }
 
 // Line returns the line of a mailbox or group, or 0.
-func (f *File) Line(kind, address string) int { return f.lines[kind+" "+address] }
+func (f *File) Line(kind ops.Object, address string) int { return f.lines[string(kind)+" "+address] }
 
 var (
 	ldifLine  = regexp.MustCompile(`(?i)^(version: *1|dn::? )`)
@@ -167,7 +168,7 @@ func (r *reader) parseAddress(line int, text string) (string, bool) {
 // addMailbox adds a mailbox. Without a list of aliases, the existing ones stay.
 func (r *reader) addMailbox(line int, address, database string, aliases []string) {
 	x := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
-	if r.isNew(line, "mailbox", address, func() bool {
+	if r.isNew(line, ops.Mailbox, address, func() bool {
 		return slices.ContainsFunc(r.Document.Mailboxes, func(o api.DocumentMailbox) bool {
 			return sameAddress(o.Address, address) && o.Database == x.Database && slices.Equal(o.Aliases, aliases)
 		})
@@ -190,7 +191,7 @@ func (r *reader) addTargets(line int, address string, targets []string) {
 		r.refuse(line, "%s forwards its mail and keeps a copy; do this on the mailbox server", address)
 		return
 	}
-	if r.isNew(line, "group", address, func() bool {
+	if r.isNew(line, ops.Group, address, func() bool {
 		return slices.ContainsFunc(r.Document.Groups, func(o api.DocumentGroup) bool {
 			return sameAddress(o.Address, address) && slices.Equal(o.Members, others)
 		})
@@ -201,18 +202,18 @@ func (r *reader) addTargets(line int, address string, targets []string) {
 
 // isNew reports whether the file has no object with an address yet. It is a problem if there is one
 // with other values.
-func (r *reader) isNew(line int, kind, address string, isRepeated func() bool) bool {
+func (r *reader) isNew(line int, kind ops.Object, address string, isRepeated func() bool) bool {
 	key := strings.ToLower(address)
-	for _, k := range []string{"mailbox", "group"} {
-		if first, ok := r.lines[k+" "+key]; ok {
+	for _, k := range []ops.Object{ops.Mailbox, ops.Group} {
+		if first, ok := r.lines[string(k)+" "+key]; ok {
 			if k != kind || !isRepeated() {
 				r.fail(line, "%s is already in line %d, with another value", address, first)
 			}
 			return false
 		}
 	}
-	r.lines[kind+" "+key] = line
-	r.lines[kind+" "+address] = line
+	r.lines[string(kind)+" "+key] = line
+	r.lines[string(kind)+" "+address] = line
 	return true
 }
 

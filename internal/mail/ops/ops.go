@@ -1,0 +1,101 @@
+// Package ops names the operations with which administrators change a boundary, and the kinds of
+// objects that they change. Commands, the API, log entries and events all use these names.
+//
+// The values are stored and are part of the API: never change them.
+package ops
+
+import "strings"
+
+// Op is an operation on an object.
+type Op string
+
+// Operations on several kinds of objects.
+const (
+	Add     Op = "add"
+	Set     Op = "set"
+	Remove  Op = "remove"
+	Suspend Op = "suspend"
+	Resume  Op = "resume" // for a mailbox server: only allow the automatic activation of its copies again
+	Retry   Op = "retry"
+)
+
+// Operations on messages, recipients and resubmit requests.
+const (
+	Delete   Op = "delete" // the name of Remove in log entries about messages
+	Bounce   Op = "bounce"
+	Redirect Op = "redirect"
+	Forget   Op = "forget"
+	Cancel   Op = "cancel"
+	GiveUp   Op = "give-up"
+)
+
+// Operations on databases, their copies, and mailbox servers.
+const (
+	CopyAdd           Op = "copy-add"
+	CopySet           Op = "copy-set"
+	CopyRemove        Op = "copy-remove"
+	Report            Op = "report"
+	Activate          Op = "activate"
+	SuspendActivation Op = "suspend-activation"
+	ResumeActivation  Op = "resume-activation"
+	Vacate            Op = "vacate" // activate copies on other servers, and none on this server until the databases return
+	Return            Op = "return" // undo Vacate: activate the copies on this server again
+)
+
+// Operations on members, front ends and the boundary.
+const (
+	Drain       Op = "drain"
+	Undrain     Op = "undrain"
+	Lead        Op = "lead"
+	Salvage     Op = "salvage"
+	ConfirmLoss Op = "confirm-loss"
+	Join        Op = "join"
+	Renew       Op = "renew"
+	Trust       Op = "trust" // record which CAs a front end trusts
+)
+
+// The steps that replace the CA of the boundary.
+const (
+	Rotate Op = "rotate"
+	Use    Op = "use"
+	Finish Op = "finish"
+)
+
+// The actions of objects that a request does not change.
+const (
+	Skip Op = "skip" // the operation does not apply to the object
+	None Op = "none" // the object is already as it should be
+)
+
+// Object is a kind of object.
+type Object string
+
+// The kinds of objects.
+const (
+	Message   Object = "message"
+	Recipient Object = "recipient"
+	Queue     Object = "queue"
+	Request   Object = "request"
+	Domain    Object = "domain"
+	Mailbox   Object = "mailbox"
+	Group     Object = "group"
+	NextHop   Object = "next-hop"
+	Import    Object = "import"
+	Database  Object = "database"
+	Copy      Object = "copy"
+	Boundary  Object = "boundary"
+	Parameter Object = "parameter"
+	Member    Object = "member"
+	Frontend  Object = "front end"
+	Token     Object = "token"
+	CA        Object = "ca"
+)
+
+// List returns names, such as operations or states, separated by commas.
+func List[Name ~string](names []Name) string {
+	words := make([]string, len(names))
+	for i, name := range names {
+		words[i] = string(name)
+	}
+	return strings.Join(words, ", ")
+}
