@@ -2,13 +2,8 @@ package member
 
 import (
 	"context"
-	"errors"
-	"strings"
-	"time"
 
 	"mailraft/cluster/leader"
-	"mailraft/cluster/pki"
-	"mailraft/deliver"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
 )
@@ -23,54 +18,6 @@ func (m *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	<-done
 }
 
-// newWatch returns the watch that probes all copies of all databases, if their
-// transport supports that.
-func (m *Engine) newWatch(transports map[string]deliver.Transport) *resubmit.Watch {
-	return &resubmit.Watch{
-		Targets: func() ([]resubmit.Target, time.Duration) {
-			return m.targets(transports), m.fsm.Settings().Params.FailoverAfter
-		},
-		Probe:  func(ctx context.Context, addr string) error { return deliver.Probe(ctx, transports, addr) },
-		Test:   m.sendTest,
-		Send:   m.sendFindings,
-		Logger: m.log.Named("watch"),
-	}
-}
-
-// targets returns the copies that can be probed.
-func (m *Engine) targets(transports map[string]deliver.Transport) (list []resubmit.Target) {
-	signs := m.deliverer.Signs()
-	v := m.fsm.View()
-	defer v.Close()
-	for d := range v.Databases() {
-		for _, c := range d.Copies {
-			scheme, _, _ := strings.Cut(c.Addr, ":")
-			if _, ok := transports[scheme].(deliver.Prober); !ok {
-				continue
-			}
-			t := resubmit.Target{Database: d.Name, Copy: c.Name, Addr: c.Addr, Active: c.Name == d.Active, TestMailbox: d.TestMailbox}
-			t.NeedsTest = d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
-			for _, sign := range signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}] {
-				t.Signs = append(t.Signs, resubmit.Sign(sign))
-			}
-			list = append(list, t)
-		}
-	}
-	return list
-}
-
-// sendTest sends a test message to a copy, and returns the result and the reply.
-func (m *Engine) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
-	a := m.deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
-	switch {
-	case a.Reply.Code/100 == 2:
-		return resubmit.TestStored, a.Reply.String()
-	case a.BlamesServer():
-		return resubmit.TestRefused, a.Reply.String()
-	}
-	return resubmit.TestUnclear, a.Reply.String()
-}
-
 // CopyHealth returns what this member itself has found about the copies of the
 // databases. Copies that were not probed yet are missing. Whether the boundary treats
 // a copy as healthy is decided by a majority, and recorded in the state.
@@ -79,41 +26,6 @@ func (m *Engine) CopyHealth() []resubmit.Finding {
 		return nil
 	}
 	return m.watch.Findings()
-}
-
-// findings are what a member reports to the leader: the health of the database
-// copies, and its own back pressure.
-type findings struct {
-	Copies   []resubmit.Finding `json:"copies"`
-	Pressure resubmit.Pressure  `json:"pressure"`
-}
-
-// sendFindings reports to the leader, which replies with the databases that must be tested.
-func (m *Engine) sendFindings(ctx context.Context, found []resubmit.Finding) error {
-	leader, addr := m.node.Leader()
-	switch leader {
-	case 0:
-		return errors.New("there is no leader")
-	case m.id.ID:
-		m.manager.RecordReport(m.id.ID, found, m.Pressure())
-		m.watch.SetSuspects(m.manager.Suspects())
-		return nil
-	}
-	suspects, err := findingsMethod.Call(ctx, m.caller, addr, findings{Copies: found, Pressure: m.Pressure()})
-	if err != nil {
-		return err
-	}
-	m.watch.SetSuspects(suspects)
-	return nil
-}
-
-// handleFindings records the report of another member. Only the leader uses it.
-func (m *Engine) handleFindings(_ context.Context, peer pki.Identity, f findings) (suspects []string, err error) {
-	if peer.Role != pki.RoleMember {
-		return nil, mail.Replyf(550, "5.7.1", "%q is not a member", peer.Name)
-	}
-	m.manager.RecordReport(peer.Member, f.Copies, f.Pressure)
-	return m.manager.Suspects(), nil
 }
 
 // Stuck returns the databases whose active copy is dead and that cannot be activated

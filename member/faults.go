@@ -1,7 +1,6 @@
 package member
 
 import (
-	"fmt"
 	"net"
 
 	"mailraft/member/datadir"
@@ -34,37 +33,10 @@ func (m *Member) findFaults() []string {
 	if _, err := m.cfg.SigningKey(); err != nil {
 		faults = append(faults, err.Error())
 	}
-	if fault := m.checkConfiguration(); fault != "" {
+	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault != "" {
 		faults = append(faults, fault)
 	}
-	return append(faults, m.findIMAPFaults()...)
-}
-
-// checkConfiguration returns what would go wrong if the member were restarted with the
-// configuration file as it is now.
-func (m *Member) checkConfiguration() string {
-	next, changed, err := m.cfg.LoadChanged()
-	if err != nil {
-		return fmt.Sprintf("the configuration file is invalid, and the member uses its last valid version: %v", err)
-	}
-	if !changed {
-		return ""
-	}
-	if next.Dir != m.cfg.Dir {
-		_, err = datadir.ReadIdentity(next.Dir)
-	} else {
-		err = m.id.CheckName(&next)
-	}
-	if err != nil {
-		return fmt.Sprintf("the configuration file was changed, and the member will not start again: %v", err)
-	}
-	if err := next.Check(); err != nil {
-		return fmt.Sprintf("the configuration file was changed, and names a file that cannot be used: %v", err)
-	}
-	if m.cfg.Restored() {
-		return "the configuration file is valid again, but not in use yet; run: systemctl reload mailraft"
-	}
-	return ""
+	return append(faults, m.inventories.FindIMAPFaults()...)
 }
 
 // ClosedPorts returns why an SMTP listener is closed, and how many are.

@@ -16,8 +16,10 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/status"
 	"mailraft/cluster"
+	"mailraft/cluster/port"
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
+	"mailraft/member/boundary"
 	"mailraft/member/recovery"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -31,7 +33,7 @@ func (m *Member) openAdmin() error {
 		return err
 	}
 	s := admin.New(admin.Config{State: m.fsm, Proposer: proposer{m}, Contents: contents{m}, Host: host{m}, Boundary: m, CA: m.authority, Backup: m.newSaver(), Recipients: m.verifier, CatchUp: m.catchUp, FindMember: m.addresses.Find, Salvage: m.queue.Salvage,
-		Inventory: m.readInventory, Tracking: m.searchTracking, Rates: m.sumRates,
+		Inventory: m.inventories.Read, Tracking: m.tracker.SearchAll, Rates: m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
 		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
 	socket, health := m.newHTTP("socket", s.API()), admin.PublicServer(m.withProfiles(s.Health()), m.log.Named("health"))
@@ -148,4 +150,11 @@ func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, 
 
 func (c contents) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
 	return c.m.queue.Open(id)
+}
+
+// serveRemote serves the admin API on the cluster port.
+func (m *Member) serveRemote(s *admin.Server) {
+	srv := m.newHTTP("API", s.Remote(boundary.Clients{Peers: m.peers, Authority: m.authority}))
+	srv.ConnContext = boundary.ConnContext
+	m.serveHTTP("API", srv)(m.port.Listener(port.API))
 }

@@ -8,10 +8,13 @@ import (
 	"mailraft/deliver/callout"
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/maildir"
+	"mailraft/deliver/mx"
 	"mailraft/deliver/remote"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/member/copies"
 	"mailraft/member/datadir"
+	"mailraft/member/queue"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
 )
@@ -21,14 +24,16 @@ import (
 func (m *Member) openMail() error {
 	out := m.newTransport()
 	m.newVerifier(out)
+	mayCreate := func(path string) bool { return copies.MayCreateMaildir(m.fsm, path) }
 	m.transports = map[string]deliver.Transport{
-		maildir.Scheme: &maildir.Transport{Host: m.cfg.Hostname, Create: m.mayCreateCopy},
+		maildir.Scheme: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
 	}
-	m.inventories = &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
-	m.work.Go(m.probeIMAP)
+	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
+	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
+	m.work.Go(func() { m.inventories.ProbeIMAP(m.ctx) })
 	verified := callout.Transport{Prober: out, Verifier: m.verifier}
 	for _, scheme := range remote.Schemes {
-		m.transports[scheme] = inventory.Transport{Prober: verified, Reader: m.inventories, Now: m.now}
+		m.transports[scheme] = inventory.Transport{Prober: verified, Reader: reader, Now: m.now}
 	}
 	m.onClose(out.Close)
 	crashed, err := datadir.OpenCrashReport(m.cfg.Dir)
@@ -50,7 +55,7 @@ func (m *Member) openMail() error {
 	}
 	log := m.log.Named("smtp")
 	m.users = m.cfg.SMTP.OpenUsers(log)
-	m.smtp = smtpd.New(smtpd.Config{Users: m.users, Hostname: m.cfg.Hostname, DefaultDomain: m.cfg.SMTP.DefaultDomain, ASCII: m.cfg.SMTP.ASCII(), Queue: m.queue, Directory: recipients{m.queue, m.verifier}, Gate: m.queue,
+	m.smtp = smtpd.New(smtpd.Config{Users: m.users, Hostname: m.cfg.Hostname, DefaultDomain: m.cfg.SMTP.DefaultDomain, ASCII: m.cfg.SMTP.ASCII(), Queue: m.queue, Directory: queue.Directory{Queue: m.queue, Verifier: m.verifier}, Gate: m.queue,
 		SizeMax: func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
 		Limits:  m.cfg.SMTP.Limits.Bounds(), Own: m.isMember, Rejected: m.recordRejection, Logger: log})
 	m.onClose(func() { m.logCloseError("SMTP", m.smtp.Close()) })
@@ -70,20 +75,33 @@ func (m *Engine) now() mail.Time {
 	return now
 }
 
-// mayCreateCopy reports whether the directory of a Maildir copy may be created. This
-// is allowed only until the copy was healthy for the first time. If the directory is
-// missing after that, its disk is probably not mounted, and mail must not be
-// delivered to an empty directory in its place.
-func (m *Engine) mayCreateCopy(path string) bool {
-	v := m.fsm.View()
-	defer v.Close()
-	for d := range v.Databases() {
-		for _, c := range d.Copies {
-			if c.Addr != maildir.Scheme+":"+path {
-				continue
-			}
-			return !slices.ContainsFunc(v.Health(d.Name), func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.LastHealthy != 0 })
-		}
+// newVerifier starts to verify recipients with the connections of a transport.
+func (m *Member) newVerifier(out *remote.Transport) {
+	m.verifier = callout.New(m.ctx, callout.Config{
+		Ask:    out.Ask,
+		Find:   m.queue.FindRecipient,
+		Others: m.queue.FindOtherRecipients,
+		Share:  m.queue.ShareAnswers,
+		Go:     m.work.Go,
+		Logger: m.log.Named("recipients"),
+	})
+	m.work.Go(m.verifier.Run)
+}
+
+// newTransport returns the transport for SMTP and LMTP.
+func (m *Member) newTransport() *remote.Transport {
+	c := m.cfg.Deliver
+	own := &mx.OwnHosts{IsOwnName: m.isOwnName}
+	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", Self: own.Contains}
+	t := &remote.Transport{Host: m.cfg.Hostname, Source: c.Sources(), MessagesMax: c.MessagesMax, HostMax: c.ConnectionsHost,
+		MX: m.resolver, Hop: m.queue.NextHop, Credential: c.Login}
+	if c.Hello != "" {
+		t.Host = c.Hello
 	}
-	return false
+	return t
+}
+
+// isOwnName reports whether a host name belongs to this member or another member of the boundary.
+func (m *Member) isOwnName(host string) bool {
+	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMember(host)
 }

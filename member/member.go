@@ -16,13 +16,13 @@ import (
 	"mailraft/cluster/transport"
 	"mailraft/deliver"
 	"mailraft/deliver/callout"
-	"mailraft/deliver/inventory"
 	"mailraft/deliver/mx"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
+	"mailraft/member/copies"
 	"mailraft/member/datadir"
 	"mailraft/member/peering"
 	"mailraft/member/tracker"
@@ -50,7 +50,7 @@ type Member struct {
 	faults      *admin.Faults
 	resolver    *mx.Resolver
 	verifier    *callout.Verifier
-	inventories *inventory.Reader
+	inventories *copies.Inventories
 	milters     []*milter.Filter // in the order of the configuration
 	tracker     *tracker.Tracker
 	stopRates   func() // stores the last counts of mail; set by startRates
@@ -183,7 +183,7 @@ func (m *Member) startServices() {
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
 	m.work.Go(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
-	m.work.Go(m.countDeliveries)
+	m.work.Go(func() { m.stores.CountDeliveries(m.ctx) })
 	m.work.Go(m.awaitReady)
 	m.startRates()
 	m.work.Go(func() { m.alerter.Run(m.ctx) })

@@ -5,29 +5,15 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/milter"
 )
 
 // openMilters creates the milters, and starts to probe them.
 func (m *Member) openMilters() (err error) {
 	m.milters, err = m.cfg.SMTP.Filters(m.log)
 	for _, f := range m.milters {
-		m.work.Go(func() { m.probeMilter(f) })
+		m.work.Go(func() { f.KeepProbing(m.ctx) })
 	}
 	return err
-}
-
-const (
-	milterProbeEvery = 5 * time.Second
-	milterQuiet      = time.Minute // a milter that has answered within this time is not probed
-)
-
-// probeMilter connects to a milter regularly, so that status shows a failure before
-// it affects mail.
-func (m *Member) probeMilter(f *milter.Filter) {
-	for f.Probe(m.ctx, milterQuiet); m.pause(milterProbeEvery); {
-		f.Probe(m.ctx, milterQuiet)
-	}
 }
 
 // milterViews returns the state of the milters for the admin API.

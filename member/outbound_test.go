@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/deliver/mx"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 )
@@ -19,17 +20,17 @@ func TestNextHopsAndOwnHosts(t *testing.T) {
 		"smtp://hop.example:25": directory.TLSVerified, "smtp://other.example": directory.TLSMay, "lmtp://10.0.0.1:24": directory.TLSOff,
 		"mx:x.example": directory.TLSRequired, "mx:bank.example": directory.TLSVerified,
 	} {
-		if got := m.nextHop(addr).Policy(); got != want {
+		if got := m.queue.NextHop(addr).Policy(); got != want {
 			t.Errorf("%s: %s, want %s", addr, got, want)
 		}
 	}
-	l := &ownHosts{m: m}
+	l := &mx.OwnHosts{IsOwnName: m.isOwnName}
 	for name, want := range map[string]bool{strings.ToUpper(m.cfg.Hostname): true, "elsewhere.example": false} {
-		if got := l.contains(name, netip.Addr{}); got != want {
+		if got := l.Contains(name, netip.Addr{}); got != want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	if !l.contains("x", netip.MustParseAddr("127.0.0.9")) || l.contains("x", netip.MustParseAddr("192.0.2.1")) {
+	if !l.Contains("x", netip.MustParseAddr("127.0.0.9")) || l.Contains("x", netip.MustParseAddr("192.0.2.1")) {
 		t.Error("a loopback address must be recognised as this machine, and 192.0.2.1 must not")
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+	"mailraft/member/queue"
 )
 
 // mailboxes is an LMTP server that knows some recipients, and stores no mail.
@@ -179,7 +180,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h.stop(0)
 	m := h.members[1]
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
-	err := recipients{m.queue, m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false)
+	err := queue.Directory{Queue: m.queue, Verifier: m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false)
 	if err == nil || err.Error() != reply.Unverified.Reply().String() {
 		t.Errorf("without a quorum: got %v, want %v", err, reply.Unverified.Reply())
 	}
@@ -209,7 +210,7 @@ func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
 	if r := deliver("anna@listed.test"); r.State != tables.Delivered {
 		t.Fatalf("anna: %+v", r)
 	}
-	others := h.members[0].findOtherRecipients(callout.Recipient{Address: "bob@listed.test", Destination: "DB2"}, 4)
+	others := h.members[0].queue.FindOtherRecipients(callout.Recipient{Address: "bob@listed.test", Destination: "DB2"}, 4)
 	if fmt.Sprint(others) != "[anna@listed.test]" {
 		t.Errorf("other recipients: %v", others)
 	}
@@ -240,8 +241,8 @@ func TestRefusedRecipientsAreAskedForIfThereAreNoOthers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, _ := h.members[0].findRecipient(a)
-		if got := fmt.Sprint(h.members[0].findOtherRecipients(r, 4)); got != want {
+		r, _ := h.members[0].queue.FindRecipient(a)
+		if got := fmt.Sprint(h.members[0].queue.FindOtherRecipients(r, 4)); got != want {
 			t.Errorf("for %s: got %s, want %s", address, got, want)
 		}
 	}

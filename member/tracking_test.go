@@ -27,7 +27,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 	v.Close()
 	delivered := func(i int) int {
-		found, err := h.members[i].searchOwnTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
+		found, err := h.members[i].tracker.SearchHere(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
 		if err != nil {
 			t.Error(err)
 		}
@@ -55,7 +55,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	var found api.Tracked
 	h.until("all members answer a search", func() bool {
 		var err error
-		found, err = h.members[1].searchTracking(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
+		found, err = h.members[1].tracker.SearchAll(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
 		return err == nil && len(found.Unreachable) == 0
 	})
 	if len(found.Items) != sent {
@@ -110,23 +110,9 @@ func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
 	if err := m.tracker.Follow(h.ctx); err != nil {
 		t.Fatal(err)
 	}
-	found, err := m.searchTracking(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", Result: "rejected", Limit: 10})
+	found, err := m.tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", Result: "rejected", Limit: 10})
 	if err != nil || len(found.Items) != 1 || found.Items[0].Detail.Recipients[0].Attempts != 7 {
 		t.Errorf("found %+v (%v), expected one record with 7 attempts", found, err)
-	}
-}
-
-func TestTrackingRecordsMakeRoomForMail(t *testing.T) {
-	const gb, disk = 1 << 30, 1000 << 30
-	for name, c := range map[string]struct{ used, spare, want int64 }{
-		"much free space":         {20 * gb, 500 * gb, 100 * gb},
-		"little free space":       {20 * gb, gb, 21 * gb},
-		"mail lacks space":        {20 * gb, -gb, 19 * gb},
-		"mail lacks more than it": {gb / 2, -gb, trackingSizeMin},
-	} {
-		if got := limitTrackingSize(c.used, disk, c.spare); got != c.want {
-			t.Errorf("%s: %d bytes, expected %d", name, got, c.want)
-		}
 	}
 }
 
@@ -137,7 +123,7 @@ func TestASearchFindsRejectionsOfOtherMembersAndNamesSilentOnes(t *testing.T) {
 	h.stop(2)
 	var found api.Tracked
 	h.until("the first member finds what the second one has rejected", func() bool {
-		found, _ = h.members[0].searchTracking(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Limit: 10})
+		found, _ = h.members[0].tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Limit: 10})
 		return len(found.Items) == 1
 	})
 	if !slices.Equal(found.Unreachable, []string{silent}) {

@@ -43,3 +43,30 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	}
 	return c, err
 }
+
+// CheckConfigFile returns what would go wrong if the member were restarted with the
+// configuration file as it is now, or "". c is the configuration in use.
+func CheckConfigFile(c *config.Config, id *Identity) string {
+	next, changed, err := c.LoadChanged()
+	if err != nil {
+		return fmt.Sprintf("the configuration file is invalid, and the member uses its last valid version: %v", err)
+	}
+	if !changed {
+		return ""
+	}
+	if next.Dir != c.Dir {
+		_, err = ReadIdentity(next.Dir)
+	} else {
+		err = id.CheckName(&next)
+	}
+	if err != nil {
+		return fmt.Sprintf("the configuration file was changed, and the member will not start again: %v", err)
+	}
+	if err := next.Check(); err != nil {
+		return fmt.Sprintf("the configuration file was changed, and names a file that cannot be used: %v", err)
+	}
+	if c.Restored() {
+		return "the configuration file is valid again, but not in use yet; run: systemctl reload mailraft"
+	}
+	return ""
+}

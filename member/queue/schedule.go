@@ -2,6 +2,7 @@ package queue
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"mailraft/deliver"
@@ -214,4 +215,19 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		j.Recipients = append(j.Recipients, dr)
 	}
 	return j
+}
+
+// NextHop returns the settings for an address. Domains that are delivered by MX
+// records and have no settings of their own use those for all such domains.
+func (q *Queue) NextHop(addr string) directory.NextHop {
+	v := q.State.View()
+	defer v.Close()
+	h, ok := v.NextHop(addr)
+	if !ok && strings.HasPrefix(addr, directory.MX+":") {
+		h, ok = v.NextHop(directory.MX + ":")
+	}
+	if !ok {
+		h = directory.NextHop{Address: addr}
+	}
+	return h
 }

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/cluster/link"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -27,9 +28,11 @@ import (
 
 // Config has what a Tracker needs.
 type Config struct {
-	Self  mail.MemberID
-	Store *tracking.Store
-	State interface{ View() *tables.View }
+	Self   mail.MemberID
+	Name   string      // of this member
+	Caller link.Caller // sends searches to other members
+	Store  *tracking.Store
+	State  interface{ View() *tables.View }
 	// SizeMax returns the size limit of the records in bytes. used is their present size.
 	SizeMax func(used int64) int64
 	// Peers returns the addresses of the other members.

@@ -280,3 +280,21 @@ func (f *Filter) State() State {
 	}
 	return s
 }
+
+const (
+	probeInterval = 5 * time.Second
+	probeQuiet    = time.Minute // a filter that has answered within this time is not probed
+)
+
+// KeepProbing connects to the filter regularly until ctx ends, so that the status shows a failure
+// before it affects mail.
+func (f *Filter) KeepProbing(ctx context.Context) {
+	for {
+		f.Probe(ctx, probeQuiet)
+		select {
+		case <-time.After(probeInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}

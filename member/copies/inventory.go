@@ -1,4 +1,4 @@
-package member
+package copies
 
 import (
 	"context"
@@ -7,19 +7,27 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/cluster"
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/maildir"
+	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
-// readInventory returns a folder of each message that a mailbox in a copy has, by queue id. It includes all
+// Inventories asks copies which mail they have.
+type Inventories struct {
+	State  *fsm.FSM
+	Reader *inventory.Reader // remembers for each server why it could not be asked
+}
+
+// Read returns a folder of each message that a mailbox in a copy has, by queue id. It includes all
 // messages that were accepted at since or later.
-func (m *Member) readInventory(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
+func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)
 	}
-	found, err := inventory.Read(ctx, m.cfg.Deliver.MasterLogin, c.IMAP, mailbox, since)
+	found, err := inventory.Read(ctx, in.Reader.Login, c.IMAP, mailbox, since)
 	if err != nil {
 		return nil, err
 	}
@@ -32,17 +40,17 @@ const (
 	imapRetryInterval = 10 * time.Second // after a failure
 )
 
-// probeIMAP logs in at each copy now and then, so that status reports a wrong password before a failover needs it.
+// ProbeIMAP logs in at each copy now and then, so that status reports a wrong password before a failover needs it.
 // The result has no influence on the health of the copy.
-func (m *Member) probeIMAP() {
+func (in *Inventories) ProbeIMAP(ctx context.Context) {
 	succeeded := map[string]time.Time{} // by address
-	for m.pause(imapRetryInterval) {
-		for _, c := range m.findIMAPCopies() {
-			if time.Since(succeeded[c.IMAP]) < imapProbeInterval && m.inventories.Failure(c.IMAP) == nil {
+	for cluster.Sleep(ctx, imapRetryInterval) {
+		for _, c := range in.findIMAPCopies() {
+			if time.Since(succeeded[c.IMAP]) < imapProbeInterval && in.Reader.Failure(c.IMAP) == nil {
 				continue
 			}
 			for _, mailbox := range c.mailboxes {
-				if m.testIMAP(c, mailbox) == nil {
+				if in.testIMAP(ctx, c, mailbox) == nil {
 					succeeded[c.IMAP] = time.Now()
 					break
 				}
@@ -52,19 +60,20 @@ func (m *Member) probeIMAP() {
 }
 
 // testIMAP logs in for a mailbox. On the active copy it also opens the folders, which shows a wrong ACL.
-func (m *Member) testIMAP(c imapCopy, mailbox string) error {
+func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string) error {
 	if !c.isActive {
-		return m.inventories.TestLogin(m.ctx, c.IMAP, mailbox)
+		return in.Reader.TestLogin(ctx, c.IMAP, mailbox)
 	}
-	nextWeek := m.now().Add(7 * 24 * time.Hour) // so that no message is read
-	_, err := m.inventories.Read(m.ctx, c.IMAP, mailbox, nextWeek)
+	_, now := in.State.Applied()
+	nextWeek := now.Add(7 * 24 * time.Hour) // so that no message is read
+	_, err := in.Reader.Read(ctx, c.IMAP, mailbox, nextWeek)
 	return err
 }
 
-// findIMAPFaults describes the copies that this member cannot ask by IMAP.
-func (m *Member) findIMAPFaults() (faults []string) {
-	for _, c := range m.findIMAPCopies() {
-		if err := m.inventories.Failure(c.IMAP); err != nil {
+// FindIMAPFaults describes the copies that this member cannot ask by IMAP.
+func (in *Inventories) FindIMAPFaults() (faults []string) {
+	for _, c := range in.findIMAPCopies() {
+		if err := in.Reader.Failure(c.IMAP); err != nil {
 			faults = append(faults, fmt.Sprintf("cannot ask copy %s of %s which mail it has, "+
 				"so resubmissions to it wait %s, and may then arrive twice: %v",
 				c.Name, c.database, mail.FormatDuration(inventory.WaitMax), err))
@@ -81,8 +90,8 @@ type imapCopy struct {
 	mailboxes []string // with which the login can be tested
 }
 
-func (m *Member) findIMAPCopies() (copies []imapCopy) {
-	v := m.fsm.View()
+func (in *Inventories) findIMAPCopies() (copies []imapCopy) {
+	v := in.State.View()
 	defer v.Close()
 	for d := range v.Databases() {
 		for _, c := range d.Copies {

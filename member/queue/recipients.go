@@ -1,4 +1,4 @@
-package member
+package queue
 
 import (
 	"context"
@@ -7,39 +7,31 @@ import (
 	"slices"
 
 	"mailraft/deliver/callout"
-	"mailraft/deliver/remote"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
-	"mailraft/member/queue"
 )
 
-// recipients implements smtpd.Directory. The directory decides first, so that its mailboxes, aliases and
+// Directory implements smtpd.Directory. The directory decides first, so that its mailboxes, aliases and
 // groups need no answer of a mailbox server.
-type recipients struct {
-	*queue.Queue
-	verifier *callout.Verifier
+type Directory struct {
+	*Queue
+	Verifier *callout.Verifier
 }
 
-func (r recipients) Verify(ctx context.Context, a mail.Address, relay bool) error {
+// Verify returns an error if the directory or the mailbox server refuses a recipient.
+func (r Directory) Verify(ctx context.Context, a mail.Address, relay bool) error {
 	if err := r.Queue.Verify(ctx, a, relay); err != nil {
 		return err
 	}
-	return r.ConfirmRefusal(ctx, func() error { return r.verifier.Verify(ctx, a) }) // the directory may list the recipient now
+	return r.ConfirmRefusal(ctx, func() error { return r.Verifier.Verify(ctx, a) }) // the directory may list the recipient now
 }
 
-// newVerifier starts to verify recipients with the connections of a transport.
-func (m *Member) newVerifier(out *remote.Transport) {
-	m.verifier = callout.New(m.ctx, callout.Config{Ask: out.Ask, Find: m.findRecipient, Others: m.findOtherRecipients, Share: m.shareAnswers,
-		Go: m.work.Go, Logger: m.log.Named("recipients")})
-	m.work.Go(m.verifier.Run)
-}
-
-// findRecipient returns a recipient whose mailbox server must be asked. For a database, that is its
+// FindRecipient returns a recipient whose mailbox server must be asked. For a database, that is its
 // active copy.
-func (m *Member) findRecipient(a mail.Address) (r callout.Recipient, ok bool) {
-	v := m.fsm.View()
+func (q *Queue) FindRecipient(a mail.Address) (r callout.Recipient, ok bool) {
+	v := q.State.View()
 	defer v.Close()
 	return findRecipient(v, a)
 }
@@ -61,19 +53,19 @@ func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool
 	return r, true
 }
 
-// findOtherRecipients returns up to n recipients of the same domain that their server accepted last time.
+// FindOtherRecipients returns up to n recipients of the same domain that their server accepted last time.
 // It begins after the given one, so that different recipients lead to different ones. If there are none,
 // it returns recipients of other domains with the same server, because many domains have only one user.
 //
 // For a new recipient, it returns refused ones if there are no others, because the server may have lost its
 // users. After an hour, they are forgotten. The last choice are the recipients to which the database has
 // delivered last. The directory may list them.
-func (m *Member) findOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
+func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
 	a, err := mail.ParseAddress(r.Address)
 	if err != nil {
 		return nil
 	}
-	v := m.fsm.View()
+	v := q.State.View()
 	defer v.Close()
 	key, domain := directory.RecipientKey(a), directory.DomainKey(a.Domain)
 	add := func(known iter.Seq[directory.Recipient], refused bool) {
@@ -130,13 +122,13 @@ func findLastRecipients(v *tables.View, database, except string, n int) (list []
 	return list
 }
 
-// shareAnswers records answers in the replicated state.
-func (m *Member) shareAnswers(ctx context.Context, answers []callout.Verification) error {
+// ShareAnswers records answers in the replicated state.
+func (q *Queue) ShareAnswers(ctx context.Context, answers []callout.Verification) error {
 	var c command.RecipientAnswers
 	for _, a := range answers {
 		c.Answers = append(c.Answers, command.RecipientAnswer(a))
 	}
-	a, err := m.ProposeAndApply(ctx, command.KindRecipients, c)
+	a, err := q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c)
 	if err == nil && a.Refused != nil {
 		err = a.Refused
 	}

@@ -1,0 +1,48 @@
+package mx
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+// OwnHosts recognises hosts that belong to this boundary, by the name of a member or
+// an address of this machine. If MX records lead there, the mail would come back in a
+// loop.
+type OwnHosts struct {
+	IsOwnName func(host string) bool
+
+	mu  sync.Mutex
+	at  time.Time
+	own []netip.Addr
+}
+
+// addressesFor is how long the addresses of this machine are cached.
+const addressesFor = 30 * time.Second
+
+// Contains reports whether a host belongs to this boundary. It is called with the
+// name of a host, and then with each of its addresses.
+func (h *OwnHosts) Contains(name string, addr netip.Addr) bool {
+	if addr.IsValid() {
+		return addr.IsLoopback() || addr.IsUnspecified() || slices.Contains(h.addresses(), addr)
+	}
+	return h.IsOwnName(name)
+}
+
+func (h *OwnHosts) addresses() []netip.Addr {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if time.Since(h.at) < addressesFor {
+		return h.own
+	}
+	h.at, h.own = time.Now(), nil
+	all, _ := net.InterfaceAddrs() // if this fails, only names are compared
+	for _, a := range all {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			h.own = append(h.own, p.Addr().Unmap())
+		}
+	}
+	return h.own
+}

@@ -1,0 +1,53 @@
+package boundary
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+
+	"mailraft/cluster/pki"
+	"mailraft/cluster/port"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// Clients implements admin.Clients: it decides what the client of a request on the cluster port may do.
+type Clients struct {
+	Peers     *Peers
+	Authority *Authority
+}
+
+// ConnContext lets Clients find the connection of a request. It is for the field of http.Server with this name.
+func ConnContext(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, peerKey{}, c)
+}
+
+// peerKey is the context key of the connection that a request came from.
+type peerKey struct{}
+
+// Role returns what the sender of a request may do, according to the current state.
+// Changes are recorded under the name in the client's certificate.
+func (cl Clients) Role(r *http.Request) (string, error) {
+	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
+	if !ok {
+		return "", errors.New("no certificate")
+	}
+	r.TLS = &tls.ConnectionState{PeerCertificates: c.PeerCertificates()}
+	peer := c.Peer()
+	if peer.Role == pki.RoleMember {
+		return tables.RoleClient, cl.Peers.Allow(peer, port.API) // members trust each other
+	}
+	return cl.Peers.ClientRole(peer)
+}
+
+// Renew implements admin.Clients. It renews the certificate with which the client has
+// connected.
+func (cl Clients) Renew(r *http.Request, csr []byte) (any, error) {
+	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
+	if !ok || c.Peer().Role != pki.RoleClient {
+		return nil, mail.Replyf(501, "5.5.4", "this is not the certificate of a client")
+	}
+	return cl.Authority.RenewClient(r.Context(), c.Peer(), c.PeerCertificates()[0], csr)
+}

@@ -1,0 +1,129 @@
+// Package copies watches the copies of the databases from one member. It tells package resubmit which copies
+// to probe, and sends the findings to the leader. It also checks that each copy can be asked by IMAP.
+//
+// The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
+package copies
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/deliver"
+	"mailraft/fsm"
+	"mailraft/internal/mail"
+	"mailraft/resubmit"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// WatchConfig contains what a watch needs from its member.
+type WatchConfig struct {
+	Self       mail.MemberID
+	State      *fsm.FSM
+	Leader     func() (id mail.MemberID, addr string) // id is zero if there is no leader
+	Caller     link.Caller
+	Manager    *resubmit.Manager // receives the findings while this member is the leader
+	Pressure   func() resubmit.Pressure
+	Deliverer  *deliver.Deliverer
+	Transports map[string]deliver.Transport // by the scheme of the address
+	Logger     hclog.Logger
+}
+
+// watcher connects a resubmit.Watch to the state, the deliverer and the leader.
+type watcher struct {
+	WatchConfig
+	watch *resubmit.Watch
+}
+
+// NewWatch returns the watch that probes all copies of all databases, if their transport supports that.
+func NewWatch(c WatchConfig) *resubmit.Watch {
+	w := &watcher{WatchConfig: c}
+	w.watch = &resubmit.Watch{
+		Targets: func() ([]resubmit.Target, time.Duration) {
+			return w.targets(), c.State.Settings().Params.FailoverAfter
+		},
+		Probe:  func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
+		Test:   w.sendTest,
+		Send:   w.sendFindings,
+		Logger: c.Logger,
+	}
+	return w.watch
+}
+
+// targets returns the copies that can be probed.
+func (w *watcher) targets() (list []resubmit.Target) {
+	signs := w.Deliverer.Signs()
+	v := w.State.View()
+	defer v.Close()
+	for d := range v.Databases() {
+		for _, c := range d.Copies {
+			scheme, _, _ := strings.Cut(c.Addr, ":")
+			if _, ok := w.Transports[scheme].(deliver.Prober); !ok {
+				continue
+			}
+			t := resubmit.Target{Database: d.Name, Copy: c.Name, Addr: c.Addr, Active: c.Name == d.Active, TestMailbox: d.TestMailbox}
+			t.NeedsTest = d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
+			for _, sign := range signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}] {
+				t.Signs = append(t.Signs, resubmit.Sign(sign))
+			}
+			list = append(list, t)
+		}
+	}
+	return list
+}
+
+// sendTest sends a test message to a copy, and returns the result and the reply.
+func (w *watcher) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
+	a := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
+	switch {
+	case a.Reply.Code/100 == 2:
+		return resubmit.TestStored, a.Reply.String()
+	case a.BlamesServer():
+		return resubmit.TestRefused, a.Reply.String()
+	}
+	return resubmit.TestUnclear, a.Reply.String()
+}
+
+// findings are what a member reports to the leader: the health of the database
+// copies, and its own back pressure.
+type findings struct {
+	Copies   []resubmit.Finding `json:"copies"`
+	Pressure resubmit.Pressure  `json:"pressure"`
+}
+
+// findingsMethod reports to the leader, and returns the databases that must be tested.
+var findingsMethod = link.Method[findings, []string]{Kind: 0x28}
+
+// sendFindings reports to the leader, which replies with the databases that must be tested.
+func (w *watcher) sendFindings(ctx context.Context, found []resubmit.Finding) error {
+	leader, addr := w.Leader()
+	switch leader {
+	case 0:
+		return errors.New("there is no leader")
+	case w.Self:
+		w.Manager.RecordReport(w.Self, found, w.Pressure())
+		w.watch.SetSuspects(w.Manager.Suspects())
+		return nil
+	}
+	suspects, err := findingsMethod.Call(ctx, w.Caller, addr, findings{Copies: found, Pressure: w.Pressure()})
+	if err != nil {
+		return err
+	}
+	w.watch.SetSuspects(suspects)
+	return nil
+}
+
+// HandleFindings passes the findings of other members to the manager. Only the leader uses them.
+func HandleFindings(mux link.Mux, manager *resubmit.Manager) {
+	findingsMethod.Handle(mux, func(_ context.Context, peer pki.Identity, f findings) ([]string, error) {
+		if peer.Role != pki.RoleMember {
+			return nil, mail.Replyf(550, "5.7.1", "%q is not a member", peer.Name)
+		}
+		manager.RecordReport(peer.Member, f.Copies, f.Pressure)
+		return manager.Suspects(), nil
+	})
+}

@@ -1,0 +1,106 @@
+package tracker
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/admin/view"
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/internal/mail"
+)
+
+// SearchMethod searches the tracking records of a member. HandleSearch answers it.
+var SearchMethod = link.Method[api.TrackingQuery, api.Tracked]{Kind: 0x29}
+
+// searchTimeout limits how long a search waits for other members.
+const searchTimeout = 3 * time.Second
+
+// SearchAll searches the records of all members, because only the member that has rejected
+// mail has a record of it, and a new member may still copy records.
+func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (api.Tracked, error) {
+	found, err := t.SearchHere(ctx, q)
+	if err != nil {
+		t.Logger.Warn("cannot search the own tracking records", "error", err)
+		found = api.Tracked{Unreachable: []string{t.Name}}
+	}
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	replies, failures := SearchMethod.CallAll(ctx, t.Caller, t.Peers(), q)
+	v := t.State.View()
+	names := view.NamesOf(v)
+	v.Close()
+	for id, err := range failures {
+		t.Logger.Debug("cannot search the tracking records of a member", "member", names.Name(id), "error", err)
+		found.Unreachable = append(found.Unreachable, names.Name(id))
+	}
+	var complete mail.ID // from here on, the results of all members are complete
+	for _, other := range replies {
+		if n := len(other.Items); other.More && n > 0 && slices.Compare(other.Items[n-1].ID[:], complete[:]) > 0 {
+			complete = other.Items[n-1].ID
+		}
+		found.Items = append(found.Items, other.Items...)
+		found.More = found.More || other.More
+	}
+	slices.Sort(found.Unreachable)
+	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(x api.Message) bool { return slices.Compare(x.ID[:], complete[:]) < 0 })
+	if len(found.Items) > q.Limit {
+		found.Items, found.More = found.Items[:q.Limit], true
+	}
+	return found, nil
+}
+
+// mergeTracked sorts messages, the newest first. If members have different records of a message, it
+// keeps one that has finished.
+func mergeTracked(all []api.Message) []api.Message {
+	slices.SortStableFunc(all, func(a, b api.Message) int {
+		if order := slices.Compare(b.ID[:], a.ID[:]); order != 0 {
+			return order
+		}
+		return int(b.Finished - a.Finished)
+	})
+	return slices.CompactFunc(all, func(a, b api.Message) bool { return a.ID == b.ID })
+}
+
+// trackedBytesMax limits the size of a reply to another member.
+const trackedBytesMax = 900 << 10
+
+// HandleSearch answers a search of another member, with as many messages as fit into a reply.
+func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.TrackingQuery) (api.Tracked, error) {
+	found, err := t.SearchHere(ctx, q)
+	if err != nil {
+		return found, err
+	}
+	for {
+		b, err := json.Marshal(found)
+		if err != nil || len(b) <= trackedBytesMax || len(found.Items) == 0 {
+			return found, err
+		}
+		found.Items, found.More = found.Items[:len(found.Items)/2], true
+	}
+}
+
+// SearchHere searches the records of this member, and returns them as documents of the API.
+func (t *Tracker) SearchHere(ctx context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
+	messages, err := t.Search(ctx, q)
+	if err != nil {
+		return found, fmt.Errorf("search the tracking records: %w", err)
+	}
+	if len(messages) > q.Limit {
+		messages, found.More = messages[:q.Limit], true
+	}
+	v := t.State.View()
+	defer v.Close()
+	names, now := view.NamesOf(v), v.Tables.Applied().Time
+	for _, x := range messages {
+		doc := view.Message(x, names, now)
+		doc.Detail = view.Detail(v, x, names)
+		found.Items = append(found.Items, doc)
+	}
+	found.Since = t.Oldest()
+	return found, nil
+}
