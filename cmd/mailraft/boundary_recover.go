@@ -45,7 +45,7 @@ func recoverBoundary(c *cli.Context) error {
 	if c.String("output") == "json" {
 		err = errors.Join(err, writeJSON(c.App.Writer, r))
 	} else {
-		printRecovery(c.App.Writer, r)
+		printRecovery(terminalFilter{c.App.Writer}, r)
 	}
 	switch {
 	case r.Done:

@@ -241,7 +241,7 @@ func showDatabase(s *session) error {
 		return printObject(s, one, databaseListing())
 	}
 	d := one.Item
-	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago, as of index %d\n", d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since), one.Index)
+	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago\n", d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
 	if d.Request != "" {
 		fmt.Fprintf(s.out, "missing mail was requested at the activation; see: mailraft resubmit show %s\n", d.Request)
 	}
@@ -262,10 +262,10 @@ func showDatabase(s *session) error {
 			fmt.Fprintf(s.out, "automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
 		if r := c.Replication; r != nil && r.Stale {
-			fmt.Fprintf(s.out, "copy %s is stale: %s\n", c.Name, r.Describe(one.Time))
+			fmt.Fprintf(terminalFilter{s.out}, "copy %s is stale: %s\n", c.Name, r.Describe(one.Time))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			fmt.Fprintf(s.out, "copy %s: %s\n", c.Name, r.DescribeFailures())
+			fmt.Fprintf(terminalFilter{s.out}, "copy %s: %s\n", c.Name, r.DescribeFailures())
 		}
 	}
 	fmt.Fprintln(s.out)
@@ -317,6 +317,5 @@ func printObject[T any](s *session, one api.One[T], l listing[T]) error {
 		t := newTable(w, l.header)
 		t.addRow(l.row(one.Time, one.Item)...)
 		t.Flush()
-		fmt.Fprintf(w, "as of index %d\n", one.Index)
 	})
 }

@@ -55,12 +55,12 @@ func printActivation(w io.Writer, a *api.Activation) {
 	fmt.Fprintf(w, "%s: copy %s, activation %d, replaces copy %s, activation %d\n", a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
 	fmt.Fprintf(w, "mail delivered from %s to %s is sent again: %s\n", a.Start, a.End, a.StartReason)
 	if !a.DryRun {
-		printRequestAdded(w, a.Request, a.Index)
+		printRequestAdded(w, a.Request)
 		return
 	}
 	if a.Plan != nil {
 		fmt.Fprintln(w)
 		printNeeded(w, a.Plan)
 	}
-	fmt.Fprintf(w, "dry run as of index %d: nothing was activated\n", a.AsOf.Index)
+	fmt.Fprintln(w, "dry run: nothing was activated")
 }

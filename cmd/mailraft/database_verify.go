@@ -73,7 +73,7 @@ func verifyDatabase(s *session) error {
 	if s.output != "table" {
 		out = s.App.ErrWriter
 	}
-	printVerdict(out, v, d.Name, name)
+	printVerdict(terminalFilter{out}, v, d.Name, name)
 	switch {
 	case v.notFound == 0:
 	case s.Bool("restore"):
@@ -146,7 +146,7 @@ func restoreMail(s *session, w io.Writer, v verdict) error {
 	added, err := post[api.AddedRequest](s, apiPath("requests"), order)
 	if err == nil {
 		s.printWarnings(added.Warnings)
-		printRequestAdded(w, added.ID, added.Index)
+		printRequestAdded(w, added.ID)
 	}
 	return err
 }

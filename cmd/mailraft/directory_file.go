@@ -28,8 +28,8 @@ func directoryExportCommand() *cli.Command {
 				err = os.WriteFile(name, b.Bytes(), 0o600)
 			}
 			if err == nil {
-				fmt.Fprintf(s.out, "%s: %d databases, %d domains, %d mailboxes, %d groups, %d next hops as of index %d\n", name,
-					len(d.Databases), len(d.Domains), len(d.Mailboxes), len(d.Groups), len(d.NextHops), d.AsOf.Index)
+				fmt.Fprintf(s.out, "%s: %d databases, %d domains, %d mailboxes, %d groups, %d next hops\n", name,
+					len(d.Databases), len(d.Domains), len(d.Mailboxes), len(d.Groups), len(d.NextHops))
 			}
 			return err
 		}),

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"mailraft/member"
 
@@ -57,7 +58,7 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		err = app.RunContext(ctx, args)
 	}
 	if text := explainError(err); text != "" {
-		fmt.Fprintln(errorWriter(errs), "mailraft: "+text)
+		fmt.Fprintln(errorWriter(errs), "mailraft: "+localizeTimes(text, time.Local))
 	}
 	return exitCode(err)
 }

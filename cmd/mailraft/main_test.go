@@ -115,7 +115,14 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	for _, name := range []string{"MAILRAFT_SOCKET", "MAILRAFT_CONFIG", "MAILRAFT_ADDR", "MAILRAFT_IDENTITY", "MAILRAFT_FRONTEND_SOCKET", "SUDO_USER"} {
 		ts.Check(os.Setenv(name, ts.Getenv(name)))
 	}
-	return run(context.Background(), append([]string{"mailraft"}, args...), &scriptInput{ts: ts}, ts.Stdout(), ts.Stderr())
+	var printed strings.Builder
+	out, errs := io.MultiWriter(ts.Stdout(), &printed), io.MultiWriter(ts.Stderr(), &printed)
+	code := run(context.Background(), append([]string{"mailraft"}, args...), &scriptInput{ts: ts}, out, errs)
+	isForPeople := !slices.Contains(args, "-o")
+	if found := apiTime.FindString(printed.String()); isForPeople && found != "" {
+		ts.Fatalf("the output has a time that did not pass terminalFilter: %s", found)
+	}
+	return code
 }
 
 // scriptInput reads what the script has prepared with "stdin". Package testscript passes it

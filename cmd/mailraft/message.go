@@ -126,7 +126,7 @@ func showMessages(s *session) error {
 	}
 	shown := 0
 	err = api.Each(s.Context.Context, s.client, apiPath("messages"), q, func(m api.Message) error {
-		printMessage(s.out, &m)
+		printMessage(terminalFilter{s.out}, &m)
 		fmt.Fprintln(s.out)
 		shown++
 		return nil

@@ -3,6 +3,9 @@ package main
 import (
 	"testing"
 	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
@@ -24,5 +27,32 @@ func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
 		if ok != (c.want != "") || ok && got.Format(time.RFC3339) != c.want {
 			t.Errorf("%q: %v %t, want %q", c.text, got, ok, c.want)
 		}
+	}
+}
+
+func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
+	zone := time.FixedZone("", 3600)
+	for _, c := range []struct{ text, want string }{
+		{"2026-03-01T23:50:07.999Z", "2026-03-02T00:50:07+01:00"},
+		{"from 2026-03-01T09:00:00.000Z\t2026-03-01T10:00:00.000Z.", "from 2026-03-01T10:00:00+01:00\t2026-03-01T11:00:00+01:00."},
+		{"start=2026-03-01T09:00:00.000Z", "start=2026-03-01T10:00:00+01:00"},
+		{"<2026-03-01T09:00:00.000Z@example.test>", "<2026-03-01T09:00:00.000Z@example.test>"},
+		{"2026-13-01T09:00:00.000Z", "2026-13-01T09:00:00.000Z"},
+	} {
+		if got := localizeTimes(c.text, zone); got != c.want {
+			t.Errorf("%q: %q, want %q", c.text, got, c.want)
+		}
+	}
+}
+
+// An operator copies a time from a table into a flag, perhaps on a host in another time zone.
+func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
+	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
+	shown := localizeTimes(at.String(), time.FixedZone("", -9000))
+	if _, isLocal := parseLocalTime(shown, time.Now()); isLocal {
+		t.Errorf("%s depends on the time zone of the host", shown)
+	}
+	if m, err := api.ParseMoment(shown); err != nil || m.Of(0) != at {
+		t.Errorf("%s means %s, want %s: %v", shown, m.Of(0), at, err)
 	}
 }

@@ -74,7 +74,7 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 	if doc.More {
 		more = "; there are more, use --limit N to show them"
 	}
-	fmt.Fprintf(w, "%s %s as of index %d%s\n", humanize.Comma(int64(len(doc.Items))), english.PluralWord(len(doc.Items), l.noun, ""), doc.Index, more)
+	fmt.Fprintf(w, "%s %s%s\n", humanize.Comma(int64(len(doc.Items))), english.PluralWord(len(doc.Items), l.noun, ""), more)
 	if len(doc.Unreachable) > 0 {
 		fmt.Fprintf(w, "%s did not reply; %s may be missing\n", strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
@@ -91,7 +91,7 @@ func printDocument(s *session, doc any, id string, printText func(io.Writer)) er
 	case "id":
 		_, err = fmt.Fprintln(s.out, id)
 	default:
-		printText(s.out)
+		printText(terminalFilter{s.out})
 	}
 	return err
 }
@@ -137,7 +137,7 @@ func (s *session) change(route string, q url.Values, body any) (c api.Change, er
 
 func (s *session) printWarnings(warnings []string) {
 	for _, w := range warnings {
-		fmt.Fprintln(s.App.ErrWriter, "warning: "+w)
+		fmt.Fprintln(terminalFilter{s.App.ErrWriter}, "warning: "+w)
 	}
 }
 
@@ -174,11 +174,11 @@ func (s *session) printChange(c api.Change) error {
 	}
 	switch {
 	case c.DryRun:
-		fmt.Fprintf(s.out, "dry run as of index %d: %d would be changed\n", c.AsOf.Index, c.Count)
+		fmt.Fprintf(s.out, "dry run: %d would be changed\n", c.Count)
 	case c.Index > 0:
-		fmt.Fprintf(s.out, "%d changed at index %d\n", c.Count, c.Index)
+		fmt.Fprintf(s.out, "%d changed\n", c.Count)
 	default:
-		fmt.Fprintf(s.out, "nothing to change as of index %d\n", c.AsOf.Index)
+		fmt.Fprintln(s.out, "nothing to change")
 	}
 	return nil
 }
@@ -240,7 +240,7 @@ func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateText returns s as one line of at most n characters.
 func truncateText(s string, n int) string {
-	r := []rune(joinLines(s))
+	r := []rune(localizeTimes(joinLines(s), time.Local)) // a time that is cut off would stay in UTC
 	if len(r) > n {
 		return string(r[:n-1]) + "…"
 	}

@@ -86,12 +86,12 @@ func addRequest(s *session) error {
 			printPlan(w, added.Plan)
 			return
 		}
-		printRequestAdded(w, added.ID, added.Index)
+		printRequestAdded(w, added.ID)
 	})
 }
 
-func printRequestAdded(w io.Writer, id string, index uint64) {
-	fmt.Fprintf(w, "request %s was added at index %d; to follow it: mailraft resubmit show %s --watch\n", id, index, id)
+func printRequestAdded(w io.Writer, id string) {
+	fmt.Fprintf(w, "request %s was added; to follow it: mailraft resubmit show %s --watch\n", id, id)
 }
 
 func listRequests(s *session) error {

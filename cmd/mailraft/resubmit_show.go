@@ -72,7 +72,7 @@ func (v *watcher) update(x api.OneRequest) error {
 	case v.bar:
 		fmt.Fprintf(v.s.out, "\r%s %s\x1b[K", progressBar(x.Progress), line) // \x1b[K clears the rest of a longer line
 	case v.s.output == "table" && line != v.last:
-		fmt.Fprintf(v.s.out, "%s %s\n", x.Time, line)
+		fmt.Fprintf(terminalFilter{v.s.out}, "%s %s\n", x.Time, line)
 	}
 	v.last = line
 	if x.Ended == 0 {
@@ -261,7 +261,7 @@ func countItems(n int, noun string) string {
 func printPlan(w io.Writer, p *api.Plan) {
 	fmt.Fprintf(w, "%s, delivered %s\n", filterText(p.RequestFilter), intervalText(p.RequestFilter))
 	printNeeded(w, p)
-	fmt.Fprintf(w, "dry run as of index %d: nothing was sent\n", p.Index)
+	fmt.Fprintln(w, "dry run: nothing was sent")
 }
 
 // printNeeded prints the number, size and duration of the planned resubmissions.

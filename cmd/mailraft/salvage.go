@@ -111,7 +111,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	if r.Sent > 0 {
 		fmt.Fprintf(s.out, "%s sent\n", english.Plural(r.Sent, "message", ""))
 	}
-	fmt.Fprintf(s.out, "The log of this directory ends at entry %d of term %d (%s).\n", r.LastIndex, r.LastTerm, r.LastTime)
+	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n", r.LastIndex, r.LastTerm, r.LastTime)
 	return nil
 }
 

@@ -165,7 +165,8 @@ func printBackup(c *cli.Context, w io.Writer, h backup.Head, t backup.Tail) erro
 
 func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 	n := t.Counts
-	fmt.Fprintf(w, "Backup of boundary %s (%s), generation %d, as of entry %d, %s\nmade by %s, version %s; sha256 %s\n\n", h.Name, h.Boundary, h.Generation, h.Index, h.Time, h.Member, h.Version, t.SHA256)
+	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n", h.Name, h.Boundary, h.Generation, h.Time)
+	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", h.Member, h.Version, t.SHA256)
 	p := newTable(w, "")
 	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net", humanize.Comma(n.Messages), humanize.Comma(n.Active), humanize.Comma(n.Finished)))
 	p.addRow("accepted", orDash(n.Oldest.String())+" to "+orDash(n.Newest.String()))
@@ -215,7 +216,8 @@ func restoreBackup(c *cli.Context) error {
 	if c.String("output") == "json" {
 		return writeJSON(c.App.Writer, r)
 	}
-	fmt.Fprintf(c.App.Writer, "boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
+	fmt.Fprintf(terminalFilter{c.App.Writer},
+		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
 		r.Name, r.Boundary, r.Of.Time, english.Plural(int(r.Counts.Messages), "message", ""), humanize.Comma(r.Counts.Active), r.Member, r.MemberID)
 	if r.Unheld > 0 {
 		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n", english.Plural(r.Unheld, "message", ""), api.StateLost)

@@ -113,7 +113,7 @@ func printStatus(w io.Writer, st api.Status) {
 	for _, c := range m.SMTPCerts {
 		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, c.NotAfter)
 	}
-	fmt.Fprintf(w, "        certificate expires %s; applied %d of %d entries, as of index %d\n", orDash(m.CertNotAfter.String()), m.AppliedIndex, m.CommitIndex, st.AsOf.Index)
+	fmt.Fprintf(w, "        certificate expires %s\n", orDash(m.CertNotAfter.String()))
 }
 
 // printDatabases summarizes databases, the Safety Net and resubmit requests.

@@ -1,12 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"mailraft/internal/mail"
 
@@ -36,18 +36,19 @@ func columnNames(header string) []string {
 	return names
 }
 
-// terminalFilter replaces control characters. Addresses, subjects and replies come
-// from untrusted hosts, and must not control the terminal or change the direction
-// of the text.
+// terminalFilter prepares text for people. It shows times in the local zone, and replaces control
+// characters. Addresses, subjects and replies come from untrusted hosts, and must not control the terminal
+// or change the direction of the text.
 type terminalFilter struct{ io.Writer }
 
 func (w terminalFilter) Write(p []byte) (int, error) {
-	_, err := w.Writer.Write(bytes.Map(func(r rune) rune {
+	text := localizeTimes(string(p), time.Local)
+	_, err := io.WriteString(w.Writer, strings.Map(func(r rune) rune {
 		if r != '\n' && mail.IsControl(r) {
 			return '?'
 		}
 		return r
-	}, p))
+	}, text))
 	return len(p), err
 }
 
@@ -55,7 +56,8 @@ func (t textTable) addRow(cells ...string) {
 	for len(cells) > 0 && cells[len(cells)-1] == "" {
 		cells = cells[:len(cells)-1] // avoids trailing spaces
 	}
-	fmt.Fprintln(t, strings.Join(cells, "\t"))
+	row := strings.Join(cells, "\t")
+	fmt.Fprintln(t, localizeTimes(row, time.Local)) // before the columns are measured
 }
 
 // addField adds a row with a name and a value, unless the value is empty.

@@ -123,7 +123,7 @@ func TestMoveFromPostfix(t *testing.T) {
 		}
 		return nil
 	})
-	if list := m.cli("message", "list", "--recipient", "cy@elsewhere.test"); !strings.Contains(list, "1 message ") {
+	if list := m.cli("message", "list", "--recipient", "cy@elsewhere.test"); !strings.Contains(list, "\n1 message") {
 		t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
 	}
 	m.play("Go back")

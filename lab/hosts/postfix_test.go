@@ -61,7 +61,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 		}
 		return nil
 	})
-	if list := a.typeCommand("host1", "mailraft message list --recipient cy@elsewhere.example"); !strings.Contains(list, "1 message ") {
+	if list := a.typeCommand("host1", "mailraft message list --recipient cy@elsewhere.example"); !strings.Contains(list, "\n1 message") {
 		a.t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
 	}
 
