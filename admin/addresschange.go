@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -196,7 +197,7 @@ func (d *directoryPlan) findMemberships(changed map[command.ObjectName]bool, dom
 	}
 	for _, k := range d.removed {
 		if groups := rejected[k]; len(groups) > 0 {
-			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Mailbox, Name: k, Text: k + " is a member of " + truncateText(strings.Join(groups, ", "), 200) + "; senders to the group would get a bounce"})
+			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Mailbox, Name: k, Text: k + " is a member of " + mail.Truncate(strings.Join(groups, ", "), 200) + "; senders to the group would get a bounce"})
 		}
 	}
 }

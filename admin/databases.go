@@ -102,7 +102,7 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	case order.Op == ops.Remove:
 		var copies []string
 		for _, c := range old.Copies {
-			copies = append(copies, c.Name+": "+formatCopy(c))
+			copies = append(copies, c.Name+": "+c.Text())
 		}
 		p.add(api.ChangeItem{Kind: ops.Database, Name: old.Name, Action: ops.Remove, From: strings.Join(copies, ", ")})
 	case order.Op == ops.SuspendActivation || order.Op == ops.ResumeActivation:
@@ -197,13 +197,13 @@ func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeIte
 	if op == ops.CopySet && known != nil {
 		c.DataThrough = keepDataThrough(*known, c)
 	}
-	item := api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: formatCopy(c)}
+	item := api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: c.Text()}
 	switch op {
 	case ops.CopySet, ops.CopyRemove:
 		if known == nil {
 			return item, noSuchCopy(d, c.Name)
 		}
-		item.Action, item.From = ops.Set, formatCopy(*known)
+		item.Action, item.From = ops.Set, known.Text()
 		if op == ops.CopyRemove {
 			item.Action, item.To = ops.Remove, ""
 		} else if item.From == item.To {

@@ -2,11 +2,9 @@ package admin
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 )
 
 // The functions below describe objects in the items of a change. An object whose description stays
@@ -49,31 +47,6 @@ func formatGroup(g api.AddressGroup) string {
 	s := fmt.Sprintf("%d members: %s", len(g.Members), strings.Join(g.Members, ","))
 	if len(g.Sources) > 0 {
 		s += " source=" + strings.Join(g.Sources, ",")
-	}
-	return s
-}
-
-func formatCopy(c api.Copy) string {
-	s := []string{c.Addr}
-	add := func(name, value string, isSet bool) {
-		if isSet {
-			s = append(s, name+"="+value)
-		}
-	}
-	add("imap", c.IMAP, c.IMAP != "")
-	add("site", c.Site, c.Site != "")
-	add("lag", mail.FormatDuration(c.Lag.Std()), c.Lag != 0)
-	add("preference", strconv.Itoa(c.Preference), c.Preference != 0)
-	add("replication-slack", mail.FormatDuration(c.Slack.Std()), c.Slack != 0)
-	add("data-through", c.DataThrough.String(), c.DataThrough != 0)
-	add("replication", "live", c.Live)
-	return strings.Join(s, " ")
-}
-
-// truncateText shortens a text to a number of characters.
-func truncateText(s string, max int) string {
-	if r := []rune(s); len(r) > max {
-		return string(r[:max-1]) + "…"
 	}
 	return s
 }

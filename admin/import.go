@@ -13,6 +13,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -35,7 +36,7 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 	case order.DryRun || order.Source == "" || err != nil && !needsForce || err == nil && !wasRefused:
 		return c, err
 	case needsForce:
-		refusal.Text = truncateText(problem.Objects[0].Text, 500)
+		refusal.Text = mail.Truncate(problem.Objects[0].Text, 500)
 		if more := len(problem.Objects) - 1; more > 0 {
 			refusal.Text += fmt.Sprintf(", and %d more reasons", more)
 		}

@@ -163,7 +163,7 @@ type object = map[string]any
 // formatJSON returns JSON in which short values have one line. This makes the document much shorter.
 func formatJSON(t *testing.T, v any, indent string) string {
 	var b bytes.Buffer
-	if err := newEncoder(&b).Encode(v); err != nil {
+	if err := mail.NewJSONEncoder(&b).Encode(v); err != nil {
 		t.Fatal(err)
 	}
 	line, value := strings.TrimSpace(b.String()), reflect.ValueOf(v)

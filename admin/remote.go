@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // Clients checks the certificates of clients.
@@ -80,7 +81,7 @@ func (s *Server) serveNumbers(w http.ResponseWriter, r *http.Request) {
 	v, _ := s.openView()
 	defer v.Close()
 	var b bytes.Buffer
-	err := newEncoder(&b).Encode(s.reporter.MonitorStatus(r.Context(), v))
+	err := mail.NewJSONEncoder(&b).Encode(s.reporter.MonitorStatus(r.Context(), v))
 	writeReply(w, json.RawMessage(view.MailAddress.ReplaceAll(b.Bytes(), []byte("(address)"))), err)
 }
 

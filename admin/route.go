@@ -156,19 +156,12 @@ func writeReply(w http.ResponseWriter, doc any, err error) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = newEncoder(w).Encode(doc)
-}
-
-// newEncoder returns an encoder that does not escape "<" and ">", which are frequent in mail.
-func newEncoder(w io.Writer) *json.Encoder {
-	e := json.NewEncoder(mail.EscapingWriter{Writer: w})
-	e.SetEscapeHTML(false)
-	return e
+	_ = mail.NewJSONEncoder(w).Encode(doc)
 }
 
 func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T], limit int) {
 	w.Header().Set("Content-Type", api.TypeLines)
-	e := newEncoder(w)
+	e := mail.NewJSONEncoder(w)
 	n := 0
 	for item := range items {
 		if n == limit {
@@ -181,7 +174,7 @@ func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T]
 
 func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items iter.Seq[T], limit int, silent []string) {
 	w.Header().Set("Content-Type", "application/json")
-	e := newEncoder(w)
+	e := mail.NewJSONEncoder(w)
 	fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, as.Index, as.Time)
 	n, more := 0, ""
 	for item := range items {

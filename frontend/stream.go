@@ -100,7 +100,7 @@ func (s *stream) parseReply() (*mail.Reply, error) {
 			return nil, fmt.Errorf("%w: invalid reply %q", errStream, line)
 		}
 		r.Code = code
-		if enhanced, after, ok := cutEnhanced(code, rest); ok {
+		if enhanced, after, ok := mail.CutEnhanced(code, rest); ok {
 			r.Enhanced, rest = enhanced, after
 		}
 		text = append(text, rest)
@@ -125,22 +125,6 @@ func parseLine(line string) (code int, more bool, text string, ok bool) {
 		return code, false, "", true
 	}
 	return code, line[3] == '-', line[4:], line[3] == '-' || line[3] == ' '
-}
-
-// cutEnhanced separates the enhanced status code from the text (RFC 3463 §2). It
-// returns false if there is none of the same class as the code.
-func cutEnhanced(code int, text string) (enhanced, rest string, ok bool) {
-	word, rest, _ := strings.Cut(text, " ")
-	parts := strings.Split(word, ".")
-	if len(parts) != 3 || parts[0] != strconv.Itoa(code/100) {
-		return "", "", false
-	}
-	for _, p := range parts {
-		if n, err := strconv.Atoi(p); err != nil || n < 0 || n > 999 || len(p) > 3 {
-			return "", "", false
-		}
-	}
-	return word, rest, true
 }
 
 // abort makes all reads and writes fail, including those in progress.

@@ -135,12 +135,7 @@ func receivedBy(value string) string {
 // valid UTF-8 without control characters, and has at most max bytes.
 func sanitize(s string, max int) string {
 	s = strings.ToValidUTF8(s, "?")
-	s = strings.TrimSpace(strings.Map(func(r rune) rune {
-		if r < ' ' || r >= 0x7f && r < 0xa0 {
-			return ' '
-		}
-		return r
-	}, s))
+	s = strings.TrimSpace(mail.ReplaceControls(s))
 	if len(s) > max {
 		s = strings.ToValidUTF8(s[:max], "") // removes an incomplete rune
 	}

@@ -112,7 +112,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 		}
 		switch {
 		case s.output == "jsonl":
-			return newEncoder(s.out).Encode(c)
+			return mail.NewJSONEncoder(s.out).Encode(c)
 		case c.Error != "":
 			fmt.Fprintf(s.out, "%s: not checked: %s\n", c.Mailbox, c.Error)
 		case len(c.NotFound) > 0:

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/url"
@@ -87,7 +86,7 @@ func printDocument(s *session, doc any, id string, printText func(io.Writer)) er
 	case "json":
 		err = writeJSON(s.out, doc)
 	case "jsonl":
-		err = newEncoder(s.out).Encode(doc)
+		err = mail.NewJSONEncoder(s.out).Encode(doc)
 	case "id":
 		_, err = fmt.Fprintln(s.out, id)
 	default:
@@ -97,15 +96,9 @@ func printDocument(s *session, doc any, id string, printText func(io.Writer)) er
 }
 
 func writeJSON(w io.Writer, doc any) error {
-	e := newEncoder(w)
+	e := mail.NewJSONEncoder(w)
 	e.SetIndent("", "  ")
 	return e.Encode(doc)
-}
-
-func newEncoder(w io.Writer) *json.Encoder {
-	e := json.NewEncoder(mail.EscapingWriter{Writer: w})
-	e.SetEscapeHTML(false)
-	return e
 }
 
 // changesShown limits how many changed objects a table lists.
@@ -146,7 +139,7 @@ func (s *session) printChange(c api.Change) error {
 	case "json":
 		return writeJSON(s.out, c)
 	case "jsonl", "id":
-		e := newEncoder(s.out)
+		e := mail.NewJSONEncoder(s.out)
 		for _, i := range c.Items {
 			switch {
 			case s.output == "jsonl":
@@ -240,11 +233,8 @@ func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateText returns s as one line of at most n characters.
 func truncateText(s string, n int) string {
-	r := []rune(localizeTimes(joinLines(s), time.Local)) // a time that is cut off would stay in UTC
-	if len(r) > n {
-		return string(r[:n-1]) + "…"
-	}
-	return string(r)
+	line := localizeTimes(joinLines(s), time.Local) // a time that is cut off would stay in UTC
+	return mail.Truncate(line, n)
 }
 
 func orDash(s string) string {

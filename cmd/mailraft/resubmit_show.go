@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -66,7 +67,7 @@ func (v *watcher) update(x api.OneRequest) error {
 	line := progressText(&x)
 	switch {
 	case v.s.output == "jsonl" && line != v.last:
-		if err := newEncoder(v.s.out).Encode(x); err != nil {
+		if err := mail.NewJSONEncoder(v.s.out).Encode(x); err != nil {
 			return err
 		}
 	case v.bar:

@@ -32,10 +32,6 @@ func toASCII(s string) string {
 	}, s)
 }
 
-func hasNonASCII(s string) bool {
-	return strings.ContainsFunc(s, func(r rune) bool { return r >= 0x80 })
-}
-
 // toXtext encodes an international address as utf-8-addr-xtext (RFC 6533 §3).
 func toXtext(s string) string {
 	var b strings.Builder

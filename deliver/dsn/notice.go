@@ -146,7 +146,7 @@ func (n *Notice) chooseType(ascii, international string) string {
 // isInternational reports whether the notice may contain UTF-8 everywhere, because the address
 // of the sender needs SMTPUTF8 anyway. For other senders, addresses are encoded in ASCII (RFC
 // 6533 §3), because their servers may not support SMTPUTF8.
-func (n *Notice) isInternational() bool { return hasNonASCII(n.To) }
+func (n *Notice) isInternational() bool { return !mail.IsASCII(n.To) }
 
 // chooseBoundary returns a boundary that the original does not contain.
 func (n *Notice) chooseBoundary() string {

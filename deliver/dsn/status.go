@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
 // formatStatus returns the part for programs (RFC 3464 §2.2 and §2.3).
@@ -27,7 +29,7 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 		fmt.Fprintf(b, "Original-Recipient: %s; %s\r\n", toASCII(kind), n.formatAddress(address))
 	}
 	kind := "rfc822"
-	if hasNonASCII(r.Final) {
+	if !mail.IsASCII(r.Final) {
 		kind = "utf-8"
 	}
 	fmt.Fprintf(b, "Final-Recipient: %s; %s\r\nAction: %s\r\nStatus: %s\r\n", kind, n.formatAddress(r.Final), r.Action, r.enhancedCode())
@@ -76,7 +78,7 @@ func (n *Notice) formatAddress(s string) string {
 	switch {
 	case n.isInternational():
 		return toOneLine(s)
-	case hasNonASCII(s):
+	case !mail.IsASCII(s):
 		return toXtext(s)
 	}
 	return toASCII(s)

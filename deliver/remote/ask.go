@@ -3,7 +3,6 @@ package remote
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/emersion/go-smtp"
 
@@ -44,7 +43,7 @@ func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r 
 
 // ask sends MAIL with the null reverse-path, and RCPT.
 func (s *session) ask(recipient string) (r mail.Reply, err error) {
-	utf8 := strings.ContainsFunc(recipient, func(c rune) bool { return c > 0x7f })
+	utf8 := !mail.IsASCII(recipient)
 	if offered, _ := s.client.Extension("SMTPUTF8"); utf8 && !offered {
 		return *mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, recipient), nil
 	}

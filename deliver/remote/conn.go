@@ -123,7 +123,7 @@ func (c *conn) receiveReply() error {
 
 // quoteReceived returns the beginning of what a server has sent, on one line.
 func quoteReceived(b []byte) string {
-	return strings.TrimSpace(removeControls(strings.ToValidUTF8(string(b[:min(len(b), replyLineMax)]), "")))
+	return strings.TrimSpace(mail.ReplaceControls(strings.ToValidUTF8(string(b[:min(len(b), replyLineMax)]), "")))
 }
 
 // hasCode reports whether a line begins with a reply code.
@@ -167,7 +167,7 @@ func (c *conn) correctReply(lines []string) []byte {
 	code := last[:3]
 	switch {
 	case c.command == "EHLO" && code[0] == '5':
-		code, c.refusal = "502", removeControls(strings.Join(lines, " "))
+		code, c.refusal = "502", mail.ReplaceControls(strings.Join(lines, " "))
 	case c.command == "MAIL" && code[:2] == "25":
 		code = "250"
 	}

@@ -56,7 +56,7 @@ func (d *delivery) findUnsupported() *mail.Reply {
 // checkCharacters returns a refusal if an address is not ASCII and the server does not offer
 // SMTPUTF8, and otherwise nil.
 func (d *delivery) checkCharacters(address string) *mail.Reply {
-	if offered, _ := d.client.Extension("SMTPUTF8"); offered || !strings.ContainsFunc(address, func(r rune) bool { return r > 0x7f }) {
+	if offered, _ := d.client.Extension("SMTPUTF8"); offered || mail.IsASCII(address) {
 		return nil
 	}
 	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", d.name, address)
@@ -87,8 +87,8 @@ func (d *delivery) mailOptions() *smtp.MailOptions {
 	if d.attempt.Quiet || d.target.hop.NoDSN {
 		return o
 	}
-	if isPrintableASCII(d.attempt.EnvelopeID) {
-		o.EnvelopeID = d.attempt.EnvelopeID
+	if id := d.attempt.EnvelopeID; mail.IsPrintable(id) && mail.IsASCII(id) {
+		o.EnvelopeID = id
 	}
 	o.Return = smtp.DSNReturn(d.attempt.Return.String())
 	return o
@@ -109,18 +109,11 @@ func (d *delivery) rcptOptions(i int) *smtp.RcptOptions {
 	}
 	kind, address, _ := strings.Cut(wishes.Original, ";")
 	kind = strings.ToUpper(kind)
-	if kind == string(smtp.DSNAddressTypeRFC822) && isPrintableASCII(address) || kind == string(smtp.DSNAddressTypeUTF8) && isPrintable(address) {
+	fitsKind := kind == string(smtp.DSNAddressTypeUTF8) || kind == string(smtp.DSNAddressTypeRFC822) && mail.IsASCII(address)
+	if fitsKind && address != "" && mail.IsPrintable(address) {
 		o.OriginalRecipientType, o.OriginalRecipient = smtp.DSNAddressType(kind), address
 	}
 	return o
-}
-
-func isPrintable(s string) bool {
-	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
-}
-
-func isPrintableASCII(s string) bool {
-	return isPrintable(s) && !strings.ContainsFunc(s, func(r rune) bool { return r > 0x7f })
 }
 
 // notifiesSender reports whether the server notifies the sender that the message was

@@ -4,9 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/emersion/go-smtp"
 
@@ -20,7 +18,7 @@ func serverReply(err error) (mail.Reply, bool) {
 	if !errors.As(err, &e) {
 		return mail.Reply{}, false
 	}
-	r := mail.Reply{Code: e.Code, Text: removeControls(e.Message)}
+	r := mail.Reply{Code: e.Code, Text: mail.ReplaceControls(e.Message)}
 	if e.EnhancedCode[0] == e.Code/100 {
 		r.Enhanced = fmt.Sprintf("%d.%d.%d", e.EnhancedCode[0], e.EnhancedCode[1], e.EnhancedCode[2])
 	}
@@ -30,32 +28,11 @@ func serverReply(err error) (mail.Reply, bool) {
 // parseReply splits the text of a reply into the enhanced status code, if it has one, and
 // the rest.
 func parseReply(code int, text string) mail.Reply {
-	r := mail.Reply{Code: code, Text: removeControls(text)}
-	if status, rest, ok := strings.Cut(text, " "); ok && isEnhancedStatus(status) && status[0] == '0'+byte(code/100) {
-		r.Enhanced, r.Text = status, rest
+	r := mail.Reply{Code: code, Text: mail.ReplaceControls(text)}
+	if enhanced, rest, found := mail.CutEnhanced(code, r.Text); found && rest != "" {
+		r.Enhanced, r.Text = enhanced, rest
 	}
 	return r
-}
-
-// removeControls replaces control characters, which could change the terminal of an
-// administrator who reads the reply.
-func removeControls(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, text)
-}
-
-func isEnhancedStatus(s string) bool {
-	parts := strings.Split(s, ".")
-	for _, p := range parts {
-		if _, err := strconv.ParseUint(p, 10, 10); err != nil {
-			return false
-		}
-	}
-	return len(parts) == 3 && len(parts[0]) == 1
 }
 
 // isOutOfStep reports whether the error of a command shows that the server's replies do not

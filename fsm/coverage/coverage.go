@@ -181,4 +181,4 @@ func (s *Sum) add(n int, bytes int64) {
 	s.Bytes += bytes
 }
 
-func hourOf(at mail.Time) mail.Time { return at - at%mail.Time(time.Hour.Milliseconds()) }
+func hourOf(at mail.Time) mail.Time { return at.Truncate(time.Hour) }

@@ -40,7 +40,7 @@ type Copy struct {
 	IMAP        string        `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`        // where it can be asked which mail it has
 }
 
-// Text returns the settings of the copy on one line, for the history.
+// Text returns the settings of the copy on one line.
 func (c Copy) Text() string {
 	s := c.Addr
 	add := func(name, value string, there bool) {

@@ -28,7 +28,7 @@ func Key(a mail.Address) string {
 // at the end. If the name is invalid, it returns the name in lower case, which is never found.
 func DomainKey(name string) string {
 	name = strings.TrimSuffix(name, ".")
-	if isASCII(name) {
+	if mail.IsASCII(name) {
 		return strings.ToLower(name)
 	}
 	if a, err := lookupProfile.ToASCII(name); err == nil {
@@ -44,13 +44,4 @@ func textKey(s string) string {
 		return s
 	}
 	return Key(a)
-}
-
-func isASCII(s string) bool {
-	for i := range len(s) {
-		if s[i] >= 0x80 {
-			return false
-		}
-	}
-	return true
 }

@@ -66,7 +66,7 @@ func NormalizeAddress(s string) string {
 }
 
 // UTF8 reports whether the address needs SMTPUTF8.
-func (a Address) UTF8() bool { return !isASCII(a.Local) || !isASCII(a.Domain) }
+func (a Address) UTF8() bool { return !IsASCII(a.Local) || !IsASCII(a.Domain) }
 
 func parseLocal(s string) (local, rest string, ok bool) {
 	if !strings.HasPrefix(s, `"`) {
@@ -126,7 +126,7 @@ func isValidDomain(d string) bool {
 		return false
 	}
 	if d[0] == '[' {
-		return len(d) > 2 && d[len(d)-1] == ']' && isASCII(d) && !strings.ContainsAny(d[1:len(d)-1], "[]\\ <>@\"") && isPrintable(d)
+		return len(d) > 2 && d[len(d)-1] == ']' && IsASCII(d) && !strings.ContainsAny(d[1:len(d)-1], "[]\\ <>@\"") && IsPrintable(d)
 	}
 	for label := range strings.SplitSeq(d, ".") {
 		if label == "" || len(label) > 63 || label[0] == '-' || label[len(label)-1] == '-' {
@@ -137,24 +137,6 @@ func isValidDomain(d string) bool {
 			if c < 0x80 && c != '-' && c != '_' && (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') {
 				return false
 			}
-		}
-	}
-	return true
-}
-
-func isPrintable(s string) bool {
-	for i := 0; i < len(s); i++ {
-		if s[i] < ' ' || s[i] == 0x7f {
-			return false
-		}
-	}
-	return true
-}
-
-func isASCII(s string) bool {
-	for i := 0; i < len(s); i++ {
-		if s[i] >= 0x80 {
-			return false
 		}
 	}
 	return true

@@ -2,6 +2,7 @@ package mail
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"unicode"
@@ -34,4 +35,12 @@ func (w EscapingWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return len(p), nil
+}
+
+// NewJSONEncoder returns an encoder whose output is safe for terminals. It does not escape the angle
+// brackets of addresses.
+func NewJSONEncoder(w io.Writer) *json.Encoder {
+	e := json.NewEncoder(EscapingWriter{Writer: w})
+	e.SetEscapeHTML(false)
+	return e
 }

@@ -1,6 +1,10 @@
 package mail
 
-import "fmt"
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
 
 // Reply is an SMTP or LMTP reply, to a client or from a server. A function that returns it as an
 // error determines the reply to the client. Any other error must result in a temporary reply.
@@ -31,3 +35,15 @@ func (r *Reply) Temporary() bool { return r.Code >= 400 && r.Code < 500 }
 
 // Permanent reports whether the code is 5xx.
 func (r *Reply) Permanent() bool { return r.Code >= 500 && r.Code < 600 }
+
+// CutEnhanced separates the enhanced status code from the text of a reply (RFC 3463 §2). If the text
+// does not begin with a status code of the same class as code, it returns "", text and false.
+func CutEnhanced(code int, text string) (enhanced, rest string, found bool) {
+	enhanced, rest, _ = strings.Cut(text, " ")
+	if !enhancedCode.MatchString(enhanced) || int(enhanced[0]-'0') != code/100 {
+		return "", text, false
+	}
+	return enhanced, rest, true
+}
+
+var enhancedCode = regexp.MustCompile(`^\d\.\d{1,3}\.\d{1,3}$`)

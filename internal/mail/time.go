@@ -22,6 +22,9 @@ func (t Time) Add(d time.Duration) Time { return t + Time(d.Milliseconds()) }
 // Sub returns t-u.
 func (t Time) Sub(u Time) time.Duration { return time.Duration(t-u) * time.Millisecond }
 
+// Truncate rounds t down to a multiple of d.
+func (t Time) Truncate(d time.Duration) Time { return t - t%Time(d.Milliseconds()) }
+
 // IsZero reports whether no time is set.
 func (t Time) IsZero() bool { return t == 0 }
 

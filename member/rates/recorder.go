@@ -56,7 +56,7 @@ type Recorder struct {
 func NewRecorder(c Config) *Recorder { return &Recorder{Config: c, minute: minuteOf(c.Now())} }
 
 // minuteOf returns the beginning of the minute that contains t.
-func minuteOf(t mail.Time) mail.Time { return mail.At(t.Std().Truncate(time.Minute)) }
+func minuteOf(t mail.Time) mail.Time { return t.Truncate(time.Minute) }
 
 // Run proposes the counts at the end of each minute, until ctx ends.
 func (r *Recorder) Run(ctx context.Context) {

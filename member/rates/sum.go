@@ -31,7 +31,7 @@ func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 		}
 	}
 	end := minuteOf(now.Add(-settleTime))
-	begin := mail.At(end.Add(-span).Std().Truncate(step))
+	begin := end.Add(-span).Truncate(step)
 	rates := api.Rates{Start: begin, Step: mail.Duration(step.Milliseconds())}
 	for at := begin; at < end; at = at.Add(step) {
 		s := sumMinutes(t, at, min(at.Add(step), end))

@@ -154,7 +154,7 @@ func (t *Tracker) saveRejections() {
 	}
 }
 
-func hourOf(t mail.Time) mail.Time { return t - t%mail.Time(time.Hour.Milliseconds()) }
+func hourOf(t mail.Time) mail.Time { return t.Truncate(time.Hour) }
 
 // beginHour forgets the records that are written, so that all clients get new ones. The caller must hold mu.
 func (r *rejections) beginHour(hour mail.Time) {

@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"mailraft/internal/mail"
 )
 
 // Verb is the name of the command. It is modelled on Postfix's XCLIENT: its arguments are
@@ -44,7 +46,7 @@ func (c Client) Line() string {
 	b.WriteString(Verb)
 	add := func(name, value string) {
 		if value != "" {
-			fmt.Fprintf(&b, " %s=%s", name, EncodeXtext(value))
+			fmt.Fprintf(&b, " %s=%s", name, mail.EncodeXtext(value))
 		}
 	}
 	add("ID", c.Session)
@@ -71,8 +73,9 @@ func (c Client) Line() string {
 // client may do.
 func Parse(args string) (c Client, err error) {
 	for _, word := range strings.Fields(args) {
-		name, value, ok := strings.Cut(word, "=")
-		if value, err = decodeXtext(value); err != nil || !ok || value == "" {
+		name, encoded, _ := strings.Cut(word, "=")
+		value, valid := mail.DecodeXtext(encoded)
+		if !valid || value == "" {
 			return Client{}, ErrClient
 		}
 		switch name {
@@ -103,44 +106,4 @@ func Parse(args string) (c Client, err error) {
 		}
 	}
 	return c, nil
-}
-
-const hexDigits = "0123456789ABCDEF"
-
-// EncodeXtext encodes s as xtext (RFC 3461 §4): it replaces "+", "=", spaces and all
-// characters that are not printable ASCII by "+" and two hexadecimal digits.
-func EncodeXtext(s string) string {
-	var b strings.Builder
-	for i := 0; i < len(s); i++ {
-		if c := s[i]; c > ' ' && c < 0x7f && c != '+' && c != '=' {
-			b.WriteByte(c)
-		} else {
-			b.Write([]byte{'+', hexDigits[c>>4], hexDigits[c&15]})
-		}
-	}
-	return b.String()
-}
-
-// decodeXtext returns ErrClient if s is not valid xtext.
-func decodeXtext(s string) (string, error) {
-	var b strings.Builder
-	for i := 0; i < len(s); i++ {
-		switch c := s[i]; {
-		case c == '+':
-			if i+2 >= len(s) {
-				return "", ErrClient
-			}
-			h, l := strings.IndexByte(hexDigits, s[i+1]), strings.IndexByte(hexDigits, s[i+2])
-			if h < 0 || l < 0 {
-				return "", ErrClient
-			}
-			b.WriteByte(byte(h<<4 | l))
-			i += 2
-		case c > ' ' && c < 0x7f && c != '=':
-			b.WriteByte(c)
-		default:
-			return "", ErrClient
-		}
-	}
-	return b.String(), nil
 }

@@ -29,13 +29,11 @@ func parseReply(data []byte) *mail.Reply {
 		if rest, ok := strings.CutPrefix(line, text[:3]); ok {
 			line = strings.TrimLeft(rest, "- ")
 		}
-		status, rest, _ := strings.Cut(line, " ")
-		if isEnhancedCode(status, text[:1]) {
-			if line = rest; i == 0 {
-				enhanced = status
-			}
+		status, rest, found := mail.CutEnhanced(code, line)
+		if found && i == 0 {
+			enhanced = status
 		}
-		lines = append(lines, line)
+		lines = append(lines, rest)
 	}
 	words := cleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), replyMax)
 	switch {
@@ -47,30 +45,10 @@ func parseReply(data []byte) *mail.Reply {
 	return reply.FilterReject.Reply()
 }
 
-// isEnhancedCode reports whether s is an enhanced status code of the given class
-// (RFC 3463).
-func isEnhancedCode(s, class string) bool {
-	parts := strings.Split(s, ".")
-	if len(parts) != 3 || parts[0] != class {
-		return false
-	}
-	for _, p := range parts[1:] {
-		if n, err := strconv.Atoi(p); err != nil || n < 0 || n > 999 || p[0] == '+' {
-			return false
-		}
-	}
-	return true
-}
-
 // cleanText makes a foreign text safe for replies, logs and log entries: valid UTF-8
 // on one line, without control characters, of at most size bytes.
 func cleanText(s string, size int) string {
-	s = strings.Map(func(r rune) rune {
-		if r < ' ' || r >= 0x7f && r < 0xa0 {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(s, "?"))
+	s = mail.ReplaceControls(strings.ToValidUTF8(s, "?"))
 	s = strings.Join(strings.Fields(s), " ")
 	if len(s) > size {
 		s = strings.ToValidUTF8(s[:size], "")

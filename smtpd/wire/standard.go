@@ -10,7 +10,6 @@ import (
 	"unicode/utf8"
 
 	"mailraft/internal/mail"
-	"mailraft/smtpd/handover"
 )
 
 // standardize returns a MAIL or RCPT command in the form of the standard. Real clients also
@@ -121,11 +120,11 @@ func clampSize(parameter, value string) string {
 // standardizeEnvelopeID returns the parameter ENVID (RFC 3461 §4.4), or "" if the value is
 // empty, too long or not printable.
 func standardizeEnvelopeID(value string) string {
-	id := decodeXtext(value)
-	if id == "" || len(id) > mail.EnvelopeIDMax || !isPrintable(id, '~') {
+	id, _ := mail.DecodeXtext(value) // invalid xtext is corrected
+	if id == "" || len(id) > mail.EnvelopeIDMax || !mail.IsPrintable(id) || !mail.IsASCII(id) {
 		return ""
 	}
-	return "ENVID=" + handover.EncodeXtext(id)
+	return "ENVID=" + mail.EncodeXtext(id)
 }
 
 // standardizeOriginal returns the parameter ORCPT (RFC 3461 §4.2, RFC 6533 §3), or "" if
@@ -136,37 +135,26 @@ func standardizeOriginal(value string) string {
 	if !typed {
 		kind, address = "rfc822", value
 	}
-	last, encode := '~', handover.EncodeXtext
+	isValid, encode := mail.IsASCII, mail.EncodeXtext
 	switch strings.ToLower(kind) {
 	case "rfc822":
-		address = decodeXtext(address)
+		address, _ = mail.DecodeXtext(address) // invalid xtext is corrected
 	case "utf-8":
 		address = decodeUnicode(address)
 		if strings.ContainsFunc(address, func(r rune) bool { return r != ' ' && unicode.IsSpace(r) }) {
 			return "" // the SMTP library would end the parameter there
 		}
-		last, encode = unicodeMax, strings.NewReplacer(`\`, `\x{5C}`, "+", `\x{2B}`, "=", `\x{3D}`, " ", `\x{20}`).Replace
+		isValid, encode = utf8.ValidString, strings.NewReplacer(`\`, `\x{5C}`, "+", `\x{2B}`, "=", `\x{3D}`, " ", `\x{20}`).Replace
 	default:
 		return ""
 	}
-	if address == "" || len(kind)+len(";")+len(address) > mail.OriginalMax || !isPrintable(address, last) {
+	if address == "" || len(kind)+len(";")+len(address) > mail.OriginalMax || !mail.IsPrintable(address) || !isValid(address) {
 		return ""
 	}
 	return "ORCPT=" + kind + ";" + encode(address)
 }
 
-var (
-	xtextCharacter   = regexp.MustCompile(`\+[0-9A-F]{2}`)
-	unicodeCharacter = regexp.MustCompile(`\\x\{[0-9A-F]{2,6}\}`)
-)
-
-// decodeXtext decodes xtext (RFC 3461 §4). A "+" without two hexadecimal digits is kept.
-func decodeXtext(s string) string {
-	return xtextCharacter.ReplaceAllStringFunc(s, func(code string) string {
-		n, _ := strconv.ParseUint(code[1:], 16, 8) // the pattern allows only digits
-		return string([]byte{byte(n)})
-	})
-}
+var unicodeCharacter = regexp.MustCompile(`\\x\{[0-9A-F]{2,6}\}`)
 
 // decodeUnicode decodes utf-8-addr-xtext (RFC 6533 §3).
 func decodeUnicode(s string) string {
@@ -174,12 +162,4 @@ func decodeUnicode(s string) string {
 		n, _ := strconv.ParseUint(code[len(`\x{`):len(code)-1], 16, 32) // the pattern allows only digits
 		return string(rune(n))
 	})
-}
-
-const unicodeMax = '\U0010FFFF'
-
-// isPrintable reports whether s is valid UTF-8 without control characters and without
-// characters above last.
-func isPrintable(s string, last rune) bool {
-	return utf8.ValidString(s) && strings.IndexFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f || r > last }) < 0
 }

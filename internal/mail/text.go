@@ -1,0 +1,75 @@
+package mail
+
+import (
+	"strings"
+	"unicode"
+)
+
+// IsASCII reports whether s has only ASCII characters.
+func IsASCII(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
+}
+
+// IsPrintable reports whether s has none of the control characters of ASCII, which SMTP commands must
+// not contain.
+func IsPrintable(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
+}
+
+// ReplaceControls replaces control characters by spaces, so that a foreign text stays on one line and
+// cannot change the terminal of an administrator who reads it.
+func ReplaceControls(s string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, s)
+}
+
+// Truncate shortens s to at most limit characters. A shortened text ends with an ellipsis.
+func Truncate(s string, limit int) string {
+	if r := []rune(s); len(r) > limit {
+		return string(r[:limit-1]) + "…"
+	}
+	return s
+}
+
+const hexDigits = "0123456789ABCDEF"
+
+// isXchar reports whether xtext contains c without encoding it.
+func isXchar(c byte) bool { return c > ' ' && c < 0x7f && c != '+' && c != '=' }
+
+// EncodeXtext encodes s as xtext (RFC 3461 §4): it replaces "+", "=", spaces and all
+// characters that are not printable ASCII by "+" and two hexadecimal digits.
+func EncodeXtext(s string) string {
+	var b strings.Builder
+	for _, c := range []byte(s) {
+		if isXchar(c) {
+			b.WriteByte(c)
+		} else {
+			b.Write([]byte{'+', hexDigits[c>>4], hexDigits[c&15]})
+		}
+	}
+	return b.String()
+}
+
+// DecodeXtext decodes xtext (RFC 3461 §4). If s has characters that should have been encoded, such as
+// a "+" without two hexadecimal digits, they stay in the text, and valid is false.
+func DecodeXtext(s string) (text string, valid bool) {
+	var b strings.Builder
+	valid = true
+	for i := 0; i < len(s); i++ {
+		if s[i] == '+' && i+2 < len(s) {
+			high, low := strings.IndexByte(hexDigits, s[i+1]), strings.IndexByte(hexDigits, s[i+2])
+			if high >= 0 && low >= 0 {
+				b.WriteByte(byte(high<<4 | low))
+				i += 2
+				continue
+			}
+		}
+		valid = valid && isXchar(s[i])
+		b.WriteByte(s[i])
+	}
+	return b.String(), valid
+}
