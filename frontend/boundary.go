@@ -16,9 +16,9 @@ import (
 
 	"mailraft/cluster/link"
 	"mailraft/cluster/port"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
-	"mailraft/smtpd/handover"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -149,11 +149,11 @@ func (b *boundary) pollMember(ctx context.Context, m *member) {
 	polled, wasReady := false, false
 	for ctx.Err() == nil {
 		begun := time.Now()
-		var self handover.Frontend
+		var self protocol.Frontend
 		if b.problems != nil {
 			self.Problems = b.problems()
 		}
-		s, err := call[handover.State](ctx, b.link, m, handover.KindState, self, pollTimeout)
+		s, err := call[protocol.State](ctx, b.link, m, protocol.KindState, self, pollTimeout)
 		if ctx.Err() != nil {
 			return
 		}

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd"
-	"mailraft/smtpd/handover"
 )
 
 const (
@@ -175,8 +175,8 @@ func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.Co
 			continue
 		}
 		if err == nil {
-			var fate handover.Fate
-			fate, err = call[handover.Fate](ctx, b.link, m, handover.KindFate, handover.FateRequest{Submission: id}, outcomeTimeout)
+			var fate protocol.Fate
+			fate, err = call[protocol.Fate](ctx, b.link, m, protocol.KindFate, protocol.FateRequest{Submission: id}, outcomeTimeout)
 			switch {
 			case err == nil && !fate.ID.IsZero():
 				f.counters.foundAccepted.Add(1)

@@ -13,16 +13,16 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/smtpd"
-	"mailraft/smtpd/handover"
 )
 
 // fakeBoundary keeps what the members of a boundary agree on: the outcome of each
 // submission, and the accepted messages.
 type fakeBoundary struct {
 	mu       sync.Mutex
-	outcomes map[mail.ContentID]handover.Fate
+	outcomes map[mail.ContentID]protocol.Fate
 	messages []message
 	noQuorum bool // members cannot find out the outcome of a submission
 }
@@ -41,15 +41,15 @@ func (b *fakeBoundary) set(change func()) {
 
 // settle returns the outcome of a submission. The first call decides it: the message is
 // accepted, or never will be if m is nil.
-func (b *fakeBoundary) settle(id mail.ContentID, m *message) handover.Fate {
+func (b *fakeBoundary) settle(id mail.ContentID, m *message) protocol.Fate {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if outcome, ok := b.outcomes[id]; ok {
 		return outcome
 	}
-	outcome := handover.Fate{Refusal: mail.Replyf(451, "4.3.0", "withdrawn")}
+	outcome := protocol.Fate{Refusal: mail.Replyf(451, "4.3.0", "withdrawn")}
 	if m != nil {
-		outcome = handover.Fate{ID: mail.NewID(1, uint64(len(b.outcomes)+1), 0)}
+		outcome = protocol.Fate{ID: mail.NewID(1, uint64(len(b.outcomes)+1), 0)}
 		b.messages = append(b.messages, *m)
 	}
 	b.outcomes[id] = outcome
@@ -92,7 +92,7 @@ type fakeMember struct {
 	hangs     bool        // requests are not answered
 	begun     int         // messages
 
-	rejected       []handover.Rejection // as reported by the front end
+	rejected       []protocol.Rejection // as reported by the front end
 	refusesReports bool
 
 	// For the renewal of certificates.
@@ -197,10 +197,10 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 		return nil, ctx.Err()
 	}
 	switch kind {
-	case handover.KindState:
+	case protocol.KindState:
 		return json.Marshal(m.state())
-	case handover.KindRejected:
-		return answer(body, func(q handover.Rejections) (any, error) {
+	case protocol.KindRejected:
+		return answer(body, func(q protocol.Rejections) (any, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if m.refusesReports {
@@ -209,19 +209,19 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 			m.rejected = append(m.rejected, q.Items...)
 			return struct{}{}, nil
 		})
-	case handover.KindTrust:
+	case protocol.KindTrust:
 		return answer(body, func(q enroll.Trust) (any, error) {
 			m.set(func() { m.trust = q })
 			return struct{}{}, nil
 		})
-	case handover.KindRenew:
+	case protocol.KindRenew:
 		return answer(body, func(q enroll.RenewRequest) (any, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return m.renew(q.CSR), nil
 		})
-	case handover.KindFate:
-		return answer(body, func(q handover.FateRequest) (any, error) {
+	case protocol.KindFate:
+		return answer(body, func(q protocol.FateRequest) (any, error) {
 			m.boundary.mu.Lock()
 			noQuorum := m.boundary.noQuorum
 			m.boundary.mu.Unlock()
@@ -234,10 +234,10 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 	return nil, mail.Replyf(502, "5.5.1", "unknown")
 }
 
-func (m *fakeMember) state() handover.State {
+func (m *fakeMember) state() protocol.State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s := handover.State{Member: m.name, Site: m.site, Open: m.open, Refusal: m.refusal, SizeMax: 10 << 20, Behind: m.waitsForCAs}
+	s := protocol.State{Member: m.name, Site: m.site, Open: m.open, Refusal: m.refusal, SizeMax: 10 << 20, Behind: m.waitsForCAs}
 	for _, ca := range m.cas {
 		s.CAs = append(s.CAs, pki.Pin(ca))
 	}

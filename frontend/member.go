@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/cluster/port"
-	"mailraft/smtpd/handover"
+	"mailraft/frontend/protocol"
 )
 
 const (
@@ -24,7 +24,7 @@ type member struct {
 	addr     string // of its cluster port
 
 	mu           sync.Mutex
-	state        handover.State       // last answer to a poll
+	state        protocol.State       // last answer to a poll
 	lastAnswer   time.Time            // zero if there was none
 	err          error                // of the last poll; nil if it was answered
 	foreignLoad  int                  // open transactions of other clients, at the last answer
@@ -93,7 +93,7 @@ func (m *member) isFull() bool {
 
 // update stores the result of a poll. If the member has not answered for too long, it
 // aborts the open transactions.
-func (m *member) update(s handover.State, err error, now time.Time) {
+func (m *member) update(s protocol.State, err error, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {

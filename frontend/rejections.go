@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/handover"
 )
 
 // Limits of the rejections that are not reported yet, so that a flood of rejected mail does not use up the memory.
@@ -22,7 +22,7 @@ const (
 // message tracking. Equal attempts are counted together.
 type rejections struct {
 	mu      sync.Mutex
-	waiting map[handover.Rejection]attempts // guarded by mu; the keys have no session and no attempts
+	waiting map[protocol.Rejection]attempts // guarded by mu; the keys have no session and no attempts
 }
 
 type attempts struct {
@@ -37,27 +37,27 @@ func (f *Frontend) recordRejection(from mail.Trace, e mail.Envelope, reply strin
 		recipients = []string{""}
 	}
 	for _, to := range recipients[:min(len(recipients), recipientsMax)] {
-		r := handover.Rejection{Client: from.Address, User: from.User, Sender: e.ReversePath, Recipient: to, Reply: reply}
+		r := protocol.Rejection{Client: from.Address, User: from.User, Sender: e.ReversePath, Recipient: to, Reply: reply}
 		f.boundary.rejected.add(r, attempts{from.Session, 1})
 	}
 }
 
 // add counts attempts. If too many different rejections are pending, it counts new ones only by the code of their reply.
-func (r *rejections) add(x handover.Rejection, a attempts) {
+func (r *rejections) add(x protocol.Rejection, a attempts) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.waiting == nil {
-		r.waiting = map[handover.Rejection]attempts{}
+		r.waiting = map[protocol.Rejection]attempts{}
 	}
 	if _, known := r.waiting[x]; !known && len(r.waiting) >= rejectionsMax {
-		x, a.session = handover.Rejection{Reply: x.Reply[:min(3, len(x.Reply))]}, "" // one for each code
+		x, a.session = protocol.Rejection{Reply: x.Reply[:min(3, len(x.Reply))]}, "" // one for each code
 	}
 	sum := r.waiting[x]
 	r.waiting[x] = attempts{cmp.Or(a.session, sum.session), sum.n + a.n}
 }
 
 // removeAll removes everything that is waiting, and returns it.
-func (r *rejections) removeAll() (list []handover.Rejection) {
+func (r *rejections) removeAll() (list []protocol.Rejection) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for x, a := range r.waiting {
@@ -86,12 +86,12 @@ func (b *boundary) sendRejections(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*pollTimeout)
 	defer cancel()
 	for list := range slices.Chunk(b.rejected.removeAll(), reportMax) {
-		b.sendReport(ctx, handover.Rejections{Items: list})
+		b.sendReport(ctx, protocol.Rejections{Items: list})
 	}
 }
 
 // sendReport sends a report to the first member that answers. If there is none, its rejections wait for the next one.
-func (b *boundary) sendReport(ctx context.Context, report handover.Rejections) {
+func (b *boundary) sendReport(ctx context.Context, report protocol.Rejections) {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()
 		answers := m.err == nil && !m.lastAnswer.IsZero()
@@ -99,7 +99,7 @@ func (b *boundary) sendReport(ctx context.Context, report handover.Rejections) {
 		if !answers {
 			continue
 		}
-		_, err := call[struct{}](ctx, b.link, m, handover.KindRejected, report, pollTimeout)
+		_, err := call[struct{}](ctx, b.link, m, protocol.KindRejected, report, pollTimeout)
 		if err == nil {
 			return
 		}

@@ -19,9 +19,9 @@ import (
 
 	"mailraft/admin"
 	"mailraft/cluster/port"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
-	"mailraft/smtpd/handover"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -63,7 +63,7 @@ func (l *logBuffer) String() string {
 // b1.example and the members b1m1, b1m2 and so on.
 func newTestbed(t *testing.T, members int, edit ...func(*Config)) *testbed {
 	t.Helper()
-	tb := &testbed{t: t, boundary: &fakeBoundary{outcomes: map[mail.ContentID]handover.Fate{}}, members: map[string]*fakeMember{}}
+	tb := &testbed{t: t, boundary: &fakeBoundary{outcomes: map[mail.ContentID]protocol.Fate{}}, members: map[string]*fakeMember{}}
 	cfg := Config{Name: "fe1", Hostname: "fe1.example", Site: "east", Dir: t.TempDir()}
 	cfg.SMTP.Listen, cfg.SMTP.Limits.EarlyTalkers = "127.0.0.1:0", "allow"
 	for _, f := range edit {

@@ -13,10 +13,10 @@ import (
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
 	"mailraft/smtpd"
-	"mailraft/smtpd/handover"
 	"mailraft/smtpd/milter"
 )
 
@@ -41,19 +41,19 @@ func (m *Member) handleFrontend(ctx context.Context, peer pki.Identity, kind byt
 	var answer any
 	var err error
 	switch kind {
-	case handover.KindState:
-		answer, err = decodeAndCall(body, func(f handover.Frontend) (handover.State, error) {
+	case protocol.KindState:
+		answer, err = decodeAndCall(body, func(f protocol.Frontend) (protocol.State, error) {
 			m.frontends.record(peer.Name, f.Problems)
 			return m.frontendState(peer), nil
 		})
-	case handover.KindRenew:
+	case protocol.KindRenew:
 		answer, err = decodeAndCall(body, func(r enroll.RenewRequest) (enroll.Renewal, error) { return m.authority.Renew(ctx, peer, r.CSR) })
-	case handover.KindTrust:
+	case protocol.KindTrust:
 		answer, err = decodeAndCall(body, func(t enroll.Trust) (struct{}, error) { return struct{}{}, m.authority.RecordTrust(ctx, peer, t) })
-	case handover.KindFate:
-		answer, err = decodeAndCall(body, func(r handover.FateRequest) (handover.Fate, error) { return m.settleSubmission(ctx, r.Submission) })
-	case handover.KindRejected:
-		answer, err = decodeAndCall(body, func(r handover.Rejections) (struct{}, error) { m.recordRejections(r); return struct{}{}, nil })
+	case protocol.KindFate:
+		answer, err = decodeAndCall(body, func(r protocol.FateRequest) (protocol.Fate, error) { return m.settleSubmission(ctx, r.Submission) })
+	case protocol.KindRejected:
+		answer, err = decodeAndCall(body, func(r protocol.Rejections) (struct{}, error) { m.recordRejections(r); return struct{}{}, nil })
 	default:
 		return nil, mail.Replyf(502, "5.5.1", "unknown request %d", kind)
 	}
@@ -112,10 +112,10 @@ func decodeAndCall[Q, A any](body []byte, f func(Q) (A, error)) (a A, err error)
 	return f(q)
 }
 
-func (m *Member) frontendState(peer pki.Identity) handover.State {
+func (m *Member) frontendState(peer pki.Identity) protocol.State {
 	s := m.fsm.Settings()
 	b := &s.Boundary
-	st := handover.State{
+	st := protocol.State{
 		Member:  m.id.Name,
 		Site:    m.cfg.Site,
 		Version: Version,
@@ -144,10 +144,10 @@ func (m *Member) frontendState(peer pki.Identity) handover.State {
 
 // settleSubmission returns whether a submission was accepted, or withdraws it. If the
 // result is not known in time, the front end answers its client with 4xx.
-func (m *Member) settleSubmission(ctx context.Context, id mail.ContentID) (handover.Fate, error) {
+func (m *Member) settleSubmission(ctx context.Context, id mail.ContentID) (protocol.Fate, error) {
 	a, err := m.queue.Withdraw(ctx, id)
 	if err != nil {
-		return handover.Fate{}, mail.Replyf(451, "4.4.0", "what became of the message is not known yet")
+		return protocol.Fate{}, mail.Replyf(451, "4.4.0", "what became of the message is not known yet")
 	}
-	return handover.Fate{ID: a.ID, Refusal: a.Refused}, nil
+	return protocol.Fate{ID: a.ID, Refusal: a.Refused}, nil
 }

@@ -6,10 +6,10 @@ import (
 	"math"
 
 	"mailraft/cluster"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/tracker"
-	"mailraft/smtpd/handover"
 )
 
 // openTracker opens the tracking records, and starts to write them.
@@ -60,7 +60,7 @@ func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply strin
 }
 
 // recordRejections records mail that a front end has rejected.
-func (m *Member) recordRejections(report handover.Rejections) {
+func (m *Member) recordRejections(report protocol.Rejections) {
 	var all []tracker.Rejection
 	for _, r := range report.Items {
 		all = append(all, tracker.Rejection{

@@ -11,9 +11,9 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
+	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
-	"mailraft/smtpd/handover"
 )
 
 func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
@@ -100,11 +100,11 @@ func TestAMemberStartsWithoutAccessToItsTrackingRecords(t *testing.T) {
 func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]
-	report, err := json.Marshal(handover.Rejections{Items: []handover.Rejection{{Client: "192.0.2.9", Sender: "x@example.net", Recipient: "anna@example.test", Reply: "450 4.7.1 too many recipients", Attempts: 7}}})
+	report, err := json.Marshal(protocol.Rejections{Items: []protocol.Rejection{{Client: "192.0.2.9", Sender: "x@example.net", Recipient: "anna@example.test", Reply: "450 4.7.1 too many recipients", Attempts: 7}}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.handleFrontend(h.ctx, pki.Identity{Name: "fe1"}, handover.KindRejected, report); err != nil {
+	if _, err := m.handleFrontend(h.ctx, pki.Identity{Name: "fe1"}, protocol.KindRejected, report); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.tracker.Follow(h.ctx); err != nil {

@@ -44,7 +44,7 @@ var importTable = []struct {
 	{pkg: "cluster/replica", not: []string{raft}, only: []string{"cluster/replica", "cluster/port", "cluster/pki", "store/content", "internal/mail"}, why: "content is replicated outside of the log"},
 	{pkg: "smtpd", only: []string{"smtpd", "internal/limit", "internal/files", "internal/mail"}, why: "needs only a queue that accepts messages"},
 	{pkg: "smtpd/handover", only: []string{"internal/mail"}, why: "definitions that front ends and members share"},
-	{pkg: "frontend", not: []string{raft, Module + "/cluster/transport", Module + "/cluster/replica"}, only: []string{"smtpd", "cluster/pki", "cluster/port", "cluster/link", "cluster/enroll", "admin", "internal/files", "internal/mail"}, why: "stateless, without log and content; it connects to the port of the members"},
+	{pkg: "frontend", not: []string{raft, Module + "/cluster/transport", Module + "/cluster/replica"}, only: []string{"frontend/protocol", "smtpd", "cluster/pki", "cluster/port", "cluster/link", "cluster/enroll", "admin", "internal/files", "internal/mail"}, why: "stateless, without log and content; it connects to the port of the members"},
 	{pkg: "smtpd/users", not: []string{goSMTP}, only: []string{"internal/files"}, why: "checks passwords independently of SMTP"},
 	{pkg: "smtpd/wire", not: []string{goSMTP}, only: []string{"smtpd/handover", "internal/limit", "internal/mail"}, why: "processes the connection before the SMTP library"},
 	{pkg: "internal/limit", only: []string{"internal/mail"}, why: "does not interpret what it limits"},

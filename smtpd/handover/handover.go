@@ -1,10 +1,8 @@
-// Package handover defines the protocol between a front end and a member. It has the
-// requests that a front end sends to a member, and the XCLIENT command.
-// With XCLIENT, the front end describes its client before it hands over a transaction of
-// that client.
+// Package handover defines the XCLIENT command, with which a front end describes its client
+// before it hands over a transaction of that client to a member.
 //
 // The package only encodes and decodes. It opens no connections and checks no rights: the
-// cluster port accepts these protocols only from a client with the certificate of a front
+// cluster port accepts this protocol only from a client with the certificate of a front
 // end. So no other client can claim a false identity.
 package handover
 

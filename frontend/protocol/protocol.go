@@ -1,4 +1,9 @@
-package handover
+// Package protocol defines the requests that a front end sends to a member. Transactions are
+// handed over by SMTP instead (package smtpd/handover).
+//
+// The package checks no rights, because the cluster port accepts these requests only from a client
+// with the certificate of a front end.
+package protocol
 
 import "mailraft/internal/mail"
 
