@@ -2,9 +2,7 @@ package frontend
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -153,7 +151,7 @@ func (b *boundary) pollMember(ctx context.Context, m *member) {
 		if b.problems != nil {
 			self.Problems = b.problems()
 		}
-		s, err := call[protocol.State](ctx, b.link, m, protocol.KindState, self, pollTimeout)
+		s, err := protocol.StateMethod.Call(ctx, withTimeout(b.link, pollTimeout), m.addr, self)
 		if ctx.Err() != nil {
 			return
 		}
@@ -287,20 +285,18 @@ func reasonText(err error) string {
 	return err.Error()
 }
 
-// call sends a request to a member, and decodes the answer.
-func call[A any](ctx context.Context, l *link.Client, m *member, kind byte, request any, timeout time.Duration) (answer A, err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+// timedCaller limits the time of each call.
+type timedCaller struct {
+	link    *link.Client
+	timeout time.Duration
+}
+
+func withTimeout(l *link.Client, timeout time.Duration) link.Caller {
+	return timedCaller{link: l, timeout: timeout}
+}
+
+func (c timedCaller) Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	body, err := json.Marshal(request)
-	if err != nil {
-		return answer, err
-	}
-	response, err := l.Call(ctx, m.addr, kind, body)
-	if err != nil {
-		return answer, err
-	}
-	if err := json.Unmarshal(response, &answer); err != nil {
-		return answer, fmt.Errorf("read the answer of %s: %w", m.addr, err)
-	}
-	return answer, nil
+	return c.link.Call(ctx, addr, kind, body)
 }

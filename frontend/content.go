@@ -176,7 +176,7 @@ func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.Co
 		}
 		if err == nil {
 			var fate protocol.Fate
-			fate, err = call[protocol.Fate](ctx, b.link, m, protocol.KindFate, protocol.FateRequest{Submission: id}, outcomeTimeout)
+			fate, err = protocol.FateMethod.Call(ctx, withTimeout(b.link, outcomeTimeout), m.addr, protocol.FateRequest{Submission: id})
 			switch {
 			case err == nil && !fate.ID.IsZero():
 				f.counters.foundAccepted.Add(1)

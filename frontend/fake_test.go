@@ -197,9 +197,9 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 		return nil, ctx.Err()
 	}
 	switch kind {
-	case protocol.KindState:
+	case protocol.StateMethod.Kind:
 		return json.Marshal(m.state())
-	case protocol.KindRejected:
+	case protocol.RejectedMethod.Kind:
 		return answer(body, func(q protocol.Rejections) (any, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
@@ -209,18 +209,18 @@ func (m *fakeMember) handle(ctx context.Context, _ pki.Identity, kind byte, body
 			m.rejected = append(m.rejected, q.Items...)
 			return struct{}{}, nil
 		})
-	case protocol.KindTrust:
+	case protocol.TrustMethod.Kind:
 		return answer(body, func(q enroll.Trust) (any, error) {
 			m.set(func() { m.trust = q })
 			return struct{}{}, nil
 		})
-	case protocol.KindRenew:
+	case protocol.RenewMethod.Kind:
 		return answer(body, func(q enroll.RenewRequest) (any, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return m.renew(q.CSR), nil
 		})
-	case protocol.KindFate:
+	case protocol.FateMethod.Kind:
 		return answer(body, func(q protocol.FateRequest) (any, error) {
 			m.boundary.mu.Lock()
 			noQuorum := m.boundary.noQuorum

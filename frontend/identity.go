@@ -162,7 +162,7 @@ func (b *boundary) updateCertificate(ctx context.Context) error {
 	// the renewal. That must be the current one, so an existing connection will not do.
 	l := b.newLink()
 	defer l.Close()
-	r, err := call[enroll.Renewal](ctx, l, m, protocol.KindRenew, req, renewTimeout)
+	r, err := protocol.RenewMethod.Call(ctx, withTimeout(l, renewTimeout), m.addr, req)
 	if err != nil {
 		return err
 	}
@@ -208,7 +208,8 @@ func (b *boundary) confirmCAs(ctx context.Context) error {
 		}
 		l := b.newLink() // an existing connection may use a certificate that is no longer registered
 		defer l.Close()
-		if _, err := call[struct{}](ctx, l, m, protocol.KindTrust, enroll.TrustOf(b.identity.current()), renewTimeout); err != nil {
+		trust := enroll.TrustOf(b.identity.current())
+		if _, err := protocol.TrustMethod.Call(ctx, withTimeout(l, renewTimeout), m.addr, trust); err != nil {
 			return fmt.Errorf("confirm the CAs: %w", err)
 		}
 		return nil

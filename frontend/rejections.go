@@ -99,7 +99,7 @@ func (b *boundary) sendReport(ctx context.Context, report protocol.Rejections) {
 		if !answers {
 			continue
 		}
-		_, err := call[struct{}](ctx, b.link, m, protocol.KindRejected, report, pollTimeout)
+		_, err := protocol.RejectedMethod.Call(ctx, withTimeout(b.link, pollTimeout), m.addr, report)
 		if err == nil {
 			return
 		}

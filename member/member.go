@@ -24,6 +24,7 @@ import (
 	"mailraft/member/config"
 	"mailraft/member/copies"
 	"mailraft/member/datadir"
+	"mailraft/member/frontends"
 	"mailraft/member/peering"
 	"mailraft/member/tracker"
 	"mailraft/smtpd"
@@ -57,7 +58,7 @@ type Member struct {
 
 	transports map[string]deliver.Transport // by the scheme of the address
 	alerter    *alert.Alerter
-	frontends  frontendProblems
+	frontends  *frontends.Server
 	users      smtpd.Users // nil if authentication is not configured
 }
 
@@ -85,7 +86,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			m.close()
 		}
 	}()
-	for _, step := range []func() error{m.openDirectory, m.openStores, m.openCluster, m.openTracker, m.openMail, m.openAdmin, m.openPorts} {
+	for _, step := range []func() error{m.openDirectory, m.openStores, m.openCluster, m.openTracker, m.openMail, m.openFrontends, m.openAdmin, m.openPorts} {
 		if err := step(); err != nil {
 			return nil, datadir.AddRemedy(&c, err)
 		}

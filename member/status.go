@@ -97,7 +97,7 @@ func (m *Member) describeSelf() api.MemberStatus {
 		ContentBytes: disk.Bytes, ContentSegments: disk.Segments, ContentMissing: int(refill.Missing), Refill: refill, Scrub: api.Scrub(m.repair.ScrubProgress()),
 		StateBytes: m.stores.State.Size(), LogBytes: m.stores.Log.Size(), TrackedSince: m.tracker.Oldest(), SMTPCerts: m.smtpCertificates(), CertNotAfter: mail.At(m.id.Credentials().Cert.Leaf.NotAfter),
 		Pressure: pressureView(m.Pressure()), Sessions: received.Open, Accepting: received.PerSecond, Out: m.describeDeliveries(destinations), Uptime: mail.Duration(time.Since(m.started).Milliseconds()), Draining: m.queue.Stopping(),
-		Milters: m.milterViews(), Unusable: m.unusableDestinations(destinations), Faults: m.faults.List(), FrontendProblems: m.frontends.list()}
+		Milters: m.milterViews(), Unusable: m.unusableDestinations(destinations), Faults: m.faults.List(), FrontendProblems: m.frontends.Problems.List()}
 	for _, n := range m.greeter.Notices() {
 		s.Notices = append(s.Notices, api.Notice(n))
 	}

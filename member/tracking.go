@@ -1,12 +1,10 @@
 package member
 
 import (
-	"cmp"
 	"context"
 	"math"
 
 	"mailraft/cluster"
-	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/tracker"
@@ -57,16 +55,4 @@ func (m *Member) trackingSpace(used int64) int64 {
 // recordRejection implements smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
 	m.tracker.Reject(mail.At(cluster.WallTime()), tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1})
-}
-
-// recordRejections records mail that a front end has rejected.
-func (m *Member) recordRejections(report protocol.Rejections) {
-	var all []tracker.Rejection
-	for _, r := range report.Items {
-		all = append(all, tracker.Rejection{
-			Client:   mail.Trace{Address: cmp.Or(r.Client, tracker.OtherClients), User: r.User, Session: r.Session},
-			Envelope: mail.Envelope{ReversePath: r.Sender, Recipients: []string{r.Recipient}},
-			Reply:    r.Reply, Attempts: r.Attempts})
-	}
-	m.tracker.Reject(mail.At(cluster.WallTime()), all...)
 }

@@ -5,17 +5,25 @@
 // with the certificate of a front end.
 package protocol
 
-import "mailraft/internal/mail"
+import (
+	"mailraft/cluster/enroll"
+	"mailraft/cluster/link"
+	"mailraft/internal/mail"
+)
 
-// Requests of a front end to a member. The names are those of the request and the reply,
-// which are JSON. Members and front ends of different versions work together, so fields
-// may be added, but not removed or changed.
-const (
-	KindState    byte = 0x40 // Frontend, State: asked regularly, to choose a member
-	KindRenew    byte = 0x42 // RenewRequest, Renewal: a new certificate for the front end
-	KindFate     byte = 0x43 // FateRequest, Fate: whether a message was accepted
-	KindTrust    byte = 0x44 // enroll.Trust, no reply: the CAs that the front end trusts
-	KindRejected byte = 0x45 // Rejections, no reply: mail that the front end has rejected itself
+// Requests of a front end to a member. Members and front ends of different versions work
+// together, so fields may be added, but not removed or changed.
+var (
+	// StateMethod is called regularly, to choose a member.
+	StateMethod = link.Method[Frontend, State]{Kind: 0x40}
+	// RenewMethod returns a new certificate for the front end.
+	RenewMethod = link.Method[enroll.RenewRequest, enroll.Renewal]{Kind: 0x42}
+	// FateMethod returns whether a message was accepted.
+	FateMethod = link.Method[FateRequest, Fate]{Kind: 0x43}
+	// TrustMethod reports the CAs that the front end trusts.
+	TrustMethod = link.Method[enroll.Trust, link.None]{Kind: 0x44}
+	// RejectedMethod reports mail that the front end has rejected itself.
+	RejectedMethod = link.Method[Rejections, link.None]{Kind: 0x45}
 )
 
 // Frontend describes a front end to a member.
@@ -37,7 +45,7 @@ type State struct {
 	// certificates.
 	CAs []string `json:"cas"`
 	// Behind means that the boundary is replacing its CA and waits for this front end. The
-	// front end must renew its certificate, and then confirm the new CA with KindTrust.
+	// front end must renew its certificate, and then confirm the new CA with TrustMethod.
 	Behind bool `json:"behind,omitempty"`
 }
 
