@@ -224,7 +224,7 @@ func TestShowAndTrack(t *testing.T) {
 	}
 	var seen []string
 	for _, e := range get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items {
-		seen = append(seen, e.Event)
+		seen = append(seen, string(e.Event))
 	}
 	if want := []string{"RECEIVE", "HAREDIRECT", "HARECEIVE", "DELIVER", "DELIVER"}; !slices.Equal(seen, want) {
 		t.Errorf("tracked %v", seen)
@@ -294,7 +294,7 @@ func TestChangeMessages(t *testing.T) {
 		t.Helper()
 		return post[api.Change](t, c, "/v1/messages/"+op, q, o)
 	}
-	state := func(id mail.ID) string { return get[api.OneMessage](t, c, "/v1/messages/"+id.String()).State }
+	state := func(id mail.ID) api.State { return get[api.OneMessage](t, c, "/v1/messages/"+id.String()).State }
 
 	if got := order("delete", query("state", "deferred"), api.MessageOrder{Order: api.Order{DryRun: true}}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
 		t.Errorf("dry run: %+v", got)

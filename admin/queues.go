@@ -97,7 +97,7 @@ func groupName(by string, m *tables.Message, r *tables.Recipient, n view.Names, 
 	case "member":
 		return n.Name(m.Primary)
 	case "state":
-		return view.StateOf(m, now)
+		return string(view.StateOf(m, now))
 	case "destination":
 		return string(r.Destination())
 	case "database":

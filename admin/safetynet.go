@@ -47,7 +47,7 @@ func selectDeliveries(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[he
 	start, end := s.Start.Of(as.Time), s.End.Of(as.Time)
 	s.Start, s.End = api.Moment{}, api.Moment{}
 	if len(s.States) == 0 {
-		s.States = []string{"all"} // a message may have delivered recipients and still be active for others
+		s.States = []api.State{api.StateAll} // a message may have delivered recipients and still be active for others
 	}
 	hold := v.Params().SafetyNetHoldTime
 	return func(yield func(heldDelivery) bool) {
@@ -61,11 +61,11 @@ func selectDeliveries(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[he
 					m, _ = v.Message(x.ID)
 				}
 				rc := &m.Recipients[x.Recipient]
-				if len(s.IDs) > 0 && !slices.Contains(s.IDs, x.ID) || !s.Match(m) || !s.MatchRecipient(rc) || !s.SelectsRecipientState(rc.State.String()) {
+				if len(s.IDs) > 0 && !slices.Contains(s.IDs, x.ID) || !s.Match(m) || !s.MatchRecipient(rc) || !s.SelectsRecipientState(api.State(rc.State.String())) {
 					continue
 				}
 				doc := api.Delivery{Delivered: x.At, Expires: x.At.Add(hold), Database: d.Name, ID: x.ID, Recipient: rc.Address, Sender: m.Envelope.ReversePath,
-					Size: m.Content.Size, MessageID: m.Fields.MessageID, State: rc.State.String(), Request: view.RequestOf(m), Copy: rc.Copy,
+					Size: m.Content.Size, MessageID: m.Fields.MessageID, State: api.State(rc.State.String()), Request: view.RequestOf(m), Copy: rc.Copy,
 					Primary: s.Names.Name(m.Primary), Shadow: s.Names.Name(m.Shadow)}
 				if !yield(heldDelivery{doc, countContent(v, m, x.Recipient)}) {
 					return
@@ -163,7 +163,7 @@ func allDeliveries(v *tables.View) iter.Seq[heldDelivery] {
 				}
 				first = false
 				database, ok := names[strings.ToLower(rc.Database)]
-				doc := api.Delivery{Database: database, Delivered: rc.Done, Expires: rc.Done.Add(hold), State: rc.State.String(), Size: row.Content.Size}
+				doc := api.Delivery{Database: database, Delivered: rc.Done, Expires: rc.Done.Add(hold), State: api.State(rc.State.String()), Size: row.Content.Size}
 				if ok && !yield(heldDelivery{doc, content}) {
 					return
 				}
@@ -177,7 +177,7 @@ func addDelivery(s *api.SafetyNetSum, d heldDelivery, now mail.Time) {
 		s.Database, s.Oldest, s.Expires = d.Database, d.Delivered, d.Expires
 	}
 	s.Deliveries++
-	if d.State == tables.Undelivered.String() {
+	if d.State == api.StateUndelivered {
 		s.Undelivered++
 	}
 	s.Bytes += d.Size

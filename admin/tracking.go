@@ -68,8 +68,8 @@ func (s *Server) findTrackedEvents(r *http.Request) (events []api.Event, silent 
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
-			if x.State == tables.Rejected.String() {
-				events = append(events, api.Event{Time: x.Done, Event: "REJECT", Message: m.ID, Member: m.Primary, Recipient: x.Address, Text: x.Reply.String(), Times: x.Attempts})
+			if x.State == api.StateRejected {
+				events = append(events, api.Event{Time: x.Done, Event: api.TrackReject, Message: m.ID, Member: m.Primary, Recipient: x.Address, Text: x.Reply.String(), Times: x.Attempts})
 			}
 		}
 	}

@@ -16,12 +16,23 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
+// State shows whether a front end accepts mail.
+type State string
+
+// The states of a front end.
+const (
+	StateReady    State = "ready"
+	StateDraining State = "draining"
+	StateDrained  State = "drained"
+	StateNotReady State = "not-ready"
+)
+
 // Status describes the state of a front end. It is the response to GET /v1/frontend.
 type Status struct {
 	Name         string         `json:"name"`
 	Site         string         `json:"site"`
 	Hostname     string         `json:"hostname"`
-	State        string         `json:"state"` // ready, draining, drained, not-ready
+	State        State          `json:"state"` // ready, draining, drained, not-ready
 	Reason       string         `json:"reason,omitempty"`
 	SMTP         []string       `json:"smtp"`
 	HTTP         string         `json:"http"`
@@ -77,7 +88,7 @@ func (f *Frontend) Status() Status {
 		Name:         f.cfg.Name,
 		Site:         f.cfg.Site,
 		Hostname:     f.cfg.Hostname,
-		State:        "ready",
+		State:        StateReady,
 		SMTP:         f.ports.Addrs(),
 		HTTP:         f.cfg.HTTP.Listen,
 		Faults:       f.faults.List(),
@@ -90,11 +101,11 @@ func (f *Frontend) Status() Status {
 	}
 	switch err := f.Ready(); {
 	case f.draining.Load() && c.Transactions == 0:
-		s.State = "drained"
+		s.State = StateDrained
 	case f.draining.Load():
-		s.State = "draining"
+		s.State = StateDraining
 	case err != nil:
-		s.State, s.Reason = "not-ready", reasonText(err)
+		s.State, s.Reason = StateNotReady, reasonText(err)
 	}
 	for _, m := range f.boundary.sortedMembers() {
 		s.Members = append(s.Members, m.status())

@@ -71,22 +71,25 @@ type Suspicion struct {
 // Stop has the time, reason and requester of a suspension of automatic activation.
 type Stop = tables.Stop
 
+// DatabaseState is the worst problem of a database.
+type DatabaseState string
+
 // The states of a database.
 const (
-	DatabaseHealthy = "healthy"
-	DatabaseUnknown = "unknown"     // the health of its active copy is not known
-	DatabaseBehind  = "copy-dead"   // a copy that is not active is dead
-	DatabaseDead    = "active-dead" // mail for it waits until another copy is activated
-	DatabaseLost    = "no-copy"     // no copy is healthy
+	DatabaseHealthy DatabaseState = "healthy"
+	DatabaseUnknown DatabaseState = "unknown"     // the health of its active copy is not known
+	DatabaseBehind  DatabaseState = "copy-dead"   // a copy that is not active is dead
+	DatabaseDead    DatabaseState = "active-dead" // mail for it waits until another copy is activated
+	DatabaseLost    DatabaseState = "no-copy"     // no copy is healthy
 )
 
 // DatabaseStates returns all states of databases, with the worst last.
-func DatabaseStates() []string {
-	return []string{DatabaseHealthy, DatabaseUnknown, DatabaseBehind, DatabaseDead, DatabaseLost}
+func DatabaseStates() []DatabaseState {
+	return []DatabaseState{DatabaseHealthy, DatabaseUnknown, DatabaseBehind, DatabaseDead, DatabaseLost}
 }
 
 // State returns the worst problem of the database: one of DatabaseStates.
-func (d *Database) State() string {
+func (d *Database) State() DatabaseState {
 	i := slices.IndexFunc(d.Copies, func(c DatabaseCopy) bool { return c.Name == d.Active })
 	dead := d.Dead()
 	switch {

@@ -7,7 +7,7 @@ import (
 
 func TestDatabaseState(t *testing.T) {
 	health := map[byte]*CopyHealth{'h': {Healthy: true}, 'd': {}, '?': nil}
-	for copies, want := range map[string]string{ // the first copy is the active one
+	for copies, want := range map[string]DatabaseState{ // the first copy is the active one
 		"h": DatabaseHealthy, "hh": DatabaseHealthy, "h?": DatabaseHealthy, "?h": DatabaseUnknown, "?": DatabaseUnknown, "": DatabaseUnknown,
 		"hd": DatabaseBehind, "?d": DatabaseBehind, "dh": DatabaseDead, "d?": DatabaseDead, "d": DatabaseLost, "dd": DatabaseLost,
 	} {

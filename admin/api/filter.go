@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // FilterNames are the query parameters that select messages. They are the same in all
@@ -24,7 +25,7 @@ type Filter struct {
 	MessageID         string
 	Database, Member  string
 	Queues            []mail.QueueKey // see QueueOrder
-	States            []string
+	States            []State
 	Older, Newer      time.Duration
 	SizeMin, SizeMax  int64 // SizeMax 0: no limit
 	Reason            *regexp.Regexp
@@ -53,38 +54,9 @@ func ParseFilter(q url.Values) (Filter, error) {
 
 // States returns the values of the parameter "state". The state of a recipient selects the
 // messages that have such a recipient.
-func States() []string {
+func States() []State {
 	return slices.Concat(messageStates, collectiveStates, protectionStates, recipientStates)
 }
-
-// The states of messages. Each message is in one of them.
-const (
-	StateReady     = "ready"               // a delivery attempt is due
-	StateDeferred  = "deferred"            // all pending recipients were tried, and wait for their next attempt
-	StateSuspended = "suspended"           // by an administrator, or by a milter (quarantine)
-	StatePoison    = "poison"              // caused internal errors twice in a row, and waits for an administrator
-	StateWaiting   = "waiting-for-content" // no running member has the content
-	StateExpanding = "expanding"           // the members of a large group are being added
-	StateSafetyNet = "safety-net"          // finished for all recipients
-)
-
-// Missing protection of messages, in addition to their state.
-const (
-	StateNoShadow = "without-shadow" // active, and without a shadow server
-	StateFewer    = "fewer-copies"   // active, and accepted with its content on fewer members than a majority
-	StateLost     = "content-lost"   // no member has the content
-)
-
-// StateUnrouted selects messages with pending recipients for which the directory has no
-// destination any more.
-const StateUnrouted = "unrouted"
-
-var (
-	messageStates    = []string{StateReady, StateDeferred, StateSuspended, StatePoison, StateWaiting, StateExpanding, StateSafetyNet}
-	collectiveStates = []string{"active", "all"} // active: all states except StateSafetyNet
-	protectionStates = []string{StateNoShadow, StateFewer, StateLost}
-	recipientStates  = []string{StateUnrouted, "pending", "delivered", "relayed", "failed", "expired", "deleted", "undelivered", "redirected"}
-)
 
 func (f *Filter) setField(name, text string) (err error) {
 	switch name {
@@ -138,8 +110,8 @@ func (f *Filter) IncludesFinished() bool {
 
 // SelectsRecipientState reports whether a recipient's state is selected. If the filter has no
 // states of recipients, all of them are.
-func (f *Filter) SelectsRecipientState(state string) bool {
-	filtered := slices.ContainsFunc(f.States, func(s string) bool { return slices.Contains(recipientStates, s) })
+func (f *Filter) SelectsRecipientState(state State) bool {
+	filtered := slices.ContainsFunc(f.States, func(s State) bool { return slices.Contains(recipientStates, s) })
 	return !filtered || slices.Contains(f.States, state)
 }
 
@@ -148,18 +120,18 @@ func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {
 		return !f.IncludesFinished()
 	}
-	active := []string{"active", "pending", StateNoShadow, StateFewer}
-	return !slices.ContainsFunc(f.States, func(s string) bool {
+	active := []State{StateActive, StatePending, StateNoShadow, StateFewer}
+	return !slices.ContainsFunc(f.States, func(s State) bool {
 		return s == StateSafetyNet || !slices.Contains(messageStates, s) && !slices.Contains(active, s)
 	})
 }
 
 func (f *Filter) addStates(text string) error {
 	for s := range strings.SplitSeq(text, ",") {
-		if !slices.Contains(States(), s) {
-			return BadRequestf("%q is not one of %s", s, strings.Join(States(), ", "))
+		if !slices.Contains(States(), State(s)) {
+			return BadRequestf("%q is not one of %s", s, ops.List(States()))
 		}
-		f.States = append(f.States, s)
+		f.States = append(f.States, State(s))
 	}
 	return nil
 }

@@ -10,20 +10,23 @@ type Flow struct {
 
 // Inflow is the mail that one member accepts.
 type Inflow struct {
-	Member string  `json:"member"`
-	Rate   float64 `json:"rate"`  // messages per second, over the last ten seconds
-	State  string  `json:"state"` // up, down, or stopped if it runs but accepts no mail
+	Member string    `json:"member"`
+	Rate   float64   `json:"rate"`  // messages per second, over the last ten seconds
+	State  FlowState `json:"state"` // up, down, or stopped if it runs but accepts no mail
 }
 
-// The states of members and destinations in a Flow.
+// FlowState is the state of a member or a destination in a Flow.
+type FlowState string
+
+// The states in a Flow.
 const (
-	FlowUp        = "up"
-	FlowDown      = "down"
-	FlowStopped   = "stopped"
-	FlowSlow      = "slow"
-	FlowSuspended = "suspended"
-	FlowAgain     = "again"
-	FlowWaits     = "waits"
+	FlowUp        FlowState = "up"
+	FlowDown      FlowState = "down"
+	FlowStopped   FlowState = "stopped"
+	FlowSlow      FlowState = "slow"
+	FlowSuspended FlowState = "suspended"
+	FlowAgain     FlowState = "again"
+	FlowWaits     FlowState = "waits"
 )
 
 // FlowQueuesMax limits the number of destinations in a Flow.
@@ -34,7 +37,7 @@ const FlowQueuesMax = 100
 type Outflow struct {
 	Queue mail.QueueKey `json:"queue"` // key of the queue, such as db/DB1
 	Rate  float64       `json:"rate"`  // deliveries per second of all members, over the last ten seconds
-	State string        `json:"state"` // up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
+	State FlowState     `json:"state"` // up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
 
 	Waiting int    `json:"waiting"`        // messages that wait for the destination
 	Note    string `json:"note,omitempty"` // why they do, or the last reply of its server

@@ -10,7 +10,7 @@ import (
 type Message struct {
 	ID mail.ID `json:"id"`
 	// ready, deferred, suspended, poison, waiting-for-content, expanding, safety-net
-	State           string    `json:"state"`
+	State           State     `json:"state"`
 	Sender          string    `json:"sender"` // empty for the null reverse-path
 	Size            int64     `json:"size"`   // bytes
 	MessageID       string    `json:"message_id,omitempty"`
@@ -64,7 +64,7 @@ type Recipient struct {
 	Via         []string `json:"via,omitempty"`      // groups that the recipient is a member of
 	Destination string   `json:"destination"`        // name of the queue, such as db/DB1
 	// pending, delivered, relayed, failed, expired, deleted, undelivered, redirected
-	State       string      `json:"state"`
+	State       State       `json:"state"`
 	Attempts    int         `json:"attempts"`
 	NextAttempt mail.Time   `json:"next_attempt,omitzero"`
 	Done        mail.Time   `json:"done,omitzero"`                // time of the final result
@@ -81,13 +81,40 @@ type Recipient struct {
 type Event struct {
 	Time mail.Time `json:"time"`
 	// name of the event in message tracking, such as RECEIVE, DEFER or DELIVER
-	Event     string  `json:"event"`
-	Message   mail.ID `json:"id"`               // queue ID
-	Member    string  `json:"member,omitempty"` // name of the member that reported it
-	Recipient string  `json:"recipient,omitempty"`
-	Text      string  `json:"text,omitempty"`
-	Times     int     `json:"times,omitempty"` // how often a DEFER was repeated
+	Event     EventName `json:"event"`
+	Message   mail.ID   `json:"id"`               // queue ID
+	Member    string    `json:"member,omitempty"` // name of the member that reported it
+	Recipient string    `json:"recipient,omitempty"`
+	Text      string    `json:"text,omitempty"`
+	Times     int       `json:"times,omitempty"` // how often a DEFER was repeated
 }
+
+// EventName is the name of an event in message tracking.
+type EventName string
+
+// The events that clients treat specially. tables.EventKind describes all events.
+const (
+	TrackReceive        EventName = "RECEIVE"
+	TrackReject         EventName = "REJECT"
+	TrackExpand         EventName = "EXPAND"
+	TrackDefer          EventName = "DEFER"
+	TrackDeferUncertain EventName = "DEFERUNCERTAIN"
+	TrackDeliver        EventName = "DELIVER"
+	TrackDeliverStale   EventName = "DELIVERSTALE"
+	TrackDuplicate      EventName = "DUPLICATEDELIVER"
+	TrackSend           EventName = "SEND"
+	TrackFail           EventName = "FAIL"
+	TrackDSN            EventName = "DSN"
+	TrackTakeover       EventName = "TAKEOVER"
+	TrackAdmin          EventName = "ADMIN"
+	TrackRedirect       EventName = "REDIRECT"
+	TrackPoison         EventName = "POISONMESSAGE"
+	TrackResubmit       EventName = "RESUBMIT"
+	TrackResubmitDefer  EventName = "RESUBMITDEFER"
+	TrackResubmitFail   EventName = "RESUBMITFAIL"
+	TrackFilter         EventName = "AGENTINFO"
+	TrackQuarantine     EventName = "QUARANTINE"
+)
 
 // OneMessage is the reply to a request for one message.
 type OneMessage struct {

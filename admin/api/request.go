@@ -4,10 +4,10 @@ import "mailraft/internal/mail"
 
 // Request describes a resubmit request. The counts do not include its shadow requests.
 type Request struct {
-	ID         string `json:"id"`
-	State      string `json:"state"`                  // running, waiting-for-primary, suspended, completed, completed-with-gaps, completed-with-failures, cancelled, failed
-	Parent     string `json:"parent,omitempty"`       // for a shadow request: the request that it belongs to
-	OnBehalfOf string `json:"on_behalf_of,omitempty"` // for a shadow request: the member whose Primary Safety Net it replaces
+	ID         string       `json:"id"`
+	State      RequestState `json:"state"`                  // running, waiting-for-primary, suspended, completed, completed-with-gaps, completed-with-failures, cancelled, failed
+	Parent     string       `json:"parent,omitempty"`       // for a shadow request: the request that it belongs to
+	OnBehalfOf string       `json:"on_behalf_of,omitempty"` // for a shadow request: the member whose Primary Safety Net it replaces
 	RequestFilter
 	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
 	Unresponsive  []string  `json:"unresponsive_primary,omitempty"` // members that the request does not wait for
@@ -73,8 +73,17 @@ func (c RequestCounts) CountLeftOut() (n int) {
 	return n
 }
 
-// LeftOutAlready is the only reason of LeftOut that does not keep a message from a mailbox.
-const LeftOutAlready = "already"
+// LeftOutReason is why a matching delivery is not sent again.
+type LeftOutReason string
+
+// The reasons. LeftOutAlready is the only one that does not keep a message from a mailbox.
+const (
+	LeftOutAlready  LeftOutReason = "already"
+	LeftOutUnderway LeftOutReason = "underway"
+	LeftOutMoved    LeftOutReason = "moved"
+	LeftOutGone     LeftOutReason = "gone"
+	LeftOutOutside  LeftOutReason = "outside"
+)
 
 // ServedBy counts the recipients to which one member sends the mail again.
 type ServedBy struct {
@@ -89,8 +98,8 @@ type ServedBy struct {
 // database now), "gone" (the mailbox was removed), "outside" (the address now leads to a
 // recipient outside the boundary).
 type LeftOut struct {
-	Reason string `json:"reason"`
-	Count  int    `json:"count"`
+	Reason LeftOutReason `json:"reason"`
+	Count  int           `json:"count"`
 }
 
 // RequestGap is a time for which deliveries are missing from the Safety Net.
@@ -176,8 +185,17 @@ type ChangeRequestsOrder struct {
 	IDs []string `json:"ids"`
 }
 
-// RequestCompleted is the state of a request that delivered everything.
-const RequestCompleted = "completed"
+// RequestState is the state of a resubmit request.
+type RequestState string
+
+// The states that clients treat specially. tables.RequestState describes all states.
+const (
+	RequestRunning   RequestState = "running"
+	RequestSuspended RequestState = "suspended"
+	RequestCompleted RequestState = "completed" // it has delivered everything
+	RequestCancelled RequestState = "cancelled"
+	RequestFailed    RequestState = "failed"
+)
 
 // Add adds the counts of one request.
 func (t *RequestTotal) Add(r *Request) {

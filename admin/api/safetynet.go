@@ -12,7 +12,7 @@ type Delivery struct {
 	Sender    string    `json:"sender"`
 	Size      int64     `json:"size"`
 	MessageID string    `json:"message_id,omitempty"`
-	State     string    `json:"state"`             // delivered, or undelivered if a resubmission failed for good
+	State     State     `json:"state"`             // delivered, or undelivered if a resubmission failed for good
 	Request   string    `json:"request,omitempty"` // the resubmit request, if this delivery was a resubmission
 	Copy      string    `json:"copy,omitempty"`
 	Primary   string    `json:"primary"`

@@ -102,11 +102,11 @@ func (m Message) ForRecipient(wanted string) Message {
 	d.Recipients = d.Recipients[i : i+1]
 	r := d.Recipients[0]
 	m.Detail, m.FirstRecipient = &d, r.Address
-	if r.State == "pending" {
+	if r.State == StatePending {
 		return m
 	}
 	m.State, m.Finished, m.Reason = StateSafetyNet, r.Done, ""
-	if r.Reply != nil && r.State != "delivered" && r.State != "relayed" {
+	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {
 		m.Reason = r.Reply.String()
 	}
 	return m

@@ -21,7 +21,7 @@ type flowPicture struct {
 type flowRow struct {
 	Mark, Name, Text, Why string
 	Share                 float64 // of all mail on this side
-	state                 string
+	state                 api.FlowState
 	rate                  float64
 }
 
@@ -42,12 +42,12 @@ var flowHeights = []int{204, 204, 204, 204, 236, 280, 324, 368}
 // flowRowsMax is the number of rows that the picture has room for.
 const flowRowsMax = 7
 
-var flowMarks = map[string]string{"down": "no", "stopped": "no", "slow": "warn", "suspended": "warn", "again": "again", "waits": "none"}
+var flowMarks = map[api.FlowState]string{api.FlowDown: "no", api.FlowStopped: "no", api.FlowSlow: "warn", api.FlowSuspended: "warn", api.FlowAgain: "again", api.FlowWaits: "none"}
 
 func drawFlow(st *api.Status) flowPicture {
 	var p flowPicture
 	for _, m := range st.Flow.In {
-		if m.State != "up" {
+		if m.State != api.FlowUp {
 			m.Rate = 0 // the rate of the last seconds, which is not true any more
 		}
 		p.In = append(p.In, flowRow{Mark: flowMarks[m.State], Name: m.Member, Text: inflowText(m), state: m.State, rate: m.Rate})
@@ -67,9 +67,9 @@ func drawFlow(st *api.Status) flowPicture {
 
 func inflowText(m api.Inflow) string {
 	switch m.State {
-	case "down":
+	case api.FlowDown:
 		return "down"
-	case "stopped":
+	case api.FlowStopped:
 		return "stopped"
 	}
 	return formatRate(m.Rate) + "/s"
@@ -88,7 +88,7 @@ func outflowText(d api.Outflow) string {
 
 // outflowReason returns why a destination is slow or down. It is shown in its own line.
 func outflowReason(d api.Outflow) string {
-	if d.State == "slow" || d.State == "down" {
+	if d.State == api.FlowSlow || d.State == api.FlowDown {
 		return d.Note
 	}
 	return ""
@@ -112,7 +112,7 @@ func joinRows(rows []flowRow) []flowRow {
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(rows[b].weight(), rows[a].weight()) })
 	shown := order[:flowRowsMax-1]
-	rest := flowRow{Name: fmt.Sprintf("%d others", len(rows)-len(shown)), state: "up"}
+	rest := flowRow{Name: fmt.Sprintf("%d others", len(rows)-len(shown)), state: api.FlowUp}
 	var list []flowRow
 	for i, r := range rows {
 		if slices.Contains(shown, i) {
@@ -162,7 +162,7 @@ func drawLinks(side string, rows []flowRow, count int) links {
 		if side == "out" {
 			from, to, edge = near, far, 100
 		}
-		x := ribbon{Class: r.state, Middle: fmt.Sprintf("M0 %.1f%s", from, curve(from, to, 100))}
+		x := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", from, curve(from, to, 100))}
 		if h := widths[i] / 2; h > 0 {
 			x.Outline = fmt.Sprintf("M0 %.1f%sV%.1f%sz", from-h, curve(from-h, to-h, 100), to+h, curve(to+h, from+h, 0))
 			x.Node = fmt.Sprintf("M%d %.1fv%.1f", edge, far-h, 2*h)

@@ -29,7 +29,7 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 		}
 	}
 	for _, r := range x.Detail.Recipients {
-		if r.State == "rejected" && r.Reply != nil {
+		if r.State == api.StateRejected && r.Reply != nil {
 			steps = append(steps, lifeStep{Time: m.At(r.Done), Mark: "no", Title: "Rejected" + forRecipient(x, r.Address), Text: times(r.Attempts), Reply: r.Reply.String()})
 		}
 	}
@@ -42,13 +42,13 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	server, reply := splitOutcome(e.Text)
 	by := joinTexts(prefix("by ", e.Member), prefix("server ", server))
 	switch e.Event {
-	case "RECEIVE":
+	case api.TrackReceive:
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
 		if len(x.Detail.Holders) > 0 {
 			text += fmt.Sprintf(" It was on the disks of %s before the client got its 250.", joinNames(x.Detail.Holders))
 		}
 		return lifeStep{Mark: "ok", Title: "Accepted by " + e.Member, Text: text}, true
-	case "DEFER", "DEFERUNCERTAIN", "RESUBMITDEFER":
+	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
 		n := max(e.Times, 1)
 		attempts[e.Recipient] += n
 		title := fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])
@@ -56,10 +56,10 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 			title = fmt.Sprintf("%d attempts deferred", n)
 		}
 		return lifeStep{Mark: "warn", Title: title + who, Text: by, Reply: reply}, true
-	case "DELIVER", "SEND", "DUPLICATEDELIVER":
-		title := map[string]string{"DELIVER": "Delivered", "SEND": "Passed to the next server", "DUPLICATEDELIVER": "The mailbox had it already"}[e.Event]
+	case api.TrackDeliver, api.TrackSend, api.TrackDuplicate:
+		title := map[api.EventName]string{api.TrackDeliver: "Delivered", api.TrackSend: "Passed to the next server", api.TrackDuplicate: "The mailbox had it already"}[e.Event]
 		return lifeStep{Mark: "ok", Title: title + who, Text: by, Reply: reply}, true
-	case "FAIL", "RESUBMITFAIL":
+	case api.TrackFail, api.TrackResubmitFail:
 		return lifeStep{Mark: "no", Title: "Not delivered" + who, Text: by, Reply: reply}, true
 	}
 	words, ok := lifeWords[e.Event]
@@ -67,24 +67,24 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 		return step, false
 	}
 	text := e.Text
-	if e.Event == "TAKEOVER" {
+	if e.Event == api.TrackTakeover {
 		text = prefix("now delivered by ", e.Member)
 	}
 	return lifeStep{Mark: words[0], Title: words[1] + who, Text: text}, true
 }
 
 // lifeWords has the marks and titles of the other events that matter to administrators.
-var lifeWords = map[string][2]string{
-	"EXPAND":        {"none", "A group was expanded"},
-	"DSN":           {"ok", "The sender was notified"},
-	"TAKEOVER":      {"ok", "Another member has taken over"},
-	"ADMIN":         {"warn", "Changed by an administrator"},
-	"REDIRECT":      {"again", "Redirected"},
-	"POISONMESSAGE": {"no", "Set aside, because it has caused internal errors"},
-	"RESUBMIT":      {"again", "Created from the Safety Net, to send the mail again"},
-	"AGENTINFO":     {"none", "Changed by a mail filter"},
-	"QUARANTINE":    {"warn", "Put into quarantine by a mail filter"},
-	"DELIVERSTALE":  {"warn", "Delivered to a copy that was not active any more"},
+var lifeWords = map[api.EventName][2]string{
+	api.TrackExpand:       {"none", "A group was expanded"},
+	api.TrackDSN:          {"ok", "The sender was notified"},
+	api.TrackTakeover:     {"ok", "Another member has taken over"},
+	api.TrackAdmin:        {"warn", "Changed by an administrator"},
+	api.TrackRedirect:     {"again", "Redirected"},
+	api.TrackPoison:       {"no", "Set aside, because it has caused internal errors"},
+	api.TrackResubmit:     {"again", "Created from the Safety Net, to send the mail again"},
+	api.TrackFilter:       {"none", "Changed by a mail filter"},
+	api.TrackQuarantine:   {"warn", "Put into quarantine by a mail filter"},
+	api.TrackDeliverStale: {"warn", "Delivered to a copy that was not active any more"},
 }
 
 // describeFuture returns the next steps of a message.

@@ -204,7 +204,7 @@ func describeMessage(m moment, x *api.Message) messageLine {
 }
 
 // messageWords are the marks and words for the states of a message that is not finished.
-var messageWords = map[string][2]string{
+var messageWords = map[api.State][2]string{
 	api.StateReady:     {"none", "Waiting"},
 	api.StateDeferred:  {"warn", "Waiting for retry"},
 	api.StateSuspended: {"warn", "Suspended"},
@@ -221,24 +221,24 @@ func judgeMessage(x *api.Message) (mark, word string) {
 	if w, ok := messageWords[x.State]; ok {
 		return w[0], w[1]
 	}
-	states := map[string]bool{}
+	states := map[api.State]bool{}
 	if x.Detail != nil {
 		for _, r := range x.Detail.Recipients {
 			states[r.State] = true
 		}
 	}
 	switch {
-	case states["rejected"]:
+	case states[api.StateRejected]:
 		return "no", rejectedWord
-	case states["failed"], states["expired"]:
+	case states[api.StateFailed], states[api.StateExpired]:
 		return "no", "Not delivered"
-	case states["deleted"]:
+	case states[api.StateDeleted]:
 		return "warn", "Deleted"
-	case states["undelivered"]:
+	case states[api.StateUndelivered]:
 		return "warn", "Not delivered again"
 	case x.Request != "":
 		return "again", "Delivered, sent again"
-	case states["relayed"]:
+	case states[api.StateRelayed]:
 		return "ok", "Relayed"
 	}
 	return "ok", "Delivered"
@@ -258,7 +258,7 @@ type messagePage struct {
 
 // wasDelivered reports whether a mailbox has the message. Other mail is never sent again.
 func wasDelivered(x *api.Message) bool {
-	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == "delivered" })
+	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == api.StateDelivered })
 }
 
 type recipientLine struct {
@@ -278,7 +278,7 @@ func (c *Console) loadMessage(r *http.Request, m moment) (view, error) {
 	p.Heading, p.Resendable = p.Title, !p.Waits && wasDelivered(&doc)
 	p.Life = describeLife(m, &doc, held)
 	for _, x := range doc.Detail.Recipients {
-		mark := map[string]string{"delivered": "ok", "relayed": "ok", "redirected": "ok", "pending": "none", "failed": "no", "expired": "no", "rejected": "no"}[x.State]
+		mark := map[api.State]string{api.StateDelivered: "ok", api.StateRelayed: "ok", api.StateRedirected: "ok", api.StatePending: "none", api.StateFailed: "no", api.StateExpired: "no", api.StateRejected: "no"}[x.State]
 		p.Recipients = append(p.Recipients, recipientLine{x, cmp.Or(mark, "warn")})
 	}
 	v.Data = &p

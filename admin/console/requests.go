@@ -20,7 +20,7 @@ type requestLine struct {
 	SentShare, DeliveredShare float64
 }
 
-var requestMarks = map[string]string{"running": "again", "completed": "ok", "cancelled": "none", "failed": "no"}
+var requestMarks = map[api.RequestState]string{api.RequestRunning: "again", api.RequestCompleted: "ok", api.RequestCancelled: "none", api.RequestFailed: "no"}
 
 func describeRequest(m moment, r *api.Request) requestLine {
 	all := float64(max(r.Matched, r.Sent, 1))
@@ -36,7 +36,7 @@ func describeRequest(m moment, r *api.Request) requestLine {
 func (l requestLine) IsOpen() bool { return l.Ended == 0 }
 
 // IsSuspended reports whether an administrator has paused the request.
-func (l requestLine) IsSuspended() bool { return l.State == "suspended" }
+func (l requestLine) IsSuspended() bool { return l.State == api.RequestSuspended }
 
 type requestsPage struct {
 	moment

@@ -43,7 +43,7 @@ func describeFlow(v *tables.View, st *api.Status, waiting map[mail.QueueKey]int)
 // roundRate rounds to the precision that the members measure with.
 func roundRate(perSecond float64) float64 { return math.Round(10*perSecond) / 10 }
 
-func inflowState(m *api.MemberInfo) string {
+func inflowState(m *api.MemberInfo) api.FlowState {
 	switch {
 	case m.State == "down":
 		return api.FlowDown
@@ -67,7 +67,7 @@ func addOutflows(a, b api.Outflow) api.Outflow {
 }
 
 // judgeOutflow returns the state of a destination, and the reason or a remark.
-func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state, note string) {
+func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
 	resubmitted := f.Queue.Kind() == mail.QueueResubmit
 	i := slices.IndexFunc(st.Databases, func(d api.Database) bool { return d.Name == f.Queue.Database() })
 	request := slices.IndexFunc(st.Requests.Items, func(r api.Request) bool {

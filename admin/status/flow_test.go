@@ -20,7 +20,7 @@ func TestFlow(t *testing.T) {
 		b.Member.Reports[m] = api.MemberReport{AcceptRate: accepting, Out: out}
 	}
 	db1 := func(rate float64, state, note string) api.Outflow {
-		return api.Outflow{Queue: "db/DB1", Rate: rate, State: state, Waiting: 3, Note: note}
+		return api.Outflow{Queue: "db/DB1", Rate: rate, State: api.FlowState(state), Waiting: 3, Note: note}
 	}
 	mx := api.Outflow{Queue: "relay/mx:", Rate: 0.25}
 	for _, tt := range []struct {

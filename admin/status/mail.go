@@ -63,7 +63,7 @@ func (j *judgement) judgeBoundary() {
 	if b.Lost > 0 {
 		text := fmt.Sprintf("no member has the content of %d messages", b.Lost)
 		j.add(problem{health: api.Degraded, text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []api.Action{{Label: "See which messages they are", Command: "mailraft message list --state " + api.StateLost}}})
+			remedies: []api.Action{{Label: "See which messages they are", Command: "mailraft message list --state " + string(api.StateLost)}}})
 	}
 	if !b.Protected {
 		text := "Other members store no copies of new mail, because shadow-redundancy-enabled is false."
@@ -173,11 +173,11 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 
 func (j *judgement) judgeQueue() {
 	q := &j.st.Queue
-	list := func(state string) api.Action {
-		return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + state}
+	list := func(state api.State) api.Action {
+		return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
 	}
 	if q.Poison > 0 {
-		j.warn(fmt.Sprintf("%d messages are set aside as poison", q.Poison), list("poison"))
+		j.warn(fmt.Sprintf("%d messages are set aside as poison", q.Poison), list(api.StatePoison))
 	}
 	if q.Waiting > 0 {
 		j.warn(fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting), list(api.StateWaiting))
@@ -185,7 +185,7 @@ func (j *judgement) judgeQueue() {
 	if q.Unrouted > 0 {
 		j.warn(fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted), list(api.StateUnrouted))
 	}
-	unprotected := func(n int, state, format string) {
+	unprotected := func(n int, state api.State, format string) {
 		if text := fmt.Sprintf(format, n); n > 0 && j.st.Boundary.Protected {
 			j.add(problem{health: api.Degraded, text: text, answers: api.Answers{Protected: yesBut("", 0, sentence(text))}, remedies: []api.Action{list(state)}})
 		}

@@ -203,7 +203,7 @@ func (g gauges) sendDatabases(list []api.Database) {
 	states := map[string]int{}
 	for i := range list {
 		d := &list[i]
-		states[d.State()]++
+		states[string(d.State())]++
 		g.set(descActivation, float64(d.Activation), d.Name)
 		g.set(descActivationSuspended, boolValue(d.Suspended != nil), d.Name)
 		for _, c := range d.Copies {
@@ -219,7 +219,7 @@ func (g gauges) sendDatabases(list []api.Database) {
 		}
 	}
 	for _, s := range api.DatabaseStates() {
-		g.set(descDatabases, float64(states[s]), s)
+		g.set(descDatabases, float64(states[string(s)]), string(s))
 	}
 }
 

@@ -182,7 +182,7 @@ func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	return false
 }
 
-func (q *queueScan) addToTotal(m *tables.Message, state string) {
+func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
 	switch state {
@@ -226,7 +226,7 @@ func (q *queueScan) findOverdue(m *tables.Message) string {
 	return ""
 }
 
-func (q *queueScan) addToSums(m *tables.Message, state string) {
+func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -238,7 +238,7 @@ func (q *queueScan) addToSums(m *tables.Message, state string) {
 			continue
 		}
 		counted[database] = true
-		labels := queueLabels{state, database}
+		labels := queueLabels{string(state), database}
 		sum := q.sums[labels]
 		if sum == nil {
 			sum = &queueSum{oldest: m.Accepted}

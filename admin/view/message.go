@@ -18,7 +18,7 @@ func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 }
 
 // StateOf returns the state of a message, such as api.StateReady.
-func StateOf(m *tables.Message, now mail.Time) string {
+func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():
 		return api.StateSafetyNet
@@ -92,7 +92,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		r := &m.Recipients[i]
 		d.Recipients = append(d.Recipients, api.Recipient{
 			Address: r.Address, Original: r.Original, Via: r.Via, Destination: string(r.Destination()),
-			State: r.State.String(), Attempts: r.Attempts, NextAttempt: r.Next, Done: r.Done,
+			State: api.State(r.State.String()), Attempts: r.Attempts, NextAttempt: r.Next, Done: r.Done,
 			Reply: r.Reply, Remote: r.Remote, Copy: r.Copy, Activation: r.Activation,
 			Notify: m.Asked(r).Notify.String(), ORCPT: m.Asked(r).Original, To: describeRedirect(m, r),
 		})
@@ -114,7 +114,7 @@ func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 func Events(m *tables.Message, n Names) []api.Event {
 	list := make([]api.Event, 0, len(m.Events))
 	for _, e := range m.Events {
-		list = append(list, api.Event{Time: e.At, Event: e.Kind.String(), Message: m.ID, Member: n.Name(e.Member),
+		list = append(list, api.Event{Time: e.At, Event: api.EventName(e.Kind.String()), Message: m.ID, Member: n.Name(e.Member),
 			Recipient: e.Recipient, Text: e.Text, Times: e.Times})
 	}
 	return list

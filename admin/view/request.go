@@ -11,7 +11,7 @@ import (
 
 // Request describes a resubmit request.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
-	x := api.Request{ID: r.Name(), State: r.State.String(), OnBehalfOf: n.Name(r.OnBehalfOf), RequestFilter: requestFilter(r),
+	x := api.Request{ID: r.Name(), State: api.RequestState(r.State.String()), OnBehalfOf: n.Name(r.OnBehalfOf), RequestFilter: requestFilter(r),
 		ResubmitTo: r.ResubmitTo, CorrelationID: r.Correlation, Activation: r.Activation, Again: r.Again, Rate: r.Rate,
 		Reason: r.Reason, By: r.By, Created: r.Created, Ended: r.Ended, BackPressure: r.ByBackPressure, StateReason: r.StateReason, StateBy: r.StateBy,
 		RequestCounts: requestCounts(r, n), Position: r.Position(), Scanned: r.Scanned}
@@ -80,10 +80,10 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 	}
 	for _, l := range []api.LeftOut{
 		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway},
-		{Reason: "underway", Count: r.Counts.Underway},
-		{Reason: "moved", Count: r.Counts.Moved},
-		{Reason: "gone", Count: r.Counts.Removed},
-		{Reason: "outside", Count: r.Counts.Outside},
+		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
+		{Reason: api.LeftOutMoved, Count: r.Counts.Moved},
+		{Reason: api.LeftOutGone, Count: r.Counts.Removed},
+		{Reason: api.LeftOutOutside, Count: r.Counts.Outside},
 	} {
 		if l.Count > 0 {
 			c.LeftOut = append(c.LeftOut, l)

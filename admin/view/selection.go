@@ -178,11 +178,11 @@ func (s *Selection) matchState(m *tables.Message) bool {
 		return s.IncludesFinished() || m.Active()
 	}
 	state := StateOf(m, s.now)
-	return slices.ContainsFunc(s.States, func(wanted string) bool {
+	return slices.ContainsFunc(s.States, func(wanted api.State) bool {
 		switch wanted {
-		case "all", state:
+		case api.StateAll, state:
 			return true
-		case "active":
+		case api.StateActive:
 			return m.Active()
 		case api.StateNoShadow:
 			return m.Active() && m.Shadow == 0
@@ -193,7 +193,7 @@ func (s *Selection) matchState(m *tables.Message) bool {
 		case api.StateUnrouted:
 			return m.Unrouted()
 		}
-		return slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return r.State.String() == wanted })
+		return slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return api.State(r.State.String()) == wanted })
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
@@ -19,7 +20,7 @@ func filterFlags() []cli.Flag {
 		text("message-id", "`ID` in the Message-ID field"),
 		text("database", "`NAME` of the recipient's mailbox database"),
 		text("queue", "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25"),
-		&cli.StringSliceFlag{Name: "state", Category: flagsFilter, Usage: "`STATE`, or several with commas: " + strings.Join(api.States(), ", ")},
+		&cli.StringSliceFlag{Name: "state", Category: flagsFilter, Usage: "`STATE`, or several with commas: " + ops.List(api.States())},
 		text("older", "accepted more than `TIME` ago, such as 2h or 1d"),
 		text("newer", "accepted less than `TIME` ago"),
 		text("size", "`MIN..MAX` size, such as 1MB.. or ..10KB"),

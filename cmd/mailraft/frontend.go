@@ -130,7 +130,7 @@ func showFrontendStatus(s *session) error {
 	if err == nil {
 		err = printFrontend(s, st)
 	}
-	if err == nil && st.State != "ready" {
+	if err == nil && st.State != frontend.StateReady {
 		return exit{code: exitFailed}
 	}
 	return err
@@ -146,8 +146,8 @@ func drainFrontend(s *session) error {
 }
 
 func printFrontend(s *session, st frontend.Status) error {
-	return printDocument(s, st, st.State, func(w io.Writer) {
-		state := st.State
+	return printDocument(s, st, string(st.State), func(w io.Writer) {
+		state := string(st.State)
 		if st.Reason != "" {
 			state += " (" + st.Reason + ")"
 		}

@@ -59,7 +59,7 @@ func listMessages(s *session) error {
 			if m.NextAttempt != 0 && m.State != api.StateSuspended && m.State != api.StatePoison {
 				next = formatDue(now, m.NextAttempt)
 			}
-			return []string{m.ID.String(), m.State, formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+			return []string{m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
 				fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal), truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason)}
 		},
 	}
@@ -85,7 +85,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 		return
 	}
 	q = maps.Clone(q)
-	q.Set("state", api.StateSafetyNet)
+	q.Set("state", string(api.StateSafetyNet))
 	q.Set("limit", formatInt(countMax))
 	ctx, cancel := context.WithTimeout(s.Context.Context, countTime)
 	defer cancel()
@@ -143,7 +143,7 @@ func printMessage(w io.Writer, m *api.Message) {
 	t := newTable(w, "")
 	line := t.addField
 	line("Id", m.ID.String())
-	line("State", m.State)
+	line("State", string(m.State))
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
@@ -188,7 +188,7 @@ func printMessage(w io.Writer, m *api.Message) {
 		if r.Reply != nil {
 			reply = joinLines(r.Reply.String())
 		}
-		t.addRow(truncateText(r.Address, 60), r.State, r.Destination, formatInt(r.Attempts), when, reply)
+		t.addRow(truncateText(r.Address, 60), string(r.State), r.Destination, formatInt(r.Attempts), when, reply)
 	}
 	t.Flush()
 	fmt.Fprintln(w)
@@ -221,7 +221,7 @@ func eventRow(_ mail.Time, e api.Event) []string {
 	if e.Times > 1 {
 		text = fmt.Sprintf("%d times: %s", e.Times, text)
 	}
-	return []string{e.Time.String(), e.Event, orDash(e.Member), orDash(e.Recipient), joinLines(text)}
+	return []string{e.Time.String(), string(e.Event), orDash(e.Member), orDash(e.Recipient), joinLines(text)}
 }
 
 func catMessage(s *session) error {

@@ -116,7 +116,7 @@ func requestListing() listing[api.Request] {
 		noun: "request", header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
 		id: func(x api.Request) string { return x.ID },
 		row: func(now mail.Time, x api.Request) []string {
-			return []string{x.ID, x.State, truncateText(filterText(x.RequestFilter), 60), orDash(x.Start.String()), x.End.String(), formatPercent(x.Progress),
+			return []string{x.ID, string(x.State), truncateText(filterText(x.RequestFilter), 60), orDash(x.Start.String()), x.End.String(), formatPercent(x.Progress),
 				formatCount(x.Matched), formatCount(x.Sent), formatCount(x.Delivered), formatCount(x.Failed), formatCount(x.CountLeftOut()),
 				formatAge(now, x.Created), truncateText(originText(&x), 60)}
 		},

@@ -169,14 +169,14 @@ func printRequest(w io.Writer, x *api.OneRequest) {
 	fmt.Fprintln(w)
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range x.Shadows {
-		t.addRow(c.ID, c.State, c.OnBehalfOf, orDash(c.Start.String()), c.End.String(), formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
+		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(c.Start.String()), c.End.String(), formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
 	}
 	t.Flush()
 }
 
 // stateText returns the state of a request, and the user and reason behind it.
 func stateText(x *api.Request) string {
-	text := x.State
+	text := string(x.State)
 	if x.BackPressure {
 		text += " by back pressure"
 	} else if x.StateBy != "" {
@@ -227,20 +227,20 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 }
 
 // leftOutText explains the reason for which recipients are left out.
-func leftOutText(reason string) string {
+func leftOutText(reason api.LeftOutReason) string {
 	switch reason {
 	case api.LeftOutAlready:
 		return "already: this request sends the message for another delivery to the same mailbox"
-	case "underway":
+	case api.LeftOutUnderway:
 		return "underway: another request is sending the message"
-	case "moved":
+	case api.LeftOutMoved:
 		return "moved: the mailbox is in another database now"
-	case "gone":
+	case api.LeftOutGone:
 		return "gone: the mailbox does not exist any more"
-	case "outside":
+	case api.LeftOutOutside:
 		return "outside: the recipient is not a mailbox of this boundary"
 	}
-	return reason
+	return string(reason)
 }
 
 func gapText(g api.RequestGap) string {

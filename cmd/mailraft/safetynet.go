@@ -40,7 +40,7 @@ func listSafetyNet(s *session) error {
 		noun: "delivery", header: "delivered\tid\tdatabase\trecipient\tstate\tsender\tsize\texpires",
 		id: func(d api.Delivery) string { return d.ID.String() },
 		row: func(now mail.Time, d api.Delivery) []string {
-			return []string{d.Delivered.String(), d.ID.String(), d.Database, truncateText(d.Recipient, 40), d.State, senderText(d.Sender), formatSize(d.Size), formatDue(now, d.Expires)}
+			return []string{d.Delivered.String(), d.ID.String(), d.Database, truncateText(d.Recipient, 40), string(d.State), senderText(d.Sender), formatSize(d.Size), formatDue(now, d.Expires)}
 		},
 	})
 }

@@ -119,7 +119,7 @@ func printStatus(w io.Writer, st api.Status) {
 // printDatabases summarizes databases, the Safety Net and resubmit requests.
 func printDatabases(w io.Writer, st api.Status) {
 	if len(st.Databases) > 0 {
-		states := map[string]int{}
+		states := map[api.DatabaseState]int{}
 		for i := range st.Databases {
 			states[st.Databases[i].State()]++
 		}
@@ -139,7 +139,7 @@ func printDatabases(w io.Writer, st api.Status) {
 }
 
 // countsText lists the counts that are not 0, in the order of names.
-func countsText(counts map[string]int, names []string) string {
+func countsText[State ~string](counts map[State]int, names []State) string {
 	var parts []string
 	for _, name := range names {
 		if n := counts[name]; n > 0 {

@@ -107,14 +107,14 @@ func trackingRow(m api.Message, wanted string) []string {
 	others := len(m.Detail.Recipients) - 1
 	m = m.ForRecipient(wanted)
 	if others < 0 {
-		return []string{m.Accepted.String(), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", m.State}
+		return []string{m.Accepted.String(), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State)}
 	}
 	r := m.Detail.Recipients[0]
-	at, recipient, result, reply := m.Accepted, truncateText(orDash(r.Address), 40), r.State, ""
+	at, recipient, result, reply := m.Accepted, truncateText(orDash(r.Address), 40), string(r.State), ""
 	if others > 0 {
 		recipient += fmt.Sprintf(" (+%d)", others)
 	}
-	if r.State == "rejected" {
+	if r.State == api.StateRejected {
 		at = r.Done // the record may have begun with another attempt, up to an hour before
 		if r.Attempts > 1 {
 			result += fmt.Sprintf(" %d times", r.Attempts)

@@ -130,7 +130,7 @@ func (f *FrontEnd) Ready(ctx context.Context, members int) error {
 	if ready < members {
 		return fmt.Errorf("%d of %d members are ready", ready, members)
 	}
-	if s.State != "ready" {
+	if s.State != frontend.StateReady {
 		return errors.New(s.Reason)
 	}
 	return nil
