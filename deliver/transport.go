@@ -56,10 +56,6 @@ type RecipientResult struct {
 // LMTP has no code for it.
 const DuplicateText = "the mailbox already has this message"
 
-// UnassignedText is the end of the reply by which packages maildir and mailbox report that the
-// mail for a mailbox waits until an administrator assigns a Maildir to its owner.
-const UnassignedText = `assign it with "mailraft maildir assign --dir DIR NAME ADDRESS"`
-
 // Prober is a Transport that can check whether a destination would accept mail now. It sends
 // none, and returns soon after ctx has ended.
 type Prober interface {

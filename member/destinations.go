@@ -62,9 +62,6 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		if d.Failures > 0 && (since == 0 || d.Since < since) {
 			since = d.Since
 		}
-		if m, ok := v.Message(d.Unassigned.ID); ok && m.Active() {
-			list = append(list, api.UnusableDestination{Name: `a mailbox whose Maildir must be assigned with "mailraft maildir assign --dir DIR NAME ADDRESS"`, Since: d.Unassigned.Since, Error: d.Unassigned.Reply.String()})
-		}
 		lookedUp := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
 		switch {
 		case since == 0 || lookedUp && blind.IsZero() || !hasMail(v, m.id.ID, d.Key):

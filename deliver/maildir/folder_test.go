@@ -4,8 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 )
 
@@ -25,19 +23,14 @@ func TestExistingMaildirs(t *testing.T) {
 	type maildirs map[string]string // owner by folder
 	for name, c := range map[string]struct {
 		existing maildirs
-		messages int  // in the folder of alice@example.test after a delivery
-		waits    bool // until an administrator assigns a folder
+		messages int // in the folder of alice@example.test after a delivery
 	}{
-		"none":                         {maildirs{}, 1, false},
-		"complete address, as folders": {maildirs{"example.test/alice": ""}, 2, false},
-		"complete address":             {maildirs{"alice@example.test": ""}, 2, false},
-		"owned":                        {maildirs{"alice": alice}, 2, false},
-		"owned, with the long name":    {maildirs{"alice": "alice@other.test", "alice@example.test": alice}, 2, false},
-		"of another address":           {maildirs{"alice": "alice@other.test"}, 1, false},
-		"of anybody":                   {maildirs{"alice": ""}, 0, true},
-		"of anybody, and ours":         {maildirs{"alice": "", "example.test/alice": ""}, 2, false},
-		"two of ours":                  {maildirs{"alice": alice, "example.test/alice": alice}, 3, false},
-		"of another local part":        {maildirs{"alic": "", "alice2": ""}, 1, false},
+		"none":                 {maildirs{}, 1},
+		"without an owner":     {maildirs{"example.test/alice": ""}, 2},
+		"owned":                {maildirs{"example.test/alice": alice}, 2},
+		"of another address":   {maildirs{"alice": "alice@other.test"}, 1},
+		"of anybody":           {maildirs{"alice": ""}, 1},
+		"of anybody, and ours": {maildirs{"alice": "", "example.test/alice": ""}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t.TempDir())
@@ -46,25 +39,29 @@ func TestExistingMaildirs(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			r, err := s.Deliver(message(alice, hello))
-			if waits := errors.As(err, new(*UnassignedError)); waits != c.waits || !waits && err != nil {
-				t.Fatalf("%v, want an unassigned Maildir: %t", err, c.waits)
-			}
-			if c.waits {
-				return
-			}
+			r := deliverMessage(t, s, message(alice, hello))
 			if want := filepath.Join(s.dir, "example.test", "alice"); r.Dir != want {
 				t.Fatalf("delivered to %s, want %s", r.Dir, want)
 			}
 			wantMessages(t, r.Dir, c.messages)
-			if _, err := os.Stat(filepath.Join(s.dir, "alice")); (err == nil) != (c.existing["alice"] != alice && hasKey(c.existing, "alice")) {
-				t.Errorf("the Maildir alice, which belonged to %q: %v", c.existing["alice"], err)
+			if _, exists := c.existing["alice"]; exists {
+				wantMessages(t, filepath.Join(s.dir, "alice"), 1)
 			}
 		})
 	}
 }
 
-func hasKey(m map[string]string, key string) bool { _, ok := m[key]; return ok }
+func TestFolderOfAnotherAddressGetsNoMail(t *testing.T) {
+	s := newStore(t.TempDir())
+	dir := filepath.Join(s.dir, "example.test", "alice")
+	if err := makeMaildir(dir, "alice@other.test"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Deliver(message(alice, hello)); err == nil {
+		t.Error("the message was delivered")
+	}
+	wantMessages(t, dir, 1)
+}
 
 func TestMailboxesWithSameLocalPartHaveTheSameFoldersInEachCopy(t *testing.T) {
 	first, second := newStore(t.TempDir()), newStore(t.TempDir())
@@ -81,30 +78,6 @@ func TestMailboxesWithSameLocalPartHaveTheSameFoldersInEachCopy(t *testing.T) {
 	}
 }
 
-func TestAssignedMaildir(t *testing.T) {
-	s := newStore(t.TempDir())
-	if err := makeMaildir(filepath.Join(s.dir, "alice"), ""); err != nil {
-		t.Fatal(err)
-	}
-	if list, err := s.Unassigned(); err != nil || !slices.Equal(list, []string{"alice"}) {
-		t.Fatalf("unassigned: %q, %v", list, err)
-	}
-	owner := message(alice, hello).Mailbox
-	for _, invalid := range []string{"missing", "..", ".", "", "alice/.Sent"} {
-		if err := s.Assign(invalid, owner); err == nil {
-			t.Errorf("assigned %q", invalid)
-		}
-	}
-	if err := s.Assign("alice", owner); err != nil {
-		t.Fatal(err)
-	}
-	if list, err := s.Unassigned(); err != nil || len(list) > 0 {
-		t.Errorf("unassigned afterwards: %q, %v", list, err)
-	}
-	wantMessages(t, deliverMessage(t, s, message(alice, hello)).Dir, 2)
-	wantMessages(t, deliverMessage(t, s, message("alice@other.test", hello)).Dir, 1)
-}
-
 // A site with one domain can keep its Maildirs where they are, if the directory of the domain is a
 // link to the directory of the copy.
 func TestDomainIsLinkToCopy(t *testing.T) {
@@ -117,60 +90,4 @@ func TestDomainIsLinkToCopy(t *testing.T) {
 	}
 	wantMessages(t, filepath.Join(s.dir, "alice"), 3)
 	wantMessages(t, deliverMessage(t, s, message("alice@other.test", hello)).Dir, 1)
-}
-
-// The old folder of info.example@example.test has the name of a domain.
-func TestMailboxesOfDomainAreNotMoved(t *testing.T) {
-	s := newStore(t.TempDir())
-	if err := makeMaildir(filepath.Join(s.dir, "info.example"), "info.example@example.test"); err != nil {
-		t.Fatal(err)
-	}
-	bob := deliverMessage(t, s, message("bob@info.example", hello)).Dir
-	if _, err := s.Deliver(message("info.example@example.test", hello)); err == nil {
-		t.Error("the folder was moved")
-	}
-	wantMessages(t, bob, 1)
-	if owner, err := readOwner(bob); err != nil || owner != "bob@info.example" {
-		t.Errorf("owner %q, %v", owner, err)
-	}
-}
-
-// The new folder of a mailbox is one level deeper, where a relative link would lead elsewhere.
-func TestMaildirWithLinksIsMovedOnlyIfTheyStayValid(t *testing.T) {
-	for name, c := range map[string]struct {
-		link, target string // link is relative to the copy; DISK is another directory
-		isMoved      bool
-	}{
-		"absolute Maildir":               {"alice", "DISK", true},
-		"relative Maildir":               {"alice", "../disk", false},
-		"absolute folder":                {"alice/.Archive", "DISK", true},
-		"relative folder":                {"alice/.Archive", "../../disk", false},
-		"relative folder in the Maildir": {"alice/.Old", ".Sent", true},
-		"relative folder, nested":        {"alice/Work/Old", "../../../disk", false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			root := t.TempDir()
-			s, disk := newStore(filepath.Join(root, "copy")), filepath.Join(root, "disk")
-			link := filepath.Join(s.dir, c.link)
-			err := os.MkdirAll(filepath.Dir(link), 0o700)
-			if c.link == "alice" {
-				err = errors.Join(err, makeMaildir(disk, alice))
-			} else {
-				err = errors.Join(err, makeMaildir(disk, ""), makeMaildir(filepath.Join(s.dir, "alice"), alice))
-			}
-			if err := errors.Join(err, os.Symlink(strings.ReplaceAll(c.target, "DISK", disk), link)); err != nil {
-				t.Fatal(err)
-			}
-			_, err = s.Deliver(message(alice, hello))
-			if c.isMoved {
-				link = filepath.Join(s.dir, "example.test", c.link)
-			}
-			if (err == nil) != c.isMoved || err != nil && !strings.Contains(err.Error(), "relative symbolic link") {
-				t.Errorf("%v, want the folder moved: %t", err, c.isMoved)
-			}
-			if !isMaildir(link) {
-				t.Errorf("the link %s is broken", link)
-			}
-		})
-	}
 }

@@ -23,13 +23,6 @@ func folderName(a mail.Address) string {
 	return filepath.Join(shorten(encodeName(a.Domain)), shorten(encodeName(a.Local)))
 }
 
-// oldNames returns the folders that earlier versions of mailraft gave to a mailbox. The first one
-// may belong to any mailbox with the same local part.
-func oldNames(a mail.Address) []string {
-	local := encodeName(a.Local)
-	return []string{shorten(local), shorten(local + "@" + encodeName(a.Domain))}
-}
-
 // mailboxID returns the same text for all addresses of a mailbox, which differ only in the case
 // of ASCII letters. Other letters are not changed, because systems disagree about their case,
 // and two mailboxes must never become one.

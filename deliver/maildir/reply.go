@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"syscall"
 
-	"mailraft/deliver"
 	"mailraft/internal/mail"
 )
 
@@ -23,10 +22,7 @@ func (s *Store) Reply(err error) (r mail.Reply, down bool) {
 		return *reply, false
 	}
 	var c *copyError
-	var u *UnassignedError
 	switch {
-	case errors.As(err, &u):
-		return *mail.Replyf(451, "4.2.1", "%v; %s", err, deliver.UnassignedText), false
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 		return *mail.Replyf(452, "4.3.1", "no space left in %s: %v", s.dir, err), true
 	case errors.As(err, &c), errors.Is(err, syscall.EIO), errors.Is(err, syscall.ESTALE):

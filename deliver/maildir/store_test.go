@@ -226,7 +226,6 @@ func TestReplies(t *testing.T) {
 		{&os.PathError{Op: "write", Path: s.dir, Err: syscall.ENOSPC}, 452, true},
 		{&os.PathError{Op: "open", Path: s.dir, Err: syscall.EACCES}, 451, false},
 		{&os.PathError{Op: "open", Path: s.dir, Err: syscall.EIO}, 451, true},
-		{&UnassignedError{Dir: s.dir, Folder: "alice", Mailbox: alice}, 451, false},
 		{errors.New("unexpected"), 451, false},
 	} {
 		r, down := s.Reply(fmt.Errorf("deliver: %w", c.err))
