@@ -29,7 +29,7 @@ func serverReply(err error) (mail.Reply, bool) {
 // the rest.
 func parseReply(code int, text string) mail.Reply {
 	r := mail.Reply{Code: code, Text: mail.ReplaceControls(text)}
-	if enhanced, rest, found := mail.CutEnhanced(code, r.Text); found && rest != "" {
+	if enhanced, rest, found := mail.CutEnhanced(code, text); found && rest != "" {
 		r.Enhanced, r.Text = enhanced, rest
 	}
 	return r
