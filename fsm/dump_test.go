@@ -172,7 +172,7 @@ func (s *script) dumpEvents(v *tables.View, a args) (out string) {
 	}
 	for _, e := range m.Events {
 		out += fmt.Sprintf("%s %s %s %s", clock(e.At), e.Kind, name(e.Member), e.Recipient)
-		text := e.Text
+		text := e.Describe()
 		for n, id := range s.ids {
 			text = strings.ReplaceAll(text, id.String(), n)
 		}

@@ -85,8 +85,16 @@ type Event struct {
 	Message   mail.ID   `json:"id"`               // queue ID
 	Member    string    `json:"member,omitempty"` // name of the member that reported it
 	Recipient string    `json:"recipient,omitempty"`
-	Text      string    `json:"text,omitempty"`
-	Times     int       `json:"times,omitempty"` // how often a DEFER was repeated
+	Server    string    `json:"server,omitempty"` // delivery attempt: the server that has replied
+	TLS       string    `json:"tls,omitempty"`    // delivery attempt: protection of the connection to the server
+	Text      string    `json:"text,omitempty"`   // delivery attempt: the reply
+	Times     int       `json:"times,omitempty"`  // how often a DEFER was repeated
+}
+
+// Describe returns the text of the event. For a delivery attempt, it begins with the server.
+func (e *Event) Describe() string {
+	stored := tables.Event{Server: e.Server, TLS: e.TLS, Text: e.Text}
+	return stored.Describe()
 }
 
 // EventName is the name of an event in message tracking.

@@ -105,7 +105,7 @@ func newMessage() api.Message {
 		NextAttempt: now + 60_000, Primary: "m1", RecipientsTotal: 1, FirstRecipient: "bob@example.test",
 		Detail: &api.MessageDetail{Holders: []string{"m1", "m2"}, Recipients: []api.Recipient{{Address: "bob@example.test", State: "pending", Destination: "db/DB1"}},
 			Events: []api.Event{{Time: now - 60_000, Event: "RECEIVE", Member: "m1", Text: "192.0.2.1"},
-				{Time: now - 30_000, Event: "DEFER", Member: "m1", Text: "mbx.test:24 (TLS 1.3): 452 4.2.2 mailbox full", Times: 2}}}}
+				{Time: now - 30_000, Event: "DEFER", Member: "m1", Server: "mbx.test:24", TLS: "TLS 1.3", Text: "452 4.2.2 mailbox full", Times: 2}}}}
 }
 
 func newFakeMember() *fakeMember {

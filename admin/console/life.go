@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -37,10 +36,13 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 }
 
 // describeLifeEvent returns the step for an event, or false for events that only matter to the members.
+// attempts counts the deferrals of each recipient so far.
 func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (step lifeStep, ok bool) {
 	who := forRecipient(x, e.Recipient)
-	server, reply := splitOutcome(e.Text)
-	by := joinTexts(prefix("by ", e.Member), prefix("server ", server))
+	attempt := func(mark, title string) lifeStep {
+		by := joinTexts(prefix("by ", e.Member), prefix("server ", e.Server))
+		return lifeStep{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
+	}
 	switch e.Event {
 	case api.TrackReceive:
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
@@ -49,42 +51,39 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 		}
 		return lifeStep{Mark: "ok", Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
-		n := max(e.Times, 1)
-		attempts[e.Recipient] += n
-		title := fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])
-		if n > 1 {
-			title = fmt.Sprintf("%d attempts deferred", n)
+		attempts[e.Recipient] += max(e.Times, 1)
+		if e.Times > 1 {
+			return attempt("warn", fmt.Sprintf("%d attempts deferred", e.Times)), true
 		}
-		return lifeStep{Mark: "warn", Title: title + who, Text: by, Reply: reply}, true
-	case api.TrackDeliver, api.TrackSend, api.TrackDuplicate:
-		title := map[api.EventName]string{api.TrackDeliver: "Delivered", api.TrackSend: "Passed to the next server", api.TrackDuplicate: "The mailbox had it already"}[e.Event]
-		return lifeStep{Mark: "ok", Title: title + who, Text: by, Reply: reply}, true
+		return attempt("warn", fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])), true
+	case api.TrackDeliver:
+		return attempt("ok", "Delivered"), true
+	case api.TrackSend:
+		return attempt("ok", "Passed to the next server"), true
+	case api.TrackDuplicate:
+		return attempt("ok", "The mailbox had it already"), true
 	case api.TrackFail, api.TrackResubmitFail:
-		return lifeStep{Mark: "no", Title: "Not delivered" + who, Text: by, Reply: reply}, true
+		return attempt("no", "Not delivered"), true
+	case api.TrackTakeover:
+		return lifeStep{Mark: "ok", Title: "Another member has taken over" + who, Text: prefix("now delivered by ", e.Member)}, true
 	}
-	words, ok := lifeWords[e.Event]
-	if !ok {
-		return step, false
-	}
-	text := e.Text
-	if e.Event == api.TrackTakeover {
-		text = prefix("now delivered by ", e.Member)
-	}
-	return lifeStep{Mark: words[0], Title: words[1] + who, Text: text}, true
+	step, ok = otherSteps[e.Event]
+	step.Title += who
+	step.Text = e.Describe()
+	return step, ok
 }
 
-// lifeWords has the marks and titles of the other events that matter to administrators.
-var lifeWords = map[api.EventName][2]string{
-	api.TrackExpand:       {"none", "A group was expanded"},
-	api.TrackDSN:          {"ok", "The sender was notified"},
-	api.TrackTakeover:     {"ok", "Another member has taken over"},
-	api.TrackAdmin:        {"warn", "Changed by an administrator"},
-	api.TrackRedirect:     {"again", "Redirected"},
-	api.TrackPoison:       {"no", "Set aside, because it has caused internal errors"},
-	api.TrackResubmit:     {"again", "Created from the Safety Net, to send the mail again"},
-	api.TrackFilter:       {"none", "Changed by a mail filter"},
-	api.TrackQuarantine:   {"warn", "Put into quarantine by a mail filter"},
-	api.TrackDeliverStale: {"warn", "Delivered to a copy that was not active any more"},
+// otherSteps has the marks and titles of the other events that matter to administrators.
+var otherSteps = map[api.EventName]lifeStep{
+	api.TrackExpand:       {Mark: "none", Title: "A group was expanded"},
+	api.TrackDSN:          {Mark: "ok", Title: "The sender was notified"},
+	api.TrackAdmin:        {Mark: "warn", Title: "Changed by an administrator"},
+	api.TrackRedirect:     {Mark: "again", Title: "Redirected"},
+	api.TrackPoison:       {Mark: "no", Title: "Set aside, because it has caused internal errors"},
+	api.TrackResubmit:     {Mark: "again", Title: "Created from the Safety Net, to send the mail again"},
+	api.TrackFilter:       {Mark: "none", Title: "Changed by a mail filter"},
+	api.TrackQuarantine:   {Mark: "warn", Title: "Put into quarantine by a mail filter"},
+	api.TrackDeliverStale: {Mark: "warn", Title: "Delivered to a copy that was not active any more"},
 }
 
 // describeFuture returns the next steps of a message.
@@ -105,16 +104,6 @@ func describeFuture(m moment, x *api.Message, held bool) []lifeStep {
 		}
 	}
 	return nil
-}
-
-// outcomePattern matches the text of an attempt: the server, its TLS version, and its reply.
-var outcomePattern = regexp.MustCompile(`(?s)^(?:(.+?)(?: \([^)]*\))?: )?(\d{3} .*)$`)
-
-func splitOutcome(text string) (server, reply string) {
-	if found := outcomePattern.FindStringSubmatch(text); found != nil {
-		return found[1], found[2]
-	}
-	return "", text
 }
 
 // forRecipient names a recipient if the message has several.

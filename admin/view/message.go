@@ -115,7 +115,7 @@ func Events(m *tables.Message, n Names) []api.Event {
 	list := make([]api.Event, 0, len(m.Events))
 	for _, e := range m.Events {
 		list = append(list, api.Event{Time: e.At, Event: api.EventName(e.Kind.String()), Message: m.ID, Member: n.Name(e.Member),
-			Recipient: e.Recipient, Text: e.Text, Times: e.Times})
+			Recipient: e.Recipient, Server: e.Server, TLS: e.TLS, Text: e.Text, Times: e.Times})
 	}
 	return list
 }

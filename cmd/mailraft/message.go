@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -194,30 +195,26 @@ func printMessage(w io.Writer, m *api.Message) {
 	fmt.Fprintln(w)
 	events := newTable(w, eventHeader)
 	for _, e := range d.Events {
-		e.Text = omitReply(e, d.Recipients)
+		if repeatsReply(e, d.Recipients) {
+			e.Text = "reply above"
+		}
 		events.addRow(eventRow(0, e)...)
 	}
 	events.Flush()
 }
 
-// omitReply returns the text of an event without the reply that the table of recipients already shows.
-func omitReply(e api.Event, recipients []api.Recipient) string {
-	for _, r := range recipients {
-		if r.Address != e.Recipient || r.Reply == nil {
-			continue
-		}
-		start := strings.Index(e.Text, fmt.Sprintf("%d ", r.Reply.Code))
-		if start >= 0 && strings.HasPrefix(r.Reply.String(), e.Text[start:]) { // the text may be shortened
-			return e.Text[:start] + "reply above"
-		}
-	}
-	return e.Text
+// repeatsReply reports whether the text of an event is a reply that the table of recipients already shows.
+func repeatsReply(e api.Event, recipients []api.Recipient) bool {
+	return e.Text != "" && slices.ContainsFunc(recipients, func(r api.Recipient) bool {
+		// The text of the event may be shortened.
+		return r.Address == e.Recipient && r.Reply != nil && strings.HasPrefix(r.Reply.String(), e.Text)
+	})
 }
 
 const eventHeader = "time\tevent\tmember\trecipient\ttext"
 
 func eventRow(_ mail.Time, e api.Event) []string {
-	text := e.Text
+	text := e.Describe()
 	if e.Times > 1 {
 		text = fmt.Sprintf("%d times: %s", e.Times, text)
 	}

@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -149,7 +148,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	if r.State == tables.Delivered || r.State == tables.Relayed {
 		return
 	}
-	ev := tables.Event{Kind: tables.EventDeliver, At: t.Now(), Member: by, Recipient: r.Address, Text: describeOutcome(o)}
+	ev := attemptEvent(t, tables.EventDeliver, by, r, o)
 	reached := *r
 	reached.SetDestination(o.Queue)
 	if isOutdated(t, reached.Database, o) {
@@ -213,7 +212,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	case m.Request != 0:
 		kind = tables.EventResubmitDefer
 	}
-	m.Note(tables.Event{Kind: kind, At: t.Now(), Member: by, Recipient: r.Address, Text: describeOutcome(o)})
+	m.Note(attemptEvent(t, kind, by, r, o))
 	if hasMoved(r, o) || isOutdated(t, r.Database, o) { // the destination of today may accept the message
 		r.Next = t.Now()
 		return
@@ -234,7 +233,7 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 	if m.Request != 0 {
 		r.State, kind = tables.Undelivered, tables.EventResubmitFail
 	}
-	m.Note(tables.Event{Kind: kind, At: t.Now(), Member: by, Recipient: r.Address, Text: describeOutcome(o)})
+	m.Note(attemptEvent(t, kind, by, r, o))
 	finishRecipient(t, r, o)
 }
 
@@ -247,16 +246,17 @@ func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
 
-// describeOutcome returns the reply of the server, with its address and the protection of the
-// connection, for the history of a message.
-func describeOutcome(o mail.Outcome) string {
-	switch {
-	case o.Remote == "":
-		return o.Reply.String()
-	case o.TLS != "":
-		return fmt.Sprintf("%s (%s): %s", o.Remote, o.TLS, o.Reply.String())
+// attemptEvent returns the event for an attempt of a member to deliver to a recipient.
+func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tables.Recipient, o mail.Outcome) tables.Event {
+	return tables.Event{
+		Kind:      kind,
+		At:        t.Now(),
+		Member:    by,
+		Recipient: r.Address,
+		Text:      o.Reply.String(),
+		Server:    o.Remote,
+		TLS:       o.TLS,
 	}
-	return fmt.Sprintf("%s: %s", o.Remote, o.Reply.String())
 }
 
 // finishMessage moves a message from the active queue into the Primary Safety Net if none of

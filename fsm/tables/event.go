@@ -14,6 +14,21 @@ type Event struct {
 	Recipient string        `cbor:"4,keyasint,omitempty" json:"recipient,omitempty"`
 	Text      string        `cbor:"5,keyasint,omitempty" json:"text,omitempty"`
 	Times     int           `cbor:"6,keyasint,omitempty" json:"times,omitempty"` // DEFER: number of consecutive deferrals that this event stands for
+
+	// The events of delivery attempts name the server that has replied. Their Text is its reply.
+	Server string `cbor:"7,keyasint,omitempty" json:"server,omitempty"`
+	TLS    string `cbor:"8,keyasint,omitempty" json:"tls,omitempty"` // protection of the connection to the server
+}
+
+// Describe returns the text of the event. For a delivery attempt, it begins with the server.
+func (e *Event) Describe() string {
+	switch {
+	case e.Server == "":
+		return e.Text
+	case e.TLS != "":
+		return e.Server + " (" + e.TLS + "): " + e.Text
+	}
+	return e.Server + ": " + e.Text
 }
 
 // EventKind is what happened to a message. Its name is that of Exchange's message
@@ -77,7 +92,7 @@ const (
 // Note adds an event. Repeated deferrals of the same recipient by the same member
 // become one event that counts them.
 func (m *Message) Note(e Event) {
-	e.Text = Short(e.Text)
+	e.Text, e.Server, e.TLS = Short(e.Text), Short(e.Server), Short(e.TLS)
 	if n := len(m.Events); (e.Kind == EventDefer || e.Kind == EventUncertain || e.Kind == EventResubmitDefer) && n > 0 {
 		if l := &m.Events[n-1]; l.Kind == e.Kind && l.Recipient == e.Recipient && l.Member == e.Member {
 			e.Times = max(l.Times, 1) + 1
