@@ -65,8 +65,8 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 			t.Errorf("reported %q, want %q", got, want)
 		}
 	}
-	if why := h.members[0].findRefusal(); !strings.Contains(why, "SMTP listener") {
-		t.Errorf("the member accepts no mail, because %q", why)
+	if why := h.members[0].findRefusal(); why == nil || !strings.Contains(why.Reason, "SMTP listener") {
+		t.Errorf("the member accepts no mail, because %+v", why)
 	}
 	for _, l := range taken {
 		l.Close()

@@ -42,26 +42,26 @@ func (m *Member) findShortages() (list []string) {
 	return list
 }
 
-// findRefusal returns why this member accepts no mail, or "". A member that is ready may
+// findRefusal returns why this member accepts no mail, or nil. A member that is ready may
 // still refuse all mail, for example because a mail filter does not answer.
-func (m *Member) findRefusal() string {
+func (m *Member) findRefusal() *api.Check {
 	for _, c := range (host{m}).Ready() {
 		if !c.OK {
-			return c.Name + ": " + c.Reason
+			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
 		}
 	}
 	for _, f := range m.milterViews() {
 		if f.Away && f.WhenAway == milter.Tempfail.String() {
-			return fmt.Sprintf("mail filter %s (%s) does not answer: %s", f.Name, f.Address, f.Error)
+			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) does not answer: %s", f.Name, f.Address, f.Error)}
 		}
 	}
 	if why, _ := m.ports.Closed(); why != "" {
-		return why
+		return &api.Check{Reason: why}
 	}
 	if reply := m.queue.Refusal(); reply != "" {
-		return "most messages of the last minute were refused: " + reply
+		return &api.Check{Reason: "most messages of the last minute were refused: " + reply}
 	}
-	return ""
+	return nil
 }
 
 // awayPeers returns for how long the connections to other members have been

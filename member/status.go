@@ -31,29 +31,69 @@ func (h host) Ready() []api.Check {
 	b, _ := v.Boundary()
 	self, _ := v.Member(m.id.ID)
 	free, pressure := m.content.Stats().Free, m.Pressure()
-	check := func(name string, ok bool, reason, command string) api.Check {
-		if ok {
-			reason, command = "", ""
-		}
-		return api.Check{Name: name, OK: ok, Reason: reason, Command: command}
-	}
 	settings := m.fsm.Settings()
-	noQuorum, command := "no lease: no contact to a quorum, or the state lags behind", "mailraft boundary members"
+	worst, _ := pressure.Worst()
+	checks := []api.Check{
+		m.checkQuorum(),
+		{
+			Name:    api.CheckVoters,
+			OK:      b.Opened,
+			Reason:  fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters),
+			Command: "mailraft boundary token",
+		},
+		{Name: api.CheckMember, OK: self.Up, Reason: "the boundary has marked this member as down", Command: listMembers},
+		{
+			Name:    api.CheckDisk,
+			OK:      free == api.DiskUnknown || free >= m.cfg.Disk.Min(),
+			Reason:  fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, m.cfg.Dir, m.cfg.Disk.SpaceMin),
+			Command: "df -h " + m.cfg.Dir,
+		},
+		{
+			Name:     api.CheckPressure,
+			OK:       pressure.Level < resubmit.High,
+			Reason:   "back pressure is high: " + pressure.Reason(),
+			Resource: worst.Name,
+			Command:  "mailraft queue list",
+		},
+		{
+			Name:    api.CheckInService,
+			OK:      !m.queue.Stopping() && !self.Draining,
+			Reason:  "it is being drained or shut down",
+			Command: listMembers,
+		},
+		{Name: api.CheckVoter, OK: settings.Voter(m.id.ID), Reason: "this member has no vote yet", Command: listMembers},
+		{
+			Name: api.CheckShadow,
+			OK:   canBeShadowed(settings, m.id.ID),
+			Reason: fmt.Sprintf("no other member can store copies of its messages (shadow-message-preference is %s)",
+				settings.Params.ShadowMessagePreference),
+			Command: listMembers,
+		},
+	}
+	for i, c := range checks {
+		if c.OK { // the other fields describe a failure
+			checks[i] = api.Check{Name: c.Name, OK: true}
+		}
+	}
+	return checks
+}
+
+const listMembers = "mailraft boundary members"
+
+// checkQuorum checks that this member has a lease, and finds the most likely reason if it has none.
+func (m *Member) checkQuorum() api.Check {
+	c := api.Check{
+		Name:    api.CheckQuorum,
+		OK:      m.node.Lease().Valid(),
+		Reason:  "no lease: no contact to a quorum, or the state lags behind",
+		Command: listMembers,
+	}
 	if why, waits := m.greeter.Limits(); waits {
-		noQuorum, command = why, "mailraft boundary reinstate --help"
+		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
-		noQuorum = "it does not vote until it has caught up: " + why
+		c.Reason = "it does not vote until it has caught up: " + why
 	}
-	return []api.Check{
-		check("quorum", m.node.Lease().Valid(), noQuorum, command),
-		check("voters", b.Opened, fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters), "mailraft boundary token"),
-		check("member", self.Up, "the boundary has marked this member as down", "mailraft boundary members"),
-		check("disk", free < 0 || free >= m.cfg.Disk.Min(), fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, m.cfg.Dir, m.cfg.Disk.SpaceMin), "df -h "+m.cfg.Dir),
-		check("pressure", pressure.Level < resubmit.High, "back pressure is high: "+pressure.Reason(), "mailraft queue list"),
-		check("in-service", !m.queue.Stopping() && !self.Draining, "it is being drained or shut down", "mailraft boundary members"),
-		check("voter", settings.Voter(m.id.ID), "this member has no vote yet", "mailraft boundary members"),
-		check("shadow", canBeShadowed(settings, m.id.ID), "no other member can store copies of its messages (shadow-message-preference is "+settings.Params.ShadowMessagePreference+")", "mailraft boundary members"),
-	}
+	return c
 }
 
 // canBeShadowed reports whether the messages of a member can have a shadow server, or
@@ -115,7 +155,15 @@ func (m *Member) smtpCertificates() (list []api.Certificate) {
 func pressureView(p resubmit.Pressure) api.Pressure {
 	v := api.Pressure{Level: p.Level.String()}
 	for _, r := range p.Resources {
-		v.Resources = append(v.Resources, api.Resource{Name: r.Name, Value: r.Value, Level: r.Level.String(), Medium: r.Medium, High: r.High, Headroom: r.Headroom})
+		v.Resources = append(v.Resources, api.Resource{
+			Name:     r.Name,
+			Value:    max(r.Value, 0),
+			Unknown:  r.Value < 0,
+			Level:    r.Level.String(),
+			Medium:   r.Medium,
+			High:     r.High,
+			Headroom: r.Headroom,
+		})
 	}
 	return v
 }
@@ -140,11 +188,11 @@ func roleOf(raftState string) string {
 	return "follower"
 }
 
-// diskTotal returns the size of a file system in bytes, or -1 if it is unknown.
+// diskTotal returns the size of a file system in bytes, or api.DiskUnknown.
 func diskTotal(dir string) int64 {
 	var s unix.Statfs_t
 	if err := unix.Statfs(filepath.Clean(dir), &s); err != nil {
-		return -1
+		return api.DiskUnknown
 	}
 	return int64(s.Blocks) * s.Bsize
 }

@@ -64,7 +64,7 @@ func New(t *testing.T) *Boundary {
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30,
 		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
-			{Name: "memory", Value: -1, Level: api.PressureNormal}}},
+			{Name: "memory", Unknown: true, Level: api.PressureNormal}}},
 		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour),
 		Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}

@@ -28,18 +28,24 @@ type Database struct {
 type DatabaseCopy struct {
 	Copy
 	Health *CopyHealth `json:"health,omitempty"` // missing if nothing is known
-	// deliveries that a failover to this copy would repeat, because it is not known which mail the copy
-	// has; -1 if the member is still counting them; only in a status
-	Resends     int          `json:"resends,omitempty"`
+	// mail that a failover to this copy would send again, because it is not known which mail the copy
+	// has; only in a status, and missing if there is no such mail
+	Resends     *Resends     `json:"resends,omitempty"`
 	Replication *Replication `json:"replication,omitempty"` // missing for the active copy
 }
 
+// Resends counts the deliveries to a database in the Safety Net.
+type Resends struct {
+	Deliveries int `json:"deliveries"`
+	// the member was started a moment ago, and knows only that there are deliveries
+	Counting bool `json:"counting,omitempty"`
+}
+
 // DescribeResends returns a warning that a failover to a copy would send all mail again, and the remedy.
-// messages is negative if their number is not known yet.
-func (d *Database) DescribeResends(c Copy, messages int) string {
+func (d *Database) DescribeResends(c Copy, r Resends) string {
 	number := ""
-	if messages >= 0 {
-		number = fmt.Sprintf("now %d messages, ", messages)
+	if !r.Counting {
+		number = fmt.Sprintf("now %d messages, ", r.Deliveries)
 	}
 	remedy := "see: mailraft database report --help"
 	if d.MayBeLive() {

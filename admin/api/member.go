@@ -24,7 +24,7 @@ type MemberInfo struct {
 	Refill            *Refill         `json:"refill,omitempty"`             // progress of fetching missing content
 	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has not replied
 	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the member that replies heard from it last
-	Refusal           string          `json:"refusal,omitempty"`            // why the member accepts no mail
+	Refusal           *Check          `json:"refusal,omitempty"`            // why the member accepts no mail
 	Drained           mail.Time       `json:"drained,omitzero"`             // when a member that is being drained had no more messages
 	Leaving           bool            `json:"leaving,omitempty"`            // the member is removed when it is drained
 	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages that still belong to a draining or retired member

@@ -18,8 +18,8 @@ type MemberStatus struct {
 	LeaseLeft       mail.Duration         `json:"lease_left"`
 	TimeTrusted     bool                  `json:"time_trusted"` // the clocks of a majority agree
 	TimeAhead       mail.Duration         `json:"time_ahead"`   // how far the time of the boundary is ahead of these clocks
-	DiskFree        int64                 `json:"disk_free"`    // free bytes on the disk of the data directory
-	DiskTotal       int64                 `json:"disk_total"`   // size of that disk in bytes
+	DiskFree        int64                 `json:"disk_free"`    // free bytes on the disk of the data directory; -1 if unknown
+	DiskTotal       int64                 `json:"disk_total"`   // size of that disk in bytes; -1 if unknown
 	ContentBytes    int64                 `json:"content_bytes"`
 	ContentSegments int                   `json:"content_segments"`
 	ContentMissing  int                   `json:"content_missing"` // contents that messages need and this member lacks
@@ -63,6 +63,9 @@ type MemberStatus struct {
 	Silent map[mail.MemberID]mail.Duration `json:"-"`
 }
 
+// DiskUnknown is the free space or the size of a disk that cannot be measured.
+const DiskUnknown = -1
+
 // Notice describes an unusual condition of a member, for example that it does not vote, or that a copy
 // of it was refused.
 type Notice struct {
@@ -74,7 +77,7 @@ type Notice struct {
 // MemberReport is what a member reports about itself to the member that describes the boundary.
 type MemberReport struct {
 	Refill  Refill `json:"refill"`
-	Refusal string `json:"refusal,omitempty"` // why the member accepts no mail
+	Refusal *Check `json:"refusal,omitempty"` // why the member accepts no mail
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
 	Shortages []string `json:"shortages,omitempty"`
 	// problems that are known only to the member, such as a certificate that expires; in earlier

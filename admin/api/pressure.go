@@ -18,13 +18,21 @@ type Pressure struct {
 // Resource is a resource that a member may run out of.
 type Resource struct {
 	Name string `json:"name"` // disk, memory, queue
-	// free bytes (disk), used bytes (memory), active messages (queue); negative if unknown
+	// free bytes (disk), used bytes (memory), active messages (queue)
 	Value    int64  `json:"value"`
+	Unknown  bool   `json:"unknown,omitempty"` // the value could not be measured
 	Level    string `json:"level"`
 	Medium   int64  `json:"medium"`   // limit at which the level becomes medium
 	High     int64  `json:"high"`     // limit at which the level becomes high
 	Headroom int64  `json:"headroom"` // distance from the value to the next limit; 0 at the level high
 }
+
+// The names of resources.
+const (
+	ResourceDisk   = "disk"
+	ResourceMemory = "memory"
+	ResourceQueue  = "queue"
+)
 
 // The levels of back pressure.
 const (
@@ -57,11 +65,11 @@ func (p *Pressure) Distance() string {
 func (p *Pressure) Number() int { return max(slices.Index(PressureLevels, p.Level), 0) }
 
 // HasLimit reports whether the value is known and has a limit that it can reach.
-func (r *Resource) HasLimit() bool { return r.Value >= 0 && r.Medium > 0 && r.Medium < math.MaxInt64 }
+func (r *Resource) HasLimit() bool { return !r.Unknown && r.Medium > 0 && r.Medium < math.MaxInt64 }
 
 // Amount formats a value of the resource with its unit.
 func (r *Resource) Amount(n int64) string {
-	if r.Name == "queue" {
+	if r.Name == ResourceQueue {
 		return humanize.Comma(n) + " messages"
 	}
 	return humanize.IBytes(uint64(max(n, 0)))

@@ -101,12 +101,37 @@ type RequestHold struct {
 
 // Check is one condition for accepting mail.
 type Check struct {
-	Name   string `json:"name"`
-	OK     bool   `json:"ok"`
-	Reason string `json:"reason,omitempty"` // why the check fails, or a detail
+	Name   CheckName `json:"name,omitempty"` // missing if a member refuses mail although all its checks pass
+	OK     bool      `json:"ok"`
+	Reason string    `json:"reason,omitempty"` // why the check fails, or a detail
+	// the resource that is short, if there is one
+	Resource string `json:"resource,omitempty"`
 	// the command that helps if the check fails, or shows more
 	Command string `json:"command,omitempty"`
 }
+
+// Describe returns the name of a failed check and its reason.
+func (c *Check) Describe() string {
+	if c.Name == "" {
+		return c.Reason
+	}
+	return string(c.Name) + ": " + c.Reason
+}
+
+// CheckName names a condition for accepting mail.
+type CheckName string
+
+// The conditions under which a member accepts mail.
+const (
+	CheckQuorum    CheckName = "quorum"     // the member has a lease
+	CheckVoters    CheckName = "voters"     // min-voters members have joined
+	CheckMember    CheckName = "member"     // the boundary has not marked the member as down
+	CheckDisk      CheckName = "disk"       // its disk has room
+	CheckPressure  CheckName = "pressure"   // its back pressure is not high
+	CheckInService CheckName = "in-service" // it is not being drained or shut down
+	CheckVoter     CheckName = "voter"      // it has a vote
+	CheckShadow    CheckName = "shadow"     // another member can store copies of its messages
+)
 
 // The health of a boundary, as the exit codes of the commands status and check.
 const (

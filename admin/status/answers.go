@@ -3,7 +3,6 @@ package status
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 
@@ -56,15 +55,16 @@ func (j *judgement) describeAccepted() string {
 // without a report may only be slow. But if another member has no quorum at the same time, the silent one has
 // probably failed.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
-	noQuorum := slices.ContainsFunc(j.st.Checks, func(c api.Check) bool { return c.Name == "quorum" && !c.OK }) ||
-		slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return strings.HasPrefix(m.Refusal, "quorum: ") })
+	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
+	noQuorum := slices.ContainsFunc(j.st.Checks, lacksQuorum) ||
+		slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
 		_, replied := j.st.Member.Reports[m.ID]
 		switch {
 		case m.Role == "non-voter" || m.State != "up":
 		case noQuorum && !replied && m.ID != j.st.Member.ID:
-		case m.Refusal != "" || m.ID == j.st.Member.ID && slices.ContainsFunc(j.st.Checks, isFailed):
+		case m.Refusal != nil || m.ID == j.st.Member.ID && slices.ContainsFunc(j.st.Checks, isFailed):
 			refusing = append(refusing, m)
 		default:
 			accepting = append(accepting, m.Name)

@@ -111,8 +111,8 @@ func (j *judgement) isSuspended(d *api.Database) bool {
 // judgeCopies reports copies that are dead, and those to which a failover would send too much mail.
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
-		if c.Resends != 0 {
-			j.add(problem{health: api.Degraded, text: d.DescribeResends(c.Copy, c.Resends),
+		if c.Resends != nil {
+			j.add(problem{health: api.Degraded, text: d.DescribeResends(c.Copy, *c.Resends),
 				headline: fmt.Sprintf("A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.", d.Name, c.Name),
 				remedies: adviseLive(d, c)})
 		}

@@ -47,7 +47,7 @@ func inflowState(m *api.MemberInfo) api.FlowState {
 	switch {
 	case m.State == "down":
 		return api.FlowDown
-	case m.State != "up" || m.Refusal != "":
+	case m.State != "up" || m.Refusal != nil:
 		return api.FlowStopped
 	}
 	return api.FlowUp

@@ -54,7 +54,7 @@ func TestFlow(t *testing.T) {
 
 func TestFlowOfMembers(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Reports = map[mail.MemberID]api.MemberReport{1: {AcceptRate: 20.04, DiskFree: 5, DiskTotal: 7, Sessions: 3}, 2: {Refusal: "disk: full"}}
+	b.Member.Reports = map[mail.MemberID]api.MemberReport{1: {AcceptRate: 20.04, DiskFree: 5, DiskTotal: 7, Sessions: 3}, 2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "full"}}}
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	st := currentStatus(t, b)
 	want := []api.Inflow{{Member: "m1", Rate: 20, State: "up"}, {Member: "m2", State: "stopped"}, {Member: "m3", State: "down"}}

@@ -63,7 +63,7 @@ func TestHealthJudgement(t *testing.T) {
 
 func TestAnswers(t *testing.T) {
 	full := api.Check{Name: "disk", Reason: "1 GiB free", Command: "df -h /data"}
-	refuses := api.MemberReport{Refusal: "disk: 1 GiB free"}
+	refuses := api.MemberReport{Refusal: &api.Check{Name: api.CheckDisk, Reason: "1 GiB free"}}
 	reports := func(m1, m2, m3 api.MemberReport) map[mail.MemberID]api.MemberReport {
 		return map[mail.MemberID]api.MemberReport{admintest.M1: m1, admintest.M2: m2, admintest.M3: m3}
 	}
@@ -84,7 +84,7 @@ func TestAnswers(t *testing.T) {
 			b.Member.Reports = reports(refuses, refuses, refuses)
 		}, "critical", "No", "Yes", "Yes"},
 		{"all members have a closed listener", func(b *admintest.Boundary) {
-			closed := api.MemberReport{Refusal: "SMTP listener :25 is closed"}
+			closed := api.MemberReport{Refusal: &api.Check{Reason: "SMTP listener :25 is closed"}}
 			b.Member.Reports = reports(closed, closed, closed)
 		}, "critical", "No", "Yes", "Yes"},
 		{"the leader has failed, but is not known to be down", func(b *admintest.Boundary) {
@@ -92,7 +92,7 @@ func TestAnswers(t *testing.T) {
 			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, "critical", "No", "Yes", "Yes, but"},
 		{"the leader has failed, and another member reports it", func(b *admintest.Boundary) {
-			noQuorum := api.MemberReport{Refusal: "quorum: no lease"}
+			noQuorum := api.MemberReport{Refusal: &api.Check{Name: api.CheckQuorum, Reason: "no lease"}}
 			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
 		}, "critical", "No", "Yes", "Yes"},
 		{"one database is dead, and the other one is suspended", func(b *admintest.Boundary) {

@@ -94,11 +94,11 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	}
 	x := problem{health: api.Degraded, text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
 	switch r.Name {
-	case "disk":
+	case api.ResourceDisk:
 		x.text += fmt.Sprintf(": %s is free, %s begins below %s", r.Amount(r.Value), r.Level, r.Amount(limit))
 		x.headline = fmt.Sprintf("The disk of %s is nearly full: %s is free, and %s.", m.Name, r.Amount(r.Value), effect)
 		x.remedies = freeDisk(host)
-	case "memory":
+	case api.ResourceMemory:
 		x.text += fmt.Sprintf(": %s is in use, %s begins at %s", r.Amount(r.Value), r.Level, r.Amount(limit))
 		x.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, r.Amount(r.Value), effect)
 		x.remedies = []api.Action{{Label: "See which program needs the memory", Host: host, Command: "systemd-cgtop --order=memory"}}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -201,14 +200,14 @@ func (j *judgement) judgeMembers() {
 }
 
 // refusals has the reasons in full sentences for the checks that may fail.
-var refusals = map[string]string{
-	"quorum":     "it has no contact to a majority of the members",
-	"member":     "the other members have marked it as down",
-	"disk":       "its disk is full",
-	"pressure":   "its disk, its memory or its queue is nearly full",
-	"in-service": "it is being drained or shut down",
-	"voter":      "it has no vote yet",
-	"shadow":     "no other member can store copies of its messages",
+var refusals = map[api.CheckName]string{
+	api.CheckQuorum:    "it has no contact to a majority of the members",
+	api.CheckMember:    "the other members have marked it as down",
+	api.CheckDisk:      "its disk is full",
+	api.CheckPressure:  "its disk, its memory or its queue is nearly full",
+	api.CheckInService: "it is being drained or shut down",
+	api.CheckVoter:     "it has no vote yet",
+	api.CheckShadow:    "no other member can store copies of its messages",
 }
 
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
@@ -224,18 +223,14 @@ func (j *judgement) judgeAcceptance() {
 	}
 	for _, m := range refusing {
 		if m.ID != j.st.Member.ID || !slices.ContainsFunc(j.st.Checks, isFailed) {
-			name, reason, _ := strings.Cut(m.Refusal, ": ")
-			if refusals[name] == "" {
-				name, reason = "", m.Refusal
-			}
-			j.reportRefusal(m.ID, m.Name, api.Check{Name: name, Reason: reason}, accepting)
+			j.reportRefusal(m.ID, m.Name, *m.Refusal, accepting)
 		}
 	}
 }
 
 // reportRefusal reports that a member accepts no mail because of a failed check.
 func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
-	p := problem{health: api.Degraded, text: strings.TrimPrefix(c.Name+": "+c.Reason, ": ")}
+	p := problem{health: api.Degraded, text: c.Describe()}
 	why := cmp.Or(refusals[c.Name], p.text)
 	p.text = member + ": " + p.text
 	others := english.WordSeries(accepting, "and")
@@ -246,7 +241,7 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.headline = fmt.Sprintf("No member accepts mail. %s does not, because %s.", member, why)
 		p.answers.Accepted = no(0, sendersRetry)
 	}
-	if c.Name == "disk" || c.Name == "pressure" && strings.Contains(c.Reason, " disk: ") {
+	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {
 		p.remedies = freeDisk(j.hostOf(id))
 	} else {
 		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, "journalctl -u mailraft -p warning --since -10min")}}

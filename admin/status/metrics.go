@@ -112,7 +112,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	g.set(descStateAge, st.Member.StateAge.Std().Seconds())
 	for _, check := range st.Checks {
-		g.set(descReady, boolValue(check.OK), check.Name)
+		g.set(descReady, boolValue(check.OK), string(check.Name))
 	}
 	g.sendMembers(st.Members)
 	g.sendMember(&st.Member)
@@ -186,8 +186,8 @@ func (g gauges) sendMember(m *api.MemberStatus) {
 func (g gauges) sendPressure(p *api.Pressure) {
 	for i := range p.Resources {
 		r := &p.Resources[i]
-		if r.Value < 0 {
-			continue // unknown
+		if r.Unknown {
+			continue
 		}
 		g.set(descPressure, float64(slices.Index(api.PressureLevels, r.Level)), r.Name)
 		g.set(descPressureValue, float64(r.Value), r.Name)

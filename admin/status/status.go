@@ -95,7 +95,9 @@ func (r *Reporter) describeDatabases(v *tables.View) []api.Database {
 		doc := view.Database(v, d)
 		for i := range doc.Copies {
 			if c := &doc.Copies[i]; view.ResendsAll(v, d, c.Copy) {
-				c.Resends = r.CountDeliveries(v, d.Name)
+				if resends := r.CountDeliveries(v, d.Name); resends.Counting || resends.Deliveries > 0 {
+					c.Resends = &resends
+				}
 			}
 		}
 		list = append(list, doc)
@@ -103,16 +105,12 @@ func (r *Reporter) describeDatabases(v *tables.View) []api.Database {
 	return list
 }
 
-// CountDeliveries returns how many deliveries to a database the Safety Net has, or -1 if there are some,
-// but they are not counted yet.
-func (r *Reporter) CountDeliveries(v *tables.View, database string) int {
+// CountDeliveries returns how many deliveries to a database the Safety Net has.
+func (r *Reporter) CountDeliveries(v *tables.View, database string) api.Resends {
 	if sums := r.State.Coverage(); sums.Complete() {
-		return sums.Total(database).Deliveries
+		return api.Resends{Deliveries: sums.Total(database).Deliveries}
 	}
-	if hasDeliveries(v, database, 0) {
-		return -1
-	}
-	return 0
+	return api.Resends{Counting: hasDeliveries(v, database, 0)}
 }
 
 func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lost int) api.BoundaryInfo {

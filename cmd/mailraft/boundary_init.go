@@ -65,7 +65,7 @@ func (s *setup) inviteMembers() error {
 		return err
 	}
 	defer client.Close()
-	if len(st.Members) > 1 && findCheck(st, "voters").OK { // the command was repeated in a complete boundary
+	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
 		s.printMembership(st)
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil

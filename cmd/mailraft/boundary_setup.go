@@ -159,7 +159,7 @@ func (s *setup) startService() (client *api.Client, st api.Status, err error) {
 	}
 	client = api.NewClient(s.cfg.Socket)
 	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		if err = client.Get(s.Context.Context, apiPath("status"), nil, &st); err == nil && findCheck(st, "quorum").OK && findCheck(st, "voter").OK {
+		if err = client.Get(s.Context.Context, apiPath("status"), nil, &st); err == nil && findCheck(st, api.CheckQuorum).OK && findCheck(st, api.CheckVoter).OK {
 			return client, st, nil
 		}
 		select {
@@ -170,12 +170,12 @@ func (s *setup) startService() (client *api.Client, st api.Status, err error) {
 	}
 	client.Close()
 	if err == nil {
-		err = errors.New(cmp.Or(findCheck(st, "quorum").Reason, findCheck(st, "voter").Reason))
+		err = errors.New(cmp.Or(findCheck(st, api.CheckQuorum).Reason, findCheck(st, api.CheckVoter).Reason))
 	}
 	return nil, st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, serviceName)
 }
 
-func findCheck(st api.Status, name string) api.Check {
+func findCheck(st api.Status, name api.CheckName) api.Check {
 	for _, c := range st.Checks {
 		if c.Name == name {
 			return c
@@ -196,7 +196,7 @@ func (s *setup) printMembership(st api.Status) {
 
 // printNextStep prints the next step in a new boundary.
 func (s *setup) printNextStep(st api.Status, peer string) {
-	if check := findCheck(st, "voters"); !check.OK {
+	if check := findCheck(st, api.CheckVoters); !check.OK {
 		fmt.Fprintf(s.App.Writer, "The boundary accepts no mail yet: %s. Run this on the next host:\n\n  mailraft boundary join %s\n", check.Reason, peer)
 	} else if len(st.Databases) == 0 {
 		fmt.Fprintf(s.App.Writer, "The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")

@@ -91,7 +91,7 @@ func canSpare(st api.Status) bool {
 		}
 		voters++
 		hasAnswered := m.Refill != nil // just now; a member that has stopped is "up" for some seconds
-		if m.ID != st.Member.ID && m.State == "up" && hasAnswered && m.Refusal == "" {
+		if m.ID != st.Member.ID && m.State == "up" && hasAnswered && m.Refusal == nil {
 			ready++
 		}
 	}

@@ -19,7 +19,7 @@ func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
 	for _, other := range []mail.MemberID{3, 1, 2} {
 		m := api.MemberInfo{ID: other, State: "up", Role: "voter", Refill: &api.Refill{}}
 		if slices.Contains(missing, other) {
-			m.Refusal = "shutting down"
+			m.Refusal = &api.Check{Reason: "shutting down"}
 		}
 		st.Members = append(st.Members, m)
 	}
@@ -112,7 +112,7 @@ func TestMembersThatCannotBeSpared(t *testing.T) {
 		"down":          func(m *api.MemberInfo) { m.State = "down" },
 		"draining":      func(m *api.MemberInfo) { m.State = "draining" },
 		"has no answer": func(m *api.MemberInfo) { m.Refill = nil },
-		"refuses mail":  func(m *api.MemberInfo) { m.Refusal = "disk" },
+		"refuses mail":  func(m *api.MemberInfo) { m.Refusal = &api.Check{Reason: "disk"} },
 	} {
 		st := statusOf(1)
 		change(&st.Members[0])
