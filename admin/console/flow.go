@@ -42,7 +42,14 @@ var flowHeights = []int{204, 204, 204, 204, 236, 280, 324, 368}
 // flowRowsMax is the number of rows that the picture has room for.
 const flowRowsMax = 7
 
-var flowMarks = map[api.FlowState]string{api.FlowDown: "no", api.FlowStopped: "no", api.FlowSlow: "warn", api.FlowSuspended: "warn", api.FlowAgain: "again", api.FlowWaits: "none"}
+var flowMarks = map[api.FlowState]string{
+	api.FlowDown:      "no",
+	api.FlowStopped:   "no",
+	api.FlowSlow:      "warn",
+	api.FlowSuspended: "warn",
+	api.FlowAgain:     "again",
+	api.FlowWaits:     "none",
+}
 
 func drawFlow(st *api.Status) flowPicture {
 	var p flowPicture
@@ -110,7 +117,7 @@ func joinRows(rows []flowRow) []flowRow {
 	for i := range order {
 		order[i] = i
 	}
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(rows[b].weight(), rows[a].weight()) })
+	slices.SortStableFunc(order, func(a, b int) int { return compareImportance(&rows[a], &rows[b]) })
 	shown := order[:flowRowsMax-1]
 	rest := flowRow{Name: fmt.Sprintf("%d others", len(rows)-len(shown)), state: api.FlowUp}
 	var list []flowRow
@@ -125,12 +132,15 @@ func joinRows(rows []flowRow) []flowRow {
 	return append(list, rest)
 }
 
-// weight orders rows by their importance: problems come first, then the busiest ones.
-func (r *flowRow) weight() float64 {
-	if r.Mark != "" {
-		return math.MaxFloat32 + r.rate
+// compareImportance sorts rows with a problem before the others, and within both groups the busiest row first.
+func compareImportance(a, b *flowRow) int {
+	switch {
+	case a.Mark != "" && b.Mark == "":
+		return -1
+	case a.Mark == "" && b.Mark != "":
+		return 1
 	}
-	return r.rate
+	return cmp.Compare(b.rate, a.rate)
 }
 
 // Sizes of ribbons in pixels.
