@@ -25,7 +25,8 @@ type Replication struct {
 func (r *Replication) Describe(now mail.Time) string {
 	switch behind := formatRounded(r.Behind.Std()); {
 	case r.LossFrom == 0:
-		return fmt.Sprintf("no report has told for %s which mail it has; a failover loses what it lacks beyond the Safety Net", behind)
+		return fmt.Sprintf("its replication has not been confirmed for %s; "+
+			"a failover would lose any missing mail that the Safety Net no longer has", behind)
 	case r.LossFrom <= now:
 		return fmt.Sprintf("it is %s behind; a failover may lose mail now", behind)
 	default:

@@ -152,7 +152,7 @@ func (v *Verifier) Problems() (list []string) {
 		if domains := s.describeDomains(missing); domains != "" {
 			list = append(list, fmt.Sprintf("the server of %s (%s) refuses recipients of %s that it has accepted before, so mail for them is deferred; check the users of this server", s.destination, addr, domains))
 		} else if s.lastUnclear.Sub(s.unclear) >= problemAge && time.Since(s.lastUnclear) < existsAge && !s.unclear.IsZero() {
-			list = append(list, fmt.Sprintf("the server of %s (%s) has not said for %s whether recipients exist, so mail for new ones is deferred: %s",
+			list = append(list, fmt.Sprintf("the server of %s (%s) has given no clear answer about recipients for %s, so mail for new ones is deferred: %s",
 				s.destination, addr, mail.FormatDuration(time.Since(s.unclear).Truncate(time.Second)), s.problem))
 		}
 	}
