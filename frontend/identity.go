@@ -2,7 +2,6 @@ package frontend
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"mailraft/cluster/enroll"
@@ -29,14 +27,11 @@ type identity struct {
 	Members  []string `json:"members"`  // last known addresses of their cluster ports
 
 	dir         string
-	mu          sync.Mutex // guards Members and the files
-	credentials atomic.Pointer[port.Credentials]
+	mu          sync.Mutex // guards Members and their file
+	credentials *enroll.Credentials
 }
 
-const (
-	identityFile   = "frontend.json"
-	pendingKeyFile = "pending.pem" // the key for a join that is not complete yet
-)
+const identityFile = "frontend.json"
 
 // ErrNoIdentity means that the front end has not joined a boundary yet.
 var ErrNoIdentity = errors.New("this front end has no certificate yet; run \"mailraft frontend join --config FILE HOST:PORT\"")
@@ -56,16 +51,12 @@ func readIdentity(dir string) (*identity, error) {
 	if err := json.Unmarshal(b, id); err != nil {
 		return nil, fmt.Errorf("read identity %s: %w", filepath.Join(dir, identityFile), err)
 	}
-	creds, err := enroll.Read(dir)
-	if err != nil {
-		return nil, err
-	}
-	id.credentials.Store(&creds)
-	return id, nil
+	id.credentials, err = enroll.Open(dir)
+	return id, err
 }
 
 // current returns the current certificate with its key and the trusted CAs.
-func (id *identity) current() port.Credentials { return *id.credentials.Load() }
+func (id *identity) current() port.Credentials { return id.credentials.Current() }
 
 func (id *identity) write() error {
 	b, err := json.MarshalIndent(id, "", "  ")
@@ -102,44 +93,13 @@ func Join(ctx context.Context, c Config, addr, tokenText string) (boundaryID str
 	if err := files.MakeDir(c.Dir); err != nil {
 		return "", err
 	}
-	key, csr, err := loadPendingKey(c.Dir)
+	a, err := enroll.Join(ctx, c.Dir, addr, token, enroll.Request{Frontend: c.Name, Site: c.Site})
 	if err != nil {
 		return "", err
-	}
-	a, err := enroll.Ask(ctx, addr, token, enroll.Request{CSR: csr, Frontend: c.Name, Site: c.Site})
-	if err != nil {
-		return "", err
-	}
-	id := &identity{Boundary: a.Boundary, Name: c.Name, Members: []string{addr}, dir: c.Dir}
-	for _, f := range []struct {
-		name string
-		text []byte
-	}{{enroll.FileKey, key}, {enroll.FileCert, pki.EncodeCert(a.Cert)}, {enroll.FileCA, a.Bundle()}} {
-		if err := files.WriteFile(filepath.Join(c.Dir, f.name), f.text); err != nil {
-			return "", err
-		}
 	}
 	// The identity is written last, because the front end ignores the directory without it.
-	if err := id.write(); err != nil {
-		return "", err
-	}
-	return a.Boundary, os.Remove(filepath.Join(c.Dir, pendingKeyFile))
-}
-
-// loadPendingKey returns the key for a join, and a certificate request for it. Every
-// attempt uses the same key, so that a join can be repeated after a failure.
-func loadPendingKey(dir string) (keyPEM, csr []byte, err error) {
-	path := filepath.Join(dir, pendingKeyFile)
-	if keyPEM, err = os.ReadFile(path); err == nil {
-		if key, err := pki.ParseKey(keyPEM); err == nil {
-			csr, err = pki.RequestFor(key, rand.Reader)
-			return keyPEM, csr, err
-		}
-	}
-	if keyPEM, csr, err = pki.NewRequest(rand.Reader); err != nil {
-		return nil, nil, err
-	}
-	return keyPEM, csr, files.WriteFile(path, keyPEM)
+	id := &identity{Boundary: a.Boundary, Name: c.Name, Members: []string{addr}, dir: c.Dir}
+	return a.Boundary, id.write()
 }
 
 const renewTimeout = 30 * time.Second
@@ -166,7 +126,11 @@ func (b *boundary) updateCertificate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return b.identity.replaceCertificate(r, b.log)
+	if err := b.identity.credentials.Replace(r); err != nil {
+		return err
+	}
+	b.log.Info("certificate renewed", "boundary", b.identity.Boundary, "expires", b.identity.current().Cert.Leaf.NotAfter)
+	return nil
 }
 
 // hasCurrentCAs reports whether the front end trusts the same CAs as the boundary, and
@@ -214,18 +178,5 @@ func (b *boundary) confirmCAs(ctx context.Context) error {
 		}
 		return nil
 	}
-	return nil
-}
-
-// replaceCertificate saves and uses a new certificate.
-func (id *identity) replaceCertificate(r enroll.Renewal, log hclog.Logger) error {
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	creds, err := enroll.Replace(id.dir, r)
-	if err != nil {
-		return err
-	}
-	id.credentials.Store(&creds)
-	log.Info("certificate renewed", "boundary", id.Boundary, "expires", creds.Cert.Leaf.NotAfter)
 	return nil
 }

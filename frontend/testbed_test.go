@@ -3,8 +3,6 @@ package frontend
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -104,8 +102,9 @@ func newTestbed(t *testing.T, members int, edit ...func(*Config)) *testbed {
 
 // pollMembers gives the front end its boundary, and polls the members.
 func (tb *testbed) pollMembers() {
-	id := &identity{}
-	id.credentials.Store(&port.Credentials{Cert: tls.Certificate{Leaf: new(x509.Certificate)}})
+	cas, dir := newTestCAs(tb.t), tb.t.TempDir()
+	cas.writeIdentity(dir, 0)
+	id := cas.readIdentity(dir)
 	cfg := &tb.frontend.cfg
 	cfg.Boundary = BoundaryConfig{Members: slices.Sorted(maps.Keys(tb.members)), Only: true}
 	b := newBoundary(cfg, id, tb.dial, hclog.New(&hclog.LoggerOptions{Output: &tb.log}))

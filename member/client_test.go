@@ -164,11 +164,11 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 // oldClient replaces the certificate of a client by one that expires soon.
 func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
 	h.t.Helper()
-	creds, err := enroll.Read(dir)
+	creds, err := enroll.Open(dir)
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	req, err := enroll.NewRenewRequest(creds)
+	req, err := enroll.NewRenewRequest(creds.Current())
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
 	}
 	serial = serialOf(h.t, cert)
 	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Renew, Name: name, Serial: serial, PreviousSerial: was})
-	if _, err := enroll.Replace(dir, enroll.Renewal{Cert: cert, CAs: creds.CAs}); err != nil {
+	if err := creds.SetCertificate(cert); err != nil {
 		h.t.Fatal(err)
 	}
 	return serial

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -347,8 +348,7 @@ func TestJoinCanBeRepeated(t *testing.T) {
 		t.Fatal("joined although no member was asked")
 	}
 	var lost struct {
-		ID  mail.MemberID `json:"queue_database_id"`
-		CSR []byte
+		ID mail.MemberID `json:"queue_database_id"`
 	}
 	b, err := os.ReadFile(filepath.Join(datadir.IdentityDir(c.Dir), datadir.FilePending))
 	if err == nil {
@@ -361,8 +361,12 @@ func TestJoinCanBeRepeated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	_, csr, err := pki.NewRequest(rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
 	row := tables.Member{ID: lost.ID, Name: c.Name, Addr: c.Cluster.Advertise}
-	if _, err := enroll.Ask(h.ctx, h.configs[0].Cluster.Listen, secret, enroll.Request{Member: row, CSR: lost.CSR, Format: fsm.Format}); err != nil {
+	if _, err := enroll.Ask(h.ctx, h.configs[0].Cluster.Listen, secret, enroll.Request{Member: row, CSR: csr, Format: fsm.Format}); err != nil {
 		t.Fatal(err)
 	}
 	id, err := boundary.Join(h.ctx, c, h.configs[0].Cluster.Listen, token)

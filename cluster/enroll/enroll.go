@@ -53,15 +53,6 @@ type Response struct {
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that names these CAs
 }
 
-// Bundle returns the trusted CA certificates in PEM.
-func (a *Response) Bundle() []byte {
-	text := pki.EncodeCert(a.CA)
-	if a.OtherCA != nil {
-		text = append(text, pki.EncodeCert(a.OtherCA)...)
-	}
-	return text
-}
-
 // Ask joins with the help of the member at addr. It sends the token only after the member
 // has proved that it has the CA of the token.
 func Ask(ctx context.Context, addr string, token pki.Token, r Request) (a Response, err error) {

@@ -1,15 +1,12 @@
 package enroll
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/rand"
 	"errors"
-	"path/filepath"
 
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
-	"mailraft/internal/files"
 )
 
 // RenewRequest requests a new certificate for the same key.
@@ -47,20 +44,4 @@ func NewRenewRequest(creds port.Credentials) (RenewRequest, error) {
 	}
 	csr, err := pki.RequestFor(key, rand.Reader)
 	return RenewRequest{CSR: csr}, err
-}
-
-// Replace stores a renewed certificate in dir. It writes the CAs first, so that the old
-// certificate is still valid after a crash in between.
-func Replace(dir string, r Renewal) (port.Credentials, error) {
-	var cas bytes.Buffer
-	for _, der := range r.CAs {
-		cas.Write(pki.EncodeCert(der))
-	}
-	if err := files.WriteFile(filepath.Join(dir, FileCA), cas.Bytes()); err != nil {
-		return port.Credentials{}, err
-	}
-	if err := files.WriteFile(filepath.Join(dir, FileCert), pki.EncodeCert(r.Cert)); err != nil {
-		return port.Credentials{}, err
-	}
-	return Read(dir)
 }

@@ -2,12 +2,10 @@ package boundary
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"syscall"
 	"time"
 
@@ -15,7 +13,6 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
-	"mailraft/internal/files"
 )
 
 // Enroll gives this user's command line access to a boundary. It writes the key and
@@ -33,27 +30,18 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 		return err
 	}
 	defer release()
-	key, csr, err := pki.NewRequest(rand.Reader)
-	if err != nil {
-		return err
-	}
-	a, err := enroll.Ask(ctx, addr, token, enroll.Request{CSR: csr, Client: name})
-	if err != nil {
-		return err
-	}
-	return errors.Join(files.WriteFile(filepath.Join(dir, enroll.FileKey), key),
-		files.WriteFile(filepath.Join(dir, enroll.FileCert), pki.EncodeCert(a.Cert)),
-		files.WriteFile(filepath.Join(dir, enroll.FileCA), a.Bundle()))
+	_, err = enroll.Join(ctx, dir, addr, token, enroll.Request{Client: name})
+	return err
 }
 
 // DialAPI returns a function that connects to the API of a member, with the
 // certificate in dir.
 func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, error), error) {
-	creds, err := enroll.Read(dir)
+	creds, err := enroll.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	p, err := port.Dialer(port.Config{Credentials: func() port.Credentials { return creds }})
+	p, err := port.Dialer(port.Config{Credentials: creds.Current})
 	if err != nil {
 		return nil, err
 	}
@@ -87,14 +75,14 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		return err
 	}
 	defer release()
-	creds, err := enroll.Read(dir)
-	if err != nil || now.Before(pki.RenewAt(creds.Cert.Leaf)) {
+	creds, err := enroll.Open(dir)
+	if err != nil || now.Before(pki.RenewAt(creds.Current().Cert.Leaf)) {
 		return err // another process has renewed it meanwhile
 	}
 	if err := enroll.CheckOwner(dir); err != nil {
 		return err
 	}
-	req, err := enroll.NewRenewRequest(creds)
+	req, err := enroll.NewRenewRequest(creds.Current())
 	if err != nil {
 		return err
 	}
@@ -104,8 +92,7 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	if err := c.Post(ctx, api.PathRenew, nil, req, &r); err != nil {
 		return err
 	}
-	_, err = enroll.Replace(dir, r)
-	return err
+	return creds.Replace(r)
 }
 
 // ClientRenewTime limits how long a command waits for the renewal. It is short,

@@ -68,7 +68,11 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, key, csr, err := newIdentity(c, boundary)
+	id, err := newIdentity(c, boundary)
+	if err != nil {
+		return nil, err
+	}
+	key, csr, err := pki.NewRequest(rand.Reader)
 	if err != nil {
 		return nil, err
 	}
@@ -99,15 +103,10 @@ func checkParameters(set map[string]string) error {
 	return nil
 }
 
-// newIdentity creates an identity with a new ID and a new key, and a certificate
-// request for the key.
-func newIdentity(c config.Config, boundary string) (id *datadir.Identity, keyPEM, csr []byte, err error) {
-	m, err := mail.NewMemberID(rand.Reader)
-	if err != nil {
-		return nil, nil, nil, err
-	}
-	keyPEM, csr, err = pki.NewRequest(rand.Reader)
-	return &datadir.Identity{ID: m, Name: c.Name, Boundary: boundary, Addr: c.Cluster.Advertise}, keyPEM, csr, err
+// newIdentity creates an identity with a new ID.
+func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
+	id, err := mail.NewMemberID(rand.Reader)
+	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundary, Addr: c.Cluster.Advertise}, err
 }
 
 // issueCertificate signs the certificate request of a member.

@@ -11,7 +11,6 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm"
 	"mailraft/internal/files"
-	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 )
@@ -33,16 +32,17 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	if err := datadir.CheckUnused(c.Dir); err != nil {
 		return nil, err
 	}
-	id, key, csr, err := pendingIdentity(c)
+	id, err := pendingIdentity(c)
 	if err != nil {
 		return nil, err
 	}
-	a, err := enroll.Ask(ctx, addr, token, enroll.Request{Member: memberRow(&c, id.ID, ""), CSR: csr, Format: fsm.Format})
+	request := enroll.Request{Member: memberRow(&c, id.ID, ""), Format: fsm.Format}
+	a, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
 	if err != nil {
 		return nil, err
 	}
 	id.Boundary, id.Generation, id.CAIndex = a.Boundary, a.Generation, a.Index
-	if err := id.Create(c.Dir, map[string][]byte{enroll.FileKey: key, enroll.FileCert: pki.EncodeCert(a.Cert), enroll.FileCA: a.Bundle(), datadir.FileSecret: a.Secret}); err != nil {
+	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: a.Secret}); err != nil {
 		return nil, err
 	}
 	return id, os.Remove(id.Path(datadir.FilePending))
@@ -52,27 +52,24 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 // It is saved, and stays the same if Join is repeated. If the answer to the first
 // request was lost, the boundary has already added the member, and would reject a
 // second one with the same name.
-func pendingIdentity(c config.Config) (id *datadir.Identity, keyPEM, csr []byte, err error) {
+func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 	dir := datadir.IdentityDir(c.Dir)
 	path := filepath.Join(dir, datadir.FilePending)
-	var p struct {
-		ID       mail.MemberID `json:"queue_database_id"`
-		Name     string        `json:"name"`
-		Key, CSR []byte
+	var saved datadir.Identity
+	if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &saved) == nil && saved.Name == c.Name {
+		saved.Addr = c.Cluster.Advertise
+		return &saved, nil
 	}
-	if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &p) == nil && p.Name == c.Name {
-		return &datadir.Identity{ID: p.ID, Name: p.Name, Addr: c.Cluster.Advertise}, p.Key, p.CSR, nil
-	}
-	if id, keyPEM, csr, err = newIdentity(c, ""); err != nil {
-		return nil, nil, nil, err
-	}
-	p.ID, p.Name, p.Key, p.CSR = id.ID, id.Name, keyPEM, csr
-	b, err := json.Marshal(p)
+	id, err := newIdentity(c, "")
 	if err != nil {
-		return nil, nil, nil, err
+		return nil, err
+	}
+	b, err := json.Marshal(id)
+	if err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, nil, nil, fmt.Errorf("make identity: %w", err)
+		return nil, fmt.Errorf("make identity: %w", err)
 	}
-	return id, keyPEM, csr, files.WriteFile(path, b)
+	return id, files.WriteFile(path, b)
 }

@@ -13,10 +13,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 
 	"mailraft/cluster/enroll"
-	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
@@ -42,7 +40,7 @@ type Identity struct {
 	CAIndex uint64 `json:"ca_index,omitempty"`
 
 	dir         string
-	credentials atomic.Pointer[port.Credentials]
+	credentials *enroll.Credentials
 	secret      []byte
 }
 
@@ -83,7 +81,7 @@ func (id *Identity) DataDir() string { return filepath.Dir(id.dir) }
 
 // Credentials returns the key and certificate with which the member connects to others,
 // and the CAs that it trusts.
-func (id *Identity) Credentials() port.Credentials { return *id.credentials.Load() }
+func (id *Identity) Credentials() port.Credentials { return id.credentials.Current() }
 
 // Secret returns the key that decrypts the CA key in the replicated state. All members
 // have the same.
@@ -121,15 +119,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if id.secret, err = os.ReadFile(id.Path(FileSecret)); err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
 	}
-	return id, id.readCredentials()
-}
-
-func (id *Identity) readCredentials() error {
-	credentials, err := enroll.Read(id.dir)
-	if err == nil {
-		id.credentials.Store(&credentials)
-	}
-	return err
+	id.credentials, err = enroll.Open(d)
+	return id, err
 }
 
 func (id *Identity) write() error {
@@ -141,28 +132,16 @@ func (id *Identity) write() error {
 }
 
 // SetCertificate replaces the member's certificate. It is used from the next handshake on.
-func (id *Identity) SetCertificate(der []byte) error {
-	if err := files.WriteFile(id.Path(enroll.FileCert), pki.EncodeCert(der)); err != nil {
-		return err
-	}
-	return id.readCredentials()
-}
+func (id *Identity) SetCertificate(der []byte) error { return id.credentials.SetCertificate(der) }
 
 // SetCAs replaces the certificates of the CAs that the member trusts. at is the log index
 // at which the state named them.
 func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
-	var text []byte
-	for _, der := range ders {
-		text = append(text, pki.EncodeCert(der)...)
-	}
 	id.CAIndex = at
 	if err := id.write(); err != nil {
 		return err
 	}
-	if err := files.WriteFile(id.Path(enroll.FileCA), text); err != nil {
-		return err
-	}
-	return id.readCredentials()
+	return id.credentials.SetCAs(ders)
 }
 
 // CheckUnused returns an error if a data directory already belongs to a member.

@@ -1,0 +1,153 @@
+package enroll
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+
+	"mailraft/cluster/pki"
+	"mailraft/cluster/port"
+	"mailraft/internal/files"
+)
+
+// Names of the files in the directory of an identity.
+const (
+	FileKey  = "key.pem"
+	FileCert = "cert.pem"
+	FileCA   = "ca.pem"
+)
+
+// Credentials are the key, the certificate and the trusted CAs of a member, a front end or a client of
+// the API. They are stored in a directory. A change is used from the next handshake on.
+type Credentials struct {
+	dir     string
+	current atomic.Pointer[port.Credentials]
+}
+
+// Join gets a certificate for a new key from the member at addr, and stores the credentials in dir.
+// It sets r.CSR. A join can be repeated with another key, because the boundary does not record keys.
+func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Response, error) {
+	key, csr, err := pki.NewRequest(rand.Reader)
+	if err != nil {
+		return Response{}, err
+	}
+	r.CSR = csr
+	a, err := Ask(ctx, addr, token, r)
+	if err != nil {
+		return a, err
+	}
+	if err := files.WriteFile(filepath.Join(dir, FileKey), key); err != nil {
+		return a, err
+	}
+	issued := Renewal{Cert: a.Cert, CAs: [][]byte{a.CA}}
+	if a.OtherCA != nil {
+		issued.CAs = append(issued.CAs, a.OtherCA)
+	}
+	return a, writeRenewal(dir, issued)
+}
+
+// Open reads the credentials in a directory.
+func Open(dir string) (*Credentials, error) {
+	c := &Credentials{dir: dir}
+	return c, c.reload()
+}
+
+// Current returns the credentials as the cluster port needs them.
+func (c *Credentials) Current() port.Credentials { return *c.current.Load() }
+
+// Replace stores a renewed certificate with its CAs.
+func (c *Credentials) Replace(r Renewal) error {
+	if err := writeRenewal(c.dir, r); err != nil {
+		return err
+	}
+	return c.reload()
+}
+
+// SetCertificate stores a new certificate for the same key.
+func (c *Credentials) SetCertificate(der []byte) error {
+	if err := writeCertificates(c.dir, FileCert, der); err != nil {
+		return err
+	}
+	return c.reload()
+}
+
+// SetCAs stores the certificates of the trusted CAs.
+func (c *Credentials) SetCAs(ders [][]byte) error {
+	if err := writeCertificates(c.dir, FileCA, ders...); err != nil {
+		return err
+	}
+	return c.reload()
+}
+
+// writeRenewal writes the CAs first, so that the old certificate is still valid after a crash in between.
+func writeRenewal(dir string, r Renewal) error {
+	if err := writeCertificates(dir, FileCA, r.CAs...); err != nil {
+		return err
+	}
+	return writeCertificates(dir, FileCert, r.Cert)
+}
+
+func writeCertificates(dir, file string, ders ...[]byte) error {
+	var text []byte
+	for _, der := range ders {
+		text = append(text, pki.EncodeCert(der)...)
+	}
+	return files.WriteFile(filepath.Join(dir, file), text)
+}
+
+func (c *Credentials) reload() error {
+	creds, err := Read(c.dir)
+	if err == nil {
+		c.current.Store(&creds)
+	}
+	return err
+}
+
+// Read returns the credentials in a directory.
+func Read(dir string) (port.Credentials, error) {
+	cert, err := tls.LoadX509KeyPair(filepath.Join(dir, FileCert), filepath.Join(dir, FileKey))
+	if err != nil {
+		return port.Credentials{}, fmt.Errorf("read certificate: %w", err)
+	}
+	text, err := os.ReadFile(filepath.Join(dir, FileCA))
+	if err != nil {
+		return port.Credentials{}, fmt.Errorf("read CA certificate: %w", err)
+	}
+	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) { // two certificates while the CA is replaced
+		ca, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return port.Credentials{}, fmt.Errorf("read CA certificate: %w", err)
+		}
+		creds.CA.AddCert(ca)
+		creds.CAs = append(creds.CAs, ca.Raw)
+		if creds.CADER == nil || cert.Leaf.CheckSignatureFrom(ca) == nil {
+			creds.CADER = ca.Raw
+		}
+	}
+	if creds.CADER == nil {
+		return port.Credentials{}, fmt.Errorf("%s contains no certificate", filepath.Join(dir, FileCA))
+	}
+	return creds, nil
+}
+
+// CheckOwner returns an error if the key in a directory belongs to another user, or if
+// others can read it. Then a renewed key, readable only for this user, would lock them out.
+func CheckOwner(dir string) error {
+	path := filepath.Join(dir, FileKey)
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if s, ok := info.Sys().(*syscall.Stat_t); ok && int(s.Uid) != os.Geteuid() || info.Mode().Perm()&0o077 != 0 {
+		return fmt.Errorf("%s can be read by other users, or belongs to one", path)
+	}
+	return nil
+}
