@@ -2,8 +2,6 @@ package admin
 
 import (
 	"context"
-	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -61,27 +59,4 @@ func (f *Faults) List() []string {
 		return *list
 	}
 	return nil
-}
-
-// Port is a listener for HTTP that may fail to open, for example because its address is not
-// available yet.
-type Port struct {
-	Name   string
-	Listen func() (net.Listener, error)
-	Serve  func(net.Listener) // serves the listener in the background
-	open   bool
-}
-
-// Check opens the port if it is closed. It returns why it stays closed, or "".
-func (p *Port) Check() string {
-	if p.open {
-		return ""
-	}
-	l, err := p.Listen()
-	if err != nil {
-		return fmt.Sprintf("%s is closed: %v", p.Name, err)
-	}
-	p.open = true
-	p.Serve(l)
-	return ""
 }

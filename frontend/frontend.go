@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -29,7 +28,7 @@ type Frontend struct {
 	boundary  *boundary
 	smtp      *smtpd.Server
 	ports     *ingress.Ports
-	httpPorts []*admin.Port
+	listeners *admin.Listeners // for HTTP
 	faults    *admin.Faults
 	counters  counters
 	started   time.Time
@@ -152,13 +151,7 @@ func (f *Frontend) openSMTP() error {
 
 // findFaults opens the listeners that are closed, and describes those that do not work.
 func (f *Frontend) findFaults() []string {
-	faults := f.ports.Check()
-	for _, p := range f.httpPorts {
-		if fault := p.Check(); fault != "" {
-			faults = append(faults, fault)
-		}
-	}
-	return faults
+	return append(f.ports.Check(), f.listeners.Open()...)
 }
 
 // ClosedPorts returns why an SMTP listener is closed, and how many are.
@@ -179,29 +172,10 @@ func (f *Frontend) logServeError(listener string, err error) {
 
 // openHTTP prepares the socket for the command line and the health listener.
 func (f *Frontend) openHTTP() {
-	socket := f.serveHTTP("socket", &http.Server{
-		Handler:           f.socketHandler(),
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		ErrorLog:          f.log.Named("socket").StandardLogger(nil),
-	})
-	health := f.serveHTTP("health", admin.PublicServer(f.healthHandler(), f.log.Named("health")))
-	f.httpPorts = []*admin.Port{
-		{Name: "the socket for commands", Listen: func() (net.Listener, error) { return admin.Listen(f.cfg.Socket, 0o600) }, Serve: socket},
-		{Name: "the HTTP listener", Listen: func() (net.Listener, error) { return net.Listen("tcp", f.cfg.HTTP.Listen) }, Serve: health},
-	}
-}
-
-// serveHTTP returns a function that serves a listener until the front end stops.
-func (f *Frontend) serveHTTP(listener string, srv *http.Server) func(net.Listener) {
-	f.onClose(func() { _ = srv.Close() })
-	return func(l net.Listener) {
-		f.work.Go(func() {
-			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				f.logServeError(listener, err)
-			}
-		})
-	}
+	f.listeners = &admin.Listeners{Go: f.work.Go, Logger: f.log}
+	f.listeners.AddSocket(f.cfg.Socket, f.socketHandler())
+	f.listeners.AddHealth(f.cfg.HTTP.Listen, f.healthHandler())
+	f.onClose(func() { f.listeners.Close(0) })
 }
 
 // Ready implements smtpd.Gate. It returns nil if at least one member accepts mail.

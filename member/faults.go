@@ -21,12 +21,7 @@ func (m *Member) openPorts() error {
 // findFaults opens the listeners that are closed, and describes each file or setting that does
 // not work now, or would not work after a restart.
 func (m *Member) findFaults() []string {
-	faults := m.ports.Check()
-	for _, p := range m.httpPorts {
-		if fault := p.Check(); fault != "" {
-			faults = append(faults, fault)
-		}
-	}
+	faults := append(m.ports.Check(), m.listeners.Open()...)
 	if err := m.cfg.Deliver.Check(); err != nil {
 		faults = append(faults, err.Error())
 	}

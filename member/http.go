@@ -36,20 +36,25 @@ func (m *Member) openAdmin() error {
 		Inventory: m.inventories.Read, Tracking: m.tracker.SearchAll, Rates: m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
 		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
-	socket, health := m.newHTTP("socket", s.API()), admin.PublicServer(m.withProfiles(s.Health()), m.log.Named("health"))
-	m.httpPorts = []*admin.Port{
-		{Name: "the socket for commands", Listen: func() (net.Listener, error) { return admin.Listen(m.cfg.Socket, 0o600) }, Serve: m.serveHTTP("socket", socket)},
-		{Name: "the HTTP listener", Listen: func() (net.Listener, error) { return net.Listen("tcp", m.cfg.HTTP.Listen) }, Serve: m.serveHTTP("health", health)},
-	}
 	m.openAlerts(s)
-	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // systemd has created it for the group of the service
-		path, monitor := filepath.Join(dir, filepath.Base(api.MonitorSocket)), admin.PublicServer(s.Monitor(), m.log.Named("monitor"))
-		m.httpPorts = append(m.httpPorts, &admin.Port{Name: "the socket for monitoring", Serve: m.serveHTTP("monitor", monitor),
-			Listen: func() (net.Listener, error) { return admin.Listen(path, 0o660) }})
-	}
-	m.serveRemote(s)
+	m.addListeners(s)
 	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
 	return nil
+}
+
+// addListeners prepares the HTTP listeners, which openPorts opens.
+func (m *Member) addListeners(s *admin.Server) {
+	m.listeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
+	m.listeners.AddSocket(m.cfg.Socket, s.API())
+	m.listeners.AddHealth(m.cfg.HTTP.Listen, m.withProfiles(s.Health()))
+	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // systemd has created it for the group of the service
+		m.listeners.AddMonitor(filepath.Join(dir, filepath.Base(api.MonitorSocket)), s.Monitor())
+	}
+	clients := boundary.Clients{Peers: m.peers, Authority: m.authority}
+	remote := admin.TrustedServer(s.Remote(clients), m.log.Named("API"))
+	remote.ConnContext = boundary.ConnContext
+	m.listeners.Add("the API on the cluster port", remote, func() (net.Listener, error) { return m.port.Listener(port.API), nil })
+	m.onClose(func() { m.listeners.Close(handlersTime) }) // waits for handlers, because the state is closed soon
 }
 
 // handlersTime is how long running requests may take when the member stops.
@@ -67,27 +72,6 @@ func (m *Member) withProfiles(h http.Handler) http.Handler {
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return mux
-}
-
-func (m *Member) newHTTP(what string, h http.Handler) *http.Server {
-	return &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, ErrorLog: m.log.Named(what).StandardLogger(nil)}
-}
-
-// serveHTTP returns a function that serves a listener until the member stops.
-func (m *Member) serveHTTP(what string, srv *http.Server) func(net.Listener) {
-	m.onClose(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), handlersTime)
-		defer cancel()
-		_ = srv.Shutdown(ctx) // waits for handlers, because the state is closed soon
-		_ = srv.Close()
-	})
-	return func(l net.Listener) {
-		m.work.Go(func() {
-			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				m.logServeError(what, err)
-			}
-		})
-	}
 }
 
 func (m *Member) newSaver() *recovery.Saver {
@@ -150,11 +134,4 @@ func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, 
 
 func (c contents) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
 	return c.m.queue.Open(id)
-}
-
-// serveRemote serves the admin API on the cluster port.
-func (m *Member) serveRemote(s *admin.Server) {
-	srv := m.newHTTP("API", s.Remote(boundary.Clients{Peers: m.peers, Authority: m.authority}))
-	srv.ConnContext = boundary.ConnContext
-	m.serveHTTP("API", srv)(m.port.Listener(port.API))
 }

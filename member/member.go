@@ -46,8 +46,8 @@ type Member struct {
 	greeter     *peering.Greeter
 	authority   *boundary.Authority
 	smtp        *smtpd.Server
-	ports       *ingress.Ports // for SMTP
-	httpPorts   []*admin.Port
+	ports       *ingress.Ports   // for SMTP
+	listeners   *admin.Listeners // for HTTP
 	faults      *admin.Faults
 	resolver    *mx.Resolver
 	verifier    *callout.Verifier
