@@ -32,14 +32,24 @@ func (noLock) Close() error { return nil }
 
 func (readOnlyFS) Lock(string) (io.Closer, error) { return noLock{}, nil }
 
+func refuse(operation, path string) error {
+	return &fs.PathError{Op: operation, Path: path, Err: fs.ErrPermission}
+}
+
 func (readOnlyFS) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
-	return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrPermission}
+	return nil, refuse("create", name)
 }
 
-func (readOnlyFS) Remove(name string) error {
-	return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrPermission}
+func (readOnlyFS) OpenReadWrite(name string, _ vfs.DiskWriteCategory, _ ...vfs.OpenOption) (vfs.File, error) {
+	return nil, refuse("open", name)
 }
 
-func (readOnlyFS) Rename(name, _ string) error {
-	return &fs.PathError{Op: "rename", Path: name, Err: fs.ErrPermission}
+func (readOnlyFS) ReuseForWrite(name, _ string, _ vfs.DiskWriteCategory) (vfs.File, error) {
+	return nil, refuse("reuse", name)
 }
+
+func (readOnlyFS) Link(_, name string) error                 { return refuse("link", name) }
+func (readOnlyFS) MkdirAll(name string, _ fs.FileMode) error { return refuse("mkdir", name) }
+func (readOnlyFS) Remove(name string) error                  { return refuse("remove", name) }
+func (readOnlyFS) RemoveAll(name string) error               { return refuse("remove", name) }
+func (readOnlyFS) Rename(name, _ string) error               { return refuse("rename", name) }
