@@ -26,9 +26,6 @@ const (
 	crowdRecipientsMax    = 3
 )
 
-// saveTime limits how long an SMTP reply waits for the disk, because mail is more important than its records.
-const saveTime = time.Second
-
 // If there are too many clients or senders, the further ones share a record with these addresses.
 const (
 	OtherClients = "other clients"
@@ -49,7 +46,6 @@ type rejections struct {
 	self mail.MemberID
 
 	writing sync.Mutex // held while records are encoded and written, so that none replaces a newer one
-	closed  bool       // guarded by writing; the state must not be read any more
 
 	mu      sync.Mutex // guards the fields below; SMTP sessions wait for it
 	hour    mail.Time
@@ -57,9 +53,6 @@ type rejections struct {
 	records map[origin]*rejection // also those of earlier hours that must still be written
 	senders map[string]int        // number of records in the present hour, by the address of the client
 	further int                   // records in the present hour that are not the first one of their client
-	next    *save                 // nil if there is nothing to save
-	saving  bool                  // whether a goroutine runs saveRejections
-	late    bool                  // whether a reply has waited for saveTime in vain since the last save
 }
 
 // origin identifies the attempts that are counted in one record.
@@ -74,34 +67,8 @@ type rejection struct {
 	changed bool // since it was written
 }
 
-// save has the records with new clients or recipients, which one sync protects from a crash.
-type save struct {
-	records map[*rejection]bool
-	done    chan struct{}
-}
-
-// Reject records rejected mail. It returns when each new client, sender and recipient would survive a
-// crash. Further attempts only increase a counter, which is written once a minute. If the disk hangs, Reject waits for
-// saveTime, and further calls do not wait until the disk works again, because one session can have many recipients.
+// Reject counts rejected mail in memory, so that an SMTP reply never waits for the disk. Run and Close write the records.
 func (t *Tracker) Reject(now mail.Time, all ...Rejection) {
-	saved := t.countRejections(now, all)
-	if saved == nil {
-		return
-	}
-	limit := time.NewTimer(saveTime)
-	defer limit.Stop()
-	select {
-	case <-saved:
-	case <-limit.C:
-		t.rejected.mu.Lock()
-		defer t.rejected.mu.Unlock()
-		t.rejected.late = true
-	}
-}
-
-// countRejections counts the attempts. It returns a channel that is closed when all new clients and recipients are
-// saved, or nil if there are none, or if the disk hangs.
-func (t *Tracker) countRejections(now mail.Time, all []Rejection) (saved chan struct{}) {
 	r := &t.rejected
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -109,48 +76,8 @@ func (t *Tracker) countRejections(now mail.Time, all []Rejection) (saved chan st
 		r.beginHour(hour)
 	}
 	for _, x := range all {
-		c := r.recordOf(now, &x)
-		if !c.add(now, x, len(r.records)) {
-			continue
-		}
-		if r.next == nil {
-			r.next = &save{map[*rejection]bool{}, make(chan struct{})}
-		}
-		r.next.records[c], saved = true, r.next.done
-	}
-	if saved != nil && !r.saving {
-		r.saving = true
-		go t.saveRejections()
-	}
-	if r.late {
-		return nil
-	}
-	return saved
-}
-
-// saveRejections writes new clients and recipients to disk until there are no more. Those that are recorded during a
-// sync share the next one.
-func (t *Tracker) saveRejections() {
-	r := &t.rejected
-	for {
-		r.mu.Lock()
-		s := r.next
-		r.next, r.saving = nil, s != nil
-		r.mu.Unlock()
-		if s == nil {
-			return
-		}
-		records, err := t.writeRecords(slices.Collect(maps.Keys(s.records)))
-		if err == nil && len(records) > 0 {
-			err = t.Store.Sync(records)
-		}
-		if err != nil {
-			t.Logger.Debug("rejected mail is not protected from a crash until the next flush", "error", err)
-		}
-		r.mu.Lock()
-		r.late = false
-		r.mu.Unlock()
-		close(s.done)
+		record := r.recordOf(now, &x)
+		record.add(now, x, len(r.records))
 	}
 }
 
@@ -192,8 +119,8 @@ func (r *rejections) addRecord(m tables.Message) *rejection {
 	return c
 }
 
-// add adds attempts to the record, and reports whether one of the recipients is new.
-func (c *rejection) add(now mail.Time, x Rejection, records int) (isNew bool) {
+// add adds attempts to the record. records is the number of all records in memory.
+func (c *rejection) add(now mail.Time, x Rejection, records int) {
 	c.changed = true
 	c.message.Trace, c.message.Finished = x.Client, now
 	recipients, limit := x.Envelope.Recipients, rejectedRecipientsMax
@@ -204,14 +131,13 @@ func (c *rejection) add(now mail.Time, x Rejection, records int) (isNew bool) {
 		limit = crowdRecipientsMax
 	}
 	for _, address := range recipients {
-		isNew = c.count(now, address, x.Reply, limit, x.Attempts) || isNew
+		c.count(now, address, x.Reply, limit, x.Attempts)
 	}
-	return isNew
 }
 
 // count counts attempts for a recipient. If the record has limit recipients or more, attempts for
-// all further ones count for the empty address. It reports whether the record has a new recipient.
-func (c *rejection) count(now mail.Time, address, reply string, limit, times int) (isNew bool) {
+// all further ones count for the empty address.
+func (c *rejection) count(now mail.Time, address, reply string, limit, times int) {
 	all := c.message.Recipients
 	isSame := func(r tables.Recipient) bool { return r.Address == address }
 	if len(all) >= limit && !slices.ContainsFunc(all, isSame) {
@@ -219,14 +145,13 @@ func (c *rejection) count(now mail.Time, address, reply string, limit, times int
 	}
 	i := slices.IndexFunc(all, isSame)
 	if i < 0 {
-		i, isNew = len(all), true
+		i = len(all)
 		all = append(all, tables.Recipient{Address: address, State: tables.Rejected})
 	}
 	code, text, _ := strings.Cut(reply, " ")
 	number, _ := strconv.Atoi(code)
 	all[i].Attempts, all[i].Done, all[i].Reply = all[i].Attempts+times, now, &mail.Reply{Code: number, Text: tables.Short(text)}
 	c.message.Recipients = all
-	return isNew
 }
 
 // writeRejections writes the records that have changed. With all, it also writes the others.
@@ -241,32 +166,30 @@ func (t *Tracker) writeRejections(all bool) error {
 	}
 	r.mu.Unlock()
 	for some := range slices.Chunk(records, batchMax) {
-		if _, err := t.writeRecords(some); err != nil {
+		if err := t.writeRecords(some); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// writeRecords writes some records, and returns them. If tracking-hold-time is 0, it forgets all records instead.
-func (t *Tracker) writeRecords(some []*rejection) (records []tracking.Record, err error) {
+// writeRecords writes some records. If tracking-hold-time is 0, it forgets all records instead.
+func (t *Tracker) writeRecords(some []*rejection) error {
 	r := &t.rejected
 	r.writing.Lock()
 	defer r.writing.Unlock()
-	if r.closed {
-		return nil, errors.New("the tracking records are closed")
-	}
 	v := t.State.View()
 	p := v.Params()
 	v.Close()
 	if p.TrackingHoldTime == 0 {
 		r.forget()
-		return nil, nil
+		return nil
 	}
+	var records []tracking.Record
 	for _, c := range some {
 		record, err := r.encode(c, p.TrackingSubjects)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		records = append(records, record)
 	}
@@ -276,9 +199,9 @@ func (t *Tracker) writeRecords(some []*rejection) (records []tracking.Record, er
 		for _, c := range some {
 			c.changed = true
 		}
-		return nil, err
+		return err
 	}
-	return records, nil
+	return nil
 }
 
 // forget removes all records from memory, so that they are not written again after they were deleted.

@@ -1,11 +1,13 @@
 package tracker
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -13,7 +15,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -41,24 +42,73 @@ func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, re
 	return recipients, len(found), attempts
 }
 
-// This test runs in virtual time, because Reject waits for the disk for a second at most.
-func TestACrashLosesNoRejectedClientOrRecipient(t *testing.T) {
-	synctest.Test(t, crashAfterEachRejection)
+// runTracker runs a tracker until stop is called.
+func runTracker(t *testing.T, tr *Tracker) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { tr.Run(ctx) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
 }
 
-func crashAfterEachRejection(t *testing.T) {
+func TestACrashLosesOnlyTheRejectionsOfTheLastMinute(t *testing.T) {
+	for _, isBusy := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBoundary(t)
+			disk := vfs.NewCrashableMem()
+			tr := openTracker(t, disk, b, 1)
+			resume := make(chan struct{})
+			tr.SizeMax = func(int64) int64 {
+				if isBusy { // blocks the loop of Run
+					<-resume
+				}
+				return 1 << 30
+			}
+			defer runTracker(t, tr)()
+			defer close(resume)
+			for i := range 4 {
+				tr.Reject(b.at.Time, rejectionOf("192.0.2.1", fmt.Sprintf("u%d@example.org", i)))
+				time.Sleep(time.Minute)
+				synctest.Wait()
+				crashed := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
+				if recipients, _, _ := rejected(t, crashed, "192.0.2.1"); len(recipients) != i+1 {
+					t.Errorf("busy %t: after %d minutes, a crash leaves the recipients %q", isBusy, i+1, recipients)
+				}
+			}
+		})
+	}
+}
+
+func TestACleanStopLosesNoRejection(t *testing.T) {
+	b := newBoundary(t)
+	disk := vfs.NewCrashableMem()
+	tr := openTracker(t, disk, b, 1)
+	stop := runTracker(t, tr)
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "anna@example.org"))
+	stop()
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "bob@example.org")) // a front end can still report one
+	if err := tr.Close(); err != nil {
+		t.Fatal(err)
+	}
+	restarted := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
+	if recipients, _, _ := rejected(t, restarted, "192.0.2.1"); len(recipients) != 2 {
+		t.Errorf("the recipients are %q, expected both", recipients)
+	}
+}
+
+func TestACrashLosesNoFlushedClientOrRecipient(t *testing.T) {
 	b := newBoundary(t)
 	rng := rand.New(rand.NewPCG(1, 2))
 	disk := vfs.NewCrashableMem()
 	tr := openTracker(t, disk, b, 1)
 	const clients = 7
-	for i := range 40 { // the member crashes after each reply
+	for i := range 40 { // the member crashes after each flush
 		to := fmt.Sprintf("u%d@example.org", i/clients)
 		tr.Reject(b.at.Time.Add(time.Duration(i)*time.Second), rejectionOf(fmt.Sprint("192.0.2.", i%clients), to))
-		if i%9 == 8 {
-			if err := tr.flush(false); err != nil {
-				t.Fatal(err)
-			}
+		if err := tr.flush(false); err != nil {
+			t.Fatal(err)
 		}
 		disk = disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(2) * 50, RNG: rng})
 		tr = openTracker(t, disk, b, 1)
@@ -97,7 +147,7 @@ func TestRepeatedAttemptsAreCountedOnceAMinute(t *testing.T) {
 }
 
 // The SMTP reply must not wait for a disk that hangs. Other rejected mail is recorded meanwhile, and in the end, all of it.
-func TestADiskThatFailsDelaysNoReplyForLong(t *testing.T) {
+func TestADiskThatFailsDelaysNoReply(t *testing.T) {
 	for name, fail := range map[string]func(resume chan struct{}) error{
 		"hangs": func(resume chan struct{}) error { <-resume; return nil },
 		"full":  func(chan struct{}) error { return syscall.ENOSPC },
@@ -107,19 +157,27 @@ func TestADiskThatFailsDelaysNoReplyForLong(t *testing.T) {
 				b := newBoundary(t)
 				resume := make(chan struct{})
 				disk := vfs.NewCrashableMem()
+				var isBroken atomic.Bool
 				tr := openTracker(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-					if strings.Contains(op.Path, "journal-") && op.Kind == errorfs.OpFileSyncData {
+					if isBroken.Load() && strings.HasSuffix(op.Path, ".sst") && op.Kind == errorfs.OpFileWrite {
 						return fail(resume)
 					}
 					return nil
 				})), b, 1)
-				began := time.Now()
+				isBroken.Store(true)
+				stop := runTracker(t, tr)
 				for i := range 3 {
+					began := time.Now()
 					tr.Reject(b.at.Time, rejectionOf(fmt.Sprint("192.0.2.", i), "anna@example.org"))
+					if d := time.Since(began); d > 0 {
+						t.Errorf("a reply was delayed by %s", d)
+					}
+					time.Sleep(flushEvery + time.Second) // the next reply is sent during or after a flush that fails
 				}
-				if d := time.Since(began); d > saveTime {
-					t.Errorf("three replies of a session were delayed by %s", d)
-				}
+				isBroken.Store(false)
+				close(resume)
+				time.Sleep(time.Minute) // the store pauses after an error
+				stop()
 				if err := tr.flush(false); err != nil {
 					t.Error(err)
 				}
@@ -127,45 +185,9 @@ func TestADiskThatFailsDelaysNoReplyForLong(t *testing.T) {
 				if got := search(t, crashed, api.TrackingQuery{Recipient: "anna@example.org"}); len(got) != 3 {
 					t.Errorf("the next flush has written %q, expected all three records", got)
 				}
-				close(resume)
 			})
 		})
 	}
-}
-
-// closingState reports an error if the state is read after it was closed, which is a panic in a member.
-type closingState struct {
-	*boundary
-	closed atomic.Bool
-}
-
-func (s *closingState) View() *tables.View {
-	if s.closed.Load() {
-		s.t.Error("the state was read after it was closed")
-	}
-	return s.boundary.View()
-}
-
-func TestRejectionsDoNotReadTheStateAfterClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := &closingState{boundary: newBoundary(t)}
-		resume := make(chan struct{})
-		tr := openTracker(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if strings.Contains(op.Path, "journal-") && op.Kind == errorfs.OpFileSyncData {
-				<-resume
-			}
-			return nil
-		})), b, 1)
-		for i := range 2 { // the second one waits for the sync of the first one
-			tr.Reject(b.at.Time, rejectionOf(fmt.Sprint("192.0.2.", i), "anna@example.org"))
-		}
-		if err := tr.Close(); err != nil {
-			t.Error(err)
-		}
-		b.closed.Store(true)
-		close(resume)
-		synctest.Wait()
-	})
 }
 
 func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {

@@ -86,7 +86,7 @@ func New(c Config) (*Tracker, error) {
 
 const (
 	followEvery = time.Second
-	flushEvery  = time.Minute      // a crash loses at most the counters of rejected attempts of this time
+	flushEvery  = 40 * time.Second // with the time for a flush, a crash loses at most the rejected mail of a minute
 	trimEvery   = 10 * time.Second // often, so that space is released before a full disk causes mail to be rejected
 	copyEvery   = 2 * time.Second
 	errorPause  = time.Minute
@@ -95,12 +95,12 @@ const (
 
 // Run records messages until ctx ends.
 func (t *Tracker) Run(ctx context.Context) {
-	var copying sync.WaitGroup
-	copying.Go(func() { t.copyMissing(ctx) })
-	defer copying.Wait()
-	follow, flush, trim := time.NewTicker(followEvery), time.NewTicker(flushEvery), time.NewTicker(trimEvery)
+	var background sync.WaitGroup
+	background.Go(func() { t.copyMissing(ctx) })
+	background.Go(func() { t.flushRegularly(ctx) })
+	defer background.Wait()
+	follow, trim := time.NewTicker(followEvery), time.NewTicker(trimEvery)
 	defer follow.Stop()
-	defer flush.Stop()
 	defer trim.Stop()
 	for ctx.Err() == nil {
 		var err error
@@ -110,8 +110,6 @@ func (t *Tracker) Run(ctx context.Context) {
 			if err = t.replaceDamaged(); err == nil {
 				err = t.Follow(ctx)
 			}
-		case <-flush.C:
-			err = t.flush(false)
 		case <-trim.C:
 			err = t.trim()
 		}
@@ -120,18 +118,21 @@ func (t *Tracker) Run(ctx context.Context) {
 			_ = pause(ctx, errorPause)
 		}
 	}
-	if err := t.writeRejections(false); err != nil {
-		t.Logger.Warn("cannot record rejected mail", "error", err)
+}
+
+// flushRegularly limits what a crash loses, until ctx ends. It is not part of the loop in Run, because Follow can take
+// minutes after a downtime, and because that loop pauses after an error.
+func (t *Tracker) flushRegularly(ctx context.Context) {
+	for pause(ctx, flushEvery) == nil {
+		if err := t.flush(false); err != nil {
+			t.Logger.Warn("cannot write the tracking records to disk, will retry", "error", err, "in", flushEvery)
+		}
 	}
 }
 
-// Close writes all records to disk, and closes the store. Afterwards, the tracker does not read the state, even if records
-// of rejected mail still wait for a slow disk.
+// Close writes all records to disk, and closes the store. Call it after the last Reject, and before the state is closed.
 func (t *Tracker) Close() error {
-	t.rejected.writing.Lock()
-	t.rejected.closed = true
-	t.rejected.writing.Unlock()
-	return t.Store.Close()
+	return errors.Join(t.writeRejections(false), t.Store.Close())
 }
 
 // flush writes all records to disk. With all, this includes the records of rejected mail that have not changed.

@@ -590,7 +590,7 @@ func TestNothingIsRecordedWithoutHoldTime(t *testing.T) {
 	set := func(value string) { b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-hold-time", value) }) }
 	set("0")
 	tr.Reject(b.at.Time, rejectionOf("198.51.100.1"))
-	if err := tr.flush(false); err != nil { // as at the end of Run
+	if err := tr.flush(false); err != nil { // as Run does
 		t.Fatal(err)
 	}
 	set("30d")

@@ -64,16 +64,7 @@ func (f *tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 
 // Flush writes all records to disk. If this takes too long, it returns an error, and the records are
 // written later.
-func (s *Store) Flush() error {
-	number, err := s.beginJournal()
-	if err == nil {
-		err = s.use(flush)
-	}
-	if err != nil {
-		return err
-	}
-	return s.deleteJournals(number)
-}
+func (s *Store) Flush() error { return s.use(flush) }
 
 func flush(db *pebble.DB) error {
 	if err := checkMemory(db); err != nil {

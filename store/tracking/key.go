@@ -22,11 +22,8 @@ import (
 // load. The references are in the key, so that no write replaces those of an earlier one.
 type key []byte
 
-// Both keys are greater than all keys of days.
-var (
-	keyPosition = key{0xff, 'p'}
-	keyJournal  = key{0xff, 'q'} // number of the first file of the journal whose records may be missing
-)
+// keyPosition is greater than all keys of days.
+var keyPosition = key{0xff, 'p'}
 
 // day is the number of a day (UTC) since the Unix epoch.
 type day uint16

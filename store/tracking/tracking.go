@@ -4,7 +4,7 @@
 // Records never cost mail. The oldest ones are deleted if the store needs too much space, and
 // the caller continues without the store if it fails. A crash loses the latest records together with
 // the position that was stored with them. The caller then writes the records after this position
-// again. Records that the caller could not write again are in a journal: see Sync.
+// again. Records that the caller could not write again are safe only after Flush.
 //
 // The package does not interpret records. It finds them by time and by terms, which the caller
 // chooses, such as addresses.
@@ -43,7 +43,6 @@ type Store struct {
 	dir     string
 	log     quietLogger
 	damaged atomic.Bool
-	journal journal
 
 	mu   sync.RWMutex // held while db is used, so that Renew can replace it
 	db   *pebble.DB   // guarded by mu; nil after Renew has failed
@@ -65,7 +64,7 @@ func (s *Store) open() error {
 	o := &pebble.Options{
 		FS:                          disk,
 		FormatMajorVersion:          pebble.FormatValueSeparation,
-		DisableWAL:                  true,
+		DisableWAL:                  true, // otherwise a full disk would stop the process
 		MemTableSize:                tableBytes,
 		MemTableStopWritesThreshold: neverStalls,
 		L0CompactionThreshold:       8,
@@ -90,9 +89,6 @@ func (s *Store) open() error {
 	db, err := pebble.Open(s.dir, o)
 	if err != nil {
 		return fmt.Errorf("open tracking records in %s: %w", s.dir, err)
-	}
-	if err := s.replayJournal(db); err != nil {
-		return errors.Join(fmt.Errorf("read the journal of tracking records in %s: %w", s.dir, err), db.Close())
 	}
 	s.db, s.disk = db, disk
 	return nil

@@ -2,13 +2,10 @@ package tracking
 
 import (
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -16,12 +13,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/hashicorp/go-hclog"
 )
 
 // The test writes newer and newer versions of a few records, and makes a copy of the disk before each operation that
 // changes it. Each copy is a possible state after a power cut.
-func TestSyncedRecordsSurviveACrashAtAnyTime(t *testing.T) {
+func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	type crash struct {
 		disk     *vfs.MemFS
 		versions [3]int64 // that must have survived
@@ -50,17 +46,11 @@ func TestSyncedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 		if err := s.Write(r, nil); err != nil {
 			t.Fatal(err)
 		}
-		switch {
-		case version%5 == 0:
-			if err := s.Flush(); err != nil {
-				t.Fatal(err)
-			}
-		case version%5 == 1:
+		if version%2 == 0 {
 			continue // a crash may lose this version
-		default:
-			if err := s.Sync(r); err != nil {
-				t.Fatal(err)
-			}
+		}
+		if err := s.Flush(); err != nil {
+			t.Fatal(err)
 		}
 		safe[i].Store(version)
 	}
@@ -74,7 +64,7 @@ func TestSyncedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 		t.Fatalf("only %d crashes", len(crashes))
 	}
 	for n, c := range crashes {
-		for range 2 { // the second crash follows before the records are flushed
+		for range 2 { // the second crash follows right after the start
 			s := mustOpen(t, c.disk)
 			got := search(t, s, Query{Terms: [][]string{{"all"}}})
 			for i, want := range c.versions {
@@ -92,78 +82,22 @@ func TestSyncedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	}
 }
 
-func TestFlushDeletesTheJournal(t *testing.T) {
-	s := mustOpen(t, vfs.NewMem())
-	defer s.Close()
-	for i := range 3 {
-		r := []Record{{ID: mail.NewID(monday, uint64(i), 0), Body: []byte("x")}}
-		if err := errors.Join(s.Write(r, nil), s.Sync(r)); err != nil {
-			t.Fatal(err)
-		}
-		before, err := s.listJournals()
-		if err = errors.Join(err, s.Flush()); err != nil {
-			t.Fatal(err)
-		}
-		if after, err := s.listJournals(); err != nil || len(before) != 1 || len(after) != 0 {
-			t.Errorf("the journal has the files %d before and %d after the flush (%v)", before, after, err)
-		}
-	}
-}
-
-func TestSyncWorksAgainAfterAFullDisk(t *testing.T) {
-	var full atomic.Bool
-	disk := vfs.NewCrashableMem()
-	s, err := Open(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if full.Load() && op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, journalPrefix) {
-			return syscall.ENOSPC
-		}
-		return nil
-	})), "tracking", hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	sync := func(i int) error {
-		r := []Record{{ID: mail.NewID(monday, uint64(i), 0), Body: fmt.Append(nil, i)}}
-		return errors.Join(s.Write(r, nil), s.Sync(r))
-	}
-	if err := sync(1); err != nil {
-		t.Fatal(err)
-	}
-	full.Store(true)
-	if err := sync(2); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("with a full disk: %v", err)
-	}
-	full.Store(false)
-	if err := s.Flush(); err != nil {
-		t.Fatal(err)
-	}
-	if err := sync(3); err != nil {
-		t.Errorf("after the next flush: %v", err)
-	}
-	crashed := mustOpen(t, disk.CrashClone(vfs.CrashCloneCfg{}))
-	defer crashed.Close()
-	if got := search(t, crashed, Query{}); !slices.Equal(got, []string{"3", "2", "1"}) {
-		t.Errorf("after a crash, the records are %q", got)
-	}
-}
-
-func TestSyncedRecordsSurviveACrashAfterRenew(t *testing.T) {
+func TestFlushedRecordsSurviveACrashAfterRenew(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s := mustOpen(t, disk)
 	defer s.Close()
-	sync := func(body string) {
+	save := func(body string) {
 		t.Helper()
 		r := []Record{{ID: mail.NewID(monday, 1, 0), Body: []byte(body)}}
-		if err := errors.Join(s.Write(r, nil), s.Sync(r)); err != nil {
+		if err := errors.Join(s.Write(r, nil), s.Flush()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	sync("old")
+	save("old")
 	if err := s.Renew(); err != nil {
 		t.Fatal(err)
 	}
-	sync("new")
+	save("new")
 	crashed := mustOpen(t, disk.CrashClone(vfs.CrashCloneCfg{}))
 	defer crashed.Close()
 	if got := search(t, crashed, Query{}); !slices.Equal(got, []string{"new"}) {
