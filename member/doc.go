@@ -10,13 +10,19 @@
 // Start reading in member.go, which starts and stops a member, and in engine.go, which
 // connects the parts of an engine. Each part that has a task of its own is a package:
 //
-//	member/config    the configuration file
-//	member/datadir   the identity and the stores in the data directory
-//	member/boundary  creating and joining a boundary, and who may connect
-//	member/recovery  backup, restore, and recovery without a majority
-//	member/queue     accepting mail, and selecting what is delivered next
-//	member/proposal  proposing commands for the replicated log
-//	cluster/repair   fetching missing content, and finding damage
+//	member/config     the configuration file
+//	member/datadir    the identity and the stores in the data directory
+//	member/boundary   creating and joining a boundary, and who may connect
+//	member/peering    with which members this member exchanges messages
+//	member/proposal   proposing commands for the replicated log
+//	member/queue      accepting mail, and selecting what is delivered next
+//	member/copies     watching the copies of the databases
+//	member/frontends  the answers to front ends
+//	member/tracker    what became of messages
+//	member/alert      alerts to administrators
+//	member/statehash  comparing the replicated state of all members
+//	member/recovery   backup, restore, salvage, and recovery without a majority
+//	cluster/repair    fetching missing content, and finding damage
 //
 // A data directory becomes a member in one of four ways: boundary.Init (the first member
 // of a new boundary), boundary.Join, recovery.Recover (after a majority was lost), and

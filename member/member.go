@@ -17,6 +17,8 @@ import (
 	"mailraft/deliver"
 	"mailraft/deliver/callout"
 	"mailraft/deliver/mx"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/alert"
@@ -237,4 +239,21 @@ func (m *Member) Stop() {
 	m.handOver()
 	m.cancel()
 	m.close()
+}
+
+// reportRollback records that mail may be missing that was accepted after a time, because a majority
+// of the members was set back.
+func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
+	ctx, cancel := m.WithCommitTimeout(ctx)
+	defer cancel()
+	a, err := m.Propose(ctx, command.KindRollback, command.Rollback{From: from})
+	if err == nil && a.Refused != nil {
+		err = a.Refused
+	}
+	return err
+}
+
+// introduce records the addresses, the host name and the site of the configuration in the replicated state.
+func (m *Member) introduce() {
+	m.greeter.Introduce(m.ctx, m.Proposer, tables.MemberSettings{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site})
 }

@@ -70,6 +70,7 @@ var importTable = []struct {
 	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/directory", "resubmit", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
 	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit", "internal/mail"}, why: "reports about copies, and changes nothing"},
 	{pkg: "member/frontends", only: []string{"frontend/protocol", "fsm", "cluster", "resubmit", "member/boundary", "member/queue", "member/tracker", "internal/mail"}, why: "answers front ends with the other parts of the member"},
+	{pkg: "member/statehash", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm", "internal/mail"}, why: "compares states, and changes nothing"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
 	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/maildir", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
 }

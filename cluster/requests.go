@@ -1,0 +1,86 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/internal/mail"
+)
+
+// Requests to the leader, beside KindPropose and KindLease.
+var (
+	commitIndexMethod = link.Method[link.None, uint64]{Kind: 0x22}
+	transferMethod    = link.Method[mail.MemberID, link.None]{Kind: 0x23}
+)
+
+// HandleRequests registers the handlers for the requests that other nodes send to this node.
+func (n *Node) HandleRequests(mux link.Mux) {
+	mux.Add(KindPropose, n.HandlePropose)
+	mux.Add(KindLease, n.HandleLease)
+	commitIndexMethod.Handle(mux, func(ctx context.Context, _ pki.Identity, _ link.None) (uint64, error) {
+		return n.Linearize(ctx)
+	})
+	transferMethod.Handle(mux, func(_ context.Context, _ pki.Identity, to mail.MemberID) (link.None, error) {
+		return link.None{}, n.TransferLeadership(to)
+	})
+}
+
+// leaderRetry is how long a member waits before it looks for the leader again.
+const leaderRetry = 50 * time.Millisecond
+
+// AskCommitIndex returns a log index that includes everything that was committed before the call. The leader
+// names the index after a quorum has confirmed that it still leads. AskCommitIndex tries again until ctx ends.
+func (n *Node) AskCommitIndex(ctx context.Context) (uint64, error) {
+	for {
+		index, err := n.askCommitIndexOnce(ctx)
+		if err == nil {
+			return index, nil
+		}
+		if !Sleep(ctx, leaderRetry) {
+			return 0, errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+func (n *Node) askCommitIndexOnce(ctx context.Context) (uint64, error) {
+	leader, addr := n.Leader()
+	switch leader {
+	case n.cfg.ID:
+		return n.Linearize(ctx)
+	case 0:
+		return 0, ErrNotLeader
+	}
+	return commitIndexMethod.Call(ctx, n.cfg.Link, addr, link.None{})
+}
+
+// AskTransfer asks the leader to make another member the leader: the given one, or the one with the
+// most complete log if to is zero. It returns the new leader.
+func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
+	previous, addr := n.Leader()
+	var err error
+	switch previous {
+	case 0:
+		return 0, mail.Replyf(421, "4.3.2", "no quorum: there is no leader whose role could be transferred")
+	case to:
+		return to, nil
+	case n.cfg.ID:
+		err = n.TransferLeadership(to)
+	default:
+		_, err = transferMethod.Call(ctx, n.cfg.Link, addr, to)
+	}
+	if err != nil {
+		return 0, err
+	}
+	for {
+		if leader, _ := n.Leader(); leader != 0 && leader != previous {
+			return leader, nil
+		}
+		if !Sleep(ctx, leaderRetry) {
+			return 0, fmt.Errorf("transfer leadership: %w", ctx.Err())
+		}
+	}
+}

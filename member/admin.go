@@ -1,0 +1,116 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"mailraft/admin"
+	"mailraft/admin/api"
+	"mailraft/admin/status"
+	"mailraft/cluster"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+	"mailraft/member/recovery"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// openAdmin prepares the socket for the command line and the HTTP listener for health and
+// metrics.
+func (m *Member) openAdmin() error {
+	raftMetrics, err := status.RaftMetrics()
+	if err != nil {
+		return err
+	}
+	s := admin.New(admin.Config{State: m.fsm, Proposer: proposer{m}, Contents: contents{m}, Host: host{m}, Boundary: m, CA: m.authority, Backup: m.newSaver(), Recipients: m.verifier, CatchUp: m.catchUp, FindMember: m.addresses.Find, Salvage: m.queue.Salvage,
+		Inventory: m.inventories.Read, Tracking: m.tracker.SearchAll, Rates: m.sumRates,
+		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
+		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
+	m.openAlerts(s)
+	m.addListeners(s)
+	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
+	return nil
+}
+
+func (m *Member) newSaver() *recovery.Saver {
+	return &recovery.Saver{Member: m.id.Name, Version: Version, State: m.fsm, Content: m.content, Replica: m.replica, Repair: m.repair, Logger: m.log}
+}
+
+// proposer proposes the changes of administrators. Without a quorum it fails with
+// admin.ErrNoQuorum after commit-timeout.
+type proposer struct{ m *Member }
+
+func (p proposer) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+	ctx, cancel := p.m.WithCommitTimeout(ctx)
+	defer cancel()
+	a, err := p.m.Propose(ctx, k, body)
+	if errors.Is(err, cluster.ErrNoQuorum) {
+		err = fmt.Errorf("%w: %w", admin.ErrNoQuorum, err)
+	}
+	if err == nil {
+		// The next request to this member must show the change.
+		err = p.m.WaitApplied(ctx, a.Index)
+	}
+	return a, err
+}
+
+func (p proposer) Try(entries [][]byte) []command.Answer { return p.m.fsm.Try(entries) }
+
+// NewToken implements admin.Boundary.
+func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, error) {
+	token, add, err := m.authority.NewToken(ctx, order)
+	if err != nil {
+		return "", err
+	}
+	a, err := proposer{m}.Propose(ctx, command.KindToken, add)
+	if err != nil {
+		return "", err
+	}
+	if a.Refused != nil {
+		return "", a.Refused
+	}
+	return token, nil
+}
+
+// TransferLeader implements admin.Boundary.
+func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
+	ctx, cancel := m.WithCommitTimeout(ctx)
+	defer cancel()
+	return m.node.AskTransfer(ctx, to)
+}
+
+// StateHash implements admin.Boundary. It writes a mark to the log, and returns the hash of each
+// member's state at this mark. It waits for commit-timeout at most.
+func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
+	ctx, cancel := m.WithCommitTimeout(ctx)
+	defer cancel()
+	mark, err := proposer{m}.Propose(ctx, command.KindMark, command.Mark{})
+	if err != nil {
+		return nil, err
+	}
+	return m.hashes.Collect(ctx, mark.Index), nil
+}
+
+// contents implements admin.Contents.
+type contents struct{ m *Member }
+
+func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, error) {
+	ctx, cancel := c.m.WithCommitTimeout(ctx)
+	defer cancel()
+	ids, err := c.m.repair.FindUnheld(ctx, but)
+	v := c.m.fsm.View()
+	defer v.Close()
+	list := make([]api.Unheld, 0, len(ids))
+	for _, id := range ids {
+		if m, ok := v.Message(id); ok {
+			list = append(list, recovery.UnheldOf(m))
+		}
+	}
+	return list, err
+}
+
+func (c contents) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
+	return c.m.queue.Open(id)
+}

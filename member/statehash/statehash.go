@@ -1,0 +1,83 @@
+// Package statehash collects the hashes of the replicated state from all members, so that an
+// administrator can see whether the states are equal. Each member calculates its hash when it applies a
+// mark in the log.
+package statehash
+
+import (
+	"context"
+	"encoding/hex"
+	"slices"
+	"sync"
+
+	"mailraft/admin/api"
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/fsm"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// Collector asks the members for their hashes, and answers for this member.
+type Collector struct {
+	Self   mail.MemberID
+	State  *fsm.FSM
+	Caller link.Caller
+	// WaitApplied returns when this member has applied the log up to index.
+	WaitApplied func(ctx context.Context, index uint64) error
+}
+
+// hashMethod returns the hash at the mark with a log index.
+var hashMethod = link.Method[uint64, string]{Kind: 0x20}
+
+// HandleRequests registers the handler that answers the collectors of other members.
+func (c *Collector) HandleRequests(mux link.Mux) {
+	hashMethod.Handle(mux, func(ctx context.Context, _ pki.Identity, index uint64) (string, error) {
+		return c.ownHash(ctx, index)
+	})
+}
+
+// Collect returns for each member its hash at the mark with a log index, or why the hash is unknown.
+func (c *Collector) Collect(ctx context.Context, index uint64) []api.MemberHash {
+	v := c.State.View()
+	members := slices.Collect(v.Members())
+	v.Close()
+	members = slices.DeleteFunc(members, func(m tables.Member) bool { return m.Retired != 0 })
+	hashes := make([]api.MemberHash, len(members))
+	var calls sync.WaitGroup
+	for i, m := range members {
+		calls.Go(func() {
+			hash, err := c.hashOf(ctx, m, index)
+			hashes[i] = api.MemberHash{Member: m.Name, Index: index, Hash: hash}
+			if err != nil {
+				hashes[i].Error = err.Error()
+			}
+		})
+	}
+	calls.Wait()
+	return hashes
+}
+
+func (c *Collector) hashOf(ctx context.Context, m tables.Member, index uint64) (string, error) {
+	if m.ID == c.Self {
+		return c.ownHash(ctx, index)
+	}
+	return hashMethod.Call(ctx, c.Caller, m.Addr, index)
+}
+
+// ownHash returns the hash of this member's state at a mark, as soon as this member has applied the mark.
+func (c *Collector) ownHash(ctx context.Context, index uint64) (string, error) {
+	if err := c.WaitApplied(ctx, index); err != nil {
+		return "", err
+	}
+	hash := c.State.HashAt(index)
+	if hash == nil {
+		return "", mail.Replyf(450, "4.3.0",
+			"this member did not apply entry %d itself, because it was restarted or received a snapshot; ask again", index)
+	}
+	select {
+	case <-hash.Done:
+		return hex.EncodeToString(hash.Sum[:]), nil
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
+}
