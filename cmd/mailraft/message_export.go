@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"mailraft/admin/api"
+	"mailraft/internal/files"
 
 	"github.com/urfave/cli/v2"
 )
@@ -91,5 +92,5 @@ func writeFile(name string, write func(io.Writer) error) error {
 	if err := os.Rename(f.Name(), name); err != nil {
 		return err
 	}
-	return syncDirectory(name)
+	return files.SyncDir(filepath.Dir(name))
 }

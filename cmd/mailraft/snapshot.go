@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/files"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
 	"mailraft/store/backup"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
-
 	"github.com/urfave/cli/v2"
 )
 
@@ -108,20 +108,12 @@ func saveFile(c *cli.Context, body io.Reader, file string) (h backup.Head, t bac
 		err = os.Rename(partial, file)
 	}
 	if err == nil {
-		err = syncDirectory(file)
+		err = files.SyncDir(filepath.Dir(file))
 	}
 	if err != nil {
 		err = errors.Join(err, os.Remove(partial))
 	}
 	return h, t, err
-}
-
-func syncDirectory(file string) error {
-	d, err := os.Open(filepath.Dir(file))
-	if err != nil {
-		return fmt.Errorf("save: %w", err)
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // openBackup opens a file, or standard input.

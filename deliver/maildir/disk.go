@@ -1,8 +1,9 @@
 package maildir
 
 import (
-	"errors"
 	"os"
+
+	"mailraft/internal/files"
 )
 
 // disk makes changes durable. Tests replace it to fail, and to see what would survive a power
@@ -16,10 +17,4 @@ type realDisk struct{}
 
 func (realDisk) SyncFile(f *os.File) error { return f.Sync() }
 
-func (realDisk) SyncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
+func (realDisk) SyncDir(path string) error { return files.SyncDir(path) }

@@ -73,3 +73,19 @@ func userName(uid int) string {
 	}
 	return "user " + id
 }
+
+// LockForReading locks a data directory like LockDir, but creates no files.
+func LockForReading(dir string) (release func(), err error) {
+	f, err := os.Open(lockFile(dir))
+	if errors.Is(err, os.ErrNotExist) {
+		return func() {}, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("lock data directory: %w", err)
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("data directory %s is in use: stop its member first", dir)
+	}
+	return func() { f.Close() }, nil
+}

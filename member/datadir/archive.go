@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
+	"mailraft/internal/files"
 	"mailraft/store/content"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
@@ -37,7 +37,7 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	if _, err := os.Stat(filepath.Join(dir, DirState)); err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
-	release, err := lockForReading(dir)
+	release, err := files.LockForReading(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -100,20 +100,4 @@ func (a *Archive) Close() {
 	for i := len(a.closers) - 1; i >= 0; i-- {
 		a.closers[i]()
 	}
-}
-
-// lockForReading locks a data directory like files.LockDir, but creates no files.
-func lockForReading(dir string) (release func(), err error) {
-	f, err := os.Open(filepath.Join(dir, "LOCK"))
-	if errors.Is(err, os.ErrNotExist) {
-		return func() {}, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("lock data directory: %w", err)
-	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("data directory %s is in use: stop its member first", dir)
-	}
-	return func() { f.Close() }, nil
 }

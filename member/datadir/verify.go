@@ -11,6 +11,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/store/content"
 	"mailraft/store/raftlog"
@@ -58,7 +59,7 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 	if _, err := os.Stat(v.path("identity")); err != nil {
 		return 0, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
-	release, err := lockForReading(dir)
+	release, err := files.LockForReading(dir)
 	if err != nil {
 		return 0, fmt.Errorf("%w; a running member checks its content itself, see \"mailraft status\"", err)
 	}

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"mailraft/internal/files"
 )
 
 // Errors of the functions that edit the file.
@@ -166,11 +168,7 @@ func replaceFile(path string, text []byte) (err error) {
 	if err = os.Rename(tmp.Name(), path); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return files.SyncDir(filepath.Dir(path))
 }
 
 // fileOwner returns the owner and the mode for the new file. They are those of the old file
