@@ -45,7 +45,7 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	case ops.Drain:
 		if m.Draining {
 			skipItem(&item, "already being drained")
-		} else if err := checkShadowServers(v, m, order); err != nil {
+		} else if err := checkShadowServers(v, m); err != nil && !order.Force {
 			return p, err
 		}
 		p.warnings = warnTooFewMembers(v, m)
@@ -100,8 +100,8 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 	isDead := order.Dead && m.Up || !m.Up && !order.Now
 	if isDead {
 		err = s.planContentLoss(ctx, &p, m, order)
-	} else {
-		err = checkShadowServers(v, m, order)
+	} else if !order.Now {
+		err = checkShadowServers(v, m)
 	}
 	if err != nil {
 		return p, err
@@ -162,13 +162,13 @@ func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
 
 // checkShadowServers refuses to remove or drain a member if the others could not accept mail,
 // because each message needs a shadow server.
-func checkShadowServers(v *tables.View, removed tables.Member, order api.MemberOrder) error {
+func checkShadowServers(v *tables.View, removed tables.Member) error {
 	p, n := v.Params(), countAccepting(v, removed)
-	if n > 1 || order.Now || !removed.InService() || !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	if n > 1 || !removed.InService() || !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict, "without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451; "+
-		"start another member first, or use: mailraft boundary drain %s --now", removed.Name, n, removed.Name)
+		"start another member first, or use: mailraft boundary drain %s --force", removed.Name, n, removed.Name)
 }
 
 // countAccepting counts the members that accept mail, without one of them.

@@ -54,10 +54,9 @@ type MemberProgress struct {
 // MemberOrder is the body of POST /v1/members/{name}/{op}.
 type MemberOrder struct {
 	Order
-	// remove: do not drain the member first; drain: continue even if the other members
-	// cannot accept mail; set: continue even if there is no quorum without the member
-	Now bool `json:"now,omitempty"`
-	// remove: the member will never return; the default for a member that is down
+	Now   bool `json:"now,omitempty"`   // remove: do not drain the member first
+	Force bool `json:"force,omitempty"` // drain: continue even if the other members cannot accept mail
+	// remove: change nothing if the member is running
 	Dead    bool   `json:"dead,omitempty"`
 	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that messages are lost with it
 	Address string `json:"address,omitempty"` // set: new cluster address

@@ -23,12 +23,12 @@ func boundaryCommand() *cli.Command {
 			boundaryTokenCommand(),
 			boundaryJoinCommand(),
 			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others", []cli.Flag{
-				&cli.BoolFlag{Name: "now", Usage: "drain even if the remaining members are too few to accept mail"}}),
+				forceFlag("the remaining members are too few to accept mail")}),
 			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal", nil),
 			memberChange(ops.Remove, "remove a member permanently; a running member is drained first", []cli.Flag{
-				&cli.BoolFlag{Name: "now", Usage: "remove without draining; other members take its messages over when its lease has expired"},
-				&cli.BoolFlag{Name: "dead", Usage: "treat the member as lost permanently; fails if it is running"},
-				&cli.StringFlag{Name: "consent", Usage: "`NAME` of the member, to confirm that you give up content that only this member has"}}),
+				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
+				&cli.BoolFlag{Name: "dead", Usage: "remove the member only if it is down; if it is running, change nothing"},
+				consentFlag("member", "content is lost that only this member has")}),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
 				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
 			{Name: "former", Usage: "list members that were removed or replaced", Flags: withMemberFlags(), Action: askMember(0, 0, listFormerMembers)},

@@ -24,7 +24,7 @@ func boundaryCACommand() *cli.Command {
 			{Name: "show", Usage: "show the CA and the progress of its replacement", Flags: withMemberFlags(), Action: askMember(0, 0, showCA)},
 			change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
 			change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
-				&cli.BoolFlag{Name: "now", Usage: "do not wait for members and front ends that are behind; they must join again"}),
+				nowFlag("members and front ends that are behind; they must join again")),
 		},
 	}
 }

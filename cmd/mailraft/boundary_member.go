@@ -21,8 +21,15 @@ func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: withMemberFlags(own, changeFlags()),
 		Action: askMember(1, 1, func(s *session) error {
-			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil,
-				api.MemberOrder{Order: s.newOrder(), Now: s.Bool("now"), Dead: s.Bool("dead"), Consent: s.String("consent"), Address: s.String("address")})
+			order := api.MemberOrder{
+				Order:   s.newOrder(),
+				Now:     s.Bool("now"),
+				Force:   s.Bool("force"),
+				Dead:    s.Bool("dead"),
+				Consent: s.String("consent"),
+				Address: s.String("address"),
+			}
+			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil, order)
 			if err == nil && s.output == "table" && !s.Bool("dry-run") && (op == ops.Drain || op == ops.Remove) {
 				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
 			}

@@ -22,8 +22,8 @@ func boundaryRecoverCommand() *cli.Command {
 If several members have survived, run it on each with --dry-run. Continue with the member whose log ends at the highest term, then at the highest entry.
 All other members must join again, including those that have survived. docs/operate.md describes all steps.`,
 		Flags: append(changeFlags(), configFlag(),
-			&cli.StringFlag{Name: "consent", Usage: "`NAME` of the boundary, to confirm that you accept the losses"},
-			&cli.BoolFlag{Name: "although-it-answers", Usage: "recover even if a program answers at the address of a lost member"},
+			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
+			forceFlag("a program answers at the address of a lost member; you also need --consent"),
 			outputFlag("table", "json")),
 		Action: recoverBoundary,
 	}
@@ -37,7 +37,7 @@ func recoverBoundary(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	r, err := recovery.Recover(cfg, recovery.RecoverOrder{DryRun: c.Bool("dry-run"), Consent: c.String("consent"), Alive: c.Bool("although-it-answers"),
+	r, err := recovery.Recover(cfg, recovery.RecoverOrder{DryRun: c.Bool("dry-run"), Consent: c.String("consent"), Alive: c.Bool("force"),
 		By: currentUser(), Reason: c.String("reason")}, newWarningLog(c))
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {
 		return err

@@ -52,7 +52,7 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 			{Name: "add", Usage: "add a " + k.list.noun, ArgsUsage: k.argument, Description: example("mailraft directory " + k.name + " add " + k.example),
 				Flags: withMemberFlags(k.flags, changeFlags()), Action: askMember(1, 1, put(ops.Add))},
 			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
-				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("change it even if addresses get no more mail")}, changeFlags()), Action: askMember(1, 1, put(ops.Set))},
+				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")}, changeFlags()), Action: askMember(1, 1, put(ops.Set))},
 			{Name: "list", Usage: "list " + k.plural, Flags: withMemberFlags([]cli.Flag{limitFlag("")}),
 				Action: askMember(0, 0, func(s *session) error {
 					q := newQuery()
@@ -63,14 +63,10 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 				})},
 			{Name: "show", Usage: "show a " + k.list.noun, ArgsUsage: k.argument, Flags: withMemberFlags(), Action: askMember(1, 1, func(s *session) error { return showObject(s, k) })},
 			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
-				Flags:  withMemberFlags([]cli.Flag{forceFlag("remove them even if they are in use")}, changeFlags()),
+				Flags:  withMemberFlags([]cli.Flag{forceFlag("they are in use")}, changeFlags()),
 				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
 		},
 	}
-}
-
-func forceFlag(usage string) cli.Flag {
-	return &cli.BoolFlag{Name: "force", Category: flagsChange, Usage: usage}
 }
 
 // putObject adds an object, or changes the given properties of an existing one.

@@ -31,7 +31,7 @@ func directoryImportCommand() *cli.Command {
 			&cli.StringFlag{Name: "domain", Usage: "`DOMAIN` for names without one, as in /etc/aliases"},
 			&cli.BoolFlag{Name: "skip-unsupported", Usage: "leave out entries that mailraft cannot have, such as aliases that start programs"},
 			&cli.StringFlag{Name: "source", Usage: "`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"},
-			forceFlag("also remove many addresses or members of groups, and replace what others have set")}, changeFlags()),
+			forceFlag("many addresses or members of groups would be removed, or settings of others replaced")}, changeFlags()),
 		Action: askMember(1, 1, importFile),
 	}
 }

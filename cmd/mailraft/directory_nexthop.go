@@ -24,7 +24,7 @@ func nextHopKind() objectKind[api.NextHop] {
 			&cli.IntFlag{Name: "recipients-max", Usage: "`NUMBER` of recipients in one transaction; 0 for no limit"},
 			&cli.IntFlag{Name: "messages-max", Usage: "`NUMBER` of messages on one connection; 0 for the limit in each member's configuration"},
 			&cli.StringFlag{Name: "hello", Usage: "`NAME` in EHLO; empty for the name in each member's configuration"},
-			&cli.BoolFlag{Name: "no-dsn", Usage: "do not use the DSN extension, even if the server offers it"},
+			&cli.BoolFlag{Name: "no-dsn", Usage: "never use the DSN extension of the server"},
 		},
 		fill: fillNextHop,
 		list: listing[api.NextHop]{

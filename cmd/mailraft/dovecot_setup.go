@@ -39,7 +39,7 @@ func dovecotSetupCommand() *cli.Command {
 			&cli.StringFlag{Name: "listen", Usage: "IP `ADDRESS` of both ports; default: Dovecot's setting listen"},
 			&cli.IntFlag{Name: "keep-deleted-days", DefaultText: "7",
 				Usage: "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time"},
-			&cli.BoolFlag{Name: "reuse-expunged", Usage: "continue although a user has a folder Expunged; Dovecot deletes old mail in it"},
+			consentFlag("folder Expunged", "Dovecot deletes old mail in it, if users have such a folder already"),
 			&cli.StringFlag{Name: "peer", Usage: "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"},
 			&cli.StringFlag{Name: "database", Usage: "`NAME` of the database about which the service reports"},
 			&cli.StringFlag{Name: "copy", Usage: "`NAME` of the copy on this server"},
@@ -77,9 +77,9 @@ func setUpDovecot(c *cli.Context) error {
 	if err != nil {
 		return configurationError(err)
 	}
-	if !c.Bool("reuse-expunged") {
+	if c.String("consent") != "Expunged" {
 		if err := plan.CheckExpungedUnused(c.Context); err != nil {
-			return configurationError(fmt.Errorf("%w; rename the folder, or add --reuse-expunged if it has only deleted mail", err))
+			return configurationError(fmt.Errorf("%w; rename the folder, or add --consent Expunged if it has only deleted mail", err))
 		}
 	}
 	printFileChanges(s.out, setup, plan)

@@ -53,7 +53,7 @@ func requestFlags() []cli.Flag {
 		&cli.StringFlag{Name: "unresponsive-primary", Usage: "`NAME` of a member that is down: do not wait for it, use the copies of its shadow servers"},
 		&cli.StringFlag{Name: "correlation-id", Usage: "`TEXT` that is stored with the request, such as a ticket number"},
 		&cli.StringFlag{Name: "rate", Usage: "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"},
-		&cli.BoolFlag{Name: "again", Usage: "store the mail even if the mailbox has it, for example in its folder for deleted mail"},
+		&cli.BoolFlag{Name: "again", Usage: "also send mail that the mailbox has, for example in its folder for deleted mail"},
 	}
 }
 

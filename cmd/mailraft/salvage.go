@@ -23,7 +23,7 @@ The member of DIR must not be running. DIR is not changed, and can also be a cop
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
 		Flags: append(connectionFlags(), outputFlag("table", "json"),
-			&cli.StringFlag{Name: "consent", Usage: "`NAME` of the boundary, to confirm that you want to send the messages"}),
+			consentFlag("boundary", "messages are sent that may have been delivered before")),
 		Action: askMember(1, 1, salvageMessages),
 	}
 }

@@ -30,7 +30,7 @@ func snapshotCommand() *cli.Command {
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
 ` + example("mailraft snapshot save - | zstd | age -r KEY > FILE"),
 				Flags: append(connectionFlags(), quiet, output,
-					&cli.BoolFlag{Name: "stale", Usage: "save the state of this member even if there is no quorum"}), Action: saveBackup},
+					forceFlag("there is no quorum; the backup may then lack the latest mail")), Action: saveBackup},
 			{Name: "inspect", ArgsUsage: "FILE|-", Usage: "check a backup and show its contents",
 				Flags: []cli.Flag{quiet, output}, Action: inspectBackup},
 			{Name: "restore", ArgsUsage: "FILE|-", Usage: "create a boundary from a backup, with this host as its first member",
@@ -60,7 +60,7 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 
 func saveBackup(c *cli.Context) error {
 	return askMember(1, 1, func(s *session) error {
-		body, err := s.client.Save(s.Context.Context, currentUser(), s.Bool("stale"))
+		body, err := s.client.Save(s.Context.Context, currentUser(), s.Bool("force"))
 		if err != nil {
 			return err
 		}

@@ -151,7 +151,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	checkRefusal(pageUsers[1] + " has mail in a folder Expunged")
 
 	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
-	checkRefusal("nothing was changed", "--reuse-expunged")
+	checkRefusal("nothing was changed", "--consent", "Expunged")
 	if files, _ := filepath.Glob(d.dir + "/mailraft/*"); len(files) > 0 {
 		t.Errorf("files are left: %q", files)
 	}

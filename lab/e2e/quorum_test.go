@@ -54,7 +54,7 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 		})
 	}
 	calls.Wait()
-	for _, command := range []string{"boundary members", "boundary recover --help", "queue list", "message list", "config show", "database list", "snapshot save --stale FILE"} {
+	for _, command := range []string{"boundary members", "boundary recover --help", "queue list", "message list", "config show", "database list", "snapshot save --force FILE"} {
 		if out, code := run(command); code != 0 {
 			t.Errorf("%s: exit code %d: %s", command, code, out)
 		}

@@ -170,7 +170,7 @@ func (r *Recovery) checkConsent(o RecoverOrder) error {
 	for _, l := range r.Lost {
 		if l.Answers && !o.Alive && !o.DryRun {
 			return fmt.Errorf("%s answers at %s: %w. If it is still running, try to start the other members instead of recovering; if the boundary must go on without it, stop it first."+
-				" If another program answers at this address, add --although-it-answers", l.Name, l.Address, ErrConsent)
+				" If another program answers at this address, add --force", l.Name, l.Address, ErrConsent)
 		}
 	}
 	switch {
