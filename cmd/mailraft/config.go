@@ -18,7 +18,9 @@ import (
 
 func configCommand() *cli.Command {
 	return &cli.Command{
-		Name: "config", Usage: "show and set parameters, or check a member's configuration file",
+		Name: "config", Usage: "manage the shared parameters, and check the file of this host",
+		Description: "Parameters are the same on all members, and take effect at once: see show and set.\n" +
+			"The configuration file belongs to one member, and you edit it yourself: see check and dkim-record.",
 		Subcommands: []*cli.Command{
 			{Name: "show", Usage: "show parameters, which all members share", ArgsUsage: "[NAME…]", Flags: withMemberFlags(), Action: askMember(0, -1, showConfig)},
 			{Name: "set", Usage: "set parameters; NAME= restores the default", ArgsUsage: "NAME=VALUE…",

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"strings"
 
 	"mailraft/admin/api"
@@ -26,7 +25,7 @@ func databaseCommand() *cli.Command {
 					"If there are several, set their other properties with \"database copy set\".\n" +
 					example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
 				Flags: withMemberFlags([]cli.Flag{copies, verify, testMailbox}, copyFlags(), changeFlags()), Action: askMember(1, 1, addDatabase)},
-			{Name: "set", Usage: "set the test mailbox, or whether recipients are verified", ArgsUsage: "NAME",
+			{Name: "set", Usage: "set the test mailbox, or whether the server is asked about recipients", ArgsUsage: "NAME",
 				Description: example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
 				Flags:       withMemberFlags([]cli.Flag{verify, testMailbox}, changeFlags()), Action: askMember(1, 1, setDatabase)},
 			{Name: "list", Usage: "list databases and their copies", Flags: withMemberFlags(), Action: askMember(0, 0, func(s *session) error {
@@ -238,7 +237,7 @@ func showDatabase(s *session) error {
 		return err
 	}
 	if s.output != "table" {
-		return printObject(s, one, databaseListing())
+		return printDocument(s, one, one.Item.Name, nil)
 	}
 	d := one.Item
 	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago\n", d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
@@ -309,13 +308,4 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
 	}
 	return []string{name, health, changed, seen, c.Addr, orDash(c.Site), mail.FormatDuration(c.Lag.Std()), formatInt(c.Preference), slack,
 		orDash(c.DataThrough.String()), replication, truncateText(text, 60)}
-}
-
-// printObject prints one object like a row of its listing.
-func printObject[T any](s *session, one api.One[T], l listing[T]) error {
-	return printDocument(s, one, l.id(one.Item), func(w io.Writer) {
-		t := newTable(w, l.header)
-		t.addRow(l.row(one.Time, one.Item)...)
-		t.Flush()
-	})
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"net/url"
 	"slices"
 	"strings"
@@ -15,7 +16,7 @@ import (
 
 func directoryCommand() *cli.Command {
 	return &cli.Command{
-		Name: "directory", Usage: "manage domains, mailboxes, groups and next hops",
+		Name: "directory", Usage: "manage domains, mail addresses, groups and next hops",
 		Subcommands: []*cli.Command{
 			objectCommand(domainKind()), objectCommand(mailboxKind()), objectCommand(groupKind()), objectCommand(nextHopKind()),
 			{Name: "resolve", Usage: "show where mail for addresses would be delivered", ArgsUsage: "ADDRESS…|-",
@@ -53,15 +54,9 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 				Flags: withMemberFlags(k.flags, changeFlags()), Action: askMember(1, 1, put(ops.Add))},
 			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
 				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")}, changeFlags()), Action: askMember(1, 1, put(ops.Set))},
-			{Name: "list", Usage: "list " + k.plural, Flags: withMemberFlags([]cli.Flag{limitFlag("")}),
-				Action: askMember(0, 0, func(s *session) error {
-					q := newQuery()
-					if s.IsSet("limit") {
-						q.Set("limit", formatInt(s.Int("limit")))
-					}
-					return printList(s, apiPath(k.api), q, k.list)
-				})},
-			{Name: "show", Usage: "show a " + k.list.noun, ArgsUsage: k.argument, Flags: withMemberFlags(), Action: askMember(1, 1, func(s *session) error { return showObject(s, k) })},
+			{Name: "list", Usage: "list " + k.plural + ", or only the given one", ArgsUsage: "[" + k.argument + "]",
+				Flags:  withMemberFlags([]cli.Flag{limitFlag("")}),
+				Action: askMember(0, 1, func(s *session) error { return listObjects(s, k) })},
 			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
 				Flags:  withMemberFlags([]cli.Flag{forceFlag("they are in use")}, changeFlags()),
 				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
@@ -92,12 +87,23 @@ func getObject[T any](s *session, k objectKind[T]) (api.One[T], error) {
 	return get[api.One[T]](s, apiPath(k.api, url.PathEscape(s.Args().First())), nil)
 }
 
-func showObject[T any](s *session, k objectKind[T]) error {
+func listObjects[T any](s *session, k objectKind[T]) error {
+	if !s.Args().Present() {
+		q := newQuery()
+		if s.IsSet("limit") {
+			q.Set("limit", formatInt(s.Int("limit")))
+		}
+		return printList(s, apiPath(k.api), q, k.list)
+	}
 	one, err := getObject(s, k)
 	if err != nil {
 		return err
 	}
-	return printObject(s, one, k.list)
+	if s.output == "jsonl" {
+		return mail.NewJSONEncoder(s.out).Encode(one.Item)
+	}
+	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}
+	return printDocument(s, list, k.list.id(one.Item), func(w io.Writer) { k.list.printTable(w, list) })
 }
 
 func removeObjects(s *session, kind ops.Object) error {

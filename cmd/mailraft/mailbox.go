@@ -16,9 +16,11 @@ import (
 
 func mailboxCommand() *cli.Command {
 	return &cli.Command{
-		Name:        "mailbox",
-		Usage:       "run an LMTP server that delivers to Maildirs, as a copy of a mailbox database",
-		Description: "The address of the copy is lmtp://ADDR. There is no authentication: only members must be able to connect to ADDR.",
+		Name:  "mailbox",
+		Usage: "run a small mailbox server that stores mail in Maildirs",
+		Description: "The server is a copy of a mailbox database, with the address lmtp://ADDR.\n" +
+			"There is no authentication: only members must be able to connect to ADDR.\n" +
+			"To add the address of a user, use \"mailraft directory mailbox add\" instead.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Value: "127.0.0.1:2424", Usage: "`ADDR` on which the server listens"},
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` with a Maildir for each mailbox; missing ones are created"},

@@ -37,7 +37,7 @@ func listCommands() (all []*cli.Command) {
 	}{
 		{"Health", []*cli.Command{statusCommand(), checkCommand(), consoleCommand()}},
 		{"Mail", []*cli.Command{queueCommand(), messageCommand(), safetynetCommand(), resubmitCommand()}},
-		{"Members", []*cli.Command{boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), verifyCommand()}},
+		{"Members", []*cli.Command{boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()}},
 		{"Servers", []*cli.Command{serveCommand(), frontendCommand(), dovecotCommand(), mailboxCommand(), versionCommand()}},
 		{"Settings", []*cli.Command{configCommand(), directoryCommand(), databaseCommand(), userCommand()}},
 		{"Try it out", []*cli.Command{demoCommand(), devCommand()}},

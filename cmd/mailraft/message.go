@@ -27,7 +27,7 @@ func messageCommand() *cli.Command {
 			{Name: "list", Usage: "list messages", ArgsUsage: "[ID…|-]",
 				Description: "Without ids, --state, --message-id or --request, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
 				Flags:       withMemberFlags(filterFlags()), Action: askMember(0, -1, listMessages)},
-			{Name: "show", Usage: "show messages with recipients and history", ArgsUsage: "[ID…|-]",
+			{Name: "show", Usage: "show the envelope, recipients and copies of stored messages", ArgsUsage: "[ID…|-]",
 				Flags: withMemberFlags(filterFlags()), Action: askMember(0, -1, showMessages)},
 			{Name: "cat", Usage: "print the content of a message as it is delivered", ArgsUsage: "ID",
 				Flags: withMemberFlags([]cli.Flag{raw}), Action: askMember(1, 1, catMessage)},

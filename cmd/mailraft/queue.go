@@ -20,11 +20,13 @@ func queueCommand() *cli.Command {
 		Description: "Name a queue as \"queue list\" shows it, such as db/DB1 or relay/smtp://host:25, or by its database.\n" +
 			example("mailraft queue suspend DB1 --reason upgrade"),
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "list destinations with pending mail, and suspended destinations", ArgsUsage: "[QUEUE…|-]",
-				Flags: withMemberFlags(filterFlags()), Action: askMember(0, -1, listQueues)},
-			{Name: "summary", Usage: "count pending messages in groups", ArgsUsage: "[QUEUE…|-]",
-				Description: "The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" + example("mailraft queue summary --by error"),
-				Flags:       withMemberFlags(summaryFlags, filterFlags()), Action: askMember(0, -1, summarizeQueues)},
+			{
+				Name: "list", Usage: "list destinations with pending mail, and suspended destinations", ArgsUsage: "[QUEUE…|-]",
+				Description: "With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n" +
+					"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" +
+					example("mailraft queue list --by error"),
+				Flags: withMemberFlags(summaryFlags, filterFlags()), Action: askMember(0, -1, listQueues),
+			},
 			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
 			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
 			queueChange(ops.Retry, "try to deliver deferred messages now"),
@@ -33,6 +35,9 @@ func queueCommand() *cli.Command {
 }
 
 func listQueues(s *session) error {
+	if s.String("by") != "destination" || s.Bool("ages") {
+		return summarizeQueues(s)
+	}
 	q, err := s.readFilter("queue")
 	if err != nil {
 		return err

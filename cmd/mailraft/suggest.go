@@ -18,21 +18,26 @@ var otherNames = map[string][]string{
 	"postcat":   {"message cat ID"},
 	"postqueue": {"queue list", "message list", "queue retry --all"},
 	"postsuper": {"message suspend", "message resume", "message remove"},
-	"qshape":    {"queue summary --ages"},
+	"qshape":    {"queue list --ages"},
 	"release":   {"message resume", "queue resume"},
 	"requeue":   {"queue retry --all"},
 	"sendmail":  {"queue list", "queue retry --all"},
+	"summary":   {"queue list --by KEY", "safetynet summary"},
+	"verify":    {"database verify", "disk check", "user test-password"},
 	"thaw":      {"message resume", "queue resume"},
 }
 
 // suggestCommands returns the commands that a user probably meant by a word that is none. words are the
 // commands before it. Commands of the same group are preferred.
 func suggestCommands(all []*cli.Command, words []string, word string) []string {
+	group := strings.Join(append(slices.Clone(words), ""), " ")
+	if isObjectKind := len(words) == 2 && words[0] == "directory"; isObjectKind && word == "show" {
+		return []string{group + "list"}
+	}
 	names := otherNames[strings.ToLower(word)]
 	if len(names) == 0 {
 		names = findSimilar(all, word)
 	}
-	group := strings.Join(append(slices.Clone(words), ""), " ")
 	own := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, group) })
 	if len(own) > 0 {
 		return own

@@ -33,7 +33,7 @@ func userCommand() *cli.Command {
 		}}
 	}
 	return &cli.Command{
-		Name: "user", Usage: "manage the users who can log in to send mail",
+		Name: "user", Usage: "manage the logins for sending mail",
 		Description: "You are asked for passwords, or they are read from the first line of standard input.\n" +
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
 		Subcommands: []*cli.Command{
@@ -48,7 +48,7 @@ func userCommand() *cli.Command {
 			}),
 			edit("remove", "remove a user", func(c *cli.Context, file string) error { return users.Remove(file, c.Args().First()) }),
 			{Name: "list", Usage: "list users and their sender addresses", Flags: []cli.Flag{file, outputFlag()}, Action: listUsers},
-			edit("verify", "check a password; exit code 0 if it is right, 77 if not", verifyUser),
+			edit("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
 		},
 	}
 }
@@ -64,7 +64,7 @@ func addUser(c *cli.Context, file string) error {
 	return nil
 }
 
-func verifyUser(c *cli.Context, file string) error {
+func testPassword(c *cli.Context, file string) error {
 	f, err := users.OpenFile(file, hclog.NewNullLogger())
 	if err != nil {
 		return err

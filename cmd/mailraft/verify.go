@@ -8,9 +8,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-func verifyCommand() *cli.Command {
+func diskCommand() *cli.Command {
+	return &cli.Command{Name: "disk", Usage: "look for damage in a data directory", Subcommands: []*cli.Command{diskCheckCommand()}}
+}
+
+func diskCheckCommand() *cli.Command {
 	return &cli.Command{
-		Name: "verify", Usage: "check the data directory of a stopped member for damage, without changing it",
+		Name: "check", Usage: "check the data directory of a stopped member for damage, without changing it",
 		Flags: []cli.Flag{&cli.StringFlag{Name: "dir", Usage: "data `DIR` of the member", Required: true}},
 		Action: func(c *cli.Context) error {
 			if err := checkArguments(c, 0, 0); err != nil {

@@ -28,14 +28,14 @@ func (b *boundary) flipBits(path string, at func(size int) []int) {
 	}
 }
 
-// verify runs "mailraft verify" on a stopped member.
+// verify runs "mailraft disk check" on a stopped member.
 func (b *boundary) verify(m *loopback.Member) (text string, ok bool) {
 	b.t.Helper()
-	out, err := exec.Command(b.Exe, "verify", "--dir", m.Dir).CombinedOutput()
+	out, err := exec.Command(b.Exe, "disk", "check", "--dir", m.Dir).CombinedOutput()
 	return string(out), err == nil
 }
 
-// Content on one member is damaged. mailraft verify must report it, and the member must
+// Content on one member is damaged. mailraft disk check must report it, and the member must
 // repair it from the others. Then the log is damaged. The member must refuse to start and
 // name the remedy, while the others continue.
 func TestDamagedDisk(t *testing.T) {

@@ -33,7 +33,7 @@ func (r *run) damageDisk(s Step) {
 	if r.logError(err); len(files) > 0 {
 		r.logError(corruptFile(files[rng.IntN(len(files))], s.Fault == CutMail, rng))
 	}
-	out, err := exec.CommandContext(r.ctx, r.Exe, "verify", "--dir", m.Dir).CombinedOutput()
+	out, err := exec.CommandContext(r.ctx, r.Exe, "disk", "check", "--dir", m.Dir).CombinedOutput()
 	unusable := bytes.Contains(out, []byte("DAMAGED log")) || bytes.Contains(out, []byte("DAMAGED state"))
 	if err != nil && !unusable && !bytes.Contains(out, []byte("DAMAGED content")) {
 		r.violation("the verification failed for %s without naming the damage: %v: %s", m.Name, err, out)

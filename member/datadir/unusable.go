@@ -139,7 +139,7 @@ func AddRemedy(c *config.Config, err error) error {
 	}
 	for _, e := range []error{state.ErrDamaged, raftlog.ErrDamaged, raftlog.ErrMismatch} {
 		if errors.Is(err, e) {
-			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. %s \"mailraft verify --dir %s\" shows what is damaged", err, rejoinHelp(c), c.Dir)
+			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. %s \"mailraft disk check --dir %s\" shows what is damaged", err, rejoinHelp(c), c.Dir)
 		}
 	}
 	return err
