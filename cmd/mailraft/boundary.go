@@ -31,8 +31,8 @@ func boundaryCommand() *cli.Command {
 				consentFlag("member", "content is lost that only this member has")}),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
 				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
-			{Name: "former", Usage: "list members that were removed or replaced", Flags: withMemberFlags(), Action: askMember(0, 0, listFormerMembers)},
-			{Name: "transfer-leader", Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: withMemberFlags(changeFlags()), Action: askMember(0, 1, transferLeader)},
+			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: withMemberFlags(), Action: askMember(0, 0, listFormerMembers)},
+			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: withMemberFlags(changeFlags()), Action: askMember(0, 1, transferLeader)},
 			boundaryTurnCommand(),
 			{Name: "confirm-loss", Usage: "end the warning that mail may be missing after all members were restored from disk images", Flags: withMemberFlags(changeFlags()),
 				Action: askMember(0, 0, func(s *session) error { return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder()) })},

@@ -39,7 +39,9 @@ func listCompletions(name string, subcommands []*cli.Command, flags []cli.Flag) 
 	var words []string
 	var below strings.Builder
 	for _, c := range subcommands {
-		words = append(words, c.Name)
+		if !c.Hidden {
+			words = append(words, c.Name)
+		}
 		below.WriteString(listCompletions(name+" "+c.Name, c.Subcommands, c.Flags))
 	}
 	for _, f := range flags {

@@ -26,7 +26,7 @@ func configCommand() *cli.Command {
 			{Name: "set", Usage: "set parameters; NAME= restores the default", ArgsUsage: "NAME=VALUE…",
 				Description: "If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
 				Flags:       withMemberFlags(changeFlags()), Action: askMember(1, -1, setConfig)},
-			{Name: "preset", Usage: "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
+			{Name: "preset", Hidden: true, Usage: "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
 				ArgsUsage: "exchange", Flags: withMemberFlags(changeFlags()), Action: askMember(1, 1, func(s *session) error {
 					return s.sendChange(apiPath("parameters"), nil, api.ParameterOrder{Order: s.newOrder(), Preset: s.Args().First()})
 				})},

@@ -28,7 +28,7 @@ func activationCommands() []*cli.Command {
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
 				"--dry-run shows how much would be sent, from which time, and why.\n" + example("mailraft database activate DB1 --copy b --dry-run")},
-		{Name: "report", Usage: "record up to which time a copy is complete", ArgsUsage: "DATABASE",
+		{Name: "report", Hidden: true, Usage: "record up to which time a copy is complete", ArgsUsage: "DATABASE",
 			Description: "Call this from the program that replicates the mailboxes, with the time at which its run began.\n" +
 				"A failover then sends less mail again. A copy never counts as more complete than its source.\n" +
 				"If the database has only two copies, --copy and --from may be left out.\n" +

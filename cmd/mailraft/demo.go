@@ -28,8 +28,9 @@ const (
 
 func demoCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "demo",
-		Usage: "start three members, kill the leader, wipe a disk, fail over a mailbox database, and count lost mail",
+		Name:        "demo",
+		Usage:       "break a boundary on this host, and count lost mail",
+		Description: "It starts three members, kills the leader, wipes a disk, and fails over a mailbox database.",
 		Action: func(c *cli.Context) error {
 			ctx, cancel := context.WithTimeout(c.Context, demoTimeout)
 			defer cancel()

@@ -21,7 +21,7 @@ var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-a
 func devCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "dev",
-		Usage: "run a complete boundary on this host, for tests and development",
+		Usage: "run a complete boundary on this host, for experiments",
 		Description: "The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n" +
 			"Maildirs in DIR/mail. If you start it again with the same DIR, it continues with the old data.",
 		Flags: []cli.Flag{

@@ -5,7 +5,7 @@ import "github.com/urfave/cli/v2"
 func dovecotCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "dovecot",
-		Usage:       "set up and synchronize Dovecot servers; run it on a mailbox server",
+		Usage:       "prepare the Dovecot of this host for failovers",
 		Subcommands: []*cli.Command{dovecotSetupCommand(), dovecotSyncCommand(), dovecotTwinsCommand()},
 	}
 }

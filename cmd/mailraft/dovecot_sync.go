@@ -20,7 +20,7 @@ var dovecotPeerFlag = &cli.StringFlag{Name: "peer", Usage: "`HOST:PORT` of dovea
 
 func dovecotSyncCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "sync",
+		Name: "sync", Hidden: true,
 		Usage: "keep two Dovecot servers synchronized, put twins away, and report to the boundary",
 		Description: "Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 			example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b"),

@@ -25,7 +25,7 @@ func frontendCommand() *cli.Command {
 	required := *file
 	required.Required = true
 	return &cli.Command{
-		Name: "frontend", Usage: "run or manage a front end, which accepts SMTP and passes mail to the members",
+		Name: "frontend", Usage: "run or manage a front end, which passes mail to the members",
 		Description: "Without a subcommand, it runs the front end until SIGINT or SIGTERM. SIGHUP reloads the configuration.\n" +
 			"The subcommands find a running front end by --socket, $MAILRAFT_FRONTEND_SOCKET or " + defaultFrontendSocket + ".\n" + example("mailraft frontend --config /etc/mailraft/frontend.toml"),
 		Flags:  []cli.Flag{file},

@@ -20,7 +20,7 @@ func mailboxCommand() *cli.Command {
 		Usage: "run a small mailbox server that stores mail in Maildirs",
 		Description: "The server is a copy of a mailbox database, with the address lmtp://ADDR.\n" +
 			"There is no authentication: only members must be able to connect to ADDR.\n" +
-			"To add the address of a user, use \"mailraft directory mailbox add\" instead.",
+			"To add the address of a user, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Value: "127.0.0.1:2424", Usage: "`ADDR` on which the server listens"},
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` with a Maildir for each mailbox; missing ones are created"},

@@ -29,7 +29,8 @@ func main() {
 }
 
 // listCommands returns the top-level commands. Help and docs/commands.md group
-// them by category, in alphabetical order of the categories.
+// them by category, in alphabetical order of the categories. Commands that only
+// scripts and tests need are hidden from the help and from completion.
 func listCommands() (all []*cli.Command) {
 	for _, group := range []struct {
 		category string
@@ -68,13 +69,17 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		Name: "mailraft", Usage: "replicated mail queue with shadow redundancy and a Safety Net",
 		Version: member.Version, HideHelpCommand: true, DisableSliceFlagSeparator: true,
 		Reader: in, Writer: out, ErrWriter: errs, Commands: listCommands(),
-		ExitErrHandler: func(*cli.Context, error) {},
-		OnUsageError:   wrapUsageError,
-		Action:         showGroupHelp,
-		Description: `Flags can be placed before or after the arguments of a command. Tables are made for people: programs should use -o json or jsonl.
+		ExitErrHandler:        func(*cli.Context, error) {},
+		OnUsageError:          wrapUsageError,
+		Action:                showGroupHelp,
+		CustomAppHelpTemplate: helpTemplate(),
+		Description: `Flags can be placed before or after the arguments of a command. Tables are made
+for people: programs should use -o json or jsonl. "man mailraft" also describes
+the commands for scripts, such as check for Nagios.
 
-Exit codes: 0 success, 1 failure, 64 invalid arguments, 66 not found, 69 no member reachable, 75 no quorum (try again),
-77 not allowed, 78 invalid configuration. Of status and check: 0 healthy, 1 degraded, 2 critical, 3 unknown.`,
+Exit codes: 0 success, 1 failure, 64 invalid arguments, 66 not found,
+69 no member reachable, 75 no quorum (try again), 77 not allowed, 78 invalid
+configuration. Of status: 0 healthy, 1 degraded, 2 critical, 3 unknown.`,
 	}
 	for _, c := range app.Commands {
 		prepareCommand(c)

@@ -52,9 +52,16 @@ var blankLines = regexp.MustCompile(`\n{3,}`)
 func describeCommands(all []*cli.Command) string {
 	var b strings.Builder
 	seen := map[string]string{}
+	b.WriteString("\n## Everyday commands\n\n| Command | Use it to |\n|---|---|\n")
+	for _, c := range everydayCommands {
+		fmt.Fprintf(&b, "| `%s` | %s |\n", c.name, c.purpose)
+	}
 	for i, c := range all {
 		if i == 0 || c.Category != all[i-1].Category {
 			fmt.Fprintf(&b, "\n## %s\n", c.Category)
+		}
+		if c.Hidden {
+			continue
 		}
 		fmt.Fprintf(&b, "\n### mailraft %s\n", c.Name)
 		if len(c.Subcommands) > 0 {
@@ -62,6 +69,12 @@ func describeCommands(all []*cli.Command) string {
 		}
 		describeCommand(&b, c, c.Name, seen)
 	}
+	b.WriteString("\n## Commands for scripts and tests\n\nThe help does not list these commands.\n")
+	visitCommands(all, "", func(name string, c *cli.Command) {
+		if c.Hidden {
+			describeCommand(&b, c, name, seen)
+		}
+	})
 	b.WriteString("\n## Shared flags\n")
 	for _, x := range []struct {
 		category, note string
@@ -99,7 +112,7 @@ func describeCommand(b *strings.Builder, c *cli.Command, name string, seen map[s
 			usage += " [FILTER…]"
 		}
 		b.WriteString("\n")
-		if usage = strings.TrimSpace(usage + " " + c.ArgsUsage); usage != c.Name {
+		if usage = strings.TrimSpace(usage + " " + c.ArgsUsage); usage != c.Name || c.Hidden {
 			fmt.Fprintf(b, "**`%s`**<br>", usage)
 		}
 		if len(c.Subcommands) == 0 {
@@ -113,7 +126,9 @@ func describeCommand(b *strings.Builder, c *cli.Command, name string, seen map[s
 		b.WriteString(flags)
 	}
 	for _, sub := range c.Subcommands {
-		describeCommand(b, sub, name+" "+sub.Name, seen)
+		if !sub.Hidden {
+			describeCommand(b, sub, name+" "+sub.Name, seen)
+		}
 	}
 }
 

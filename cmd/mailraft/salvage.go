@@ -17,7 +17,7 @@ import (
 func salvageCommand() *cli.Command {
 	return &cli.Command{
 		Name: "salvage", ArgsUsage: "DIR",
-		Usage: "send the undelivered messages of a data directory that is out of use",
+		Usage: "send the undelivered mail of a data directory that is out of use",
 		Description: `The command shows the messages that the boundary has never received, and sends them only with --consent.
 The member of DIR must not be running. DIR is not changed, and can also be a copy or an old disk image.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.

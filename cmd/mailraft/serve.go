@@ -13,9 +13,10 @@ import (
 
 func serveCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "serve",
-		Usage: "run a member until SIGINT or SIGTERM; SIGHUP reloads the configuration",
-		Flags: []cli.Flag{configFlag()},
+		Name:        "serve",
+		Usage:       "run a member",
+		Description: "It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
+		Flags:       []cli.Flag{configFlag()},
 		Action: func(c *cli.Context) error {
 			path := c.String("config")
 			return runDaemon(c.Context, func() (config.Config, error) { return loadMember(path) }, func() (config.Config, error) { return reloadMember(path) }, startMember)

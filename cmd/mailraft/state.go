@@ -12,7 +12,7 @@ import (
 
 func stateCommand() *cli.Command {
 	return &cli.Command{
-		Name: "state", Usage: "compare the replicated state of the members",
+		Name: "state", Hidden: true, Usage: "compare the replicated state of the members",
 		Subcommands: []*cli.Command{
 			{Name: "hash", Usage: "print the hash of each member's state at the same log entry",
 				Description: "Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",

@@ -23,8 +23,9 @@ const statusTimeout = 10 * time.Second
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "show the health of the boundary and of one member",
-		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.",
-		Flags:       withMemberFlags(),
+		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n" +
+			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
+		Flags: withMemberFlags(),
 		Action: healthAction(func(s *session, st api.Status) error {
 			return printDocument(s, st, st.Health, func(w io.Writer) { printStatus(w, st) })
 		}),
@@ -33,7 +34,7 @@ func statusCommand() *cli.Command {
 
 func checkCommand() *cli.Command {
 	return &cli.Command{
-		Name: "check", Usage: "print the health in one line, for Nagios and similar programs",
+		Name: "check", Hidden: true, Usage: "print the health in one line, for Nagios and similar programs",
 		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
 		Flags:       withMemberFlags(),
 		Action: healthAction(func(s *session, st api.Status) error {
@@ -189,7 +190,7 @@ func performanceData(st api.Status) string {
 
 func versionCommand() *cli.Command {
 	return &cli.Command{
-		Name: "version", Usage: "print the version of this binary", Flags: []cli.Flag{outputFlag()},
+		Name: "version", Hidden: true, Usage: "print the version of this binary", Flags: []cli.Flag{outputFlag()},
 		Action: func(c *cli.Context) error {
 			if err := checkArguments(c, 0, 0); err != nil {
 				return err

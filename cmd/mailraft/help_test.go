@@ -1,0 +1,33 @@
+package main
+
+import (
+	"io"
+	"strings"
+	"testing"
+)
+
+func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
+	const rows, columns = 24, 80
+	var out strings.Builder
+	if code := run(t.Context(), []string{"mailraft", "--help"}, nil, &out, io.Discard); code != 0 {
+		t.Fatalf("exit code %d", code)
+	}
+	lines := strings.Split(out.String(), "\n")
+	for _, line := range lines {
+		if len([]rune(line)) > columns {
+			t.Errorf("the line is wider than the screen: %s", line)
+		}
+	}
+	screen := strings.Join(lines[:rows], "\n")
+	for _, c := range everydayCommands {
+		if !strings.Contains(screen, c.name) {
+			t.Errorf("the first screen lacks %q:\n%s", c.name, screen)
+		}
+		if err := checkCommandLine(strings.Fields(c.name)); err != nil {
+			t.Error(err)
+		}
+	}
+	if len(everydayCommands) != 10 {
+		t.Errorf("there are %d everyday commands, want 10", len(everydayCommands))
+	}
+}
