@@ -24,10 +24,26 @@ func (m *Member) openAdmin() error {
 	if err != nil {
 		return err
 	}
-	s := admin.New(admin.Config{State: m.fsm, Proposer: proposer{m}, Contents: contents{m}, Host: host{m}, Boundary: m, CA: m.authority, Backup: m.newSaver(), Recipients: m.verifier, CatchUp: m.catchUp, FindMember: m.addresses.Find, Salvage: m.queue.Salvage,
-		Inventory: m.inventories.Read, Tracking: m.tracker.SearchAll, Rates: m.sumRates,
-		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
-		Metrics:   []prometheus.Collector{raftMetrics, collector{m}}, Names: append(m.cfg.HTTP.Names, m.cfg.Hostname), Logger: m.log.Named("admin")})
+	s := admin.New(admin.Config{
+		State:      m.fsm,
+		Proposer:   proposer{m},
+		Contents:   contents{m},
+		Host:       host{m},
+		Boundary:   m,
+		CA:         m.authority,
+		Backup:     m.newSaver(),
+		Recipients: m.verifier,
+		CatchUp:    m.catchUp,
+		FindMember: m.addresses.Find,
+		Salvage:    m.queue.Salvage,
+		Inventory:  m.inventories.Read,
+		Tracking:   m.tracker.SearchAll,
+		Rates:      m.sumRates,
+		TestAlert:  func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
+		Metrics:    []prometheus.Collector{raftMetrics, collector{m}},
+		Names:      append(m.cfg.HTTP.Names, m.cfg.Hostname),
+		Logger:     m.log.Named("admin"),
+	})
 	m.openAlerts(s)
 	m.addListeners(s)
 	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
@@ -35,7 +51,15 @@ func (m *Member) openAdmin() error {
 }
 
 func (m *Member) newSaver() *recovery.Saver {
-	return &recovery.Saver{Member: m.id.Name, Version: Version, State: m.fsm, Content: m.content, Replica: m.replica, Repair: m.repair, Logger: m.log}
+	return &recovery.Saver{
+		Member:  m.id.Name,
+		Version: Version,
+		State:   m.fsm,
+		Content: m.content,
+		Replica: m.replica,
+		Repair:  m.repair,
+		Logger:  m.log,
+	}
 }
 
 // proposer proposes the changes of administrators. Without a quorum it fails with

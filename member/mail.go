@@ -43,7 +43,9 @@ func (m *Member) openMail() error {
 	if crashed != "" {
 		m.log.Error("the last process crashed, please report this as a bug", "report", crashed)
 	}
-	m.inFlight, err = datadir.OpenInFlight(m.cfg.Dir, crashed != "", func(err error) { m.log.Warn("cannot record deliveries in flight", "error", err) })
+	m.inFlight, err = datadir.OpenInFlight(m.cfg.Dir, crashed != "", func(err error) {
+		m.log.Warn("cannot record deliveries in flight", "error", err)
+	})
 	if err != nil {
 		return err
 	}
@@ -55,18 +57,36 @@ func (m *Member) openMail() error {
 	}
 	log := m.log.Named("smtp")
 	m.users = m.cfg.SMTP.OpenUsers(log)
-	m.smtp = smtpd.New(smtpd.Config{Users: m.users, Hostname: m.cfg.Hostname, DefaultDomain: m.cfg.SMTP.DefaultDomain, ASCII: m.cfg.SMTP.ASCII(), Queue: m.queue, Directory: queue.Directory{Queue: m.queue, Verifier: m.verifier}, Gate: m.queue,
-		SizeMax: func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
-		Limits:  m.cfg.SMTP.Limits.Bounds(), Own: m.isMember, Rejected: m.recordRejection, Logger: log})
+	m.smtp = smtpd.New(smtpd.Config{
+		Users:         m.users,
+		Hostname:      m.cfg.Hostname,
+		DefaultDomain: m.cfg.SMTP.DefaultDomain,
+		ASCII:         m.cfg.SMTP.ASCII(),
+		Queue:         m.queue,
+		Directory:     queue.Directory{Queue: m.queue, Verifier: m.verifier},
+		Gate:          m.queue,
+		SizeMax:       func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
+		Limits:        m.cfg.SMTP.Limits.Bounds(),
+		Own:           m.isMember,
+		Rejected:      m.recordRejection,
+		Logger:        log,
+	})
 	m.onClose(func() { m.logCloseError("SMTP", m.smtp.Close()) })
-	m.ports = &ingress.Ports{Certificates: &ingress.Certificates{Log: log}, Users: m.users, Filters: m.milters, Serve: m.serveSMTP}
+	m.ports = &ingress.Ports{
+		Certificates: &ingress.Certificates{Log: log},
+		Users:        m.users,
+		Filters:      m.milters,
+		Serve:        m.serveSMTP,
+	}
 	m.ports.Use(&m.cfg.SMTP)
 	return nil
 }
 
 // isMember reports whether a host name is that of a member of the boundary.
 func (m *Engine) isMember(host string) bool {
-	return slices.ContainsFunc(m.fsm.Settings().Members, func(o tables.Member) bool { return o.Host != "" && strings.EqualFold(o.Host, host) })
+	return slices.ContainsFunc(m.fsm.Settings().Members, func(o tables.Member) bool {
+		return o.Host != "" && strings.EqualFold(o.Host, host)
+	})
 }
 
 // now returns the state machine time that this member has applied.
@@ -93,8 +113,15 @@ func (m *Member) newTransport() *remote.Transport {
 	c := m.cfg.Deliver
 	own := &mx.OwnHosts{IsOwnName: m.isOwnName}
 	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", Self: own.Contains}
-	t := &remote.Transport{Host: m.cfg.Hostname, Source: c.Sources(), MessagesMax: c.MessagesMax, HostMax: c.ConnectionsHost,
-		MX: m.resolver, Hop: m.queue.NextHop, Credential: c.Login}
+	t := &remote.Transport{
+		Host:        m.cfg.Hostname,
+		Source:      c.Sources(),
+		MessagesMax: c.MessagesMax,
+		HostMax:     c.ConnectionsHost,
+		MX:          m.resolver,
+		Hop:         m.queue.NextHop,
+		Credential:  c.Login,
+	}
 	if c.Hello != "" {
 		t.Host = c.Hello
 	}

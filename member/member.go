@@ -88,7 +88,17 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 			m.close()
 		}
 	}()
-	for _, step := range []func() error{m.openDirectory, m.openStores, m.openCluster, m.openTracker, m.openMail, m.openFrontends, m.openAdmin, m.openPorts} {
+	steps := []func() error{
+		m.openDirectory,
+		m.openStores,
+		m.openCluster,
+		m.openTracker,
+		m.openMail,
+		m.openFrontends,
+		m.openAdmin,
+		m.openPorts,
+	}
+	for _, step := range steps {
 		if err := step(); err != nil {
 			return nil, datadir.AddRemedy(&c, err)
 		}
@@ -135,15 +145,31 @@ func (m *Member) openCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	m.greeter = peering.New(peering.Config{Identity: m.id, Addresses: m.addresses, State: m.fsm, Log: m.stores.Log, Isolate: m.isolate, Fatal: m.fatal, ReportRollback: m.reportRollback, Logger: m.log.Named("peering")})
+	m.greeter = peering.New(peering.Config{
+		Identity:       m.id,
+		Addresses:      m.addresses,
+		State:          m.fsm,
+		Log:            m.stores.Log,
+		Isolate:        m.isolate,
+		Fatal:          m.fatal,
+		ReportRollback: m.reportRollback,
+		Logger:         m.log.Named("peering"),
+	})
 	m.peers = boundary.NewPeers(m.fsm, m.greeter.Accept)
-	m.port, err = port.Listen(port.Config{Addr: m.cfg.Cluster.Listen, Credentials: m.id.Credentials, Allow: m.peers.Allow, Now: cluster.WallTime, Logger: m.log.Named("port")})
+	m.port, err = port.Listen(port.Config{
+		Addr:        m.cfg.Cluster.Listen,
+		Credentials: m.id.Credentials,
+		Allow:       m.peers.Allow,
+		Now:         cluster.WallTime,
+		Logger:      m.log.Named("port"),
+	})
 	if err != nil {
 		return fmt.Errorf("open cluster port %s: %w", m.cfg.Cluster.Listen, err)
 	}
 	close(opened)
 	m.onClose(func() { m.logCloseError("cluster port", m.port.Close()) })
-	tr, err := transport.New(m.port, m.id.Addr, cluster.RaftLogger(m.log.Named("raft")), transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
+	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
+	tr, err := transport.New(m.port, m.id.Addr, raftLogger, transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
 	if err != nil {
 		return err
 	}
@@ -151,15 +177,29 @@ func (m *Member) openCluster() (err error) {
 		return m.addresses.Dial(ctx, addr, port.Link)
 	}, m.log.Named("link"))
 	m.onClose(l.Close)
-	err = m.openNode(Wires{Received: m.cfg.Path("snapshots"), Transport: tr, Link: l, MayVote: m.greeter.MayVote, Abstains: m.greeter.Abstains,
+	err = m.openNode(Wires{
+		Received:  m.cfg.Path("snapshots"),
+		Transport: tr,
+		Link:      l,
+		MayVote:   m.greeter.MayVote,
+		Abstains:  m.greeter.Abstains,
 		Content: func(ctx context.Context, addr string) (net.Conn, error) {
 			return m.addresses.Dial(ctx, addr, port.Content)
-		}, PeerOf: peerID})
+		},
+		PeerOf: peerID,
+	})
 	if err != nil {
 		return err
 	}
 	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // before that, this member does not vote
-	m.authority = boundary.NewAuthority(m.ctx, boundary.AuthorityConfig{Identity: m.id, State: m.fsm, Proposer: m.Proposer, Recheck: m.port.Recheck, Spawn: m.work.Go, Logger: m.log})
+	m.authority = boundary.NewAuthority(m.ctx, boundary.AuthorityConfig{
+		Identity: m.id,
+		State:    m.fsm,
+		Proposer: m.Proposer,
+		Recheck:  m.port.Recheck,
+		Spawn:    m.work.Go,
+		Logger:   m.log,
+	})
 	return nil
 }
 

@@ -79,8 +79,15 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text []byte) *deliver.Attempt {
 	now := mail.At(time.Now())
 	return &deliver.Attempt{
-		Job: deliver.Job{ID: mail.NewID(now, 0, 0), Content: mail.Content{Size: int64(len(text))}, Accepted: now, Expires: now, Destination: to, All: []string{address},
-			Trace: mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"}},
+		Job: deliver.Job{
+			ID:          mail.NewID(now, 0, 0),
+			Content:     mail.Content{Size: int64(len(text))},
+			Accepted:    now,
+			Expires:     now,
+			Destination: to,
+			All:         []string{address},
+			Trace:       mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
+		},
 		Open:  func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
 		Final: func() error { return nil },
 		Last:  true,

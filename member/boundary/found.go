@@ -44,7 +44,14 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	if err != nil {
 		return nil, err
 	}
-	f.Files[datadir.FileFound], err = command.Encode(command.KindFound, command.Found{Boundary: f.Identity.Boundary, Name: boundaryName, CA: f.CA, CAKey: f.CAKey, First: f.Row, Set: set})
+	f.Files[datadir.FileFound], err = command.Encode(command.KindFound, command.Found{
+		Boundary: f.Identity.Boundary,
+		Name:     boundaryName,
+		CA:       f.CA,
+		CAKey:    f.CAKey,
+		First:    f.Row,
+		Set:      set,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -80,8 +87,18 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Founder{Identity: id, Row: memberRow(&c, id.ID, serial), CA: ca.Cert(), CAKey: sealed,
-		Files: map[string][]byte{enroll.FileKey: key, enroll.FileCert: pki.EncodeCert(cert), enroll.FileCA: pki.EncodeCert(ca.Cert()), datadir.FileSecret: secret}}, nil
+	return &Founder{
+		Identity: id,
+		Row:      memberRow(&c, id.ID, serial),
+		CA:       ca.Cert(),
+		CAKey:    sealed,
+		Files: map[string][]byte{
+			enroll.FileKey:     key,
+			enroll.FileCert:    pki.EncodeCert(cert),
+			enroll.FileCA:      pki.EncodeCert(ca.Cert()),
+			datadir.FileSecret: secret,
+		},
+	}, nil
 }
 
 // checkParameters returns an error if the state machine would reject the parameters.
