@@ -1,6 +1,6 @@
 # Completion for bash. The table is made by: go test ./cmd/mailraft -run TestCompletionScript -rewrite
 declare -gA _mailraft_words=(
-	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot mailbox maildir config directory database user demo dev --help'
+	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot mailbox config directory database user demo dev --help'
 	['mailraft status']='--socket --addr --identity --output --help'
 	['mailraft check']='--socket --addr --identity --output --help'
 	['mailraft console']='--port --socket --addr --identity --help'
@@ -80,9 +80,6 @@ declare -gA _mailraft_words=(
 	['mailraft dovecot sync']='--peer --database --copy --peer-copy --every --once --dovecot-config --socket --addr --identity --help'
 	['mailraft dovecot twins']='--peer --dovecot-config --help'
 	['mailraft mailbox']='--listen --dir --help'
-	['mailraft maildir']='list assign --help'
-	['mailraft maildir list']='--dir --help'
-	['mailraft maildir assign']='--dir --help'
 	['mailraft version']='--output --help'
 	['mailraft config']='show set test-alert check dkim-record --help'
 	['mailraft config show']='--socket --addr --identity --output --help'
