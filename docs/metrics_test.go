@@ -58,64 +58,37 @@ func TestMetricsDocument(t *testing.T) {
 	}
 }
 
-// metricRows returns a row for each description of a metric in a file. Each package has a function that adds a prefix
-// to the name and calls prometheus.NewDesc.
+// metricRows returns a row for each call of a method of metric.Writer in a file.
 func metricRows(f *structure.File) (rows []string) {
-	function, prefix := "", ""
-	for _, d := range f.Syntax.Decls {
-		fn, ok := d.(*ast.FuncDecl)
-		if !ok {
-			continue
-		}
-		ast.Inspect(fn, func(n ast.Node) bool {
-			if call, ok := n.(*ast.CallExpr); ok && isSelector(call.Fun, "prometheus", "NewDesc") {
-				if sum, ok := call.Args[0].(*ast.BinaryExpr); ok {
-					function, prefix = fn.Name.Name, literal(sum.X)
-				}
-			}
-			return true
-		})
+	if !slices.Contains(f.Imports, structure.Module+"/internal/metric") {
+		return nil
 	}
 	ast.Inspect(f.Syntax, func(n ast.Node) bool {
 		call, ok := n.(*ast.CallExpr)
-		if !ok || function == "" {
+		if !ok {
 			return true
 		}
-		if name, ok := call.Fun.(*ast.Ident); !ok || name.Name != function {
+		method, ok := call.Fun.(*ast.SelectorExpr)
+		if !ok || !slices.Contains([]string{"Gauge", "Counter", "Histogram"}, method.Sel.Name) {
 			return true
 		}
+		kind := strings.ToLower(method.Sel.Name)
 		var labels []string
-		for _, a := range call.Args[2:] {
-			labels = append(labels, "`"+literal(a)+"`")
+		for i := 3; i < len(call.Args) && kind != "histogram"; i += 2 { // after name, help and value
+			labels = append(labels, "`"+literal(call.Args[i])+"`")
 		}
-		name := prefix + literal(call.Args[0])
-		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s |\n", name, metricType(name), strings.Join(labels, ", "), literal(call.Args[1])))
+		name, help := literal(call.Args[0]), literal(call.Args[1])
+		rows = append(rows, fmt.Sprintf("| `mailraft_%s` | %s | %s | %s |\n", name, kind, strings.Join(labels, ", "), help))
 		return true
 	})
 	return rows
 }
 
-// metricType returns the type of a metric. By the conventions of Prometheus, the names of counters end with _total.
-func metricType(name string) string {
-	switch {
-	case strings.HasSuffix(name, "_total"):
-		return "counter"
-	case name == "mailraft_smtp_commit_seconds":
-		return "histogram"
-	}
-	return "gauge"
-}
-
-func isSelector(e ast.Expr, pkg, name string) bool {
-	s, ok := e.(*ast.SelectorExpr)
-	if !ok || s.Sel.Name != name {
-		return false
-	}
-	x, ok := s.X.(*ast.Ident)
-	return ok && x.Name == pkg
-}
-
+// literal returns the value of a string literal, or of a sum of string literals.
 func literal(e ast.Expr) string {
+	if sum, ok := e.(*ast.BinaryExpr); ok {
+		return literal(sum.X) + literal(sum.Y)
+	}
 	lit, ok := e.(*ast.BasicLit)
 	if !ok || lit.Kind != token.STRING {
 		return ""

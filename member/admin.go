@@ -12,6 +12,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
+	"mailraft/internal/metric"
 	"mailraft/member/recovery"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -40,7 +41,7 @@ func (m *Member) openAdmin() error {
 		Tracking:   m.tracker.SearchAll,
 		Rates:      m.sumRates,
 		TestAlert:  func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
-		Metrics:    []prometheus.Collector{raftMetrics, collector{m}},
+		Metrics:    []prometheus.Collector{raftMetrics, metric.Collector(m.writeMetrics)},
 		Names:      append(m.cfg.HTTP.Names, m.cfg.Hostname),
 		Logger:     m.log.Named("admin"),
 	})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"mailraft/internal/metric"
 	"mailraft/smtpd"
 )
 
@@ -13,7 +14,7 @@ func TestMetrics(t *testing.T) {
 	server := smtpd.New(smtpd.Config{Hostname: "mx.example.test"})
 	t.Cleanup(func() { server.Close() })
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(Metrics{Server: server, Certificates: &Certificates{}})
+	reg.MustRegister(metric.Collector(func(w metric.Writer) { WriteMetrics(w, server, &Certificates{}) }))
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
