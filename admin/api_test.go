@@ -204,7 +204,7 @@ func TestErrors(t *testing.T) {
 			t.Errorf("%s %v %+v: got %+v, want %d %q", tt.path, tt.q, tt.body, err, tt.status, tt.text)
 		}
 	}
-	b.NoQuorum, b.Member.Away = true, map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
+	b.NoQuorum, b.Unreachable = true, map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	var p *api.Problem
 	err := c.Post(t.Context(), "/v1/messages/retry", nil, all, new(any))
 	if !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable || p.Code != 421 || !strings.Contains(p.Text, "m3 has not answered for 1m15s; start them") {

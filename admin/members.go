@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/admin/status"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -19,7 +20,7 @@ import (
 )
 
 func (s *Server) listMembers(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.MemberInfo], error) {
-	return slices.Values(view.Members(v, s.Host.Status(r.Context()))), nil
+	return slices.Values(status.Members(v, s.Host.Reports(r.Context()))), nil
 }
 
 // findMember returns the member with a name or queue database ID.
@@ -81,7 +82,7 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 	if order.DryRun {
 		return c, nil
 	}
-	if s.Host.Status(r.Context()).Leader != 0 { // it may not reach the other member either
+	if s.Host.Reports(r.Context()).Own().Leader != 0 { // it may not reach the other member either
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
 		a, err := s.propose(r.Context(), command.KindMemberSet, s.addRecord(order.Order, set, c.Items))
 		if err != nil {
@@ -245,7 +246,7 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		return t, withoutQuorum(err, "no token was created")
 	}
 	v := s.State.View()
-	if self, ok := v.Member(s.Host.Status(r.Context()).ID); ok {
+	if self, ok := v.Member(s.Host.Reports(r.Context()).Self); ok {
 		t.Address = self.Addr
 	}
 	v.Close()

@@ -44,7 +44,7 @@ func (m *Member) observeStatus() {
 
 // lastAlerts returns the last alerts that the members know.
 func (m *Member) lastAlerts(ctx context.Context) (list []api.Alert) {
-	for _, r := range m.collectReports(ctx, m.describeSelf()) {
+	for _, r := range m.collectReports(ctx) {
 		list = append(list, r.Alert)
 	}
 	return list

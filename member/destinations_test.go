@@ -16,7 +16,7 @@ func TestReportsShowThePresentMail(t *testing.T) {
 	h.until("the reports have the rates", func() bool {
 		sent, attempts = sent+4, attempts+h.send(4)
 		accepting, delivering := 0.0, 0.0
-		for _, r := range (host{h.members[0]}).Status(h.ctx).Reports {
+		for _, r := range (host{h.members[0]}).Reports(h.ctx).ByMember {
 			accepting += r.AcceptRate
 			if i := slices.IndexFunc(r.Out, func(f api.Outflow) bool { return f.Queue == "db/DB1" }); i >= 0 {
 				delivering += r.Out[i].Rate

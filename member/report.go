@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/admin/status"
 	"mailraft/cluster/link"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
@@ -16,11 +15,25 @@ import (
 // reportTime limits how long to wait for other members.
 const reportTime = time.Second
 
-// report describes this member to another one. self is the status of this member.
-func (m *Member) report(self api.MemberStatus) api.MemberReport {
+// report describes this member to the member that builds the status of the boundary.
+func (m *Member) report() api.MemberReport {
 	values, lists := m.cfg.SMTP.Shared(m.users)
-	return api.MemberReport{Problems: status.ProblemsOf(&self, m.cfg.Hostname, m.now()), Settings: api.Settings{Values: values, Lists: lists}, Refill: self.Refill, Refusal: m.findRefusal(), Shortages: m.findShortages(), Alert: m.alerter.Last(), VerifyWarnings: m.verifier.Problems(),
-		DiskFree: self.DiskFree, DiskTotal: self.DiskTotal, Sessions: self.Sessions, AcceptRate: self.Accepting, Out: self.Out}
+	destinations := m.deliverer.Status().Destinations
+	r := api.MemberReport{
+		MemberStatus:   m.describeSelf(destinations),
+		Refusal:        m.findRefusal(),
+		Settings:       api.Settings{Values: values, Lists: lists},
+		Alert:          m.alerter.Last(),
+		AcceptRate:     m.smtp.Counts().PerSecond,
+		Out:            m.describeDeliveries(destinations),
+		Shortages:      m.findShortages(),
+		VerifyWarnings: m.verifier.Problems(),
+		Unreachable:    m.awayPeers(),
+	}
+	if r.Leader == r.ID {
+		r.LeaderView = m.leaderView()
+	}
+	return r
 }
 
 // findShortages describes the shared resources that clients have used up.
@@ -76,13 +89,16 @@ func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
 	return away
 }
 
-// collectReports asks all connected members for their reports. Members that do not
-// answer in time are left out. self is the status of this member.
-func (m *Member) collectReports(ctx context.Context, self api.MemberStatus) map[mail.MemberID]api.MemberReport {
+// collectReports returns the reports of this member, of the leader and of all connected members.
+// Members that do not answer in time are left out.
+func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
-	own := m.report(self)
-	all, failures := reportMethod.CallAll(ctx, m.caller, m.connectedPeers(), link.None{})
+	own, peers := m.report(), m.connectedPeers()
+	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {
+		peers[leader] = addr // it may reply although the connection for content is interrupted
+	}
+	all, failures := reportMethod.CallAll(ctx, m.caller, peers, link.None{})
 	for id, err := range failures {
 		m.log.Debug("cannot ask a member for its report", "member", id, "error", err)
 	}

@@ -7,12 +7,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/cluster"
-	"mailraft/cluster/link"
+	"mailraft/deliver"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
@@ -103,43 +102,60 @@ func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })
 }
 
-// Status implements admin.Host.
-func (h host) Status(ctx context.Context) api.MemberStatus {
-	m := h.m
-	s := m.describeSelf()
-	leader, addr := m.node.Leader()
-	var seen leaderView
-	var asked sync.WaitGroup
-	asked.Go(func() { seen = m.leaderView(ctx, leader, addr) })
-	reports := m.collectReports(ctx, s) // at the same time, because a member that hangs delays both
-	asked.Wait()
-	s.TimeTrusted, s.TimeAhead, s.Progress, s.Stuck, s.RequestDelayReason = seen.Trusted, seen.Ahead, seen.Peers, seen.Stuck, seen.Waiting
-	s.Suspicions = seen.Suspicions
-	s.Away, s.Reports, s.Silent = seen.Away, reports, m.awayPeers()
-	if _, last := m.fsm.Applied(); leader == 0 {
-		s.StateAge = mail.Duration(max(mail.At(cluster.WallTime()).Sub(last), 0).Milliseconds())
-	}
-	return s
+// Reports implements admin.Host.
+func (h host) Reports(ctx context.Context) api.Reports {
+	return api.Reports{Self: h.m.id.ID, ByMember: h.m.collectReports(ctx)}
 }
 
-// describeSelf returns what this member knows without asking others.
-func (m *Member) describeSelf() api.MemberStatus {
+// describeSelf returns the status of this member. destinations are those of its deliverer.
+func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.MemberStatus {
 	raft := m.node.Stats()
-	number := func(name string) uint64 { n, _ := strconv.ParseUint(raft[name], 10, 64); return n }
+	number := func(name string) uint64 {
+		n, _ := strconv.ParseUint(raft[name], 10, 64)
+		return n
+	}
 	leader, _ := m.node.Leader()
-	applied, _ := m.fsm.Applied()
-	disk, received, destinations := m.content.Stats(), m.smtp.Counts(), m.deliverer.Status().Destinations
+	applied, appliedAt := m.fsm.Applied()
+	last := number("last_log_index")
+	disk := m.content.Stats()
 	refill := api.Refill(m.repair.Progress())
-	s := api.MemberStatus{ID: m.id.ID, Name: m.cfg.Name, Version: Version, Role: roleOf(raft["state"]), Leader: leader,
-		Term: number("term"), CommitIndex: number("commit_index"), AppliedIndex: applied,
-		Lag:       number("last_log_index") - min(number("last_log_index"), max(applied, number("applied_index"))),
-		LeaseLeft: mail.Duration(max(m.node.Lease().Left(), 0).Milliseconds()), DiskFree: disk.Free, DiskTotal: diskTotal(m.cfg.Dir),
-		ContentBytes: disk.Bytes, ContentSegments: disk.Segments, ContentMissing: int(refill.Missing), Refill: refill, Scrub: api.Scrub(m.repair.ScrubProgress()),
-		StateBytes: m.stores.State.Size(), LogBytes: m.stores.Log.Size(), TrackedSince: m.tracker.Oldest(), SMTPCerts: m.smtpCertificates(), CertNotAfter: mail.At(m.id.Credentials().Cert.Leaf.NotAfter),
-		Pressure: pressureView(m.Pressure()), Sessions: received.Open, Accepting: received.PerSecond, Out: m.describeDeliveries(destinations), Uptime: mail.Duration(time.Since(m.started).Milliseconds()), Draining: m.queue.Stopping(),
-		Milters: m.milterViews(), Unusable: m.unusableDestinations(destinations), Faults: m.faults.List(), FrontendProblems: m.frontends.Problems.List()}
+	s := api.MemberStatus{
+		ID:               m.id.ID,
+		Name:             m.cfg.Name,
+		Version:          Version,
+		Role:             roleOf(raft["state"]),
+		Leader:           leader,
+		Term:             number("term"),
+		CommitIndex:      number("commit_index"),
+		AppliedIndex:     applied,
+		Lag:              last - min(last, max(applied, number("applied_index"))),
+		LeaseLeft:        mail.Duration(max(m.node.Lease().Left(), 0).Milliseconds()),
+		DiskFree:         disk.Free,
+		DiskTotal:        diskTotal(m.cfg.Dir),
+		ContentBytes:     disk.Bytes,
+		ContentSegments:  disk.Segments,
+		ContentMissing:   int(refill.Missing),
+		Refill:           refill,
+		Scrub:            api.Scrub(m.repair.ScrubProgress()),
+		StateBytes:       m.stores.State.Size(),
+		LogBytes:         m.stores.Log.Size(),
+		TrackedSince:     m.tracker.Oldest(),
+		SMTPCerts:        m.smtpCertificates(),
+		CertNotAfter:     mail.At(m.id.Credentials().Cert.Leaf.NotAfter),
+		Pressure:         pressureView(m.Pressure()),
+		Sessions:         m.smtp.Counts().Open,
+		Uptime:           mail.Duration(time.Since(m.started).Milliseconds()),
+		Draining:         m.queue.Stopping(),
+		Milters:          m.milterViews(),
+		Unusable:         m.unusableDestinations(destinations),
+		Faults:           m.faults.List(),
+		FrontendProblems: m.frontends.Problems.List(),
+	}
 	for _, n := range m.greeter.Notices() {
 		s.Notices = append(s.Notices, api.Notice(n))
+	}
+	if leader == 0 {
+		s.StateAge = mail.Duration(max(mail.At(cluster.WallTime()).Sub(appliedAt), 0).Milliseconds())
 	}
 	return s
 }
@@ -197,47 +213,10 @@ func diskTotal(dir string) int64 {
 	return int64(s.Blocks) * s.Bsize
 }
 
-// leaderView contains what only the leader knows about the members.
-type leaderView struct {
-	Trusted bool                 `json:"trusted"`
-	Ahead   mail.Duration        `json:"ahead"`
-	Peers   []api.MemberProgress `json:"peers"`
-	Stuck   []api.StuckDatabase  `json:"stuck,omitempty"`
-	Waiting string               `json:"waiting,omitempty"` // why resubmit requests wait
-
-	Away map[mail.MemberID]mail.Duration `json:"away,omitempty"` // how long members have not replied
-
-	Suspicions map[string]api.Suspicion `json:"suspicions,omitempty"`
-}
-
-// leaderViewTime limits how long to wait for the leader, which may be down.
-const leaderViewTime = time.Second
-
-// leaderView asks the leader for its view. If there is no leader, or if it does not
-// answer, the view has only what this member sees itself: which members do not reply.
-func (m *Member) leaderView(ctx context.Context, leader mail.MemberID, addr string) leaderView {
-	if leader == m.id.ID {
-		return m.ownView()
-	}
-	own := leaderView{Away: m.awayPeers()}
-	if leader == 0 {
-		return own
-	}
-	ctx, cancel := context.WithTimeout(ctx, leaderViewTime)
-	defer cancel()
-	lv, err := statusMethod.Call(ctx, m.caller, addr, link.None{})
-	if err != nil {
-		m.log.Debug("cannot ask the leader about the members", "error", err)
-		return own
-	}
-	return lv
-}
-
-// ownView returns this member's view. It is complete only on the leader.
-func (m *Member) ownView() leaderView {
-	lv := leaderView{Away: m.awayPeers()}
+// leaderView returns what this member knows because it is the leader.
+func (m *Member) leaderView() api.LeaderView {
 	ahead, trusted := m.node.Trusted()
-	lv.Trusted, lv.Ahead = trusted, mail.Duration(max(ahead, 0).Milliseconds())
+	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
 	for _, x := range m.Stuck() {
 		lv.Stuck = append(lv.Stuck, stuckView(x))
 	}
@@ -245,7 +224,7 @@ func (m *Member) ownView() leaderView {
 	for database, x := range m.manager.Suspicions() {
 		lv.Suspicions[database] = api.Suspicion(x)
 	}
-	_, lv.Waiting = m.boundaryPressure()
+	_, lv.RequestDelayReason = m.boundaryPressure()
 	now := cluster.BootTime()
 	for _, r := range m.node.Heartbeats() {
 		p := api.MemberProgress{ID: r.Member, AppliedIndex: r.Applied, CompleteIndex: r.Complete, Format: r.Format}
@@ -254,8 +233,8 @@ func (m *Member) ownView() leaderView {
 		}
 		offset := r.Wall.Add(now - r.At).Sub(mail.At(cluster.WallTime()))
 		p.ClockOffset = mail.Duration(max(offset, -offset).Milliseconds())
-		lv.Peers = append(lv.Peers, p)
+		lv.Progress = append(lv.Progress, p)
 	}
-	slices.SortFunc(lv.Peers, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(lv.Progress, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })
 	return lv
 }

@@ -76,7 +76,7 @@ func TestTrackerIsOpenUntilWorkEnds(t *testing.T) {
 			}
 			conn.Close()
 		}
-		m.report(m.describeSelf())
+		m.report()
 	})
 	h.stop(0)
 }

@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"sync"
 	"testing"
 	"time"
@@ -35,14 +36,17 @@ type Boundary struct {
 	Index uint64    // of the last log entry
 	Now   mail.Time // time of the next log entry
 
-	CAExpires  mail.Time
-	NoQuorum   bool // proposals fail
-	Member     api.MemberStatus
-	Checks     []api.Check
-	Hashes     []api.MemberHash
-	OnlyCopies []api.Unheld // returned by Unheld
-	Content    map[mail.ContentID]string
-	AfterEntry func(*tables.View) // called after each log entry, unless it is nil
+	CAExpires   mail.Time
+	NoQuorum    bool // proposals fail
+	Member      api.MemberStatus
+	LeaderView  api.LeaderView                     // reported while Member is the leader
+	Unreachable map[mail.MemberID]mail.Duration    // by Member
+	Reported    map[mail.MemberID]api.MemberReport // all other parts of the reports
+	Checks      []api.Check
+	Hashes      []api.MemberHash
+	OnlyCopies  []api.Unheld // returned by Unheld
+	Content     map[mail.ContentID]string
+	AfterEntry  func(*tables.View) // called after each log entry, unless it is nil
 }
 
 // Start is the time when a boundary is created.
@@ -62,11 +66,11 @@ func New(t *testing.T) *Boundary {
 	b := &Boundary{t: t, f: fsm.New(db, fatal, hclog.NewNullLogger()), Now: Start, Content: map[mail.ContentID]string{}}
 	t.Cleanup(func() { b.f.Close(); db.Close() })
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: M1, Term: 4, CommitIndex: 99,
-		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30,
+		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30,
 		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
 			{Name: "memory", Unknown: true, Level: api.PressureNormal}}},
-		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour),
-		Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
+		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour)}
+	b.LeaderView = api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
 	b.createBoundary()
 	return b
@@ -222,7 +226,14 @@ func (b *Boundary) Unheld(context.Context, mail.MemberID) ([]api.Unheld, error) 
 	return b.OnlyCopies, nil
 }
 
-func (b *Boundary) Status(context.Context) api.MemberStatus { return b.Member }
+func (b *Boundary) Reports(context.Context) api.Reports {
+	all := map[mail.MemberID]api.MemberReport{}
+	maps.Copy(all, b.Reported)
+	own := all[b.Member.ID]
+	own.MemberStatus, own.LeaderView, own.Unreachable = b.Member, b.LeaderView, b.Unreachable
+	all[b.Member.ID] = own
+	return api.Reports{Self: b.Member.ID, ByMember: all}
+}
 
 func (b *Boundary) Ready() []api.Check { return b.Checks }
 

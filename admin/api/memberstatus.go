@@ -2,7 +2,7 @@ package api
 
 import "mailraft/internal/mail"
 
-// MemberStatus describes the state of the member that replies.
+// MemberStatus describes the state of one member.
 type MemberStatus struct {
 	ID           mail.MemberID `json:"id"` // queue database ID
 	Name         string        `json:"name"`
@@ -16,10 +16,8 @@ type MemberStatus struct {
 	Lag          uint64        `json:"lag"` // log entries that are not applied yet
 	// remaining time of the lease; without a lease the member delivers nothing
 	LeaseLeft       mail.Duration         `json:"lease_left"`
-	TimeTrusted     bool                  `json:"time_trusted"` // the clocks of a majority agree
-	TimeAhead       mail.Duration         `json:"time_ahead"`   // how far the time of the boundary is ahead of these clocks
-	DiskFree        int64                 `json:"disk_free"`    // free bytes on the disk of the data directory; -1 if unknown
-	DiskTotal       int64                 `json:"disk_total"`   // size of that disk in bytes; -1 if unknown
+	DiskFree        int64                 `json:"disk_free"`  // free bytes on the disk of the data directory; -1 if unknown
+	DiskTotal       int64                 `json:"disk_total"` // size of that disk in bytes; -1 if unknown
 	ContentBytes    int64                 `json:"content_bytes"`
 	ContentSegments int                   `json:"content_segments"`
 	ContentMissing  int                   `json:"content_missing"` // contents that messages need and this member lacks
@@ -38,29 +36,27 @@ type MemberStatus struct {
 	Unusable        []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations that accept no mail from this member
 	// files, settings and listeners that do not work now, or would not after a restart
 	Faults []string `json:"faults,omitempty"`
-	// the leader's measurements of the members; missing if the leader does not reply
-	Progress []MemberProgress `json:"progress,omitempty"`
 
 	// problems that the connected front ends report
 	FrontendProblems []string `json:"frontend_problems,omitempty"`
 
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions of members, as this member knows them
 
-	Stuck              []StuckDatabase `json:"stuck_databases,omitempty"`      // databases that the Active Manager cannot activate elsewhere
-	RequestDelayReason string          `json:"request_delay_reason,omitempty"` // why back pressure delays resubmission, and on which member
-
-	Suspicions map[string]Suspicion `json:"suspicions,omitempty"` // active copies that seem to store no mail, by database
-
 	// how old the replicated state is that this member knows; only set if there is no leader
 	StateAge mail.Duration `json:"state_age,omitempty"`
+}
 
-	Accepting float64   `json:"-"` // messages per second, over the last ten seconds
-	Out       []Outflow `json:"-"` // destinations to which the member delivers, or that accept no mail from it
-
-	Away    map[mail.MemberID]mail.Duration `json:"-"` // how long members have not replied, as the leader sees it, else this member
-	Reports map[mail.MemberID]MemberReport  `json:"-"` // of all members that reply
-	// how long this member has not heard from others; connected members are missing
-	Silent map[mail.MemberID]mail.Duration `json:"-"`
+// LeaderView has what only the leader knows. It is empty if the leader does not reply.
+type LeaderView struct {
+	TimeTrusted bool             `json:"time_trusted"`       // the clocks of a majority agree
+	TimeAhead   mail.Duration    `json:"time_ahead"`         // how far the time of the boundary is ahead of these clocks
+	Progress    []MemberProgress `json:"progress,omitempty"` // the leader's measurements of the members
+	// databases that the Active Manager cannot activate elsewhere
+	Stuck []StuckDatabase `json:"stuck_databases,omitempty"`
+	// why back pressure delays resubmission, and on which member
+	RequestDelayReason string `json:"request_delay_reason,omitempty"`
+	// active copies that seem to store no mail, by database
+	Suspicions map[string]Suspicion `json:"suspicions,omitempty"`
 }
 
 // DiskUnknown is the free space or the size of a disk that cannot be measured.
@@ -74,33 +70,40 @@ type Notice struct {
 	Text   string        `json:"text"`
 }
 
-// MemberReport is what a member reports about itself to the member that describes the boundary.
+// MemberReport is what every member reports about itself to the other members. It is not a document
+// of the API, because not every role may read the settings.
 type MemberReport struct {
-	Refill  Refill `json:"refill"`
-	Refusal *Check `json:"refusal,omitempty"` // why the member accepts no mail
+	MemberStatus
+	LeaderView LeaderView `json:"leader_view,omitzero"` // empty unless the member is the leader
+	Refusal    *Check     `json:"refusal,omitempty"`    // why the member accepts no mail
+	Settings   Settings   `json:"settings,omitzero"`
+	Alert      Alert      `json:"alert,omitzero"`        // the last alert that the member knows
+	AcceptRate float64    `json:"accept_rate,omitempty"` // messages per second, over the last ten seconds
+	// destinations to which the member delivers, or that accept no mail from it
+	Out []Outflow `json:"out,omitempty"`
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
 	Shortages []string `json:"shortages,omitempty"`
-	// problems that are known only to the member, such as a certificate that expires; in earlier
-	// versions, "problems" had only their texts
-	Problems []MemberProblem `json:"own_problems,omitempty"`
-	Settings Settings        `json:"settings,omitzero"`
-	Alert    Alert           `json:"alert,omitzero"` // the last one that the member knows
 	// mailbox servers whose answers about recipients are unusual
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
-
-	DiskFree   int64     `json:"disk_free,omitempty"`
-	DiskTotal  int64     `json:"disk_total,omitempty"`
-	Sessions   int       `json:"smtp_sessions,omitempty"`
-	AcceptRate float64   `json:"accept_rate,omitempty"` // messages per second
-	Out        []Outflow `json:"out,omitempty"`         // see MemberStatus
+	// how long the member has not heard from other members; connected members are missing
+	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
 }
 
-// MemberProblem is a problem that a member reports about itself.
-type MemberProblem struct {
-	Text     string       `json:"text"`               // for the reasons of a status
-	Headline string       `json:"headline,omitempty"` // in full sentences; default: the text
-	Accepted StatusAnswer `json:"accepted,omitzero"`  // whether mail is accepted, if the problem changes that
-	Actions  []Action     `json:"actions,omitempty"`  // remedies
+// Reports has the reports that one member has collected. The status of the boundary is a function of
+// these reports and the replicated state.
+type Reports struct {
+	Self     mail.MemberID                  // the member that has collected them
+	ByMember map[mail.MemberID]MemberReport // members that did not reply are missing
+}
+
+// Own returns the report of the member that has collected the reports.
+func (r Reports) Own() MemberReport { return r.ByMember[r.Self] }
+
+// OfLeader returns the report of the leader. If there is no leader or it did not reply, OfLeader
+// returns an empty report and false.
+func (r Reports) OfLeader() (MemberReport, bool) {
+	report, ok := r.ByMember[r.Own().Leader]
+	return report, ok
 }
 
 // Settings are settings in the files of a member that should be equal on all members.

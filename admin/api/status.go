@@ -16,8 +16,9 @@ type Status struct {
 	Answers     Answers       `json:"answers"`
 	Actions     []Action      `json:"actions,omitempty"` // what helps now
 	Boundary    BoundaryInfo  `json:"boundary"`
-	Member      MemberStatus  `json:"member"` // the member that replies
-	Checks      []Check       `json:"checks"` // whether that member accepts mail
+	Member      MemberStatus  `json:"member"`      // the member that replies
+	Checks      []Check       `json:"checks"`      // whether that member accepts mail
+	LeaderView  LeaderView    `json:"leader_view"` // what only the leader knows
 	Members     []MemberInfo  `json:"members"`
 	Queue       QueueTotals   `json:"queue"`
 	Flow        Flow          `json:"flow"`

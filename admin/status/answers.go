@@ -60,7 +60,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 		slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
-		_, replied := j.st.Member.Reports[m.ID]
+		_, replied := j.reports[m.ID]
 		switch {
 		case m.Role == "non-voter" || m.State != "up":
 		case noQuorum && !replied && m.ID != j.st.Member.ID:

@@ -39,8 +39,8 @@ func activeCopy(d *api.Database) api.DatabaseCopy {
 }
 
 func (j *judgement) findStuck(d *api.Database) *api.StuckDatabase {
-	if i := slices.IndexFunc(j.st.Member.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
-		return &j.st.Member.Stuck[i]
+	if i := slices.IndexFunc(j.st.LeaderView.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
+		return &j.st.LeaderView.Stuck[i]
 	}
 	return nil
 }

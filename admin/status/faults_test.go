@@ -25,7 +25,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		command  string
 	}{
 		{"a member was killed", func(b *admintest.Boundary) {
-			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, api.ValueWarn, "Member m3 is down. Mail still flows, but no other member may fail.", "mx3.test", "systemctl restart mailraft"},
 		{"a disk is full", func(b *admintest.Boundary) {
 			b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB", Command: "df -h /var/lib/mailraft"},
@@ -33,7 +33,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Member.Pressure = api.Pressure{Level: api.PressureHigh, Resources: []api.Resource{{Name: "disk", Value: 500 << 20, Level: api.PressureHigh, Medium: 2 << 30, High: 1 << 30}}}
 		}, api.ValueWarn, "m1 accepts no mail, because its disk is full. m2 and m3 still do.", "mx1.test", "df -h"},
 		{"the disk of another member is full", func(b *admintest.Boundary) {
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}}
+			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}}
 		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", "df -h"},
 		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
@@ -46,13 +46,13 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		}, api.ValueWarn, "The SMTP certificate of m1 has expired. Clients that check it send no mail.", "mx1.test", "certbot renew"},
 		{"the certificate of another member has expired", func(b *admintest.Boundary) {
 			m2 := api.MemberStatus{Name: "m2", SMTPCerts: []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-day)}}}
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M2: {Problems: ProblemsOf(&m2, "mx2.test", b.Now)}}
+			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {MemberStatus: m2}}
 		}, api.ValueWarn, "The SMTP certificate of m2 has expired. Clients that check it send no mail.", "mx2.test", "certbot renew"},
 		{"a majority is lost", func(b *admintest.Boundary) {
-			b.Member.Leader, b.Member.Progress, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
-			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
+			b.Member.Leader, b.LeaderView.Progress, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
 		}, api.ValueNo, "Mail has stopped: m1 cannot reach m2 or m3, and needs one of them.", "mx2.test", "systemctl restart mailraft"},
-		{"a clock is wrong", func(b *admintest.Boundary) { b.Member.Progress[1].ClockOffset = 3 * 24 * 3600 * 1000 },
+		{"a clock is wrong", func(b *admintest.Boundary) { b.LeaderView.Progress[1].ClockOffset = 3 * 24 * 3600 * 1000 },
 			api.ValueWarn, "The clock of m3 is wrong by 3d. Mail flows, because the other clocks agree.", "mx3.test", "timedatectl"},
 		{"a queue was suspended and forgotten", func(b *admintest.Boundary) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true, By: "anna", Reason: "storage upgrade"})
@@ -93,7 +93,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 func TestDangerousRemedyIsLast(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Leader = 0
-	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
+	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
 	b.Member.Faults = []string{"a", "b", "c"}
 	st := currentStatus(t, b)
 	for i, a := range st.Actions {
@@ -107,9 +107,9 @@ func TestDangerousRemedyIsLast(t *testing.T) {
 func TestEachProblemHasRemedy(t *testing.T) {
 	b := admintest.New(t)
 	b.SetHealth("DB1", "a", false)
-	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
+	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 	b.Member.SMTPCerts = []api.Certificate{{File: "/etc/mailraft/mx.pem", NotAfter: b.Now.Add(-time.Hour)}}
-	b.Member.Progress[0].ClockOffset = 60_000
+	b.LeaderView.Progress[0].ClockOffset = 60_000
 	var commands []string
 	for _, a := range currentStatus(t, b).Actions {
 		commands = append(commands, a.Command)
@@ -142,8 +142,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 	b.SetHealth("DB1", "a", false)
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1})
 	b.Member.Leader, b.Member.StateAge = 0, 60_000
-	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
-	b.Member.Silent = b.Member.Away
+	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	st := currentStatus(t, b)
 	for _, text := range st.Reasons {
 		if text != "no quorum: there is no leader; the state of messages and databases is 1m old" && text != "m3: no answer for 1m15s" {
@@ -151,7 +150,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 		}
 	}
 	for i, want := range []string{"up", "up", "down"} { // m2 is connected again
-		if m := st.Members[i]; m.State != want || st.Now().Sub(m.Contact) != b.Member.Silent[m.ID].Std() {
+		if m := st.Members[i]; m.State != want || st.Now().Sub(m.Contact) != b.Unreachable[m.ID].Std() {
 			t.Errorf("%s is %s, last contact %s ago", m.Name, m.State, st.Now().Sub(m.Contact))
 		}
 	}

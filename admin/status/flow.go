@@ -12,7 +12,7 @@ import (
 
 // describeFlow adds up the mail that the members report. waiting has the number of
 // waiting messages by destination.
-func describeFlow(v *tables.View, st *api.Status, waiting map[mail.QueueKey]int) api.Flow {
+func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting map[mail.QueueKey]int) api.Flow {
 	flow := api.Flow{In: []api.Inflow{}, Out: []api.Outflow{}}
 	out := map[mail.QueueKey]api.Outflow{}
 	for queue, messages := range waiting {
@@ -23,7 +23,7 @@ func describeFlow(v *tables.View, st *api.Status, waiting map[mail.QueueKey]int)
 		if m.State == "retired" {
 			continue
 		}
-		report := st.Member.Reports[m.ID]
+		report := reports.ByMember[m.ID]
 		flow.In = append(flow.In, api.Inflow{Member: m.Name, Rate: roundRate(report.AcceptRate), State: inflowState(m)})
 		for _, r := range report.Out {
 			if r.Rate > 0 || waiting[r.Queue] > 0 {

@@ -14,10 +14,10 @@ import (
 func TestFlow(t *testing.T) {
 	b := admintest.New(t)
 	report := func(m mail.MemberID, accepting float64, out ...api.Outflow) {
-		if b.Member.Reports == nil {
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{}
+		if b.Reported == nil {
+			b.Reported = map[mail.MemberID]api.MemberReport{}
 		}
-		b.Member.Reports[m] = api.MemberReport{AcceptRate: accepting, Out: out}
+		b.Reported[m] = api.MemberReport{AcceptRate: accepting, Out: out}
 	}
 	db1 := func(rate float64, state, note string) api.Outflow {
 		return api.Outflow{Queue: "db/DB1", Rate: rate, State: api.FlowState(state), Waiting: 3, Note: note}
@@ -54,7 +54,8 @@ func TestFlow(t *testing.T) {
 
 func TestFlowOfMembers(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Reports = map[mail.MemberID]api.MemberReport{1: {AcceptRate: 20.04, DiskFree: 5, DiskTotal: 7, Sessions: 3}, 2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "full"}}}
+	b.Reported = map[mail.MemberID]api.MemberReport{1: {AcceptRate: 20.04}, 2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "full"}}}
+	b.Member.DiskFree, b.Member.DiskTotal, b.Member.Sessions = 5, 7, 3
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	st := currentStatus(t, b)
 	want := []api.Inflow{{Member: "m1", Rate: 20, State: "up"}, {Member: "m2", State: "stopped"}, {Member: "m3", State: "down"}}

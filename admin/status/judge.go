@@ -23,8 +23,9 @@ type problem struct {
 	lastResort []api.Action // remedies that may lose mail
 }
 
-// facts are parts of the state that the status document does not contain.
+// facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
+	reports     map[mail.MemberID]api.MemberReport
 	minVoters   int
 	suspensions []tables.Suspension
 	waiting     map[string]int // active messages by database
@@ -49,8 +50,7 @@ func judge(st *api.Status, f facts) {
 		base = j.judgeSetup()
 	}
 	j.judgeMembers()
-	j.judgeMember(&st.Member, j.hostOf(st.Member.ID))
-	j.judgeOthers()
+	j.judgeReports()
 	j.judgeSettings()
 	if st.Member.Leader != 0 { // otherwise the rest of the state may be old, and cannot be changed
 		j.judgeClocks()

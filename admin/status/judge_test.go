@@ -43,13 +43,13 @@ func TestHealthJudgement(t *testing.T) {
 		{"and on", func() {
 			b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": ""}})
 		}, "healthy"},
-		{"clocks apart", func() { b.Member.TimeTrusted = false }, "critical"},
-		{"agreeing", func() { b.Member.TimeTrusted = true }, "healthy"},
-		{"one clock is off", func() { b.Member.Progress[1].ClockOffset = 72 * 3600 * 1000 }, "degraded"},
-		{"and put right", func() { b.Member.Progress[1].ClockOffset = 10 }, "healthy"},
-		{"all clocks were ahead", func() { b.Member.TimeAhead = 3600 * 1000 }, "degraded"},
-		{"and time has caught up", func() { b.Member.TimeAhead = 0 }, "healthy"},
-		{"the leader is silent", func() { b.Member.Progress, b.Member.TimeTrusted = nil, false }, "degraded"},
+		{"clocks apart", func() { b.LeaderView.TimeTrusted = false }, "critical"},
+		{"agreeing", func() { b.LeaderView.TimeTrusted = true }, "healthy"},
+		{"one clock is off", func() { b.LeaderView.Progress[1].ClockOffset = 72 * 3600 * 1000 }, "degraded"},
+		{"and put right", func() { b.LeaderView.Progress[1].ClockOffset = 10 }, "healthy"},
+		{"all clocks were ahead", func() { b.LeaderView.TimeAhead = 3600 * 1000 }, "degraded"},
+		{"and time has caught up", func() { b.LeaderView.TimeAhead = 0 }, "healthy"},
+		{"the leader is silent", func() { b.LeaderView.Progress, b.LeaderView.TimeTrusted = nil, false }, "degraded"},
 		{"one member down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1}) }, "degraded"},
 		{"two members down", func() { b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M2, Term: 1}) }, "critical"},
 		{"no leader", func() { b.Member.Leader = 0 }, "critical"},
@@ -78,22 +78,22 @@ func TestAnswers(t *testing.T) {
 	}{
 		{"healthy", func(*admintest.Boundary) {}, "healthy", "Yes", "Yes", "Yes"},
 		{"this member refuses mail", func(b *admintest.Boundary) { b.Checks[1] = full }, "degraded", "Yes, but not on m1", "Yes", "Yes"},
-		{"another member refuses mail", func(b *admintest.Boundary) { b.Member.Reports = reports(ready, refuses, ready) }, "degraded", "Yes, but not on m2", "Yes", "Yes"},
+		{"another member refuses mail", func(b *admintest.Boundary) { b.Reported = reports(ready, refuses, ready) }, "degraded", "Yes, but not on m2", "Yes", "Yes"},
 		{"all members refuse mail", func(b *admintest.Boundary) {
 			b.Checks[1] = full
-			b.Member.Reports = reports(refuses, refuses, refuses)
+			b.Reported = reports(refuses, refuses, refuses)
 		}, "critical", "No", "Yes", "Yes"},
 		{"all members have a closed listener", func(b *admintest.Boundary) {
 			closed := api.MemberReport{Refusal: &api.Check{Reason: "SMTP listener :25 is closed"}}
-			b.Member.Reports = reports(closed, closed, closed)
+			b.Reported = reports(closed, closed, closed)
 		}, "critical", "No", "Yes", "Yes"},
 		{"the leader has failed, but is not known to be down", func(b *admintest.Boundary) {
-			b.Member.Leader, b.Member.Progress, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
-			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
+			b.Member.Leader, b.LeaderView.Progress, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
 		}, "critical", "No", "Yes", "Yes, but"},
 		{"the leader has failed, and another member reports it", func(b *admintest.Boundary) {
 			noQuorum := api.MemberReport{Refusal: &api.Check{Name: api.CheckQuorum, Reason: "no lease"}}
-			b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
+			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
 		}, "critical", "No", "Yes", "Yes"},
 		{"one database is dead, and the other one is suspended", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx2.test:24"}}})
@@ -102,11 +102,11 @@ func TestAnswers(t *testing.T) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 		}, "critical", "Yes", "No", "Yes"},
 		{"a member is silent", func(b *admintest.Boundary) {
-			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 		}, "degraded", "Yes", "Yes", "Yes, but"},
 		{"two members are silent, and there is no leader", func(b *admintest.Boundary) {
 			b.Member.Leader, b.Member.StateAge = 0, 80_000
-			b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
 		}, "critical", "No", "No", "Yes, but"},
 		{"a message is overdue", func(b *admintest.Boundary) {
 			b.Accept(1, "ann@client.test", 1000, "bob@example.test")
@@ -132,7 +132,7 @@ func TestAnswers(t *testing.T) {
 
 func TestSilentMemberIsNamed(t *testing.T) {
 	b := admintest.New(t)
-	b.Member.Away = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
+	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 75_000}
 	st := currentStatus(t, b)
 	if !slices.Contains(st.Reasons, "m3: no answer for 1m15s") {
 		t.Errorf("reasons: %q", st.Reasons)
@@ -161,8 +161,9 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 		want bool
 	}{{2, false}, {3, true}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.up + 1, VotersUp: c.up},
-			Members: []api.MemberInfo{{Name: "m1", State: "up", Role: "leader"}, {Name: "m2", State: "down", Role: "voter"}},
-			Member:  api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
+			Members:    []api.MemberInfo{{Name: "m1", State: "up", Role: "leader"}, {Name: "m2", State: "down", Role: "voter"}},
+			Member:     api.MemberStatus{Leader: admintest.M1},
+			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
 		judge(&st, facts{minVoters: 3})
 		remove := func(a api.Action) bool { return a.Command == "mailraft boundary remove m2" }
 		if slices.ContainsFunc(st.Actions, remove) != c.want {
@@ -177,7 +178,8 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 		want        string
 	}{{3, 3, ""}, {2, 3, "2 voters, fewer than min-voters (3)"}, {1, 3, "UNPROTECTED: one voter"}, {1, 1, ""}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.voters, VotersUp: c.voters, Tolerance: (c.voters - 1) / 2},
-			Member: api.MemberStatus{Leader: admintest.M1, TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
+			Member:     api.MemberStatus{Leader: admintest.M1},
+			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
 		judge(&st, facts{minVoters: c.min})
 		if text := strings.Join(st.Reasons, "; "); (c.want == "") != (st.Health == "healthy") || !strings.Contains(text, c.want) {
 			t.Errorf("%d voters of %d: %s, %s", c.voters, c.min, st.Health, text)
@@ -206,10 +208,10 @@ func TestDatabaseJudgement(t *testing.T) {
 		{"the active one", func() { b.SetHealth("DB1", "b", true) }, "degraded", "active copy a has been dead"},
 		{"and its activation is suspended", func() { stop("suspend-activation") }, "critical", "its activation is suspended"},
 		{"the leader reports the reason", func() {
-			b.Member.Stuck = []api.StuckDatabase{{Database: "DB1", Reason: "no other copy can be activated: b: dead"}}
+			b.LeaderView.Stuck = []api.StuckDatabase{{Database: "DB1", Reason: "no other copy can be activated: b: dead"}}
 		}, "critical", "no other copy can be activated: b: dead"},
-		{"it waits", func() { b.Member.Stuck[0].ActivationPending = true }, "degraded", "another copy will be activated: no"},
-		{"another database", func() { b.Member.Stuck[0].Database = "DB2" }, "critical", "its activation is suspended"},
+		{"it waits", func() { b.LeaderView.Stuck[0].ActivationPending = true }, "degraded", "another copy will be activated: no"},
+		{"another database", func() { b.LeaderView.Stuck[0].Database = "DB2" }, "critical", "its activation is suspended"},
 		{"it is well", func() { b.SetHealth("DB1", "a", true) }, "degraded", "automatic activation is suspended: upgrade"},
 		{"a copy is suspended", func() { stop("resume-activation"); stop("suspend-activation", tables.Copy{Name: "b"}) }, "degraded", "automatic activation of copy b is suspended"},
 		{"resumed", func() { stop("resume-activation", tables.Copy{Name: "b"}) }, "healthy", ""},

@@ -6,7 +6,8 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/admin/view"
+	"mailraft/fsm/tables"
 )
 
 // Problems of a member that are reported only after some time, or some time in advance.
@@ -15,16 +16,37 @@ const (
 	damageTime   = 24 * time.Hour      // after damaged content was found; the disk may damage more
 )
 
-// ProblemsOf returns the problems of a member that the others do not see. Its report to them contains
-// these problems, so that the status of each member is complete. host is the name of its host.
-func ProblemsOf(m *api.MemberStatus, host string, now mail.Time) (list []api.MemberProblem) {
-	j := judgement{now: now}
-	j.judgeMember(m, host)
-	for i := range j.problems {
-		p := &j.problems[i]
-		list = append(list, api.MemberProblem{Text: p.text, Headline: p.headline, Accepted: p.answers.Accepted, Actions: p.remedies})
+// Members describes all members, each with the problems that its own report shows.
+func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
+	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std())
+	members := view.Members(v, reports)
+	for i := range members {
+		m, j := &members[i], judgement{now: now}
+		report := reports.ByMember[m.ID]
+		j.judgeMember(&report.MemberStatus, m.Host)
+		for _, p := range j.problems {
+			m.Problems = append(m.Problems, p.text)
+		}
 	}
-	return list
+	return members
+}
+
+// judgeReports reports the problems that members and front ends find in themselves, beginning with
+// the member that replies.
+func (j *judgement) judgeReports() {
+	self := &j.st.Member
+	j.judgeMember(self, j.hostOf(self.ID))
+	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
+		j.warn("resubmission waits because of back pressure: " + reason)
+	}
+	for _, text := range self.FrontendProblems {
+		j.warn(text)
+	}
+	for _, m := range j.st.Members {
+		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
+			j.judgeMember(&report.MemberStatus, j.hostOf(m.ID))
+		}
+	}
 }
 
 func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
@@ -82,9 +104,6 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	p := &m.Pressure
 	i := slices.IndexFunc(p.Resources, func(r api.Resource) bool { return r.Level == p.Level })
 	if p.Level == api.PressureNormal || i < 0 {
-		if m.RequestDelayReason != "" {
-			j.warn("resubmission waits because of back pressure: " + m.RequestDelayReason)
-		}
 		return
 	}
 	r := &p.Resources[i]
@@ -126,18 +145,4 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
 		remedies: []api.Action{{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
 			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."}}})
-}
-
-// judgeOthers adds what other members and front ends report about themselves.
-func (j *judgement) judgeOthers() {
-	for _, text := range j.st.Member.FrontendProblems {
-		j.warn(text)
-	}
-	for i := range j.st.Members {
-		if m := &j.st.Members[i]; m.ID != j.st.Member.ID {
-			for _, p := range j.st.Member.Reports[m.ID].Problems {
-				j.add(problem{health: api.Degraded, text: p.Text, headline: p.Headline, answers: api.Answers{Accepted: p.Accepted}, remedies: p.Actions})
-			}
-		}
-	}
 }

@@ -258,16 +258,16 @@ func freeDisk(host string) []api.Action {
 // judgeClocks reports clocks that are wrong. Only the leader has measured the clocks of the other
 // members.
 func (j *judgement) judgeClocks() {
-	m := &j.st.Member
+	leader := &j.st.LeaderView
 	look := func(label, host string) []api.Action {
 		return []api.Action{{Label: label, Host: host, Command: "timedatectl"},
 			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."}}
 	}
 	switch {
-	case len(m.Progress) == 0:
-		j.warn(m.Name + ": the leader does not reply to this member")
+	case len(leader.Progress) == 0:
+		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
 		return
-	case !m.TimeTrusted:
+	case !leader.TimeTrusted:
 		j.add(problem{health: api.Critical, text: "the clocks of a majority do not agree with the clock of the leader; until you set them, mail may expire too late, but not too early",
 			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.", remedies: look("Compare the clocks of all members", "")})
 		return
@@ -279,7 +279,7 @@ func (j *judgement) judgeClocks() {
 				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", p.Name, offset), remedies: look("Look at the clock of "+p.Name, j.hostOf(p.ID))})
 		}
 	}
-	if ahead := m.TimeAhead.Std(); ahead > clockOffsetMax {
+	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
 		j.warn(fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up", mail.FormatDuration(ahead)))
 	}
 }

@@ -40,6 +40,9 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 		w.Gauge("ready", "1 if the member meets this condition for accepting mail.",
 			metric.Bool(check.OK), "check", string(check.Name))
 	}
+	w.Gauge("time_trusted", "1 if the clocks of a majority agree.", metric.Bool(st.LeaderView.TimeTrusted))
+	w.Gauge("time_ahead_seconds", "How far the time of the boundary is ahead of the members' clocks.",
+		st.LeaderView.TimeAhead.Std().Seconds())
 	writeMembers(w, st.Members)
 	writeMember(w, &st.Member)
 	writePressure(w, &st.Member.Pressure)
@@ -88,9 +91,6 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("raft_applied_index", "Index up to which the member has applied the log.", float64(m.AppliedIndex))
 	w.Gauge("raft_lag_entries", "Log entries that the member has not applied yet.", float64(m.Lag))
 	w.Gauge("raft_log_bytes", "Size of the Raft log.", float64(m.LogBytes))
-	w.Gauge("time_trusted", "1 if the clocks of a majority agree.", metric.Bool(m.TimeTrusted))
-	w.Gauge("time_ahead_seconds", "How far the time of the boundary is ahead of the members' clocks.",
-		m.TimeAhead.Std().Seconds())
 	w.Gauge("lease_seconds", "Remaining time of the member's lease, 0 without a lease.", m.LeaseLeft.Std().Seconds())
 	w.Gauge("disk_free_bytes", "Free space on the disk of the data directory.", float64(m.DiskFree))
 	w.Gauge("disk_total_bytes", "Size of the disk of the data directory.", float64(m.DiskTotal))

@@ -7,25 +7,25 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // judgeSettings reports settings that differ between the members. They are in a file on each host,
 // so a change is easily forgotten on one of them.
 func (j *judgement) judgeSettings() {
-	for _, text := range findDifferences(j.st) {
+	for _, text := range findDifferences(j.st.Members, j.reports) {
 		j.warn(text)
 	}
 }
 
-// findDifferences describes the settings that differ. Members with an older version report none, and
-// are ignored.
-func findDifferences(st *api.Status) (differences []string) {
+// findDifferences describes the settings that differ. Members without a report are ignored.
+func findDifferences(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) (differences []string) {
 	values := map[string]map[string][]string{} // names of members, by setting and value
 	lists := map[string]map[string][]string{}  // names of members, by setting and item
 	var names []string
-	for i := range st.Members { // in the order of their names
-		m := &st.Members[i]
-		settings := st.Member.Reports[m.ID].Settings
+	for i := range members { // in the order of their names
+		m := &members[i]
+		settings := reports[m.ID].Settings
 		if settings.Values == nil {
 			continue
 		}

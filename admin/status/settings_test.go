@@ -24,7 +24,7 @@ func TestDifferentSettings(t *testing.T) {
 		{"an item", settings("1/s", "a", "b"), settings("1/s", "b"), settings("1/s", "b"), []string{"the members have different settings: networks lacks a on m2, m3"}},
 	} {
 		b := admintest.New(t)
-		b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: c.m1, admintest.M2: c.m2, admintest.M3: c.m3}
+		b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: c.m1, admintest.M2: c.m2, admintest.M3: c.m3}
 		if got := currentStatus(t, b).Reasons; !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
@@ -37,12 +37,13 @@ func TestProblemsOfOthers(t *testing.T) {
 	b.Member.Faults = []string{"a file is missing"}
 	self := []string{"m1: a file is missing"}
 	b.Member.FrontendProblems = []string{"front end f1: all SMTP sessions are in use"}
-	b.Member.Reports = map[mail.MemberID]api.MemberReport{admintest.M1: {Problems: []api.MemberProblem{{Text: self[0]}}}, admintest.M2: {Problems: []api.MemberProblem{{Text: "m2: its certificate expires"}}}}
+	m2 := api.MemberStatus{Name: "m2", Faults: []string{"its certificate expires"}}
+	b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {MemberStatus: m2}}
 	st := currentStatus(t, b)
 	if want := []string{"m1: a file is missing", "front end f1: all SMTP sessions are in use", "m2: its certificate expires"}; !slices.Equal(st.Reasons, want) {
 		t.Errorf("got %q, want %q", st.Reasons, want)
 	}
-	if got := ProblemsOf(&b.Member, "mx1", b.Now); len(got) != 1 || got[0].Text != self[0] {
+	if got := st.Members[0].Problems; !slices.Equal(got, self) {
 		t.Errorf("m1 reports %+v, want %q", got, self)
 	}
 }

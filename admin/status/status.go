@@ -18,8 +18,8 @@ import (
 
 // Host is the member that reports.
 type Host interface {
-	// Status returns the current state of the member, with the measurements of the leader.
-	Status(ctx context.Context) api.MemberStatus
+	// Reports returns the report of the member, and those of the other members that reply.
+	Reports(ctx context.Context) api.Reports
 	// Ready returns the conditions under which the member accepts mail.
 	Ready() []api.Check
 }
@@ -70,9 +70,18 @@ func (r *Reporter) MonitorStatus(ctx context.Context, v *tables.View) api.Status
 
 func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueScan, databases []api.Database) api.Status {
 	n, as := view.NamesOf(v), view.AsOf(v)
-	st := api.Status{AsOf: as, Member: r.Host.Status(ctx), Checks: r.Host.Ready(), Queue: q.total, Suspensions: []string{}}
+	reports := r.Host.Reports(ctx)
+	leader, _ := reports.OfLeader()
+	st := api.Status{
+		AsOf:        as,
+		Member:      reports.Own().MemberStatus,
+		LeaderView:  leader.LeaderView,
+		Checks:      r.Host.Ready(),
+		Queue:       q.total,
+		Suspensions: []string{},
+	}
 	st.Member.LeaderName = n.Name(st.Member.Leader)
-	st.Members = view.Members(v, st.Member)
+	st.Members = Members(v, reports)
 	suspensions := slices.Collect(v.Suspensions())
 	for _, s := range suspensions {
 		st.Suspensions = append(st.Suspensions, cmp.Or(string(s.Key), api.AllQueues))
@@ -82,8 +91,8 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, as.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
-	st.Flow = describeFlow(v, &st, q.waiting)
-	judge(&st, facts{minVoters: v.Params().MinVoters, suspensions: suspensions, waiting: q.countWaiting()})
+	st.Flow = describeFlow(v, &st, reports, q.waiting)
+	judge(&st, facts{reports: reports.ByMember, minVoters: v.Params().MinVoters, suspensions: suspensions, waiting: q.countWaiting()})
 	r.memory.complete(&st.Answers, st.Now())
 	return st
 }

@@ -15,7 +15,7 @@ const faultStoresNothing = "answers, but stores nothing"
 
 // judgeSuspicion reports an active copy that defers all mail, but has not been declared dead.
 func (j *judgement) judgeSuspicion(d *api.Database) {
-	s, isSuspected := j.st.Member.Suspicions[d.Name]
+	s, isSuspected := j.st.LeaderView.Suspicions[d.Name]
 	active := activeCopy(d)
 	isDead := active.Health != nil && !active.Health.Healthy
 	isLasting := j.now.Sub(s.Since) >= suspicionMin && j.waiting[d.Name] > 0

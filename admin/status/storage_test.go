@@ -32,7 +32,7 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		b.SetHealth("DB1", "b", true)
 		b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 		tt.suspicion.Since = b.Now.Add(-tt.age)
-		b.Member.Suspicions = map[string]api.Suspicion{"DB1": tt.suspicion}
+		b.LeaderView.Suspicions = map[string]api.Suspicion{"DB1": tt.suspicion}
 		st := currentStatus(t, b)
 		if st.Answers.Delivered.Short != tt.delivered || !strings.Contains(st.Headline.Text, tt.headline) {
 			t.Errorf("%s: delivered: %s; %s", tt.name, st.Answers.Delivered.Short, st.Headline.Text)

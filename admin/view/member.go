@@ -10,9 +10,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Members describes all members, in the order of their names. self is the status of the member
-// that replies. It has the measurements of the leader.
-func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
+// Members describes all members, in the order of their names.
+func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
+	self := reports.Own()
+	leader, leaderReplied := reports.OfLeader()
+	unreachable, progress := self.Unreachable, leader.LeaderView.Progress
+	if leaderReplied { // then all members give the same answer
+		unreachable = leader.Unreachable
+	}
 	b, _ := v.Boundary()
 	now := v.Tables.Applied().Time.Add(self.StateAge.Std())
 	list := []api.MemberInfo{}
@@ -22,7 +27,7 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 		gaps[f.Successor] = &gap
 	}
 	for m := range v.Members() {
-		away := self.Away[m.ID]
+		away := unreachable[m.ID]
 		if away.Std() < awayMin {
 			away = 0
 		}
@@ -42,21 +47,18 @@ func Members(v *tables.View, self api.MemberStatus) []api.MemberInfo {
 			i.Role = "voter"
 		}
 		if m.Retired == 0 {
-			i.Contact = now.Add(-self.Silent[m.ID].Std())
+			i.Contact = now.Add(-self.Unreachable[m.ID].Std())
 		}
-		if k := slices.IndexFunc(self.Progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
-			i.Progress = &self.Progress[k]
+		if k := slices.IndexFunc(progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
+			i.Progress = &progress[k]
 		}
 		for _, n := range self.Notices {
 			if n.Member == m.ID {
 				i.Notices = append(i.Notices, n.Text)
 			}
 		}
-		if r, ok := self.Reports[m.ID]; ok {
+		if r, ok := reports.ByMember[m.ID]; ok {
 			i.Refill, i.Refusal, i.Shortages, i.VerifyWarnings = &r.Refill, r.Refusal, r.Shortages, r.VerifyWarnings
-			for _, p := range r.Problems {
-				i.Problems = append(i.Problems, p.Text)
-			}
 			i.DiskFree, i.DiskTotal, i.Sessions = max(r.DiskFree, 0), max(r.DiskTotal, 0), r.Sessions
 		}
 		list = append(list, i)

@@ -236,11 +236,12 @@ func (b *testBoundary) Unheld(_ context.Context, but mail.MemberID) (list []api.
 	return nil, nil
 }
 
-func (b *testBoundary) Status(context.Context) api.MemberStatus {
+func (b *testBoundary) Reports(context.Context) api.Reports {
 	index, _ := b.f.Applied()
 	s := api.MemberStatus{ID: m1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: m1, Term: 1, CommitIndex: index, AppliedIndex: index,
-		LeaseLeft: 7000, TimeTrusted: true, DiskFree: 5 << 30, DiskTotal: 9 << 30, ContentBytes: 1 << 20, ContentSegments: 1, StateBytes: 4096,
-		Pressure: pressure(b.squeezed.Load()), LogBytes: 65536, CertNotAfter: b.now.Add(60 * 24 * time.Hour), Uptime: 3_600_000,
+		LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30, ContentBytes: 1 << 20, ContentSegments: 1, StateBytes: 4096,
+		Pressure: pressure(b.squeezed.Load()), LogBytes: 65536, CertNotAfter: b.now.Add(60 * 24 * time.Hour), Uptime: 3_600_000}
+	leader := api.LeaderView{TimeTrusted: true,
 		Progress: []api.MemberProgress{{ID: m1, AppliedIndex: index}, {ID: m2, AppliedIndex: index}, {ID: m3, AppliedIndex: index - 2}}}
 	if b.lost.Load() {
 		s.Role, s.Leader = "follower", 0
@@ -248,7 +249,7 @@ func (b *testBoundary) Status(context.Context) api.MemberStatus {
 	if b.faulty.Load() {
 		s.Faults = []string{"SMTP listener 192.0.2.11:25 will offer no TLS after a restart: private key does not match public key"}
 	}
-	return s
+	return api.Reports{Self: m1, ByMember: map[mail.MemberID]api.MemberReport{m1: {MemberStatus: s, LeaderView: leader}}}
 }
 
 // Check reports that the servers of accepts-all.test accept every recipient.
