@@ -57,7 +57,8 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			}
 			jobs[key] = m.newDirectAttempt(destination, to, signed)
 		}
-		jobs[key].Recipients = append(jobs[key].Recipients, deliver.Recipient{Index: len(jobs[key].Recipients), Address: r.Address, Original: to})
+		job := jobs[key]
+		job.Recipients = append(job.Recipients, deliver.Recipient{Index: len(job.Recipients), Address: r.Address, Original: to})
 	}
 	v.Close()
 	for _, a := range jobs {

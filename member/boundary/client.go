@@ -60,7 +60,8 @@ func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	if err == nil || now.Before(pki.WarnAt(creds.Cert.Leaf)) {
 		return nil
 	}
-	return fmt.Errorf("the certificate in %s expires on %s and cannot be renewed: %w", dir, creds.Cert.Leaf.NotAfter.Format(time.DateOnly), err)
+	return fmt.Errorf("the certificate in %s expires on %s and cannot be renewed: %w",
+		dir, creds.Cert.Leaf.NotAfter.Format(time.DateOnly), err)
 }
 
 // renewClient renews the certificate while it holds the lock of dir. If two processes

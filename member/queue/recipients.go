@@ -75,7 +75,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 				return
 			}
 			other, err := mail.ParseAddress(x.Address)
-			if err != nil || x.Since == 0 || (x.Refused != 0) != refused || directory.RecipientKey(other) == key || slices.Contains(list, other) {
+			isCandidate := err == nil && x.Since != 0 && (x.Refused != 0) == refused
+			if !isCandidate || directory.RecipientKey(other) == key || slices.Contains(list, other) {
 				continue
 			}
 			if to, ok := findRecipient(v, other); ok && to.Server == r.Server {
