@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -241,21 +240,12 @@ func TestShowAndTrack(t *testing.T) {
 		}
 	}
 	checkQuarantined(t, b, c)
-	net := get[api.List[api.Delivery]](t, c, "/v1/safetynet", "recipient", "bob@*").Items
-	if len(net) != 1 || net[0].ID != delivered || net[0].Expires != net[0].Delivered.Add(48*time.Hour) {
-		t.Errorf("safety net: %+v", net)
+	net := get[api.CoverageList](t, c, "/v1/safetynet", "disk", "true")
+	if len(net.Items) != 1 || net.HoldTime != "2d" {
+		t.Fatalf("safety net: %+v", net)
 	}
-	sums := get[api.List[api.SafetyNetSum]](t, c, "/v1/safetynet/summary").Items
-	if len(sums) != 1 || sums[0].Deliveries != 2 || sums[0].Bytes != 2000 || sums[0].HoldTime != "2d" {
-		t.Errorf("safety net summary: %+v", sums)
-	}
-	// With a filter, the sums are calculated in a different way.
-	for _, by := range api.SafetyNetGroupings() {
-		all := get[api.List[api.SafetyNetSum]](t, c, "/v1/safetynet/summary", "by", by).Items
-		filtered := get[api.List[api.SafetyNetSum]](t, c, "/v1/safetynet/summary", "by", by, "recipient", "*").Items
-		if len(all) == 0 || !reflect.DeepEqual(all, filtered) {
-			t.Errorf("by %s: %+v, with a filter that takes all %+v", by, all, filtered)
-		}
+	if x := net.Items[0]; x.Deliveries != 2 || x.Bytes != 2000 || x.Disk.Bytes != 1000 {
+		t.Errorf("two deliveries of one message: %+v, on disk %+v", x, x.Disk)
 	}
 }
 

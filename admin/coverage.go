@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/admin/view"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
@@ -12,21 +13,37 @@ import (
 	"mailraft/internal/mail"
 )
 
-func (s *Server) describeCoverage(_ *http.Request, v *tables.View, as api.AsOf) (api.CoverageList, error) {
+// describeCoverage sums up the Safety Net by database. With disk=true, it also measures the disk usage.
+func (s *Server) describeCoverage(r *http.Request, v *tables.View, as api.AsOf) (api.CoverageList, error) {
 	sums := s.State.Coverage()
-	list := api.CoverageList{AsOf: as, Counting: !sums.Complete(), Items: []api.Coverage{}}
+	list := api.CoverageList{
+		AsOf:     as,
+		HoldTime: mail.FormatDuration(v.Params().SafetyNetHoldTime),
+		Gaps:     view.Gaps(v),
+		Counting: !sums.Complete(),
+		Items:    []api.Coverage{},
+	}
 	if list.Counting {
 		return list, nil
 	}
 	for d := range v.Databases() {
 		total := sums.Total(d.Name)
-		c := api.Coverage{Database: d.Name, Deliveries: total.Deliveries, Bytes: total.Bytes, Hours: listHours(v, sums.Hours(d.Name), as.Time), Missing: []api.MissingMail{}}
+		c := api.Coverage{
+			Database:   d.Name,
+			Deliveries: total.Deliveries,
+			Bytes:      total.Bytes,
+			Hours:      listHours(v, sums.Hours(d.Name), as.Time),
+			Missing:    []api.MissingMail{},
+		}
 		for i := range d.Copies {
 			if name := d.Copies[i].Name; name != d.Active {
 				c.Missing = append(c.Missing, findMissingMail(v, sums, d, name, as.Time))
 			}
 		}
 		list.Items = append(list.Items, c)
+	}
+	if isTrue(r.URL.Query(), "disk") {
+		return list, measureDisk(r.Context(), v, list.Items, as.Time)
 	}
 	return list, nil
 }

@@ -26,7 +26,7 @@ func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
 
 	compare := func(when string) {
 		t.Helper()
-		list := get[api.CoverageList](t, c, "/v1/safetynet/coverage")
+		list := get[api.CoverageList](t, c, "/v1/safetynet")
 		if len(list.Items) != 1 || len(list.Items[0].Missing) != 2 || list.Counting {
 			t.Fatalf("%s: %+v", when, list)
 		}
@@ -39,7 +39,7 @@ func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
 		}
 	}
 	compare("before an activation")
-	list := get[api.CoverageList](t, c, "/v1/safetynet/coverage").Items[0]
+	list := get[api.CoverageList](t, c, "/v1/safetynet").Items[0]
 	if list.Deliveries != 2 || len(list.Hours) != 5 || list.Hours[0].Deliveries != 1 || list.Hours[1].Deliveries != 0 {
 		t.Errorf("deliveries by hour: %+v", list)
 	}
@@ -51,7 +51,7 @@ func TestCoverageSaysThatDeliveriesAreNotCountedYet(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Coverage().Reset()
-	if list := get[api.CoverageList](t, c, "/v1/safetynet/coverage"); !list.Counting || len(list.Items) != 0 {
+	if list := get[api.CoverageList](t, c, "/v1/safetynet"); !list.Counting || len(list.Items) != 0 {
 		t.Errorf("%+v", list)
 	}
 }

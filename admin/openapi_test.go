@@ -130,6 +130,7 @@ var parameterDocs = map[string]string{
 	"after": "activation number that the client knows, or index of the last event that it knows", "wait": "time to wait for a higher activation number, at most 5m",
 	"sender_or_recipient": "address, or @DOMAIN", "client": "IP address of the client", "result": "state of a recipient, such as delivered or rejected",
 	"subject": "words that are all in the subject", "administrator": "name for the log; a client certificate takes precedence",
+	"disk":    "also measure the disk usage, for which all messages are read",
 	"minutes": "number of minutes until now, at most 10080",
 	"stale":   "save the state of this member even if it may not be the latest",
 	"kind":    "kinds of events, separated by commas", "object": "kind or name of an object, such as parameter, m3 or DB1",
@@ -140,7 +141,8 @@ var parameterTypes = map[string]object{
 	"limit": {"type": "integer", "minimum": 1}, "after": {"type": "integer"},
 	"minutes": {"type": "integer", "minimum": 1, "maximum": api.RatesMinutesMax, "default": 60},
 	"detail":  {"type": "boolean"}, "raw": {"type": "boolean"}, "all": {"type": "boolean"}, "stale": {"type": "boolean"}, "recent": {"type": "boolean"},
-	"id": {"type": "array", "items": object{"type": "string"}}, "name": {"type": "array", "items": object{"type": "string"}},
+	"disk": {"type": "boolean"},
+	"id":   {"type": "array", "items": object{"type": "string"}}, "name": {"type": "array", "items": object{"type": "string"}},
 	"address": {"type": "array", "items": object{"type": "string"}},
 }
 

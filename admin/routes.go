@@ -20,6 +20,8 @@ func (s *Server) mailRoutes() []route {
 	filterAnd := func(names ...string) []string { return slices.Concat(api.FilterNames, names) }
 	changeMessages := changeRoute(s, "POST /v1/messages/{op}", "Change messages, such as retry or remove them", api.MessageVerbs, s.planMessages)
 	changeMessages.query = api.FilterNames
+	safetyNet := showRoute(s, "GET /v1/safetynet", "Sum up the Safety Net, and the mail that each passive copy would get", s.describeCoverage)
+	safetyNet.query = []string{"disk"}
 	return []route{
 		listRoute(s, "GET /v1/messages", "List messages", filterAnd("detail"), s.listMessages),
 		showRoute(s, "GET /v1/messages/{id}", "Show a message with its recipients and history", s.showMessage),
@@ -31,9 +33,7 @@ func (s *Server) mailRoutes() []route {
 		listRoute(s, "GET /v1/queues", "List queues", api.FilterNames, s.listQueues),
 		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property", filterAnd("by"), s.summarizeQueues),
 		changeRoute(s, "POST /v1/queues/{op}", "Suspend, resume or retry queues", []ops.Op{ops.Suspend, ops.Resume, ops.Retry}, s.planQueues),
-		listRoute(s, "GET /v1/safetynet", "List deliveries in the Safety Net", api.FilterNames, listDeliveries),
-		showRoute(s, "GET /v1/safetynet/coverage", "Show deliveries by hour, and the mail that each passive copy would get if it were activated", s.describeCoverage),
-		listRoute(s, "GET /v1/safetynet/summary", "Sum up the Safety Net by database or hour", filterAnd("by"), summarizeSafetyNet),
+		safetyNet,
 	}
 }
 

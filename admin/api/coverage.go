@@ -5,6 +5,9 @@ import "mailraft/internal/mail"
 // CoverageList is the reply to a request for the coverage of all databases.
 type CoverageList struct {
 	AsOf
+	HoldTime string `json:"hold_time"` // the parameter safety-net-hold-time
+	// times for which a member lost its Primary Safety Net; other members have these deliveries
+	Gaps []Gap `json:"gaps,omitempty"`
 	// The member was started a moment ago, and is still counting the deliveries. Until it has finished,
 	// there are no items.
 	Counting bool       `json:"counting,omitempty"`
@@ -17,8 +20,20 @@ type Coverage struct {
 	Database   string         `json:"database"`
 	Deliveries int            `json:"deliveries"`
 	Bytes      int64          `json:"bytes"`
-	Hours      []CoverageHour `json:"hours"`   // all hours of the hold time, the oldest first
-	Missing    []MissingMail  `json:"missing"` // one for each copy that is not active
+	Hours      []CoverageHour `json:"hours"`          // all hours of the hold time, the oldest first
+	Missing    []MissingMail  `json:"missing"`        // one for each copy that is not active
+	Disk       *DiskUsage     `json:"disk,omitempty"` // only with the parameter "disk"
+}
+
+// DiskUsage describes the space that the deliveries to one database occupy on each member. Content that
+// belongs to several databases is counted for one of them.
+type DiskUsage struct {
+	Bytes       int64     `json:"bytes"`
+	HourBytes   int64     `json:"bytes_per_hour"`  // growth in the last hour
+	Projected   int64     `json:"projected_bytes"` // space for a full hold time, if mail continues at this rate
+	Undelivered int       `json:"undelivered"`     // number of resubmissions that failed permanently
+	Oldest      mail.Time `json:"oldest,omitzero"` // time of the first delivery
+	Newest      mail.Time `json:"newest,omitzero"` // time of the last delivery
 }
 
 // CoverageHour sums up the deliveries of one hour.

@@ -108,13 +108,6 @@ func (f *Filter) IncludesFinished() bool {
 	return len(f.IDs) > 0 || f.MessageID != "" || f.Request != 0
 }
 
-// SelectsRecipientState reports whether a recipient's state is selected. If the filter has no
-// states of recipients, all of them are.
-func (f *Filter) SelectsRecipientState(state State) bool {
-	filtered := slices.ContainsFunc(f.States, func(s State) bool { return slices.Contains(recipientStates, s) })
-	return !filtered || slices.Contains(f.States, state)
-}
-
 // ActiveOnly reports whether the filter selects no finished message.
 func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {

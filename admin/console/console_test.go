@@ -117,7 +117,7 @@ func newFakeMember() *fakeMember {
 		"GET /v1/status":                      newStatus(),
 		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 does not answer"}}},
 		"GET /v1/rates":                       api.Rates{Start: now - 3_600_000, Step: 60_000, Accepted: []float64{-1, 2, 4}, Delivered: []float64{-1, 2, 4}, Deferred: []float64{-1, 0, 0}, Queue: []int{-1, 3, 3}},
-		"GET /v1/safetynet/coverage":          api.CoverageList{Items: []api.Coverage{{Database: "DB1", Deliveries: 30, Bytes: 3 << 20, Hours: hours, Missing: []api.MissingMail{{Copy: "b", Start: now - 1_800_000, Deliveries: 12}}}}},
+		"GET /v1/safetynet":                   api.CoverageList{Items: []api.Coverage{{Database: "DB1", Deliveries: 30, Bytes: 3 << 20, Hours: hours, Missing: []api.MissingMail{{Copy: "b", Start: now - 1_800_000, Deliveries: 12}}}}},
 		"GET /v1/queues":                      api.List[api.Queue]{Items: []api.Queue{queue}},
 		"GET /v1/queues/summary":              api.List[api.QueueGroup]{Items: []api.QueueGroup{{Name: "452 4.2.2 mailbox full", Messages: 3}}},
 		"GET /v1/tracking":                    api.Tracked{Items: []api.Message{m}},
@@ -562,7 +562,7 @@ func TestFirstStepsEndWithTheFirstMessage(t *testing.T) {
 		c := startConsole(t)
 		st.Boundary.Created = x.created
 		c.member.set("GET /v1/status", st)
-		c.member.set("GET /v1/safetynet/coverage", api.CoverageList{})
+		c.member.set("GET /v1/safetynet", api.CoverageList{})
 		c.member.set("GET /v1/rates", api.Rates{Accepted: x.accepted})
 		_, text := c.get(c.base + "/")
 		if got := strings.Contains(text, "First steps"); got != x.steps {

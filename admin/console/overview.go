@@ -121,7 +121,7 @@ func (c *Console) addHistory(ctx context.Context, o *overview) error {
 
 func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) {
 	return c.coverage.get(coverageAge, func() (api.CoverageList, error) {
-		list, err := read[api.CoverageList](ctx, c, replyTime, "/v1/safetynet/coverage", nil)
+		list, err := read[api.CoverageList](ctx, c, replyTime, "/v1/safetynet", nil)
 		return list, ignoreMissing(err)
 	})
 }

@@ -100,7 +100,7 @@ func describeDev(c *cli.Context, d loopback.Description) error {
 		return err
 	}
 	first := d.Members[0]
-	_, err := fmt.Fprintf(c.App.Writer, "\nSend a message:    swaks --server %s --to alice@%s\nLook at it:        export MAILRAFT_SOCKET=%s; mailraft safetynet list\nStop the boundary: Ctrl-C\n",
+	_, err := fmt.Fprintf(c.App.Writer, "\nSend a message:    swaks --server %s --to alice@%s\nLook at it:        export MAILRAFT_SOCKET=%s; mailraft message list --state all\nStop the boundary: Ctrl-C\n",
 		first.SMTP, d.Domain, first.Socket)
 	return err
 }

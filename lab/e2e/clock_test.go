@@ -166,7 +166,7 @@ func TestWrongClocks(t *testing.T) {
 			t.Fatalf("clocks %+v: time is off by %s", step, off)
 		}
 	}
-	if n := c.countItems("safetynet", "list"); n != 20 {
+	if n := c.countItems("message", "list", "--state", "delivered"); n != 20 {
 		t.Errorf("%d of 20 deliveries are held", n)
 	}
 
