@@ -79,8 +79,10 @@ func TestFilters(t *testing.T) {
 		{[]string{"size", "2000..3000"}, []mail.ID{ready, suspended}},
 		{[]string{"older", "1m30s"}, []mail.ID{deferred}},
 		{[]string{"newer", "30s"}, []mail.ID{suspended}},
-		{[]string{"start", "2026-03-01T12:03:00Z"}, []mail.ID{ready, suspended}},
-		{[]string{"start", "2026-03-01T12:03:00Z", "end", "2026-03-01T12:04:00Z"}, []mail.ID{ready}},
+		{[]string{"newer", "2026-03-01T12:03:00Z"}, []mail.ID{ready, suspended}},
+		{[]string{"newer", "2026-03-01T12:03:00Z", "older", "2026-03-01T12:04:00Z"}, []mail.ID{ready}},
+		{[]string{"start", "1h"}, []mail.ID{delivered}},
+		{[]string{"start", "1m"}, nil},
 		{[]string{"member", "m1"}, []mail.ID{deferred, ready, suspended}},
 		{[]string{"reason_match", "Busy$"}, []mail.ID{deferred}},
 	} {

@@ -114,26 +114,32 @@ func errorsOf(r *route) []int {
 }
 
 // parameterDocs describes the query parameters.
-var parameterDocs = map[string]string{
-	"copy":   "name of the copy; default: the active one",
-	"recent": "the numbers of the queue may be some seconds old; for programs that ask often",
-	"id":     "queue ID of a message; can be repeated", "name": "name of a parameter; can be repeated",
-	"sender": "sender address, @DOMAIN, or <> for the null reverse-path; * matches any text", "recipient": "recipient address, or @DOMAIN; * matches any text",
-	"user": "name with which the sender authenticated; * matches any text", "queue": "queue in which a recipient waits, a database, or a next hop",
-	"message_id": "Message-ID", "database": "name of the mailbox database", "state": "states of messages or recipients, separated by commas",
-	"older": "accepted more than this time ago, such as 2h", "newer": "accepted less than this time ago", "size": "size range, such as 1MB.. or ..10KB",
-	"member": "name of the primary or shadow server", "request": "ID of the resubmit request that created the message",
-	"reason_match": "regular expression that matches the last reply for a recipient, or the reason of a quarantine",
-	"start":        "accepted (in the Safety Net: delivered; for events: happened) at this time or later; in RFC 3339, or the time since then, such as 2h", "end": "accepted (in the Safety Net: delivered; for events: happened) before this time",
-	"limit": "maximum number of results", "detail": "include recipients and history", "raw": "the content as it was received",
-	"by": "property to group by; for events, name of the administrator", "all": "include requests that have ended", "address": "address to resolve; can be repeated",
-	"after": "activation number that the client knows, or index of the last event that it knows", "wait": "time to wait for a higher activation number, at most 5m",
-	"sender_or_recipient": "address, or @DOMAIN", "client": "IP address of the client", "result": "state of a recipient, such as delivered or rejected",
-	"subject": "words that are all in the subject", "administrator": "name for the log; a client certificate takes precedence",
-	"disk":    "also measure the disk usage, for which all messages are read",
-	"minutes": "number of minutes until now, at most 10080",
-	"stale":   "save the state of this member even if it may not be the latest",
-	"kind":    "kinds of events, separated by commas", "object": "kind or name of an object, such as parameter, m3 or DB1",
+var parameterDocs = describeParameters()
+
+func describeParameters() map[string]string {
+	docs := map[string]string{
+		"administrator": "name for the log; a client certificate takes precedence",
+		"all":           "include requests that have ended",
+		"by":            "property to group by",
+		"copy":          "name of the copy; default: the active one",
+		"detail":        "include recipients and history",
+		"disk":          "also measure the disk usage, for which all messages are read",
+		"minutes":       "number of minutes until now, at most 10080",
+		"name":          "name of a parameter; can be repeated",
+		"raw":           "the content as it was received",
+		"recent":        "the numbers of the queue may be some seconds old; for programs that ask often",
+		"stale":         "save the state of this member even if it may not be the latest",
+		"wait":          "time to wait for a higher activation number, at most 5m",
+	}
+	for name, help := range api.FilterHelp {
+		docs[name] = strings.ReplaceAll(help, "`", "")
+	}
+	for _, name := range api.TimeFilters {
+		docs[name] += "; in RFC 3339, or the time since then, such as 2h"
+	}
+	docs["address"] += "; for /v1/resolve, an address to resolve"
+	docs["after"] += "; for a database, the activation number that the client knows"
+	return docs
 }
 
 // parameterTypes has the types of parameters that are not strings.

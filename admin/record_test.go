@@ -63,7 +63,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 				t.Errorf("%s: log line %q, want %q", tt.path, lines[i], want)
 			}
 		}
-		events := get[api.List[api.BoundaryEvent]](t, c, "/v1/events", "after", fmt.Sprint(known), "by", "root").Items
+		events := get[api.List[api.BoundaryEvent]](t, c, "/v1/events", "after", fmt.Sprint(known), "made_by", "root").Items
 		if len(events) != len(tt.want) {
 			t.Errorf("%s: %d events, want %d: %+v", tt.path, len(events), len(tt.want), events)
 		}
@@ -102,7 +102,7 @@ func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	if err == nil {
 		t.Fatal("the change was completed without a quorum")
 	}
-	events := get[api.List[api.BoundaryEvent]](t, c, "/v1/events", "by", "root").Items
+	events := get[api.List[api.BoundaryEvent]](t, c, "/v1/events", "made_by", "root").Items
 	if len(events) != 1 || events[0].Name != ids[0] || events[0].To != "dan@example.test" {
 		t.Errorf("events %+v, want only message %s", events, ids[0])
 	}

@@ -92,7 +92,7 @@ func (s *Server) boundaryRoutes() []route {
 		s.statusRoute(),
 		s.ratesRoute(),
 		listRoute(s, "GET /v1/events", "List what happened to the boundary, and what administrators changed, the newest first",
-			[]string{"after", "start", "end", "kind", "by", "object"}, listBoundaryEvents),
+			api.EventFilterNames, listBoundaryEvents),
 		orderRoute(s, "POST /v1/alerts/test", "Send a test alert from the member that replies", s.testAlert),
 		listRoute(s, "GET /v1/members", "List members", nil, s.listMembers),
 		listRoute(s, "GET /v1/members/former", "List members that were removed", nil, listObjects((*tables.View).Formers)),

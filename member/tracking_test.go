@@ -27,7 +27,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 	v.Close()
 	delivered := func(i int) int {
-		found, err := h.members[i].tracker.SearchHere(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
+		found, err := h.members[i].tracker.SearchHere(h.ctx, api.TrackingQuery{States: []api.State{"delivered"}, Limit: 100})
 		if err != nil {
 			t.Error(err)
 		}
@@ -55,7 +55,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	var found api.Tracked
 	h.until("all members answer a search", func() bool {
 		var err error
-		found, err = h.members[1].tracker.SearchAll(h.ctx, api.TrackingQuery{Result: "delivered", Limit: 100})
+		found, err = h.members[1].tracker.SearchAll(h.ctx, api.TrackingQuery{States: []api.State{"delivered"}, Limit: 100})
 		return err == nil && len(found.Unreachable) == 0
 	})
 	if len(found.Items) != sent {
@@ -110,7 +110,7 @@ func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
 	if err := m.tracker.Follow(h.ctx); err != nil {
 		t.Fatal(err)
 	}
-	found, err := m.tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", Result: "rejected", Limit: 10})
+	found, err := m.tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", States: []api.State{"rejected"}, Limit: 10})
 	if err != nil || len(found.Items) != 1 || found.Items[0].Detail.Recipients[0].Attempts != 7 {
 		t.Errorf("found %+v (%v), expected one record with 7 attempts", found, err)
 	}

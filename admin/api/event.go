@@ -44,3 +44,6 @@ var BoundaryEventKinds = []BoundaryEventKind{EventChange, tables.BoundaryActivat
 	tables.BoundaryMemberAddress, tables.BoundaryMemberDrained, tables.BoundaryMemberLeft, tables.BoundaryTakeover,
 	tables.BoundaryCopyDown, tables.BoundaryCopyUp, tables.BoundaryToken, tables.BoundaryClientJoined, tables.BoundaryCA,
 	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback}
+
+// EventFilterNames are the filters for the events of the boundary.
+var EventFilterNames = []string{"kind", "made_by", "object", "newer", "older", "after", "limit"}

@@ -1,21 +1,54 @@
 package api
 
 import (
+	"math"
 	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
-// FilterNames are the query parameters that select messages. They are the same in all
-// requests, and the command line has a flag for each.
-var FilterNames = []string{"id", "sender", "recipient", "user", "message_id", "database", "queue", "state", "older", "newer",
-	"size", "member", "request", "reason_match", "start", "end", "limit"}
+// FilterHelp describes the query parameters that narrow down a list. A name has the same meaning in all
+// requests. The flags of the command line and the OpenAPI document are made from these texts.
+var FilterHelp = map[string]string{
+	"id":           "queue `ID` of a message",
+	"message_id":   "`ID` in the Message-ID field",
+	"address":      "`ADDRESS` of the sender or a recipient, or @DOMAIN; * matches any text",
+	"sender":       "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path; * matches any text",
+	"recipient":    "`ADDRESS` of a recipient, or @DOMAIN; * matches any text",
+	"user":         "`NAME` with which the sender authenticated; * matches any text",
+	"client":       "`IP` address of the client",
+	"subject":      "`WORDS` that are all in the subject",
+	"database":     "`NAME` of the recipient's mailbox database",
+	"queue":        "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25",
+	"state":        "`STATE` of the message or a recipient, or several with commas",
+	"size":         "`MIN..MAX` size, such as 1MB.. or ..10KB",
+	"member":       "`NAME` of the primary or shadow server",
+	"request":      "`ID` of the resubmit request that created the message",
+	"reason_match": "`REGEXP` that matches the last reply or error of a recipient, or the reason of a quarantine",
+	"newer":        "arrived or happened at `TIME` or later",
+	"older":        "arrived or happened before `TIME`",
+	"start":        "delivered to a mailbox at `TIME` or later",
+	"end":          "delivered to a mailbox before `TIME`",
+	"kind":         "`KIND` of the event, or several with commas",
+	"made_by":      "`NAME` of the administrator who made the change",
+	"object":       "`NAME` of an object, such as min-voters, m3 or DB1, or a kind of objects, such as parameter",
+	"after":        "happened after the event with this `INDEX`",
+	"limit":        "maximum number `N` of results",
+}
+
+// FilterNames are the filters for messages in the queue and the Safety Net.
+var FilterNames = []string{
+	"id", "sender", "recipient", "user", "message_id", "database", "queue", "state", "older", "newer",
+	"size", "member", "request", "reason_match", "start", "end", "limit",
+}
+
+// TimeFilters are the filters whose value is a Moment.
+var TimeFilters = []string{"newer", "older", "start", "end"}
 
 // Filter selects messages that match all fields. An empty field matches every message.
 type Filter struct {
@@ -26,10 +59,10 @@ type Filter struct {
 	Database, Member  string
 	Queues            []mail.QueueKey // see QueueOrder
 	States            []State
-	Older, Newer      time.Duration
-	SizeMin, SizeMax  int64 // SizeMax 0: no limit
+	Newer, Older      Moment // limit the time when the message was accepted
+	SizeMin, SizeMax  int64  // SizeMax 0: no limit
 	Reason            *regexp.Regexp
-	Start, End        Moment
+	Start, End        Moment // limit the time of a delivery in the Safety Net
 	Request           uint64 // 0: any
 	Given             bool   // a parameter other than the limit was given
 }
@@ -65,11 +98,11 @@ func (f *Filter) setField(name, text string) (err error) {
 		id, err = mail.ParseID(text)
 		f.IDs = append(f.IDs, id)
 	case "sender":
-		f.Sender, err = compileAddress(text)
+		f.Sender, err = CompileAddress(text)
 	case "recipient":
-		f.Recipient, err = compileAddress(text)
+		f.Recipient, err = CompileAddress(text)
 	case "user":
-		f.User, err = compileAddress(text) // many user names are addresses
+		f.User, err = CompileAddress(text) // many user names are addresses
 	case "message_id":
 		f.MessageID = "<" + strings.Trim(text, "<>") + ">"
 	case "database":
@@ -79,11 +112,13 @@ func (f *Filter) setField(name, text string) (err error) {
 	case "member":
 		f.Member = text
 	case "state":
-		err = f.addStates(text)
+		var states []State
+		states, err = ParseChoices([]string{text}, States())
+		f.States = append(f.States, states...)
 	case "older":
-		f.Older, err = mail.ParseDuration(text)
+		f.Older, err = ParseMoment(text)
 	case "newer":
-		f.Newer, err = mail.ParseDuration(text)
+		f.Newer, err = ParseMoment(text)
 	case "size":
 		f.SizeMin, f.SizeMax, err = parseSizeRange(text)
 	case "request":
@@ -103,10 +138,13 @@ func (f *Filter) setField(name, text string) (err error) {
 }
 
 // IncludesFinished reports whether finished messages are selected if no state is given. This
-// is the case if the filter names messages or the request that created them.
+// is the case if the filter names messages, the request that created them, or a time of delivery.
 func (f *Filter) IncludesFinished() bool {
-	return len(f.IDs) > 0 || f.MessageID != "" || f.Request != 0
+	return len(f.IDs) > 0 || f.MessageID != "" || f.Request != 0 || f.SelectsDeliveries()
 }
+
+// SelectsDeliveries reports whether the filter limits the time of delivery.
+func (f *Filter) SelectsDeliveries() bool { return !f.Start.IsZero() || !f.End.IsZero() }
 
 // ActiveOnly reports whether the filter selects no finished message.
 func (f *Filter) ActiveOnly() bool {
@@ -119,20 +157,36 @@ func (f *Filter) ActiveOnly() bool {
 	})
 }
 
-func (f *Filter) addStates(text string) error {
-	for s := range strings.SplitSeq(text, ",") {
-		if !slices.Contains(States(), State(s)) {
-			return BadRequestf("%q is not one of %s", s, ops.List(States()))
+// ParseChoices splits the values of a parameter at commas. It returns an error if a part is not allowed.
+func ParseChoices[T ~string](values []string, allowed []T) (chosen []T, err error) {
+	for _, text := range values {
+		for part := range strings.SplitSeq(text, ",") {
+			if !slices.Contains(allowed, T(part)) {
+				return nil, BadRequestf("%q is not one of %s", part, ops.List(allowed))
+			}
+			chosen = append(chosen, T(part))
 		}
-		f.States = append(f.States, State(s))
 	}
-	return nil
+	return chosen, nil
 }
 
-// compileAddress compiles a pattern for addresses: an address, "@domain" for all addresses
+// ParsePeriod returns the times of the filters "newer" and "older". The time of a missing filter is zero.
+func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) {
+	newer, err := ParseMoment(q.Get("newer"))
+	if err != nil {
+		return 0, 0, BadRequestf("newer: %v", err)
+	}
+	older, err := ParseMoment(q.Get("older"))
+	if err != nil {
+		return 0, 0, BadRequestf("older: %v", err)
+	}
+	return newer.Of(now), older.Of(now), CheckInterval(newer, older, now)
+}
+
+// CompileAddress compiles a pattern for addresses: an address, "@domain" for all addresses
 // of a domain, or "<>" for the null reverse-path. "*" matches any text. Case does not
 // matter, nor do quotes around the local part.
-func compileAddress(s string) (*regexp.Regexp, error) {
+func CompileAddress(s string) (*regexp.Regexp, error) {
 	switch {
 	case s == "<>":
 		return regexp.Compile("^$")
@@ -166,10 +220,13 @@ func parseSizeRange(s string) (low, high int64, err error) {
 	return low, high, nil
 }
 
-// ParseLimit returns the maximum number of items in a list, or -1 if there is none.
+// NoLimit is the limit of a list whose length is not limited.
+const NoLimit = math.MaxInt
+
+// ParseLimit returns the maximum number of items in a list, or NoLimit.
 func ParseLimit(q url.Values) (int, error) {
 	if !q.Has("limit") {
-		return -1, nil
+		return NoLimit, nil
 	}
 	n, err := strconv.Atoi(q.Get("limit"))
 	if err != nil || n < 1 {

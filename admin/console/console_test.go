@@ -517,8 +517,8 @@ func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
 func TestSearchUnderstandsWhatPeopleType(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                  "",
-		"anna@example.test": "sender_or_recipient=anna%40example.test",
-		"@example.test":     "sender_or_recipient=%40example.test",
+		"anna@example.test": "address=anna%40example.test",
+		"@example.test":     "address=%40example.test",
 		"<1@example.test>":  "message_id=%3C1%40example.test%3E",
 		"192.0.2.1":         "client=192.0.2.1",
 		"[2001:db8::1]":     "client=2001%3Adb8%3A%3A1",
@@ -536,7 +536,7 @@ func TestADayIsOneOfTheTimeZoneOfThePage(t *testing.T) {
 	if err := selectDay(q, "2026-12-18", time.FixedZone("", 3600)); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := q.Encode(), "end=2026-12-18T23%3A00%3A00.000Z&start=2026-12-17T23%3A00%3A00.000Z"; got != want {
+	if got, want := q.Encode(), "newer=2026-12-17T23%3A00%3A00.000Z&older=2026-12-18T23%3A00%3A00.000Z"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if err := selectDay(q, "friday", time.UTC); err == nil {

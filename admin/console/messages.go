@@ -136,10 +136,10 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	q.Set("administrator", c.By)
 	q.Set("limit", pageSize)
 	if state != "" {
-		q.Set("result", state)
+		q.Set("state", state)
 	}
 	if end := given.Get("end"); end != "" {
-		q.Set("end", end)
+		q.Set("older", end)
 	}
 	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
 	if err != nil {
@@ -151,7 +151,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 		p.Older = "/messages?" + given.Encode()
 	}
 	for i := range found.Items {
-		found.Items[i] = found.Items[i].ForRecipient(q.Get("sender_or_recipient"))
+		found.Items[i] = found.Items[i].ForRecipient(q.Get("address"))
 	}
 	return found.Items, nil
 }
@@ -171,7 +171,7 @@ func parseSearch(text string) url.Values {
 	case errIP == nil:
 		return url.Values{"client": {strings.Trim(text, "[]")}}
 	case strings.Contains(text, "@") && !strings.Contains(text, " "):
-		return url.Values{"sender_or_recipient": {text}}
+		return url.Values{"address": {text}}
 	}
 	return url.Values{"subject": {text}}
 }
@@ -185,8 +185,8 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	if err != nil {
 		return api.BadRequestf("%q is not a day such as 2026-12-18", text)
 	}
-	q.Set("start", mail.At(day).String())
-	q.Set("end", mail.At(day.AddDate(0, 0, 1)).String())
+	q.Set("newer", mail.At(day).String())
+	q.Set("older", mail.At(day.AddDate(0, 0, 1)).String())
 	return nil
 }
 

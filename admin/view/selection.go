@@ -27,6 +27,9 @@ func NewSelection(v *tables.View, f api.Filter) (*Selection, error) {
 	if err := s.checkNames(); err != nil {
 		return nil, err
 	}
+	if err := api.CheckInterval(f.Newer, f.Older, s.now); err != nil {
+		return nil, err
+	}
 	if err := api.CheckInterval(f.Start, f.End, s.now); err != nil {
 		return nil, err
 	}
@@ -98,11 +101,11 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return activeByID(s.view)
 	case s.Request != 0: // its messages were created before it ended
 		r, _ := s.view.Request(s.Request)
-		return stopAfter(s.view.Messages(mail.NewID(max(r.Created, s.Start.Of(s.now)), 0, 0)), r.Done())
+		return stopAfter(s.view.Messages(mail.NewID(max(r.Created, s.Newer.Of(s.now)), 0, 0)), r.Done())
 	default:
 		// The ID contains the time when the message was accepted. Parts of a message to a large
 		// group get their IDs later, so only the start of the walk can be limited, not its end.
-		return s.view.Messages(mail.NewID(s.Start.Of(s.now), 0, 0))
+		return s.view.Messages(mail.NewID(s.Newer.Of(s.now), 0, 0))
 	}
 }
 
@@ -155,22 +158,23 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 
 // Match reports whether a message is selected.
 func (s *Selection) Match(m *tables.Message) bool {
-	age := s.now.Sub(m.Accepted)
 	switch {
 	case s.Sender != nil && !s.Sender.MatchString(m.Envelope.ReversePath),
 		s.User != nil && !s.User.MatchString(m.Trace.User),
 		s.MessageID != "" && m.Fields.MessageID != s.MessageID,
-		s.Older != 0 && age < s.Older,
-		s.Newer != 0 && age > s.Newer,
+		!s.isWithin(m.Accepted, s.Newer, s.Older),
 		m.Content.Size < s.SizeMin,
 		s.SizeMax != 0 && m.Content.Size > s.SizeMax,
-		!s.Start.IsZero() && m.Accepted < s.Start.Of(s.now),
-		!s.End.IsZero() && m.Accepted >= s.End.Of(s.now),
 		s.Request != 0 && !slices.Contains(s.requests, m.Request),
 		s.Member != "" && !s.Names.Matches(m.Primary, s.Member) && !s.Names.Matches(m.Shadow, s.Member):
 		return false
 	}
 	return s.matchState(m) && (s.matchAnyRecipient(m) || s.matchQuarantine(m))
+}
+
+// isWithin reports whether a time is at start or later, and before end. Both limits are optional.
+func (s *Selection) isWithin(at mail.Time, start, end api.Moment) bool {
+	return at >= start.Of(s.now) && (end.IsZero() || at < end.Of(s.now))
 }
 
 func (s *Selection) matchState(m *tables.Message) bool {
@@ -199,7 +203,7 @@ func (s *Selection) matchState(m *tables.Message) bool {
 
 // hasRecipientFilter reports whether the filter has conditions for a single recipient.
 func (s *Selection) hasRecipientFilter() bool {
-	return s.Recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.Reason != nil
+	return s.Recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.Reason != nil || s.SelectsDeliveries()
 }
 
 // matchAnyRecipient reports whether one recipient meets all conditions for recipients.
@@ -212,6 +216,7 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	return (s.Recipient == nil || s.Recipient.MatchString(r.Address) || s.Recipient.MatchString(r.Original)) &&
 		(s.Database == "" || strings.EqualFold(r.Database, s.Database)) &&
 		(len(s.Queues) == 0 || r.State != tables.Redirected && slices.Contains(s.Queues, r.Destination())) &&
+		(!s.SelectsDeliveries() || r.Held() && s.isWithin(r.Done, s.Start, s.End)) &&
 		(s.Reason == nil || r.Reply != nil && s.Reason.MatchString(r.Reply.String()))
 }
 

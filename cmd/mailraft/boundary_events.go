@@ -2,49 +2,27 @@ package main
 
 import (
 	"fmt"
-	"net/url"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
 )
 
 func boundaryEventsCommand() *cli.Command {
-	text := textFilter
 	return &cli.Command{
 		Name: "events", Usage: "list what happened to the boundary, and what administrators changed, the newest first",
 		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
-			example("mailraft boundary events --kind change --by anna --start 30d"),
-		Flags: withMemberFlags([]cli.Flag{
-			text("kind", "`KIND`, or several with commas: "+ops.List(api.BoundaryEventKinds)),
-			text("by", "`NAME` of the administrator"),
-			text("object", "`NAME` of an object, such as min-voters, m3 or DB1, or a kind of objects, such as parameter"),
-			text("start", "happened at `TIME` or later, such as "+momentForms),
-			text("end", "happened before `TIME`"),
-			text("after", "happened after the event with this `INDEX`"),
-			limitFlag(flagsFilter),
-		}),
+			example("mailraft boundary events --kind change --made-by anna --newer 30d"),
+		Flags:  withMemberFlags(newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)),
 		Action: askMember(0, 0, listBoundaryEvents),
 	}
 }
 
 func listBoundaryEvents(s *session) error {
-	q := url.Values{}
-	for _, name := range []string{"kind", "by", "object", "after", "limit"} {
-		if s.IsSet(name) {
-			q.Set(name, fmt.Sprint(s.Value(name)))
-		}
-	}
-	for _, name := range []string{"start", "end"} {
-		m, err := s.parseMoment(name)
-		if err != nil {
-			return err
-		}
-		if text, _ := m.MarshalText(); !m.IsZero() {
-			q.Set(name, string(text))
-		}
+	q, err := s.readQuery(api.EventFilterNames...)
+	if err != nil {
+		return err
 	}
 	s.limitTable(q)
 	return printList(s, apiPath("events"), q, listing[api.BoundaryEvent]{

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"net/url"
 	"time"
 
 	"mailraft/admin/api"
@@ -97,12 +96,12 @@ const progressInterval = 5 * time.Second
 
 // checkMailboxes prints the mailboxes that lack mail or cannot be read. With -o jsonl it prints all mailboxes.
 func checkMailboxes(s *session, copy string) (v verdict, err error) {
-	q := url.Values{"copy": {copy}}
-	for _, name := range []string{"recipient", "start"} {
-		if s.IsSet(name) {
-			q.Set(name, s.String(name))
-		}
+	s.warnOfPatterns("recipient")
+	q, err := s.readQuery("recipient", "start")
+	if err != nil {
+		return v, err
 	}
+	q.Set("copy", copy)
 	printed := time.Now()
 	err = api.Each(s.Context.Context, s.client, apiPath("databases", s.Args().First(), "verify"), q, func(c api.MailboxCheck) error {
 		v.add(c)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"net/url"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -11,63 +12,65 @@ import (
 )
 
 // filterFlags select messages.
-func filterFlags() []cli.Flag {
-	text := textFilter
-	return []cli.Flag{
-		text("sender", "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path; * matches any text"),
-		text("recipient", "`ADDRESS` of a recipient, or @DOMAIN; * matches any text"),
-		text("user", "`NAME` with which the sender authenticated; * matches any text"),
-		text("message-id", "`ID` in the Message-ID field"),
-		text("database", "`NAME` of the recipient's mailbox database"),
-		text("queue", "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25"),
-		&cli.StringSliceFlag{Name: "state", Category: flagsFilter, Usage: "`STATE`, or several with commas: " + ops.List(api.States())},
-		text("older", "accepted more than `TIME` ago, such as 2h or 1d"),
-		text("newer", "accepted less than `TIME` ago"),
-		text("size", "`MIN..MAX` size, such as 1MB.. or ..10KB"),
-		text("member", "`NAME` of the primary or shadow server"),
-		text("request", "`ID` of the resubmit request that created the message"),
-		text("reason-match", "`REGEXP` that matches the last reply or error of a recipient"),
-		text("start", "accepted at `TIME` or later, such as "+momentForms),
-		text("end", "accepted before `TIME`"),
-		limitFlag(flagsFilter),
+func filterFlags() []cli.Flag { return newFilterFlags(api.FilterNames, api.States()) }
+
+// newFilterFlags returns the flags for filters of the API. choices are the values of --state or --kind.
+func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag) {
+	for _, filter := range filters {
+		name, usage := flagName(filter), api.FilterHelp[filter]
+		if slices.Contains(api.TimeFilters, filter) {
+			usage += ", such as " + momentForms
+		}
+		switch filter {
+		case "id": // IDs are arguments
+		case "limit":
+			flags = append(flags, limitFlag(flagsFilter))
+		case "state", "kind":
+			flags = append(flags, &cli.StringSliceFlag{Name: name, Category: flagsFilter, Usage: usage + ": " + ops.List(choices)})
+		default:
+			flags = append(flags, &cli.StringFlag{Name: name, Category: flagsFilter, Usage: usage})
+		}
 	}
+	return flags
 }
 
-func textFilter(name, usage string) cli.Flag {
-	return &cli.StringFlag{Name: name, Category: flagsFilter, Usage: usage}
-}
+func flagName(filter string) string { return strings.ReplaceAll(filter, "_", "-") }
 
 func limitFlag(category string) cli.Flag {
-	return &cli.IntFlag{Name: "limit", Category: category, Usage: "maximum number `N` of results"}
+	return &cli.IntFlag{Name: "limit", Category: category, Usage: api.FilterHelp["limit"]}
 }
 
-// readFilter returns the query for the filter flags and the arguments. arguments is the filter that
-// the arguments belong to: "id" or "queue".
-func (s *session) readFilter(arguments string) (url.Values, error) {
+// readQuery returns the query parameters for those of the filters whose flags are set.
+func (s *session) readQuery(filters ...string) (url.Values, error) {
 	q := url.Values{}
-	for _, f := range filterFlags() {
-		name := f.Names()[0]
-		if !s.IsSet(name) {
-			continue
-		}
-		key := strings.ReplaceAll(name, "-", "_")
-		if name == "start" || name == "end" {
+	for _, filter := range filters {
+		name := flagName(filter)
+		switch {
+		case !s.IsSet(name):
+		case filter == "state" || filter == "kind":
+			q[filter] = s.StringSlice(name)
+		case s.String(name) == "": // probably an unset variable of a script, which must not select everything
+			return nil, usageError("--%s is empty", name)
+		case slices.Contains(api.TimeFilters, filter):
 			m, err := s.parseMoment(name)
 			if err != nil {
 				return nil, err
 			}
 			text, _ := m.MarshalText()
-			q.Set(key, string(text))
-			continue
-		}
-		switch f.(type) {
-		case *cli.StringSliceFlag:
-			q[key] = s.StringSlice(name)
-		case *cli.IntFlag:
-			q.Set(key, formatInt(s.Int(name)))
+			q.Set(filter, string(text))
 		default:
-			q.Set(key, s.String(name))
+			q.Set(filter, s.String(name))
 		}
+	}
+	return q, nil
+}
+
+// readFilter returns the query for the flags of filterFlags and the arguments. arguments is the filter that
+// the arguments belong to: "id" or "queue".
+func (s *session) readFilter(arguments string) (url.Values, error) {
+	q, err := s.readQuery(api.FilterNames...)
+	if err != nil {
+		return nil, err
 	}
 	names, err := s.readNames(0)
 	if err != nil {
@@ -91,5 +94,15 @@ func (s *session) limitTable(q url.Values) {
 	const rows = "100"
 	if s.output == "table" && !q.Has("limit") {
 		q.Set("limit", rows)
+	}
+}
+
+// warnOfPatterns warns if a flag that takes only one address has a pattern, which would select no mail.
+// It is no error, because an address may contain "*".
+func (s *session) warnOfPatterns(names ...string) {
+	for _, name := range names {
+		if strings.Contains(s.String(name), "*") {
+			s.printWarnings([]string{"--" + name + " takes one complete address here; * matches only itself"})
+		}
 	}
 }

@@ -25,7 +25,7 @@ func messageCommand() *cli.Command {
 		Name: "message", Usage: "manage single messages, in the queue and in the Safety Net",
 		Subcommands: []*cli.Command{
 			{Name: "list", Usage: "list messages", ArgsUsage: "[ID…|-]",
-				Description: "Without ids, --state, --message-id or --request, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
+				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
 				Flags:       withMemberFlags(filterFlags()), Action: askMember(0, -1, listMessages)},
 			{Name: "show", Usage: "show the envelope, recipients and copies of stored messages", ArgsUsage: "[ID…|-]",
 				Flags: withMemberFlags(filterFlags()), Action: askMember(0, -1, showMessages)},

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"net/url"
 	"strconv"
 	"strings"
 
@@ -44,8 +43,8 @@ func resubmitCommand() *cli.Command {
 func requestFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "database", Usage: "`NAME` of the mailbox database to which the mail was delivered"},
-		&cli.StringFlag{Name: "recipient", Usage: "`ADDRESS` of the recipient"},
-		&cli.StringFlag{Name: "sender", Usage: "`ADDRESS` of the sender, or <> for the null reverse-path"},
+		&cli.StringFlag{Name: "recipient", Usage: "complete `ADDRESS` of the recipient"},
+		&cli.StringFlag{Name: "sender", Usage: "complete `ADDRESS` of the sender, or <> for the null reverse-path"},
 		&cli.StringFlag{Name: "message-id", Usage: "`ID` in the Message-ID field"},
 		&cli.StringFlag{Name: "start", Usage: "delivered at `TIME` or later, such as " + momentForms},
 		&cli.StringFlag{Name: "end", Usage: "delivered before `TIME`; default: now"},
@@ -64,6 +63,7 @@ func addRequest(s *session) error {
 	if o.Database == "" && o.Recipient == "" && o.Sender == "" && o.MessageID == "" {
 		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
 	}
+	s.warnOfPatterns("recipient", "sender")
 	var err error
 	if o.Start, err = s.parseMoment("start"); err != nil {
 		return err
@@ -95,18 +95,15 @@ func printRequestAdded(w io.Writer, id string) {
 }
 
 func listRequests(s *session) error {
-	q := url.Values{}
+	q, err := s.readQuery("database", "limit")
+	if err != nil {
+		return err
+	}
 	l := requestListing()
 	if s.Bool("all") {
 		q.Set("all", "true")
 	} else {
 		l.noun = "open request" // reminds the user that ended requests are not listed
-	}
-	if name := s.String("database"); name != "" {
-		q.Set("database", name)
-	}
-	if s.IsSet("limit") {
-		q.Set("limit", formatInt(s.Int("limit")))
 	}
 	return printList(s, apiPath("requests"), q, l)
 }

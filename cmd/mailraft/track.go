@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/url"
@@ -15,46 +16,15 @@ import (
 func trackCommand() *cli.Command {
 	return &cli.Command{
 		Name: "track", Usage: "find out what became of messages, also weeks later, and of rejected mail", ArgsUsage: "[ID|MESSAGE-ID]",
-		Description: "With only an ID, it prints the events of this message, the oldest first. Otherwise it searches, and prints the newest messages first.\n" + example("mailraft message track --recipient anna@example.org --start 3d --result rejected"),
-		Flags:       withMemberFlags(trackingFlags()), Action: askMember(0, 1, trackMessages),
-	}
-}
-
-// trackingFlags are the conditions of a search. Their names are those of the API, with "-" for "_".
-func trackingFlags() []cli.Flag {
-	text := textFilter
-	return []cli.Flag{
-		text("address", "`ADDRESS` of the sender or a recipient, or @DOMAIN"),
-		text("sender", "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path"),
-		text("recipient", "`ADDRESS` of a recipient, or @DOMAIN"),
-		text("client", "`IP` address of the client"),
-		text("user", "`NAME` of the authenticated user"),
-		text("result", "`RESULT` for a recipient: "+strings.Join(api.TrackingResults, ", ")),
-		text("subject", "`WORDS` that are all in the subject"),
-		text("start", "accepted or rejected at `TIME` or later, such as "+momentForms),
-		text("end", "accepted or rejected before `TIME`"),
-		limitFlag(flagsFilter),
+		Description: "With only an ID, it prints the events of this message, the oldest first. Otherwise it searches, and prints the newest messages first.\n" + example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
+		Flags:       withMemberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)), Action: askMember(0, 1, trackMessages),
 	}
 }
 
 func trackMessages(s *session) error {
-	q := url.Values{}
-	for _, f := range trackingFlags() {
-		name := f.Names()[0]
-		switch {
-		case !s.IsSet(name):
-		case name == "start" || name == "end":
-			m, err := s.parseMoment(name)
-			if err != nil {
-				return err
-			}
-			text, _ := m.MarshalText()
-			q.Set(name, string(text))
-		case name == "address":
-			q.Set("sender_or_recipient", s.String(name))
-		default:
-			q.Set(name, fmt.Sprint(s.Value(name)))
-		}
+	q, err := s.readQuery(api.TrackingNames...)
+	if err != nil {
+		return err
 	}
 	onlyID := len(q) == 0 && s.Args().Present()
 	if name := s.Args().First(); s.Args().Present() {
@@ -85,12 +55,12 @@ func searchTracking(s *session, q url.Values) error {
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w io.Writer) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\treply")
 		for _, m := range found.Items {
-			t.addRow(trackingRow(m, q.Get("recipient")+q.Get("sender_or_recipient"))...)
+			t.addRow(trackingRow(m, cmp.Or(q.Get("recipient"), q.Get("address")))...)
 		}
 		t.Flush()
 		fmt.Fprintf(w, "%d found", len(found.Items))
 		if found.More {
-			fmt.Fprint(w, "; there are more, use --limit N or --end TIME to show them")
+			fmt.Fprint(w, "; there are more, use --limit N or --older TIME to show them")
 		}
 		if found.Since != 0 {
 			fmt.Fprintf(w, "; the records begin at %s", found.Since)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,7 +23,11 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 	defer v.Close()
 	// Otherwise the latest attempts would be missing for a minute. They are missing while the disk is full, and Run reports that.
 	_ = t.writeRejections(false)
-	wanted, subjects := conditionsOf(q), v.Params().TrackingSubjects
+	wanted, patterns, err := conditionsOf(q)
+	if err != nil {
+		return nil, err
+	}
+	subjects := v.Params().TrackingSubjects
 	add := func(m *tables.Message) bool {
 		if !subjects {
 			m.Fields.Subject = ""
@@ -31,7 +36,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		if isRejection(m.ID) {
 			last = m.Finished // the latest attempt of this client
 		}
-		if last >= q.Start && meetsAll(m, wanted) {
+		if last >= q.Start && meetsAll(m, wanted) && matchesAll(m, patterns) {
 			found = append(found, m)
 		}
 		return len(found) <= q.Limit
@@ -43,7 +48,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 	t.mu.Lock()
 	recorded := t.at.Created
 	t.mu.Unlock()
-	pending := q.Result == tables.Pending.String()
+	pending := slices.Equal(q.States, []api.State{api.StatePending})
 	if pending {
 		recorded = mail.ID{} // only messages in the queue are pending, although each had such a record
 	}
@@ -107,28 +112,69 @@ func (t *Tracker) find(id mail.ID) (*tables.Message, error) {
 	return tables.DecodeMessage(id, b)
 }
 
-// conditionsOf returns lists of terms. A message must have at least one term of each list.
-func conditionsOf(q api.TrackingQuery) (all [][]string) {
+// pattern is a condition with "*". The index cannot find it, so each record must be read and compared.
+type pattern struct {
+	kinds []string // beginnings of the terms that are compared
+	text  *regexp.Regexp
+}
+
+// conditionsOf returns lists of terms, and patterns. A message must have at least one term of each list, and
+// match each pattern.
+func conditionsOf(q api.TrackingQuery) (all [][]string, patterns []pattern, err error) {
 	add := func(value string, terms ...string) {
 		if value != "" {
 			all = append(all, terms)
 		}
 	}
+	addName := func(value string, kinds ...string) {
+		if strings.Contains(value, "*") {
+			text, invalid := api.CompileAddress(value)
+			err = errors.Join(err, invalid)
+			patterns = append(patterns, pattern{kinds: kinds, text: text})
+			return
+		}
+		var terms []string
+		for _, kind := range kinds {
+			terms = append(terms, kind+strings.ToLower(strings.Trim(value, "<>")))
+		}
+		add(value, terms...)
+	}
 	if !q.ID.IsZero() {
 		all = append(all, []string{termID + q.ID.String(), termOrigin + q.ID.String()})
 	}
-	address := func(text string) string { return strings.ToLower(strings.Trim(text, "<>")) }
-	add(q.Address, termSender+address(q.Address), termRecipient+address(q.Address))
-	add(q.Sender, termSender+address(q.Sender))
-	add(q.Recipient, termRecipient+address(q.Recipient))
+	addName(q.Address, termSender, termRecipient)
+	addName(q.Sender, termSender)
+	addName(q.Recipient, termRecipient)
 	add(q.MessageID, termMessageID+q.MessageID, termMessageID+"<"+q.MessageID+">")
 	add(q.Client, termClient+q.Client, termClient+"IPv6:"+strings.ToLower(q.Client))
-	add(q.User, termUser+strings.ToLower(q.User))
-	add(q.Result, termOutcome+q.Result)
+	addName(q.User, termUser)
+	var outcomes []string
+	for _, state := range q.States {
+		outcomes = append(outcomes, termOutcome+string(state))
+	}
+	if len(outcomes) > 0 {
+		all = append(all, outcomes)
+	}
 	for _, word := range subjectWords(q.Subject) {
 		add(word, termSubject+word)
 	}
-	return all
+	return all, patterns, err
+}
+
+func matchesAll(m *tables.Message, patterns []pattern) bool {
+	for _, p := range patterns {
+		if !slices.ContainsFunc(termsOf(m), p.matches) {
+			return false
+		}
+	}
+	return true
+}
+
+func (p pattern) matches(term string) bool {
+	return slices.ContainsFunc(p.kinds, func(kind string) bool {
+		value, ok := strings.CutPrefix(term, kind)
+		return ok && p.text.MatchString(value)
+	})
 }
 
 func meetsAll(m *tables.Message, wanted [][]string) bool {

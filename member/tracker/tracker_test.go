@@ -167,10 +167,17 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	if got := search(t, tr, api.TrackingQuery{Sender: "@example.net"}); !slices.Equal(got, []string{"bob@example.org pending", "anna@example.org delivered"}) {
 		t.Errorf("messages of the sender: %q, expected the newest first", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{Result: "pending"}); !slices.Equal(got, []string{"bob@example.org pending"}) {
+	patterns := api.TrackingQuery{Address: "B*@*.org", Sender: "*.net", States: []api.State{"failed", "pending"}}
+	if got := search(t, tr, patterns); !slices.Equal(got, []string{"bob@example.org pending"}) {
+		t.Errorf("patterns and several states: %q", got)
+	}
+	if got := search(t, tr, api.TrackingQuery{Recipient: "an*"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
+		t.Errorf("pattern for a recipient: %q", got)
+	}
+	if got := search(t, tr, api.TrackingQuery{States: []api.State{"pending"}}); !slices.Equal(got, []string{"bob@example.org pending"}) {
 		t.Errorf("pending messages: %q", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{Result: "delivered", Recipient: "bob@example.org"}); got != nil {
+	if got := search(t, tr, api.TrackingQuery{States: []api.State{"delivered"}, Recipient: "bob@example.org"}); got != nil {
 		t.Errorf("found %q with a result that it does not have", got)
 	}
 }
@@ -191,7 +198,7 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 		t.Save(e)
 	})
 	follow(t, tr)
-	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org", Result: "delivered"}); len(got) != 1 {
+	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org", States: []api.State{"delivered"}}); len(got) != 1 {
 		t.Errorf("found %q, expected the message with one delivered and one pending recipient", got)
 	}
 }
@@ -216,7 +223,7 @@ func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
 	}{
 		"only the ID":         {api.TrackingQuery{ID: original}, []string{"again@example.org delivered", "anna@example.org delivered"}},
 		"with a recipient":    {api.TrackingQuery{ID: original, Recipient: "anna@example.org"}, []string{"anna@example.org delivered"}},
-		"with another result": {api.TrackingQuery{ID: original, Result: "failed"}, nil},
+		"with another result": {api.TrackingQuery{ID: original, States: []api.State{"failed"}}, nil},
 		"with a later start":  {api.TrackingQuery{ID: original, Start: again.Time()}, []string{"again@example.org delivered"}},
 		"with an earlier end": {api.TrackingQuery{ID: original, End: original.Time()}, nil},
 	} {
