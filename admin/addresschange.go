@@ -211,11 +211,11 @@ func (d *directoryPlan) addEntries() {
 	size, groups := 0, b.LastGroupVersion+1
 	end := func() {
 		if size > 0 {
-			if len(d.removed) > 0 && !d.force && b.Uses(tables.FormatUse) {
+			if len(d.removed) > 0 && !d.force {
 				entry.GroupsAsOf = groups
 			}
 			groups += uint64(len(entry.Groups))
-			entry.Force = d.forceEntries
+			entry.Force = d.force
 			d.plan.addStep(command.KindDirectory, entry)
 		}
 		entry, size = command.Directory{}, 0

@@ -477,7 +477,6 @@ func TestAddressesMoveInOneLogEntry(t *testing.T) {
 	box := func(name string, aliases ...string) api.DocumentMailbox { // without aliases, the existing ones stay
 		return api.DocumentMailbox{Address: name + "@example.test", Database: "DB1", Aliases: aliases}
 	}
-	b.Must(command.KindUseFormat, command.UseFormat{Format: tables.FormatUse})
 	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: []api.DocumentMailbox{
 		box("leaves", "one@example.test", "six@example.test"), box("loses", "two@example.test"), box("swaps", "three@example.test"), box("too", "four@example.test"),
 		box("first", "five@example.test")}}})

@@ -63,7 +63,7 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, o api.Order, p plan) (
 	recorded := 0 // number of items
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done]
-		a, err := s.propose(r.Context(), st.kind, s.addRecord(o, st.body, items))
+		a, err := s.propose(r.Context(), st.kind, addRecord(o, st.body, items))
 		if err != nil {
 			if n > 0 {
 				problem := *problemFromError(err)

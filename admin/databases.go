@@ -91,9 +91,6 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 		if err := (api.Mailbox{Address: "x@x", Database: order.Name}).Validate(); err != nil {
 			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
-		if err := s.newVerifying(r, v).checkFormat(next.Verify); err != nil {
-			return p, err
-		}
 		p.add(api.ChangeItem{Kind: ops.Database, Name: order.Name, Action: ops.Add, To: formatSettings(next)})
 	case !exists:
 		return p, api.NotFoundf("there is no database %q", order.Name)

@@ -54,7 +54,6 @@ type directoryPlan struct {
 	v            *tables.View
 	mode         ops.Op
 	force        bool     // also remove objects that are in use
-	forceEntries bool     // like force, but false while some members do not know this field of log entries
 	newDatabases []string // databases that the plan adds
 	verifying    *verifying
 	plan         plan
@@ -69,7 +68,7 @@ type directoryPlan struct {
 }
 
 func newDirectoryPlan(v *tables.View, force bool) *directoryPlan {
-	return &directoryPlan{v: v, force: force, forceEntries: force && v.Settings().Boundary.Uses(tables.FormatUse)}
+	return &directoryPlan{v: v, force: force}
 }
 
 // fail adds a problem of an object.
@@ -120,7 +119,7 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 // addNextHops plans the changes of next hops. They come first in the log, before the domains that
 // use them.
 func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName) {
-	c := command.NextHops{Force: d.forceEntries}
+	c := command.NextHops{Force: d.force}
 	size := 0
 	end := func() {
 		if len(c.Put)+len(c.Remove) > 0 {
@@ -206,7 +205,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	}
 	if len(d.domains.Domains) > 0 {
 		for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
-			d.plan.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.forceEntries})
+			d.plan.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
 		}
 	}
 	d.addEntries()
@@ -215,7 +214,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
 	}
 	if len(d.domains.Remove) > 0 {
-		d.plan.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.forceEntries})
+		d.plan.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.force})
 	}
 	return d.plan, nil
 }

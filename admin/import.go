@@ -50,9 +50,6 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrder) (plan, error) {
 	d := newDirectoryPlan(v, order.Force)
 	d.verifying, d.database = s.newVerifying(r, v), order.Database
-	if order.Source != "" && !v.Settings().Boundary.Uses(tables.FormatUse) {
-		return plan{}, api.Problemf(http.StatusServiceUnavailable, "some members run an older version, which does not know where objects come from; upgrade them first")
-	}
 	doc := order.Document
 	for _, x := range doc.Databases {
 		if err := s.importDatabase(d, x, order.Order); err != nil {

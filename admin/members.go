@@ -84,7 +84,7 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 	}
 	if s.Host.Reports(r.Context()).Own().Leader != 0 { // it may not reach the other member either
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
-		a, err := s.propose(r.Context(), command.KindMemberSet, s.addRecord(order.Order, set, c.Items))
+		a, err := s.propose(r.Context(), command.KindMemberSet, addRecord(order.Order, set, c.Items))
 		if err != nil {
 			return c, err
 		}
@@ -206,7 +206,7 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 	}
 	item := api.ChangeItem{Kind: ops.Member, Name: l.Member, Action: ops.Lead}
 	// A Tick changes nothing. It only carries the record.
-	done, err := s.propose(r.Context(), command.KindTick, s.addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
+	done, err := s.propose(r.Context(), command.KindTick, addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
 	if err != nil {
 		s.Logger.Warn("the transfer of the leadership is not in the list of events", "error", err)
 	}

@@ -61,12 +61,8 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		if reason == "" {
 			refusal = explainRefusal(selection, m, &c, redirected, order.All)
 		}
-		switch {
-		case reason+refusal != "":
+		if reason+refusal != "" {
 			skipItem(&item, reason+refusal)
-		case hasOthers && !queue.CanRedirectSingly(v.Tables):
-			refusal = "some members run an older version, which redirects all recipients of a message; upgrade them first"
-			skipItem(&item, refusal)
 		}
 		if !isChange(item) {
 			if refusal != "" || len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item

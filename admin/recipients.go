@@ -47,14 +47,6 @@ func (c *verifying) findDatabase(name string) (verify bool, server string) {
 	return verify, server
 }
 
-// checkFormat returns an error if verify is set and some members do not know it yet.
-func (c *verifying) checkFormat(verify bool) error {
-	if verify && !c.v.Settings().Boundary.Uses(tables.FormatVerify) {
-		return api.Problemf(http.StatusConflict, "some members run an older version that cannot ask mailbox servers for recipients; upgrade them first, see: mailraft boundary members")
-	}
-	return nil
-}
-
 // checkDomain returns an error if the domain will be verified and its server cannot be asked. It asks
 // only if the domain was not verified before, or gets another server.
 func (c *verifying) checkDomain(d api.Domain) error {
@@ -63,9 +55,6 @@ func (c *verifying) checkDomain(d api.Domain) error {
 		var all bool
 		all, server = c.findDatabase(d.Database)
 		verify = verify || all
-	}
-	if err := c.checkFormat(verify); err != nil {
-		return err
 	}
 	if old, _ := c.v.Domain(d.Key()); !verify || old.Verify && old.Database == d.Database && old.NextHop == d.NextHop {
 		return nil
@@ -85,9 +74,6 @@ func (c *verifying) askServer(server string, d api.Domain) error {
 
 // planSettings changes the settings of a database from those of d to those of next.
 func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan, err error) {
-	if err := c.checkFormat(next.Verify); err != nil {
-		return p, err
-	}
 	_, server := c.findDatabase(d.Name)
 	for x := range c.v.Domains() {
 		if next.Verify && !d.Verify && !x.Verify && x.Database == d.Name {

@@ -29,12 +29,10 @@ func (s *Server) logChanges(o api.Order, index uint64, items ...api.ChangeItem) 
 func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
 
 // addRecord adds to a command which objects it changes, so that this becomes part of the events of the
-// boundary. It returns the command itself if it changes none, or if some members run an older version.
-func (s *Server) addRecord(o api.Order, body any, items []api.ChangeItem) any {
-	v, _ := s.openView()
-	defer v.Close()
+// boundary. It returns the command itself if it changes none.
+func addRecord(o api.Order, body any, items []api.ChangeItem) any {
 	r := newRecord(o, items)
-	if len(r.Changes) == 0 || !v.Settings().Boundary.Uses(tables.FormatEvents) {
+	if len(r.Changes) == 0 {
 		return body
 	}
 	return command.Recorded{Command: body, Record: r}

@@ -22,10 +22,6 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true})
 	c := clientOf(t, s)
 	by := api.Order{By: "root", Reason: "ticket 7"}
-	_, err := s.Proposer.Propose(t.Context(), command.KindUseFormat, command.UseFormat{Format: tables.FormatEvents})
-	if err != nil {
-		t.Fatal(err)
-	}
 	if _, err := s.Proposer.Propose(t.Context(), command.KindTermStart, command.TermStart{Term: 2, Leader: admintest.M1}); err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +86,6 @@ func TestLongValuesAreShortenedToTheirDifference(t *testing.T) {
 // If a later step of a change fails, the events name only the objects that were changed before.
 func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindUseFormat, command.UseFormat{Format: tables.FormatEvents})
 	var ids []string
 	for n := range byte(3) {
 		ids = append(ids, b.Accept(n+1, "ann@client.test", 10, "bob@example.test", "cy@example.test").String())

@@ -31,7 +31,7 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	if !o.DryRun {
 		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: fmt.Sprintf("%d undelivered messages", len(o.Messages))}}
 		for _, c := range commands {
-			a, err := s.propose(r.Context(), command.KindSalvage, s.addRecord(o.Order, c, items))
+			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(o.Order, c, items))
 			if err != nil {
 				return reply, err
 			}

@@ -67,7 +67,6 @@ func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) { return found, nil }
-	b.Must(command.KindUseFormat, command.UseFormat{Format: tables.FormatUse})
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"tracking-subjects": "false"}})
 	var found api.Tracked
 	err := clientOf(t, s).Get(t.Context(), "/v1/tracking", url.Values{"subject": {"invoice"}}, &found)

@@ -125,12 +125,13 @@ func init() {
 		command.KindContentLost:   handler(queue.ContentLost),
 		command.KindCA:            handler(changeCA),
 		command.KindFrontend:      handler(changeFrontend),
+		command.KindSalvage:       handler(queue.Salvage),
+		command.KindReroute:       handler(queue.Reroute),
+		command.KindRollback:      handler(recordRollback),
+		command.KindRecipients:    handler(recordRecipients),
 		command.KindUseFormat:     handler(setFormat),
 		command.KindMailCounts:    handler(recordMailCounts),
 		command.KindMark:          handler(func(t *tables.Tx, _ command.Mark) command.Answer { return command.Answer{} }),
-	}
-	for kind, l := range later {
-		handlers[kind] = l.apply
 	}
 }
 

@@ -76,7 +76,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		b.Name = c.Name
 	}
 	t.PutBoundary(b)
-	beginHistory(t, &b, c.Index+1, c.Nonce)
+	beginHistory(t, c.Index+1, c.Nonce)
 	for _, m := range slices.Collect(t.Members()) {
 		if m.Retired == 0 {
 			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: why})

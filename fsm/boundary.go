@@ -38,16 +38,14 @@ func startTerm(t *tables.Tx, c command.TermStart) command.Answer {
 	b, _ := t.Boundary()
 	b.Term, b.Leader = c.Term, c.Leader
 	t.PutBoundary(b)
-	beginHistory(t, &b, t.At.Index-1, c.Nonce) // Raft's own first entry is not applied
+	beginHistory(t, t.At.Index-1, c.Nonce) // Raft's own first entry is not applied
 	return command.Answer{}
 }
 
 // beginHistory records that from the log index begin on, the boundary has a history that no
 // other boundary with the same members has.
-func beginHistory(t *tables.Tx, b *tables.Boundary, begin, nonce uint64) {
-	if b.Uses(formatTerms) {
-		t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
-	}
+func beginHistory(t *tables.Tx, begin, nonce uint64) {
+	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
 // recordProgress applies Tick: it records what members have reported about their

@@ -13,11 +13,6 @@ import (
 // changeDirectory applies Directory: it removes and writes objects, all or none. New
 // objects may have addresses of removed ones.
 func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
-	if !t.Settings().Boundary.Uses(tables.FormatVerify) {
-		for i := range c.Domains {
-			c.Domains[i].Verify = false // before it is checked, because older members ignore it
-		}
-	}
 	r := checkObjects(t, c)
 	if r == nil {
 		r = checkUse(t, c)
@@ -156,7 +151,7 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Answer {
 			return command.Refuse(501, "5.5.4", "next hop %s: %v", h.Address, err)
 		}
 	}
-	if used := NextHopsInUse(t.Tables, c.Remove); len(used) > 0 && !c.Force && t.Settings().Boundary.Uses(tables.FormatUse) {
+	if used := NextHopsInUse(t.Tables, c.Remove); len(used) > 0 && !c.Force {
 		return command.Refuse(501, "5.5.4", "%s", used[0])
 	}
 	n := len(c.Put)

@@ -19,13 +19,11 @@ import (
 // receive mail here, and the removal of objects that are in use.
 func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 	b := t.Settings().Boundary
-	if !b.Uses(tables.FormatUse) {
-		c.Force = false
-	} else if r := checkHomes(t, c); r != nil {
+	if r := checkHomes(t, c); r != nil {
 		return r
 	}
 	// Only the planner can afford to search all groups for the removed addresses.
-	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 && b.Uses(tables.FormatUse) {
+	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 {
 		return mail.Replyf(451, "4.3.0", "a group was changed at the same time; try again")
 	}
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
@@ -77,17 +75,17 @@ func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (direct
 // DomainsInUse describes the domains that the change removes or relays although the directory
 // still has addresses of them, and those whose queued mail would have no next hop any more.
 func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
-	after, protectsMail := DomainsAfter(t, c), t.Settings().Boundary.Uses(tables.FormatUse)
+	after := DomainsAfter(t, c)
 	lost := map[string]*addressCount{} // by domain that receives no mail after the change
 	var names []string
 	consider := func(name string) {
 		key := directory.DomainKey(name)
 		now, ok := t.Domain(key)
 		next, left := after(key)
-		if protectsMail && ok && now.Kind == directory.Relay && !left && isQueuedOnlyFor(t, now, after) {
+		if ok && now.Kind == directory.Relay && !left && isQueuedOnlyFor(t, now, after) {
 			used = append(used, fmt.Sprintf("domain %s: mail is queued for its next hop %s, and would wait until the domain is there again", name, now.NextHop))
 		}
-		if lost[key] == nil && (!left || protectsMail && next.Kind == directory.Relay && ok && now.Kind == directory.Accepted) {
+		if lost[key] == nil && (!left || next.Kind == directory.Relay && ok && now.Kind == directory.Accepted) {
 			lost[key] = new(addressCount)
 			names = append(names, name)
 		}
@@ -97,10 +95,8 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 			consider(n.Name)
 		}
 	}
-	if protectsMail { // earlier entries could relay a domain that has mailboxes
-		for _, d := range c.Domains {
-			consider(d.Name)
-		}
+	for _, d := range c.Domains {
+		consider(d.Name)
 	}
 	if len(lost) == 0 {
 		return used

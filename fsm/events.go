@@ -16,9 +16,6 @@ import (
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
 	events := t.Events
 	t.Events = nil
-	if !before.Boundary.Uses(tables.FormatEvents) {
-		return
-	}
 	if t.CachedSettings == nil { // the entry has changed a setting
 		t.CachedSettings = t.Settings()
 		events = append(events, compareBoundaries(before, t.CachedSettings)...)

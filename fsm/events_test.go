@@ -61,7 +61,7 @@ func checkEvents(t tables.Tables, bad func(string, ...any)) {
 func TestFrequentEventsAreLimited(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindUseFormat, command.UseFormat{Format: Format})
+	founded := uint64(len(m.log))
 	order := command.Record{Order: 1, By: "ann", Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "min-voters"}}}
 	m.must(command.KindConfigure, command.Recorded{Command: command.Configure{Set: map[string]string{"min-voters": "3"}}, Record: order})
 	flap := func() {
@@ -83,7 +83,9 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 	defer v.Close()
 	rows, ordered := 0, false
 	for row := range v.BoundaryEvents(0) {
-		rows++
+		if row.Index > founded {
+			rows++
+		}
 		ordered = ordered || row.By == "ann"
 	}
 	if rows != tables.FrequentEventsMax+1 || !ordered {
@@ -94,7 +96,6 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 func TestEventsExpireAfterAYear(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindUseFormat, command.UseFormat{Format: Format})
 	for _, leader := range []command.TermStart{{Term: 2, Leader: m2}, {Term: 3, Leader: m3}, {Term: 4, Leader: m1}} {
 		m.must(command.KindTermStart, leader)
 	}
@@ -104,7 +105,7 @@ func TestEventsExpireAfterAYear(t *testing.T) {
 		t.Error("events expired before the end of the year")
 	}
 	m.silent(time.Second)
-	for range 2 {
+	for range 10 {
 		if a := m.must(command.KindExpire, command.Limit{Rows: 2}); !a.More {
 			break
 		}

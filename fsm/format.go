@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 )
 
@@ -19,29 +18,11 @@ import (
 // not know it refuses to start.
 
 // Format is the newest format that this release knows.
-const Format = 4
+const Format = 1
 
-// formatTerms is the first format in which the state records how each term began.
-const formatTerms = 2
-
-// later has the kinds that were added after format 1.
-var later = map[command.Kind]laterKind{
-	command.KindSalvage:    {2, handler(queue.Salvage)},
-	command.KindReroute:    {tables.FormatReroute, handler(queue.Reroute)},
-	command.KindRollback:   {2, handler(recordRollback)},
-	command.KindRecipients: {tables.FormatVerify, handler(recordRecipients)},
-}
-
-// laterKind is a kind that was added after format 1.
-type laterKind struct {
-	format uint64
-	apply  func(*tables.Tx, []byte) command.Answer
-}
-
-// firstFormat returns the oldest format in which a kind may be in the log. New
-// fields of an old kind, and new behaviour that depends on them, must ask
-// Boundary.Uses instead.
-func firstFormat(k command.Kind) uint64 { return max(later[k].format, 1) }
+// later has the first format of each kind that was added after format 1. New fields of an
+// old kind, and new behaviour that depends on them, must ask Boundary.Uses instead.
+var later = map[command.Kind]uint64{}
 
 // setFormat applies UseFormat. The format never becomes older.
 func setFormat(t *tables.Tx, c command.UseFormat) command.Answer {
@@ -51,7 +32,6 @@ func setFormat(t *tables.Tx, c command.UseFormat) command.Answer {
 	}
 	b.Format = c.Format
 	t.PutBoundary(b)
-	beginHistory(t, &b, t.At.Index, 0) // the present term; the same entry has the same index on all members
 	return command.Answer{Count: 1}
 }
 
@@ -62,10 +42,11 @@ func (f *FSM) Admit(entry []byte) []byte {
 	kind, _, _, err := command.Header(entry)
 	b := &f.Settings().Boundary
 	known := handlers[kind] != nil || kind&command.KindSkippable != 0
-	if err == nil && known && b.Uses(firstFormat(kind)) && (b.Uses(tables.FormatEvents) || !command.HasRecord(entry)) {
+	if err == nil && known && b.Uses(later[kind]) {
 		return nil
 	}
-	a := command.Refuse(451, "4.3.0", "some members run an older version that does not know this (entries of kind %d); see \"mailraft boundary members\"", kind)
+	a := command.Refuse(451, "4.3.0",
+		"some members run an older version that does not know this (entries of kind %d); see \"mailraft boundary members\"", kind)
 	answer, err := tables.Enc.Marshal(a)
 	if err != nil {
 		f.fatal(fmt.Errorf("encode answer: %w", err))

@@ -52,8 +52,6 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known
 		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
-	case k.Role == tables.RoleMonitor && !t.Settings().Boundary.Uses(2):
-		return command.Refuse(451, "4.3.0", "some members run an older version that does not know the role %s; see \"mailraft boundary members\"", k.Role)
 	case !c.Client && k.Role != "frontend" || c.Client && !slices.Contains(tables.ClientRoles, k.Role):
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", k.Role, c.What())
 	case known:

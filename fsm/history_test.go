@@ -73,7 +73,6 @@ func newMachineWithTerms(t *testing.T) *machine {
 	t.Helper()
 	m := newMachine(t)
 	m.boundary()
-	m.do(command.KindUseFormat, command.UseFormat{Format: 2})
 	for i, term := range []uint64{5, 7} {
 		m.do(command.KindTermStart, command.TermStart{Term: term, Leader: m1, Nonce: uint64(i + 100)})
 		for range 9 {

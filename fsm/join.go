@@ -12,10 +12,7 @@ import (
 
 // addToken applies TokenAdd. It also removes expired tokens.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
-	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1)}
-	if t.Settings().Boundary.Uses(2) {
-		row.By = c.By
-	}
+	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
 	if c.Replace != "" {
 		if c.Role != "member" {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
@@ -93,9 +90,6 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	m.HandOverNumber, m.By, m.Reason, m.Commit, m.Starts, m.CompleteActive, m.TakenOver = 0, "", "", 0, 0, 0, 0
 	m.TrustedCA, m.SigningCA, m.InvitedBy = "", "", k.By
 	m.Token = &c.Token
-	if !t.Settings().Boundary.Uses(2) {
-		m.JoinedFrom = ""
-	}
 	t.PutMember(m)
 	inheritLostName(t, m)
 	return command.Answer{}

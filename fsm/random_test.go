@@ -286,9 +286,6 @@ func (w *world) requests() {
 
 // reroute reroutes recent messages. Afterwards none of them needs that any more.
 func (w *world) reroute() {
-	if w.chance(2) {
-		w.do(command.KindUseFormat, command.UseFormat{Format: Format})
-	}
 	ids := []mail.ID{w.id(), w.id(), w.id()}
 	w.do(command.KindReroute, command.Reroute{IDs: ids})
 	v := w.f.View()

@@ -79,7 +79,6 @@ func (w *world) recordRecipients() {
 func TestNumberOfKnownRecipientsIsLimited(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindUseFormat, command.UseFormat{Format: tables.FormatVerify})
 	accept := func(address string) int {
 		return m.must(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: address}}}).Count
 	}
@@ -96,7 +95,6 @@ func TestNumberOfKnownRecipientsIsLimited(t *testing.T) {
 func TestUnusedRecipientsAreForgotten(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindUseFormat, command.UseFormat{Format: tables.FormatVerify})
 	answers := func(addresses ...string) (c command.RecipientAnswers) {
 		for _, a := range addresses {
 			c.Answers = append(c.Answers, command.RecipientAnswer{Address: a})

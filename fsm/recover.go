@@ -25,12 +25,18 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", self.Name)
 	}
 	b.Generation = c.Generation
-	b.Recovery = &tables.Recovery{Generation: c.Generation, At: t.Now(), Index: t.At.Index, CertainIndex: c.CertainIndex, Survivor: c.Survivor, By: c.By, Reason: c.Reason}
-	if b.Uses(2) {
-		b.Recovery.Config = c.Config
+	b.Recovery = &tables.Recovery{
+		Generation:   c.Generation,
+		At:           t.Now(),
+		Index:        t.At.Index,
+		CertainIndex: c.CertainIndex,
+		Survivor:     c.Survivor,
+		By:           c.By,
+		Reason:       c.Reason,
+		Config:       c.Config,
 	}
 	t.PutBoundary(b)
-	beginHistory(t, &b, c.LastIndex+1, c.Nonce)
+	beginHistory(t, c.LastIndex+1, c.Nonce)
 	if self.Draining { // no other member could take over its messages
 		self.Draining, self.Leaving, self.Drained, self.Remaining, self.RemainingInPass, self.DrainCursor = false, false, 0, 0, 0, nil
 		self.HandOverNumber++

@@ -12,7 +12,6 @@ import (
 func TestRollbackIsReportedOnceAndConfirmed(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.do(command.KindUseFormat, command.UseFormat{Format: 2})
 	rollback := func() tables.Rollback {
 		v := m.f.View()
 		defer v.Close()

@@ -7,14 +7,12 @@ import (
 	"testing"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/params"
 	"mailraft/member/config"
 )
 
 // Without a quorum nothing in the queue is delivered, but alerts are.
 func TestAlertsNeedNoQuorum(t *testing.T) {
 	h := newTestBoundary(t, 2, func(c *config.Config) { c.AlertCommand = "cat; echo $MAILRAFT_HEALTH" })
-	h.until("all members know the parameter", func() bool { return h.members[0].fsm.Settings().Boundary.Uses(params.FormatAlerts) })
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"alert-address": "ops@example.test"}})
 	h.stop(1)
 	h.until("the quorum is lost", func() bool {

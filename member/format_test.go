@@ -20,17 +20,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-var rewrite = flag.Bool("rewrite", false, "create the data directory for this format, if it does not exist yet")
+var rewrite = flag.Bool("rewrite", false, "create the data directory of the newest format anew")
 
 // Every version must be able to open the data directories of all older versions, and
 // deliver the mail in them. There is one directory for each format. Each belongs to
 // the only member of a boundary, and contains a delivered message and a queued one.
 func TestOldDataDirectories(t *testing.T) {
 	const dir = "../testdata/boundaries"
-	if now := filepath.Join(dir, fmt.Sprintf("format-%d.tar.gz", fsm.Format)); *rewrite {
-		if _, err := os.Stat(now); errors.Is(err, fs.ErrNotExist) {
-			makeDataDirectory(t, now)
-		}
+	if *rewrite {
+		makeDataDirectory(t, filepath.Join(dir, fmt.Sprintf("format-%d.tar.gz", fsm.Format)))
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "format-*.tar.gz"))
 	if err != nil || len(files) < fsm.Format {

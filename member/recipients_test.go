@@ -127,7 +127,6 @@ func (h *testBoundary) rcpt(i int, address string) int {
 func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna bob")
-	h.until("all members know the format", func() bool { return h.any().fsm.Settings().Boundary.Uses(tables.FormatVerify) })
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Verify: true, Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains:   []directory.Domain{{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "new.test", Kind: directory.Accepted, Database: "DB2"}},
@@ -229,7 +228,6 @@ func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
 // A server that refuses all known recipients may have lost its users, so a new one may exist, too.
 func TestRefusedRecipientsAreAskedForIfThereAreNoOthers(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	h.until("the member knows the format", func() bool { return h.any().fsm.Settings().Boundary.Uses(tables.FormatVerify) })
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Verify: true, Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:9"}}})
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{
 		{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "other.test", Kind: directory.Accepted, Database: "DB2"}}})

@@ -95,7 +95,7 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 		c.Now = format(known[len(known)-1])
 		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s", c.Title, c.Now, format(slices.Max(known)), format(slices.Min(known)))
 	}
-	if len(values) == 0 { // the member runs an older version
+	if len(values) == 0 {
 		return c
 	}
 	for _, f := range faults {

@@ -99,14 +99,14 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 func (c *Console) addHistory(ctx context.Context, o *overview) error {
 	events, err := c.events.get(eventsAge, func() ([]api.BoundaryEvent, error) {
 		list, err := read[api.List[api.BoundaryEvent]](ctx, c, replyTime, "/v1/events", url.Values{"limit": {"30"}})
-		return list.Items, ignoreMissing(err)
+		return list.Items, ignoreForbidden(err)
 	})
 	if err != nil {
 		return err
 	}
 	rates, err := c.rates.get(ratesAge, func() (api.Rates, error) {
 		rates, err := read[api.Rates](ctx, c, replyTime, "/v1/rates", url.Values{"minutes": {"60"}})
-		return rates, ignoreMissing(err)
+		return rates, ignoreForbidden(err)
 	})
 	if err != nil {
 		return err
@@ -122,14 +122,13 @@ func (c *Console) addHistory(ctx context.Context, o *overview) error {
 func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) {
 	return c.coverage.get(coverageAge, func() (api.CoverageList, error) {
 		list, err := read[api.CoverageList](ctx, c, replyTime, "/v1/safetynet", nil)
-		return list, ignoreMissing(err)
+		return list, ignoreForbidden(err)
 	})
 }
 
-// ignoreMissing returns nil for a request that the member does not know, because it runs an older version than the
-// console, or that a certificate for monitoring does not allow.
-func ignoreMissing(err error) error {
-	if p := (*api.Problem)(nil); errors.As(err, &p) && (p.Status == http.StatusNotFound || p.Status == http.StatusForbidden) {
+// ignoreForbidden returns nil for a request that a certificate for monitoring does not allow.
+func ignoreForbidden(err error) error {
+	if p := (*api.Problem)(nil); errors.As(err, &p) && p.Status == http.StatusForbidden {
 		return nil
 	}
 	return err

@@ -66,7 +66,7 @@ func (c *Console) hasSeenMail(ctx context.Context, m moment, coverage api.Covera
 	if highest(rates.Accepted) > 0 {
 		c.seenMail.Store(true)
 	}
-	return c.seenMail.Load(), ignoreMissing(err)
+	return c.seenMail.Load(), ignoreForbidden(err)
 }
 
 // memberAddress returns the cluster address of the member that replies.

@@ -19,7 +19,7 @@ func TestDifferentSettings(t *testing.T) {
 		want       []string
 	}{
 		{"equal", settings("1/s", "a"), settings("1/s", "a"), settings("1/s", "a"), nil},
-		{"an older version reports none", settings("1/s", "a"), settings("1/s", "a"), api.MemberReport{}, nil},
+		{"a member reports none", settings("1/s", "a"), settings("1/s", "a"), api.MemberReport{}, nil},
 		{"a value", settings("1/s"), settings("2/s"), settings("1/s"), []string{"the members have different settings: rate is 1/s on m1, m3, and 2/s on m2"}},
 		{"an item", settings("1/s", "a", "b"), settings("1/s", "b"), settings("1/s", "b"), []string{"the members have different settings: networks lacks a on m2, m3"}},
 	} {

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -49,7 +48,6 @@ func TestMain(m *testing.M) {
 //	                     sent: resubmit requests create their messages
 //	                     arrived, bounced: these are delivered, or fail
 //	                     shared: a message to three recipients arrives
-//	                     upgraded: all members know the newest format
 //	                     known ADDRESS: a mailbox server has accepted a recipient
 //	                     poisoned: two members crash while they deliver the deferred messages
 func TestScripts(t *testing.T) {
@@ -166,8 +164,6 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 			b.advance()
 		case "shared":
 			b.accept(5, "gil@other.test", 1000, "bob@example.test", "cy@example.test", "dan@example.test")
-		case "upgraded":
-			b.must(command.KindUseFormat, command.UseFormat{Format: fsm.Format})
 		case "poisoned":
 			b.poison()
 		case "arrived", "bounced":

@@ -71,7 +71,7 @@ const KindSkippable Kind = 0x80
 // The second byte of a log entry is its version.
 const (
 	Version         byte = 1
-	versionRecorded byte = 2 // there is a Record between the header and the body; since tables.FormatEvents
+	versionRecorded byte = 2 // there is a Record between the header and the body
 )
 
 // Limits of an entry.
@@ -111,7 +111,7 @@ func Stamp(e []byte, t mail.Time) { binary.BigEndian.PutUint64(e[2:HeaderSize], 
 // Header returns the parts of an entry, except for its Record. It does not decode the body. The
 // error is ErrEntry.
 func Header(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
-	if len(e) < HeaderSize || e[0] == 0 || e[1] != Version && !HasRecord(e) {
+	if len(e) < HeaderSize || e[0] == 0 || e[1] != Version && !hasRecord(e) {
 		return 0, 0, nil, ErrEntry
 	}
 	_, body, err = splitRecord(e)

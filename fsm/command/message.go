@@ -115,9 +115,9 @@ type MessageChange struct {
 	// Queue limits retry to the recipients that wait for this destination. Empty: all
 	// recipients.
 	Queue mail.QueueKey `cbor:"7,keyasint,omitempty"`
-	// Text is for the sender of a bounced message. It needs format 2.
+	// Text is for the sender of a bounced message.
 	Text string `cbor:"8,keyasint,omitempty"`
 	// Recipients limits redirect to the recipients with these addresses. Empty: all
-	// recipients. It needs format 2.
+	// recipients.
 	Recipients []string `cbor:"9,keyasint,omitempty"`
 }

@@ -62,9 +62,8 @@ func (r Record) shorten() Record {
 	return r
 }
 
-// HasRecord reports whether an entry has a record. Members only know such entries since
-// tables.FormatEvents.
-func HasRecord(e []byte) bool { return len(e) >= HeaderSize && e[1] == versionRecorded }
+// hasRecord reports whether an entry has a record.
+func hasRecord(e []byte) bool { return len(e) >= HeaderSize && e[1] == versionRecorded }
 
 // DecodeRecord returns the record of an entry, or nil if it has none.
 func DecodeRecord(e []byte) (*Record, error) {
@@ -82,7 +81,7 @@ func DecodeRecord(e []byte) (*Record, error) {
 // splitRecord returns the encoded record and the body of an entry. The record is nil if the entry has
 // none.
 func splitRecord(e []byte) (record, body []byte, err error) {
-	if !HasRecord(e) {
+	if !hasRecord(e) {
 		return nil, e[HeaderSize:], nil
 	}
 	rest := e[HeaderSize:]

@@ -29,7 +29,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	e := &databaseEdit{Database: d}
 	if c.Op == ops.Add {
 		h, _ := t.History(c.Name) // a removed database of this name: continue its activation numbers
-		e.Database = tables.Database{Name: c.Name, Activation: h.Activation, Verify: c.Verify && usesVerify(t), TestMailbox: c.TestMailbox}
+		e.Database = tables.Database{Name: c.Name, Activation: h.Activation, Verify: c.Verify, TestMailbox: c.TestMailbox}
 		e.addEvent(tables.HistoryAdd, "", "")
 	}
 	if r := changeDatabase(t, e, c); r != nil {
@@ -81,15 +81,9 @@ func (e *databaseEdit) addWarning(text string) {
 	}
 }
 
-// usesVerify reports whether all members know verified databases.
-func usesVerify(t *tables.Tx) bool { return t.Settings().Boundary.Uses(tables.FormatVerify) }
-
 func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
 	case ops.Set:
-		if !usesVerify(t) {
-			return mail.Replyf(501, "5.5.4", "unknown operation %q", c.Op)
-		}
 		e.Verify, e.TestMailbox = c.Verify, c.TestMailbox
 		text := fmt.Sprintf("verify=%t", c.Verify)
 		if c.TestMailbox != "" {

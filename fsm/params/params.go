@@ -112,16 +112,9 @@ const (
 	trackingSubjects = "tracking-subjects"
 )
 
-// FormatAlerts is the first format of log entries with these parameters.
-const FormatAlerts = 3
-
 // Format returns the first format of log entries in which the parameter can be set. Members with an
 // older version do not know it.
 func (d Parameter) Format() uint64 {
-	switch d.Name {
-	case alertAddress, trackingHoldTime, trackingSubjects:
-		return FormatAlerts
-	}
 	return 1
 }
 

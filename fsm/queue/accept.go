@@ -18,7 +18,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 		return a
 	}
 	var a command.Answer
-	if from := c.Salvages; from != nil && t.Settings().Boundary.Uses(2) && !t.IsStranded(from.Term, from.ID) {
+	if from := c.Salvages; from != nil && !t.IsStranded(from.Term, from.ID) {
 		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished", from.ID)
 	} else if adm, refusal := admitSubmission(t, s); refusal != nil {
 		a.Refused = refusal
@@ -183,7 +183,7 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 // addRecipients adds the recipients that the directory has found for the envelope. They
 // are due at once.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	asked, follows := indexAsked(m), canReroute(t.Tables)
+	asked := indexAsked(m)
 	for _, r := range resolved {
 		rc := tables.Recipient{Address: r.Address, Database: r.Database, NextHop: r.NextHop, Next: t.Now(), Via: r.Via, Resubmitted: m.Request != 0}
 		if r.Original != r.Address {
@@ -199,7 +199,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 		if r.Kind == directory.Failed {
 			rc.Reply = r.Reply
 		}
-		rc.HasDomainRoute = r.Listed && follows
+		rc.HasDomainRoute = r.Listed
 		rc.DSNPosition = asked[r.Original]
 		m.Recipients = append(m.Recipients, rc)
 	}

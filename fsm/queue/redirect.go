@@ -60,9 +60,6 @@ func leadsTo(r *tables.Recipient, to directory.Resolved) bool {
 	return r.State == tables.Pending && !r.BouncedByOperator && !r.Unrouted && r.Address == to.Address && tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
 }
 
-// CanRedirectSingly reports whether all members know MessageChange.Recipients.
-func CanRedirectSingly(t tables.Tables) bool { return t.Settings().Boundary.Uses(2) }
-
 // redirectMessage replaces the recipients of a message that c names, or all that can be
 // redirected. It does not change resubmissions, because their requests decide about the
 // recipients. Nor does it change a message that is still being expanded, because not all
@@ -72,7 +69,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		return false
 	}
 	target, _ := Redirection(t.Tables, c) // Message has checked it
-	all := len(c.Recipients) == 0 || !CanRedirectSingly(t.Tables)
+	all := len(c.Recipients) == 0
 	var from []int
 	for i := range e.Recipients {
 		if Redirectable(&e.Recipients[i], target) && (all || slices.Contains(c.Recipients, e.Recipients[i].Address)) {
@@ -108,7 +105,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	}
 	r := &m.Recipients[i]
 	to := tables.Recipient{Address: r.Address, Original: r.Original, Database: target.Database, NextHop: target.NextHop,
-		Next: t.Now(), Via: r.Via, DSNPosition: r.DSNPosition, DelayNotified: r.DelayNotified, HasDomainRoute: target.Listed && canReroute(t.Tables)}
+		Next: t.Now(), Via: r.Via, DSNPosition: r.DSNPosition, DelayNotified: r.DelayNotified, HasDomainRoute: target.Listed}
 	if to.Original == "" {
 		to.Original = r.Address
 	}

@@ -38,11 +38,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	if owner || r.Fault != nil { // a member that has crashed may have lost its messages to another one
 		recordFault(t, e.Message, r.Fault, by)
 	}
-	if !canReroute(t.Tables) {
-		for i := range r.Outcomes {
-			r.Outcomes[i].Queue = "" // older members do not know this field
-		}
-	} else if owner {
+	if owner {
 		followDirectory(t, e.Message, r.Outcomes)
 	}
 	hasFailures := owner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool { return isFailure(e.Message, o) })

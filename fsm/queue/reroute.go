@@ -18,11 +18,6 @@ import (
 //
 // Groups are not expanded again. Resubmissions stay, because they restore one database.
 
-// canReroute reports whether all members know that queued mail follows the directory.
-func canReroute(t tables.Tables) bool {
-	return t.Settings().Boundary.Uses(tables.FormatReroute)
-}
-
 // Reroute applies the command Reroute.
 func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
 	n := 0
@@ -46,7 +41,7 @@ func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
 // NeedsReroute reports whether the command Reroute would change recipient i of a message.
 func NeedsReroute(t tables.Tables, m *tables.Message, i int) bool {
 	_, moved := findRoute(t, m, i)
-	return moved && canReroute(t)
+	return moved
 }
 
 // rerouteRecipient gives a recipient the destination that the directory has for it now. It

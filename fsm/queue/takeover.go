@@ -86,7 +86,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	if m.Phase == tables.PhaseShadows {
 		table = tables.TabShadow
 	}
-	counts := m.Phase == tables.PhasePrimaries && t.Settings().Boundary.Uses(tables.FormatEvents)
+	counts := m.Phase == tables.PhasePrimaries
 	if counts && m.TakeoverCursor == nil {
 		m.TakenOver = 0
 	}

@@ -72,16 +72,6 @@ func Count(ids []mail.MemberID, has func(mail.MemberID) bool) (n int) {
 // Uses reports whether entries of the given format may be in the log.
 func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) }
 
-// FormatReroute is the first format in which queued mail follows the directory.
-const FormatReroute = 2
-
-// FormatVerify is the first format in which mailbox servers are asked whether recipients exist.
-const FormatVerify = 3
-
-// FormatUse is the first format in which objects of the directory that are in use are protected,
-// and remember which imports contain them.
-const FormatUse = 3
-
 // SpanMemory is for how long, in state machine time, leases from before a change of
 // shadow-resubmit-time-span may still be valid. It includes a safety margin.
 const SpanMemory = 30 * time.Second

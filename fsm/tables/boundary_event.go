@@ -61,9 +61,6 @@ const (
 	FrequentEventsMax = 10_000
 )
 
-// FormatEvents is the first format in which the boundary records its events.
-const FormatEvents = 4
-
 // BoundaryEvents are the events that one log entry has caused.
 type BoundaryEvents struct {
 	Index   uint64          `cbor:"-"` // of the log entry; it is in the key

@@ -16,7 +16,7 @@ type Term struct {
 }
 
 // Position is where a member is in the history of its boundary. It is zero for a member that
-// has no state yet, and in a boundary whose members do not all record their terms.
+// has no state yet.
 type Position struct {
 	Last    Term   `cbor:"1,keyasint" json:"last"` // last term that the state includes
 	Applied uint64 `cbor:"2,keyasint" json:"applied"`

@@ -43,8 +43,7 @@ var (
 	// NextRelease is a mailraft that supports one more format of log entries. It tries
 	// to use it from the start, and logs when the boundary accepts it.
 	NextRelease = []Edit{
-		{"fsm/format.go", "const Format = 4", "const Format = 5"},
-		{"fsm/format.go", "var later = map[command.Kind]laterKind{\n", "var later = map[command.Kind]laterKind{\n	KindNext: {5, applyNext},\n"},
+		{"fsm/format.go", "const Format = 1", "const Format = 2"},
 		{"fsm/nextkind.go", "", nextKindFile},
 		{"member/member.go", "	m.work.Go(m.introduce)\n", "	m.work.Go(m.introduce)\n	m.work.Go(m.proposeNext)\n"},
 		{"member/nextentry.go", "", nextEntryFile},

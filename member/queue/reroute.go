@@ -7,7 +7,6 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -46,7 +45,7 @@ func (q *Queue) followDirectory() {
 	done, pause := int64(-1), rerouteInterval
 	for cluster.Sleep(q.ctx, pause) {
 		changes, began := q.State.DirectoryChanges(), time.Now()
-		if changes == done || !q.Lease.Valid() || !q.State.Settings().Boundary.Uses(tables.FormatReroute) {
+		if changes == done || !q.Lease.Valid() {
 			continue
 		}
 		if q.rerouteAll() {

@@ -18,7 +18,6 @@ type copyRequest struct {
 // copyReply has the next records. There are no more if it is empty.
 type copyReply struct {
 	Records []copiedRecord `cbor:"1,keyasint,omitempty"`
-	// Older versions send a field 2, so this number must not be reused.
 }
 
 type copiedRecord struct {
