@@ -1,9 +1,11 @@
 package fsm
 
 import (
+	"slices"
 	"testing"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 )
 
@@ -45,5 +47,38 @@ func TestAdmit(t *testing.T) {
 		m.apply(e)
 		admits(next, true)
 		admits(unknown, false)
+	}
+}
+
+// Without its format, new members would accept a parameter that old members refuse, and their states would differ.
+func TestParametersNameTheirFormat(t *testing.T) {
+	for _, p := range params.Parameters {
+		if p.SinceFormat < 1 || p.SinceFormat > Format {
+			t.Errorf("%s: SinceFormat is %d, want 1 to %d; see \"Add a parameter\" in CONTRIBUTING.md", p.Name, p.SinceFormat, Format)
+		}
+	}
+}
+
+func TestParameterOfNextFormatIsRefusedUntilBoundaryUsesIt(t *testing.T) {
+	next, _ := params.FindParameter("resubmit-rate")
+	next.Name, next.SinceFormat, next.Exchange = "next-rate", Format+1, "7/s"
+	present := params.Parameters
+	params.Parameters = append(slices.Clone(present), next)
+	defer func() { params.Parameters = present }()
+	m := newMachine(t)
+	m.boundary()
+	set := command.Configure{Set: map[string]string{next.Name: "7/s"}}
+
+	if a := m.do(command.KindConfigure, set); a.Refused == nil || a.Refused.Permanent() {
+		t.Errorf("before the upgrade: got %+v, want a temporary refusal", a)
+	}
+	if _, ok := params.ExchangePreset(m.f.Settings().Boundary.Uses)[next.Name]; ok {
+		t.Error("before the upgrade, the preset has the parameter")
+	}
+
+	m.must(command.KindUseFormat, command.UseFormat{Format: Format + 1})
+	m.must(command.KindConfigure, set)
+	if got := m.f.Settings().Params.ResubmitRate; got != 7 {
+		t.Errorf("after the upgrade: the rate is %d, want 7", got)
 	}
 }

@@ -23,8 +23,9 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 		if !ok {
 			return command.Refuse(501, "5.5.4", "there is no parameter %q", name)
 		}
-		if !b.Uses(d.Format()) {
-			return command.Refuse(451, "4.3.0", "%s: some members run an older version that does not know this parameter; see \"mailraft boundary members\"", name)
+		if !b.Uses(d.SinceFormat) {
+			return command.Refuse(451, "4.3.0",
+				"%s: some members run an older version that does not know this parameter; see \"mailraft boundary members\"", name)
 		}
 		if err := d.Set(&p, cmp.Or(c.Set[name], d.Default)); err != nil {
 			return command.Refuse(501, "5.5.4", "%v", err)

@@ -40,7 +40,9 @@ type Params struct {
 // Parameter describes one field of Params.
 type Parameter struct {
 	Name         string
+	SinceFormat  uint64 // first format of log entries in which it can be set, see fsm.Format; required
 	Default      string
+	Unit         string            // follows a whole number, such as "/s"; optional in input
 	ExchangeName string            // parameter of Exchange Server with this meaning; empty if there is none
 	Exchange     string            // value in a new installation of Exchange Server; empty if it has nothing similar
 	Doc          string            // shown by the command line and in docs/parameters.md
@@ -62,60 +64,199 @@ const Day = 24 * time.Hour
 
 // Parameters lists all parameters in the order in which they are shown.
 var Parameters = []Parameter{
-	{"safety-net-hold-time", "2d", "SafetyNetHoldTime", "2d", "how long delivered mail is kept, so that it can be sent again",
-		func(p *Params) any { return &p.SafetyNetHoldTime }, between(time.Second, 90*Day)},
-	{"message-expiration-timeout", "2d", "MessageExpirationTimeout", "2d", "how long delivery is tried before a message is returned to its sender",
-		func(p *Params) any { return &p.MessageExpirationTimeout }, between(time.Second, 90*Day)},
-	{"shadow-redundancy-enabled", "true", "ShadowRedundancyEnabled", "true", "whether other members store a message before it is accepted",
-		func(p *Params) any { return &p.ShadowRedundancyEnabled }, trueOrFalse},
-	{"shadow-message-preference", "prefer-remote", "ShadowMessagePreferenceSetting", "prefer-remote", "site of the shadow server, relative to the primary server",
-		func(p *Params) any { return &p.ShadowMessagePreference }, oneOf("prefer-remote", "remote-only", "local-only")},
-	{"reject-message-on-shadow-failure", "true", "RejectMessageOnShadowFailure", "false", "whether clients get 451 if fewer than a majority of the members can store a message",
-		func(p *Params) any { return &p.RejectMessageOnShadowFailure }, trueOrFalse},
-	{"shadow-heartbeat-frequency", "10s", "ShadowHeartbeatFrequency", "2m", "interval at which shadow servers ask whether messages were delivered",
-		func(p *Params) any { return &p.ShadowHeartbeatFrequency }, between(time.Second, Day)},
-	{"shadow-resubmit-time-span", "30s", "ShadowResubmitTimeSpan", "3h", "how long a member must be unreachable before others take over its messages",
-		func(p *Params) any { return &p.ShadowResubmitTimeSpan }, between(3*time.Second, 7*Day)},
-	{"unresponsive-primary-timeout", "2m", "", "12h", "how long a resubmit request waits for a member that is down before it uses the copies of shadow servers",
-		func(p *Params) any { return &p.UnresponsivePrimaryTimeout }, between(time.Second, 7*Day)},
-	{"shadow-resubmit-recipients", "resolved", "", "original", "whether shadow servers send messages again to the mailboxes that got them, or to the original addresses",
-		func(p *Params) any { return &p.ShadowResubmitRecipients }, oneOf("resolved", "original")},
-	{"delay-notification-timeout", "4h", "DelayNotificationTimeout", "4h", "how long a message waits before its sender gets a notice",
-		func(p *Params) any { return &p.DelayNotificationTimeout }, between(time.Minute, 30*Day)},
-	{"commit-timeout", "30s", "", "", "how long a client waits for a majority of the members before it gets 421",
-		func(p *Params) any { return &p.CommitTimeout }, between(time.Second, 5*time.Minute)},
-	{"min-voters", "3", "", "", "number of voters that a new boundary needs before it accepts mail",
-		func(p *Params) any { return &p.MinVoters }, intBetween(1, 7)},
-	{"failover-after", "30s", "", "", "how long the active copy of a database must be unreachable before another one is activated",
-		func(p *Params) any { return &p.FailoverAfter }, between(time.Second, Day)},
-	{"replication-slack", "1h", "", "", "safety margin for mail that may not have been replicated to a copy before its activation",
-		func(p *Params) any { return &p.ReplicationSlack }, between(0, 14*Day)},
-	{"message-size-max", "150MiB", "MaxReceiveSize", "10MiB", "size of the largest message that is accepted",
-		func(p *Params) any { return &p.MessageSizeMax }, sizeBetween(1<<10, 2<<30)},
-	{"resubmit-rate", "2000/s", "", "", "maximum number of messages per second that all resubmit requests send again",
-		func(p *Params) any { return &p.ResubmitRate }, intBetween(1, 1_000_000)},
-	{"request-retention", "30d", "", "", "how long ended resubmit requests are listed",
-		func(p *Params) any { return &p.RequestRetention }, between(time.Hour, 365*Day)},
-	{"retry-schedule", "5s,15s,1m,5m,15m", "", "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m", "times between delivery attempts; the last one is repeated",
-		func(p *Params) any { return &p.RetrySchedule }, limit{fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), isSchedule}},
-	{alertAddress, "", "", "", "address that gets a message when the boundary becomes degraded or critical, and when it is healthy again",
-		func(p *Params) any { return &p.AlertAddress }, limit{"a mail address, or nothing", isAddress}},
-	{trackingHoldTime, "30d", "MessageTrackingLogMaxAge", "30d", "how long each member keeps records of what became of messages; 0 deletes them, and records nothing",
-		func(p *Params) any { return &p.TrackingHoldTime }, between(0, 3650*Day)},
-	{trackingSubjects, "true", "MessageTrackingLogSubjectLoggingEnabled", "true", "whether these records have the subjects of messages",
-		func(p *Params) any { return &p.TrackingSubjects }, trueOrFalse},
-}
-
-const (
-	alertAddress     = "alert-address"
-	trackingHoldTime = "tracking-hold-time"
-	trackingSubjects = "tracking-subjects"
-)
-
-// Format returns the first format of log entries in which the parameter can be set. Members with an
-// older version do not know it.
-func (d Parameter) Format() uint64 {
-	return 1
+	{
+		Name:         "safety-net-hold-time",
+		SinceFormat:  1,
+		Default:      "2d",
+		ExchangeName: "SafetyNetHoldTime",
+		Exchange:     "2d",
+		Doc:          "how long delivered mail is kept, so that it can be sent again",
+		Field:        func(p *Params) any { return &p.SafetyNetHoldTime },
+		limit:        between(time.Second, 90*Day),
+	},
+	{
+		Name:         "message-expiration-timeout",
+		SinceFormat:  1,
+		Default:      "2d",
+		ExchangeName: "MessageExpirationTimeout",
+		Exchange:     "2d",
+		Doc:          "how long delivery is tried before a message is returned to its sender",
+		Field:        func(p *Params) any { return &p.MessageExpirationTimeout },
+		limit:        between(time.Second, 90*Day),
+	},
+	{
+		Name:         "shadow-redundancy-enabled",
+		SinceFormat:  1,
+		Default:      "true",
+		ExchangeName: "ShadowRedundancyEnabled",
+		Exchange:     "true",
+		Doc:          "whether other members store a message before it is accepted",
+		Field:        func(p *Params) any { return &p.ShadowRedundancyEnabled },
+		limit:        trueOrFalse,
+	},
+	{
+		Name:         "shadow-message-preference",
+		SinceFormat:  1,
+		Default:      "prefer-remote",
+		ExchangeName: "ShadowMessagePreferenceSetting",
+		Exchange:     "prefer-remote",
+		Doc:          "site of the shadow server, relative to the primary server",
+		Field:        func(p *Params) any { return &p.ShadowMessagePreference },
+		limit:        oneOf("prefer-remote", "remote-only", "local-only"),
+	},
+	{
+		Name:         "reject-message-on-shadow-failure",
+		SinceFormat:  1,
+		Default:      "true",
+		ExchangeName: "RejectMessageOnShadowFailure",
+		Exchange:     "false",
+		Doc:          "whether clients get 451 if fewer than a majority of the members can store a message",
+		Field:        func(p *Params) any { return &p.RejectMessageOnShadowFailure },
+		limit:        trueOrFalse,
+	},
+	{
+		Name:         "shadow-heartbeat-frequency",
+		SinceFormat:  1,
+		Default:      "10s",
+		ExchangeName: "ShadowHeartbeatFrequency",
+		Exchange:     "2m",
+		Doc:          "interval at which shadow servers ask whether messages were delivered",
+		Field:        func(p *Params) any { return &p.ShadowHeartbeatFrequency },
+		limit:        between(time.Second, Day),
+	},
+	{
+		Name:         "shadow-resubmit-time-span",
+		SinceFormat:  1,
+		Default:      "30s",
+		ExchangeName: "ShadowResubmitTimeSpan",
+		Exchange:     "3h",
+		Doc:          "how long a member must be unreachable before others take over its messages",
+		Field:        func(p *Params) any { return &p.ShadowResubmitTimeSpan },
+		limit:        between(3*time.Second, 7*Day),
+	},
+	{
+		Name:        "unresponsive-primary-timeout",
+		SinceFormat: 1,
+		Default:     "2m",
+		Exchange:    "12h",
+		Doc:         "how long a resubmit request waits for a member that is down before it uses the copies of shadow servers",
+		Field:       func(p *Params) any { return &p.UnresponsivePrimaryTimeout },
+		limit:       between(time.Second, 7*Day),
+	},
+	{
+		Name:        "shadow-resubmit-recipients",
+		SinceFormat: 1,
+		Default:     "resolved",
+		Exchange:    "original",
+		Doc:         "whether shadow servers send messages again to the mailboxes that got them, or to the original addresses",
+		Field:       func(p *Params) any { return &p.ShadowResubmitRecipients },
+		limit:       oneOf("resolved", "original"),
+	},
+	{
+		Name:         "delay-notification-timeout",
+		SinceFormat:  1,
+		Default:      "4h",
+		ExchangeName: "DelayNotificationTimeout",
+		Exchange:     "4h",
+		Doc:          "how long a message waits before its sender gets a notice",
+		Field:        func(p *Params) any { return &p.DelayNotificationTimeout },
+		limit:        between(time.Minute, 30*Day),
+	},
+	{
+		Name:        "commit-timeout",
+		SinceFormat: 1,
+		Default:     "30s",
+		Doc:         "how long a client waits for a majority of the members before it gets 421",
+		Field:       func(p *Params) any { return &p.CommitTimeout },
+		limit:       between(time.Second, 5*time.Minute),
+	},
+	{
+		Name:        "min-voters",
+		SinceFormat: 1,
+		Default:     "3",
+		Doc:         "number of voters that a new boundary needs before it accepts mail",
+		Field:       func(p *Params) any { return &p.MinVoters },
+		limit:       intBetween(1, 7),
+	},
+	{
+		Name:        "failover-after",
+		SinceFormat: 1,
+		Default:     "30s",
+		Doc:         "how long the active copy of a database must be unreachable before another one is activated",
+		Field:       func(p *Params) any { return &p.FailoverAfter },
+		limit:       between(time.Second, Day),
+	},
+	{
+		Name:        "replication-slack",
+		SinceFormat: 1,
+		Default:     "1h",
+		Doc:         "safety margin for mail that may not have been replicated to a copy before its activation",
+		Field:       func(p *Params) any { return &p.ReplicationSlack },
+		limit:       between(0, 14*Day),
+	},
+	{
+		Name:         "message-size-max",
+		SinceFormat:  1,
+		Default:      "150MiB",
+		ExchangeName: "MaxReceiveSize",
+		Exchange:     "10MiB",
+		Doc:          "size of the largest message that is accepted",
+		Field:        func(p *Params) any { return &p.MessageSizeMax },
+		limit:        sizeBetween(1<<10, 2<<30),
+	},
+	{
+		Name:        "resubmit-rate",
+		SinceFormat: 1,
+		Default:     "2000/s",
+		Unit:        "/s",
+		Doc:         "maximum number of messages per second that all resubmit requests send again",
+		Field:       func(p *Params) any { return &p.ResubmitRate },
+		limit:       intBetween(1, 1_000_000),
+	},
+	{
+		Name:        "request-retention",
+		SinceFormat: 1,
+		Default:     "30d",
+		Doc:         "how long ended resubmit requests are listed",
+		Field:       func(p *Params) any { return &p.RequestRetention },
+		limit:       between(time.Hour, 365*Day),
+	},
+	{
+		Name:        "retry-schedule",
+		SinceFormat: 1,
+		Default:     "5s,15s,1m,5m,15m",
+		Exchange:    "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m",
+		Doc:         "times between delivery attempts; the last one is repeated",
+		Field:       func(p *Params) any { return &p.RetrySchedule },
+		limit:       limit{text: fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), check: isSchedule},
+	},
+	{
+		Name:        "alert-address",
+		SinceFormat: 1,
+		Doc:         "address that gets a message when the boundary becomes degraded or critical, and when it is healthy again",
+		Field:       func(p *Params) any { return &p.AlertAddress },
+		limit:       limit{text: "a mail address, or nothing", check: isAddress},
+	},
+	{
+		Name:         "tracking-hold-time",
+		SinceFormat:  1,
+		Default:      "30d",
+		ExchangeName: "MessageTrackingLogMaxAge",
+		Exchange:     "30d",
+		Doc:          "how long each member keeps records of what became of messages; 0 deletes them, and records nothing",
+		Field:        func(p *Params) any { return &p.TrackingHoldTime },
+		limit:        between(0, 3650*Day),
+	},
+	{
+		Name:         "tracking-subjects",
+		SinceFormat:  1,
+		Default:      "true",
+		ExchangeName: "MessageTrackingLogSubjectLoggingEnabled",
+		Exchange:     "true",
+		Doc:          "whether these records have the subjects of messages",
+		Field:        func(p *Params) any { return &p.TrackingSubjects },
+		limit:        trueOrFalse,
+	},
 }
 
 // FindParameter returns the parameter with a name, or false if there is none.
@@ -139,10 +280,7 @@ func (d Parameter) Text(p Params) string {
 	case *int64:
 		return mail.FormatSize(*v)
 	case *int:
-		if strings.HasSuffix(d.Default, "/s") {
-			return strconv.Itoa(*v) + "/s"
-		}
-		return strconv.Itoa(*v)
+		return strconv.Itoa(*v) + d.Unit
 	default:
 		panic("parameter of unknown type")
 	}
@@ -186,7 +324,7 @@ func (d Parameter) parse(text string) (any, error) {
 	case *int64:
 		return mail.ParseSize(text)
 	case *int:
-		n, err := strconv.Atoi(strings.TrimSuffix(text, "/s"))
+		n, err := strconv.Atoi(strings.TrimSuffix(text, d.Unit))
 		if err != nil {
 			return nil, fmt.Errorf("%q is no whole number", text)
 		}
@@ -219,7 +357,7 @@ const notInPreset = "reject-message-on-shadow-failure"
 func ExchangePreset(uses func(format uint64) bool) map[string]string {
 	set := map[string]string{}
 	for _, d := range Parameters {
-		if d.Exchange != "" && uses(d.Format()) && d.Name != notInPreset {
+		if d.Exchange != "" && uses(d.SinceFormat) && d.Name != notInPreset {
 			set[d.Name] = d.Exchange
 		}
 	}
