@@ -46,6 +46,9 @@ type Outflow struct {
 // RatesMinutesMax is the number of minutes that members remember: seven days.
 const RatesMinutesMax = 7 * 24 * 60
 
+// RatesUnknown is the value in Rates for a step without counts.
+const RatesUnknown = -1
+
 // Rates has the mail of the boundary by minute, or by a longer step for a long time. A negative value
 // means that the minute is unknown.
 type Rates struct {

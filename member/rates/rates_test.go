@@ -185,7 +185,7 @@ func TestIdleMinuteDiffersFromOutage(t *testing.T) {
 		time.Sleep(time.Minute + settleTime)
 		b.stop()
 		time.Sleep(time.Minute)
-		if r := b.sum(2); !slices.Equal(r.Accepted, []float64{0, unknown}) || !slices.Equal(r.Queue, []int{0, unknown}) {
+		if r := b.sum(2); !slices.Equal(r.Accepted, []float64{0, api.RatesUnknown}) || !slices.Equal(r.Queue, []int{0, api.RatesUnknown}) {
 			t.Errorf("accepted %v and queue %v, want 0 and unknown", r.Accepted, r.Queue)
 		}
 	})

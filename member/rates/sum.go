@@ -14,8 +14,6 @@ const (
 	settleTime = 10 * time.Second
 	// valuesMax limits how many values there are for a long time.
 	valuesMax = 360
-	// unknown is the value in api.Rates for a step without counts.
-	unknown = -1
 )
 
 // steps are the possible intervals between two values.
@@ -48,13 +46,13 @@ func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 type sum struct {
 	Totals
 	minutes int // for which a member has counts
-	queue   int // at the end, or unknown
+	queue   int // at the end, or api.RatesUnknown
 }
 
 // perSecond returns the average of a total over the minutes that have counts.
 func (s *sum) perSecond(total uint64) float64 {
 	if s.minutes == 0 {
-		return unknown
+		return api.RatesUnknown
 	}
 	const precision = 10_000
 	return math.Round(precision*float64(total)/(60*float64(s.minutes))) / precision
@@ -62,7 +60,7 @@ func (s *sum) perSecond(total uint64) float64 {
 
 // sumMinutes adds up the minutes in [begin, end).
 func sumMinutes(t tables.Tables, begin, end mail.Time) sum {
-	s := sum{queue: unknown}
+	s := sum{queue: api.RatesUnknown}
 	var lastMinute, queueMinute mail.Time
 	for count := range t.MailCounts(begin, end) {
 		if count.Minute != lastMinute {
