@@ -105,33 +105,31 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	return all, nil
 }
 
-// readMessages returns the messages of both sides that were delivered since a day.
-func (a *account) readMessages(ctx context.Context, f folders, since time.Time) (all []message, err error) {
+// fetchMessages returns the messages of both sides. The arguments are the fields and the query for "doveadm fetch".
+func (a *account) fetchMessages(ctx context.Context, f folders, args ...string) (messages []message, err error) {
 	for _, s := range a.pair.sides() {
-		rows, err := a.fetchMessages(ctx, f, s, messageFields, "since", since.Format(time.DateOnly))
+		// A query that names no folder covers only the user's own folders, not shared or public ones.
+		rows, err := readRows[message](ctx, a, s, "fetch", args...)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, rows...)
+		for _, m := range rows {
+			// A virtual folder lists a message again, with its own GUID but the name of the real folder.
+			if real, isKnown := f[s][m.Folder]; isKnown && real.GUID != m.FolderGUID {
+				continue
+			}
+			topmost, _, _ := strings.Cut(m.Stamps, "\n")
+			m.stamp, _ = mail.ParseStamp(topmost)
+			m.side, m.isExpunged = s, m.Folder == a.pair.expunged
+			messages = append(messages, m)
+		}
 	}
-	return all, nil
+	return messages, nil
 }
 
-// fetchMessages runs "doveadm fetch" on one side. The arguments are the fields and the query.
-func (a *account) fetchMessages(ctx context.Context, f folders, s side, args ...string) (messages []message, err error) {
-	// A query that names no folder covers only the user's own folders, not shared or public ones.
-	rows, err := readRows[message](ctx, a, s, "fetch", args...)
-	for _, m := range rows {
-		// A virtual folder lists a message again, with its own GUID but the name of the real folder.
-		if real, isKnown := f[s][m.Folder]; isKnown && real.GUID != m.FolderGUID {
-			continue
-		}
-		topmost, _, _ := strings.Cut(m.Stamps, "\n")
-		m.stamp, _ = mail.ParseStamp(topmost)
-		m.side, m.isExpunged = s, m.Folder == a.pair.expunged
-		messages = append(messages, m)
-	}
-	return messages, err
+// query returns the query that selects only this message.
+func (m message) query() query {
+	return query{side: m.side, folderGUID: m.FolderGUID, uids: m.UID.String()}
 }
 
 // buildQueries returns a query of doveadm for each folder that has some of the messages.
@@ -139,13 +137,16 @@ func buildQueries(messages []message) (queries []query) {
 	for _, m := range messages {
 		i := slices.IndexFunc(queries, func(q query) bool { return q.side == m.side && q.folderGUID == m.FolderGUID })
 		if i < 0 {
-			queries = append(queries, query{side: m.side, folderGUID: m.FolderGUID, uids: m.UID.String()})
+			queries = append(queries, m.query())
 		} else {
 			queries[i].uids += "," + m.UID.String()
 		}
 	}
 	return queries
 }
+
+// uidsMax limits the messages in one query, and so the length of a command.
+const uidsMax = 1000
 
 // query selects messages of one folder on one server.
 type query struct {

@@ -9,8 +9,7 @@ import (
 // message has another UID on each. "doveadm sync" must renumber it, and sometimes leaves it twice or not at all.
 // If only one server has it, the synchronization simply copies it.
 func (a *account) putDoubleMovesAway(ctx context.Context, stored []message) error {
-	const batchSize = 1000 // limits the length of a command
-	for batch := range slices.Chunk(findDoubleMoves(stored), batchSize) {
+	for batch := range slices.Chunk(findDoubleMoves(stored), uidsMax) {
 		if err := a.takeSteps(ctx, batch); err != nil {
 			return err
 		}

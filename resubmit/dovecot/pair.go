@@ -156,7 +156,8 @@ func (p *Pair) runJobs(ctx context.Context, jobs []*job, began time.Time, work t
 			slow++
 		}
 		if slow >= 2*parallelJobs && len(jobs) > 0 { // limits the number of processes if a disk hangs
-			err = cmp.Or(err, fmt.Errorf("%d mailboxes are slow, so the others wait for the next round; check the disks of both servers", slow))
+			tooSlow := fmt.Errorf("%d mailboxes are slow, so the others wait for the next round; check the disks of both servers", slow)
+			err = cmp.Or(err, tooSlow)
 		}
 	}
 	return err

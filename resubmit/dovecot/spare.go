@@ -15,13 +15,9 @@ func (a *account) prepareSync(ctx context.Context, f folders, recent []message) 
 	if f.hasOnlyGrown(a.settled) {
 		return a.putDoubleMovesAway(ctx, recent)
 	}
-	var all []message
-	for _, s := range a.pair.sides() {
-		rows, err := a.fetchMessages(ctx, f, s, "mailbox mailbox-guid uid guid flags", "all")
-		if err != nil {
-			return err
-		}
-		all = append(all, rows...)
+	all, err := a.fetchMessages(ctx, f, "mailbox mailbox-guid uid guid flags", "all")
+	if err != nil {
+		return err
 	}
 	if err := a.keepSpares(ctx, f, findEndangered(f, all, recent)); err != nil {
 		return err
@@ -34,8 +30,7 @@ func (a *account) prepareSync(ctx context.Context, f folders, recent []message) 
 // "doveadm sync" repeats on one server what has vanished on the other, and cannot tell a deletion from a file that
 // a damaged disk has lost. A user's deletion leaves a copy in the folder for deleted mail, so it needs no spare.
 func (a *account) keepSpares(ctx context.Context, f folders, endangered []message) error {
-	const batchSize = 1000 // limits the length of a command
-	for batch := range slices.Chunk(endangered, batchSize) {
+	for batch := range slices.Chunk(endangered, uidsMax) {
 		a.pair.Logger.Info("keeping spare copies of messages that only one server has", "mailbox", a.user, "messages", len(batch))
 		for _, q := range buildQueries(batch) {
 			if err := a.copyToExpunged(ctx, f, q); err != nil {

@@ -184,7 +184,7 @@ func (a *account) putTwinsAway(ctx context.Context, f folders, since time.Time) 
 		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
 	)
 	for pass := 0; ; pass++ {
-		all, err := a.readMessages(ctx, f, since)
+		all, err := a.fetchMessages(ctx, f, messageFields, "since", since.Format(time.DateOnly))
 		if err != nil || pass == maxSteps {
 			return all, err
 		}
@@ -240,9 +240,9 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		}
 	}
 	for _, all := range batch {
-		first := contents[buildQueries(all[:1])[0]]
+		first := contents[all[0].query()]
 		differs := func(m message) bool {
-			c, exists := contents[buildQueries(copies{m})[0]]
+			c, exists := contents[m.query()]
 			return !exists || c != first
 		}
 		if !all.has(differs) {
