@@ -72,7 +72,7 @@ var importTable = []struct {
 	{pkg: "member/frontends", only: []string{"frontend/protocol", "fsm", "cluster", "resubmit", "member/boundary", "member/queue", "member/tracker", "internal/mail"}, why: "answers front ends with the other parts of the member"},
 	{pkg: "member/statehash", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm", "internal/mail"}, why: "compares states, and changes nothing"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
-	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/maildir", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
+	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/mailbox", "resubmit/dovecot", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
 }
 
 // restrictedModules lists the packages that may import a module outside of tests.
