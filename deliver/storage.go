@@ -21,32 +21,25 @@ const (
 // CopyID identifies a copy of a mailbox database.
 type CopyID struct{ Database, Addr string }
 
-// Sign is a recent delivery that tells whether a copy stores mail. Answers that concern only one
-// mailbox or one message, such as "mailbox full", tell nothing.
-type Sign struct {
-	At        mail.Time
-	Stored    bool
-	Mailbox   string // of a refusal
-	Permanent bool   // the refusal was permanent, so a user's rule may be the cause
-	Text      string // of a refusal
-}
-
 // Signs returns for each copy its last stored delivery, its latest refusals since then, and a
 // delivery that hangs.
-func (d *Deliverer) Signs() map[CopyID][]Sign {
+func (d *Deliverer) Signs() map[CopyID][]mail.StorageSign {
 	now := d.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := map[CopyID][]Sign{}
+	all := map[CopyID][]mail.StorageSign{}
 	for id, signs := range d.signs {
-		d.signs[id] = slices.DeleteFunc(signs, func(s Sign) bool { return now.Sub(s.At) > refusalMemory })
+		d.signs[id] = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return now.Sub(s.At) > refusalMemory })
 		all[id] = slices.Clone(d.signs[id])
 	}
 	for _, f := range d.flights {
 		to := f.job.Destination
-		if id := (CopyID{to.Database, to.Addr}); to.Database != "" && f.isHanging() {
-			all[id] = addSign(all[id], Sign{At: f.since, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery"})
+		if to.Database == "" || !f.isHanging() {
+			continue
 		}
+		id := CopyID{Database: to.Database, Addr: to.Addr}
+		refusal := mail.StorageSign{At: f.since, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery"}
+		all[id] = addSign(all[id], refusal)
 	}
 	return all
 }
@@ -62,26 +55,26 @@ func (f *flight) isHanging() bool {
 
 // recordSigns remembers what the answers of a mailbox server tell about its storage. The caller holds mu.
 func (d *Deliverer) recordSigns(j *Job, answers []RecipientResult, now mail.Time) {
-	id := CopyID{j.Destination.Database, j.Destination.Addr}
+	id := CopyID{Database: j.Destination.Database, Addr: j.Destination.Addr}
 	for i, a := range answers {
 		switch {
 		case a.Reply.Code/100 == 2 && !a.Duplicate:
-			d.signs[id] = []Sign{{At: now, Stored: true}}
+			d.signs[id] = []mail.StorageSign{{At: now, Stored: true}}
 		case a.Down && a.Remote == "":
 			delete(d.signs, id) // the server was stopped, so earlier refusals say nothing about its next start
 		case a.BlamesServer():
 			reply := shortenReply(a.Reply)
-			refusal := Sign{At: now, Mailbox: j.Recipients[i].Address, Permanent: reply.Permanent(), Text: reply.String()}
+			refusal := mail.StorageSign{At: now, Mailbox: j.Recipients[i].Address, Permanent: reply.Permanent(), Text: reply.String()}
 			d.signs[id] = addSign(d.signs[id], refusal)
 		}
 	}
 }
 
 // addSign adds a refusal. It replaces an earlier one for the same mailbox, or the oldest one if there are too many.
-func addSign(signs []Sign, refusal Sign) []Sign {
-	signs = slices.DeleteFunc(signs, func(s Sign) bool { return s.Mailbox == refusal.Mailbox })
+func addSign(signs []mail.StorageSign, refusal mail.StorageSign) []mail.StorageSign {
+	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == refusal.Mailbox })
 	if len(signs) > refusalsMax {
-		oldest := slices.IndexFunc(signs, func(s Sign) bool { return !s.Stored })
+		oldest := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored })
 		signs = slices.Delete(signs, oldest, oldest+1)
 	}
 	return append(signs, refusal)
@@ -112,9 +105,14 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Rec
 	now := d.Now()
 	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.Std().Format(time.RFC1123Z), rand.Text())
 	a := &Attempt{IsTest: true, Final: ctx.Err}
-	a.Job = Job{ID: mail.NewID(now, 0, int(d.Self)), Accepted: now, Content: mail.Content{Size: int64(len(text))},
+	a.Job = Job{
+		ID:          mail.NewID(now, 0, int(d.Self)),
+		Accepted:    now,
+		Content:     mail.Content{Size: int64(len(text))},
 		Trace:       mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host},
-		Destination: Destination{Database: to.Database, Addr: to.Addr}, Recipients: []Recipient{{Address: mailbox}}}
+		Destination: Destination{Database: to.Database, Addr: to.Addr},
+		Recipients:  []Recipient{{Address: mailbox}},
+	}
 	a.Open = func() (io.ReadSeekCloser, error) {
 		return struct {
 			io.ReadSeeker

@@ -23,7 +23,7 @@ type testSite struct {
 	results map[string]TestResult // by name of the copy; missing: it stores the message
 	stopped map[string]bool       // copies that do not answer
 	sent    map[string]int        // test messages, by name of the copy
-	signs   map[mail.MemberID][]Sign
+	signs   map[mail.MemberID][]mail.StorageSign
 	stop    func()
 }
 
@@ -32,7 +32,7 @@ const testHangs TestResult = "hangs"
 
 func startSite(t *testing.T, others ...string) *testSite {
 	s := &testSite{testBoundary: newTestBoundary(t, copies(others...)...), mailbox: "test@example.org", results: map[string]TestResult{},
-		stopped: map[string]bool{}, sent: map[string]int{}, signs: map[mail.MemberID][]Sign{}}
+		stopped: map[string]bool{}, sent: map[string]int{}, signs: map[mail.MemberID][]mail.StorageSign{}}
 	s.start()
 	t.Cleanup(func() { s.stop() })
 	sleep(time.Minute)
@@ -121,7 +121,7 @@ func (s *testSite) refuse(member mail.MemberID, mailboxes ...string) {
 	s.change(func() {
 		s.signs[member] = nil
 		for _, mailbox := range mailboxes {
-			s.signs[member] = append(s.signs[member], Sign{At: s.now(), Mailbox: mailbox, Text: "451 4.2.0 Internal error"})
+			s.signs[member] = append(s.signs[member], mail.StorageSign{At: s.now(), Mailbox: mailbox, Text: "451 4.2.0 Internal error"})
 		}
 	})
 }
@@ -268,18 +268,18 @@ func TestSuspicionWithoutTestMailbox(t *testing.T) {
 		s.change(func() { s.mailbox = "" })
 		s.setResult(TestRefused, "a")
 		for _, step := range []struct {
-			sign Sign
+			sign mail.StorageSign
 			want string
 		}{
-			{Sign{Mailbox: "rule", Permanent: true}, "[]"},
-			{Sign{Mailbox: "anna"}, "[false]"},
-			{Sign{Mailbox: "bob"}, "[true]"},
-			{Sign{Stored: true}, "[]"},
+			{mail.StorageSign{Mailbox: "rule", Permanent: true}, "[]"},
+			{mail.StorageSign{Mailbox: "anna"}, "[false]"},
+			{mail.StorageSign{Mailbox: "bob"}, "[true]"},
+			{mail.StorageSign{Stored: true}, "[]"},
 		} {
 			s.change(func() {
 				step.sign.At = s.now()
 				member := mail.MemberID(1 + len(s.signs)%3)
-				s.signs[member] = []Sign{step.sign}
+				s.signs[member] = []mail.StorageSign{step.sign}
 			})
 			sleep(time.Minute)
 			several := []bool{}

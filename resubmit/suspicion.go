@@ -16,15 +16,6 @@ const (
 	testPauseReset = time.Hour // without a test, after which the pause is short again
 )
 
-// Sign is a recent delivery that tells whether a copy stores mail; see deliver.Sign.
-type Sign struct {
-	At        mail.Time `json:"at"`
-	Stored    bool      `json:"stored,omitempty"`
-	Mailbox   string    `json:"mailbox,omitempty"`
-	Permanent bool      `json:"permanent,omitempty"`
-	Text      string    `json:"text,omitempty"`
-}
-
 // Suspicion describes an active copy that has refused mail, and has stored none since then.
 type Suspicion struct {
 	Since            mail.Time // zero: there is no suspicion
@@ -75,14 +66,14 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 		q = &inquiry{activation: d.Activation, storedAt: d.Since}
 		m.inquiries[d.Name] = q
 	}
-	var signs []Sign
+	var signs []mail.StorageSign
 	for _, v := range m.votes[copyKey{d.Name, d.Active}] {
 		if !v.isCurrent(s, active, now) {
 			continue
 		}
 		signs = append(signs, v.signs...)
 		if v.test == TestStored {
-			signs = append(signs, Sign{At: s.Now, Stored: true})
+			signs = append(signs, mail.StorageSign{At: s.Now, Stored: true})
 		}
 		if v.test == TestStored || v.test == TestUnclear {
 			q.testing = false
@@ -102,22 +93,23 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 }
 
 // weighSigns updates the suspicion. It reports whether the copy has refused mail since it last stored some.
-func (q *inquiry) weighSigns(signs []Sign, now mail.Time) (hasRefusals bool) {
+func (q *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusals bool) {
 	for _, sign := range signs {
 		if sign.Stored && sign.At > q.storedAt {
 			q.storedAt, q.Since = sign.At, 0
 		}
 	}
-	deferred, latest := map[string]bool{}, Sign{}
+	deferred, latest := map[string]bool{}, mail.StorageSign{}
 	for _, sign := range signs {
 		if sign.Stored || sign.At < q.storedAt {
 			continue
 		}
 		hasRefusals = true
-		if !sign.Permanent {
-			deferred[sign.Mailbox] = true
+		if sign.Permanent {
+			continue
 		}
-		if !sign.Permanent && sign.At >= latest.At {
+		deferred[sign.Mailbox] = true
+		if sign.At >= latest.At {
 			latest = sign
 		}
 	}

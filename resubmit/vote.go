@@ -19,7 +19,7 @@ type vote struct {
 
 	storesNothing bool
 	test          TestResult
-	signs         []Sign
+	signs         []mail.StorageSign
 }
 
 // isCurrent reports whether the vote is recent, and is about the present address of the copy.

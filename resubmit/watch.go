@@ -36,9 +36,9 @@ type Target struct {
 	Database, Copy string
 	Addr           string
 	Active         bool
-	TestMailbox    string // of the database; empty: no test messages are sent
-	NeedsTest      bool   // it is unhealthy until it stores a test message
-	Signs          []Sign // of this member's deliveries to it
+	TestMailbox    string             // of the database; empty: no test messages are sent
+	NeedsTest      bool               // it is unhealthy until it stores a test message
+	Signs          []mail.StorageSign // of this member's deliveries to it
 }
 
 // Finding is what one member finds about one copy.
@@ -50,9 +50,9 @@ type Finding struct {
 	For      mail.Duration `json:"for"`            // how long this has been so without interruption
 	Text     string        `json:"text,omitempty"` // error of the last probe
 
-	StoresNothing bool       `json:"stores_nothing,omitempty"` // it answers, but is unhealthy because of a test message
-	Test          TestResult `json:"test,omitempty"`
-	Signs         []Sign     `json:"signs,omitempty"`
+	StoresNothing bool               `json:"stores_nothing,omitempty"` // it answers, but is unhealthy because of a test message
+	Test          TestResult         `json:"test,omitempty"`
+	Signs         []mail.StorageSign `json:"signs,omitempty"`
 }
 
 // Watch probes the copies of all databases from this member and reports its findings.

@@ -67,9 +67,7 @@ func (w *watcher) targets() (list []resubmit.Target) {
 			}
 			t := resubmit.Target{Database: d.Name, Copy: c.Name, Addr: c.Addr, Active: c.Name == d.Active, TestMailbox: d.TestMailbox}
 			t.NeedsTest = d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
-			for _, sign := range signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}] {
-				t.Signs = append(t.Signs, resubmit.Sign(sign))
-			}
+			t.Signs = signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}]
 			list = append(list, t)
 		}
 	}
