@@ -559,7 +559,7 @@ func TestBoundaryEndpoints(t *testing.T) {
 		t.Errorf("token: %+v", got)
 	}
 	members := get[api.List[api.MemberInfo]](t, c, "/v1/members").Items
-	if len(members) != 3 || members[0].Role != "leader" || members[1].Progress.AppliedIndex != 97 || members[2].State != "up" {
+	if len(members) != 3 || members[0].Role != api.RoleLeader || members[1].Progress.AppliedIndex != 97 || members[2].State != api.MemberUp {
 		t.Errorf("members: %+v", members)
 	}
 	for _, tt := range []struct {

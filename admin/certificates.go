@@ -89,12 +89,12 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 
 // frontends returns the front ends that have a certificate.
 func frontends(v *tables.View) iter.Seq[api.FrontendInfo] {
-	return filterFrontends(v, func(f api.FrontendInfo) bool { return f.Role == "" })
+	return filterFrontends(v, func(f api.FrontendInfo) bool { return !f.IsClient() })
 }
 
 // apiClients returns the clients of the API that have a certificate.
 func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
-	return filterFrontends(v, func(f api.FrontendInfo) bool { return f.Role != "" })
+	return filterFrontends(v, func(f api.FrontendInfo) bool { return f.IsClient() })
 }
 
 func filterFrontends(v *tables.View, isWanted func(api.FrontendInfo) bool) iter.Seq[api.FrontendInfo] {

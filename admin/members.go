@@ -223,15 +223,23 @@ func (s *Server) testAlert(r *http.Request, order api.Order) (api.AlertTest, err
 }
 
 // tokenRoles are the roles for which a token can be created.
-var tokenRoles = append([]string{"member", "frontend"}, tables.ClientRoles...)
+var tokenRoles = append([]tables.Role{tables.RoleMember, tables.RoleFrontend}, tables.ClientRoles...)
+
+func listRoles() string {
+	var names []string
+	for _, role := range tokenRoles {
+		names = append(names, string(role))
+	}
+	return strings.Join(names, ", ")
+}
 
 const tokenLifeMax = 7 * 24 * time.Hour
 
 func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token, err error) {
-	t = api.Token{Role: cmp.Or(order.Role, "member"), Uses: cmp.Or(order.Uses, 1), Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds()))}
+	t = api.Token{Role: cmp.Or(order.Role, tables.RoleMember), Uses: cmp.Or(order.Uses, 1), Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds()))}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
-		return t, api.BadRequestf("role: %q is not one of %s", t.Role, strings.Join(tokenRoles, ", "))
+		return t, api.BadRequestf("role: %q is not one of %s", t.Role, listRoles())
 	case order.Replace != "" && t.Uses != 1:
 		return t, api.BadRequestf("uses: a token that replaces a member can be used only once")
 	case t.Uses < 1 || t.Uses > 100:
@@ -250,7 +258,7 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		t.Address = self.Addr
 	}
 	v.Close()
-	s.logChanges(order.Order, 0, api.ChangeItem{Kind: ops.Token, Name: t.Role, Action: ops.Add, To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
+	s.logChanges(order.Order, 0, api.ChangeItem{Kind: ops.Token, Name: string(t.Role), Action: ops.Add, To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
 	return t, nil
 }
 

@@ -239,7 +239,7 @@ func (g *generator) operation(r *route, method, path string) object {
 	for _, status := range errorsOf(r) {
 		responses[fmt.Sprint(status)] = object{"$ref": "#/components/responses/" + errorName(status)}
 	}
-	op := object{"summary": r.summary, "responses": responses, "security": []object{{"certificate": []string{role}}}}
+	op := object{"summary": r.summary, "responses": responses, "security": []object{{"certificate": []tables.Role{role}}}}
 	if parameters != nil {
 		op["parameters"] = parameters
 	}

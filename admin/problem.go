@@ -62,7 +62,7 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 	defer v.Close()
 	var silent []string
 	for _, m := range view.Members(v, s.Host.Reports(ctx)) {
-		if m.UnreachableFor != 0 && m.State != "retired" {
+		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))))
 		}
 	}

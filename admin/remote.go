@@ -16,7 +16,7 @@ import (
 type Clients interface {
 	// Role returns one of tables.ClientRoles, or an error that says why the client is rejected. It is called for each request, so that removing a client also affects open
 	// connections.
-	Role(*http.Request) (string, error)
+	Role(*http.Request) (tables.Role, error)
 	// Renew signs the client's key again. csr is the request in DER. The reply is a JSON document.
 	Renew(r *http.Request, csr []byte) (any, error)
 }
@@ -26,7 +26,7 @@ func (s *Server) Remote(c Clients) http.Handler {
 	handler, health, reports := s.API(), s.Health(), s.newReportHandler()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		role, err := c.Role(r)
-		w.Header().Set(api.HeaderRole, role)
+		w.Header().Set(api.HeaderRole, string(role))
 		switch {
 		case err != nil:
 			writeProblem(w, api.Problemf(http.StatusForbidden, "%v", err))

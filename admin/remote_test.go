@@ -15,8 +15,9 @@ import (
 func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
 	b := admintest.New(t)
 	for _, c := range []struct {
-		role, method, path string
-		refused            bool
+		role         tables.Role
+		method, path string
+		refused      bool
 	}{
 		{tables.RoleReader, "GET", "/v1/members", false},
 		{tables.RoleReader, "GET", "/v1/messages/x/content", true},
@@ -77,13 +78,13 @@ func TestMailboxServersCanOnlyReport(t *testing.T) {
 }
 
 // clients gives all clients the same role. The empty role rejects them.
-type clients string
+type clients tables.Role
 
-func (c clients) Role(*http.Request) (string, error) {
+func (c clients) Role(*http.Request) (tables.Role, error) {
 	if c == "" {
 		return "", errors.New("this client was removed")
 	}
-	return string(c), nil
+	return tables.Role(c), nil
 }
 
 func (c clients) Renew(*http.Request, []byte) (any, error) { return nil, nil }
@@ -92,8 +93,8 @@ func (c clients) Renew(*http.Request, []byte) (any, error) { return nil, nil }
 func TestMonitorsSeeNoAddresses(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
-	seen := map[string]string{}
-	for _, role := range []string{tables.RoleReader, tables.RoleMonitor} {
+	seen := map[tables.Role]string{}
+	for _, role := range []tables.Role{tables.RoleReader, tables.RoleMonitor} {
 		w := httptest.NewRecorder()
 		newServer(b).Remote(clients(role)).ServeHTTP(w, httptest.NewRequest("GET", "/v1/status", http.NoBody))
 		seen[role] = w.Body.String()

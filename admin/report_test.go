@@ -28,7 +28,7 @@ func replicationOf(t *testing.T, c *api.Client) *api.Replication {
 	return get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item.Copies[1].Replication
 }
 
-func statusSeenBy(b *admintest.Boundary, role string) string {
+func statusSeenBy(b *admintest.Boundary, role tables.Role) string {
 	w := httptest.NewRecorder()
 	newServer(b).Remote(clients(role)).ServeHTTP(w, httptest.NewRequest("GET", "/v1/status", http.NoBody))
 	return w.Body.String()

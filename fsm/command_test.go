@@ -409,7 +409,7 @@ func (s *script) discard(a args) string {
 }
 
 func (s *script) token(a args) string {
-	return s.apply(command.KindToken, command.TokenAdd{Hash: [32]byte{1: a.word(0)[0]}, Role: a.get("role", "member"),
+	return s.apply(command.KindToken, command.TokenAdd{Hash: [32]byte{1: a.word(0)[0]}, Role: tables.Role(a.get("role", "member")),
 		Until: s.now.Add(s.span(a.get("life", "1h"))), Uses: s.int(a.get("uses", "1")), Replace: a.get("replace", "")})
 }
 

@@ -151,7 +151,7 @@ func (s *script) dumpFrontends(v *tables.View, _ args) (out string) {
 	for f := range v.Peers() {
 		out += fmt.Sprintf("%s site=%s serial=%s was=%s joined=%s renewed=%s", f.Name, f.Site, f.Serial, f.PreviousSerial, clock(f.Joined), clock(f.Renewed))
 		if f.Role != "" {
-			out += " role=" + f.Role
+			out += " role=" + string(f.Role)
 		}
 		out += "\n"
 	}

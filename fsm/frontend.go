@@ -52,10 +52,10 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known
 		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
-	case !c.Client && k.Role != "frontend" || c.Client && !slices.Contains(tables.ClientRoles, k.Role):
+	case !c.Client && k.Role != tables.RoleFrontend || c.Client && !slices.Contains(tables.ClientRoles, k.Role):
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", k.Role, c.What())
 	case known:
-		return command.Refuse(550, "5.5.0", "%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s", old.Name, commandNoun(old.Role != ""), old.Name)
+		return command.Refuse(550, "5.5.0", "%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s", old.Name, commandNoun(old.IsClient()), old.Name)
 	case t.CountPeers() >= frontendsMax:
 		return command.Refuse(452, "4.3.1", "there are %d front ends already, which is the maximum", frontendsMax)
 	}
@@ -66,7 +66,7 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known
 		if c.Client {
 			old.Role = k.Role
 		}
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: ops.Frontend, Name: c.Name, To: k.Role, By: k.By})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: ops.Frontend, Name: c.Name, To: string(k.Role), By: k.By})
 	}
 	old.Name, old.Site, old.Serial, old.PreviousSerial, old.Token = c.Name, c.Site, c.Serial, "", c.Token
 	old.SigningCA, old.TrustedCA = c.SigningCA, c.TrustedCA

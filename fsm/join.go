@@ -14,7 +14,7 @@ import (
 func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
 	if c.Replace != "" {
-		if c.Role != "member" {
+		if c.Role != tables.RoleMember {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
 		}
 		old, ok := t.MemberNamed(c.Replace)
@@ -29,7 +29,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		}
 	}
 	if _, repeated := t.Token(c.Hash); !repeated {
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: ops.Token, Name: c.Role, To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: ops.Token, Name: string(c.Role), To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
 	}
 	t.PutToken(row)
 	return command.Answer{}
@@ -64,7 +64,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token")
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
-	case k.Role != "member":
+	case k.Role != tables.RoleMember:
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
 	}
 	if sameToken || isNew && (k.Replace == 0 || k.Replace == old.ID) {

@@ -192,16 +192,16 @@ func stuckView(x resubmit.Stuck) api.StuckDatabase {
 	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.Waits}
 }
 
-func roleOf(raftState string) string {
+func roleOf(raftState string) api.RaftRole {
 	switch raftState {
 	case "Leader":
-		return "leader"
+		return api.RaftLeader
 	case "Candidate":
-		return "candidate"
+		return api.RaftCandidate
 	case "Shutdown":
-		return "stopped"
+		return api.RaftStopped
 	}
-	return "follower"
+	return api.RaftFollower
 }
 
 // diskTotal returns the size of a file system in bytes, or api.DiskUnknown.

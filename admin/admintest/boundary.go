@@ -65,7 +65,7 @@ func New(t *testing.T) *Boundary {
 	}
 	b := &Boundary{t: t, f: fsm.New(db, fatal, hclog.NewNullLogger()), Now: Start, Content: map[mail.ContentID]string{}}
 	t.Cleanup(func() { b.f.Close(); db.Close() })
-	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: M1, Term: 4, CommitIndex: 99,
+	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: api.RaftLeader, Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30,
 		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
 			{Name: "memory", Unknown: true, Level: api.PressureNormal}}},
@@ -83,7 +83,7 @@ func (b *Boundary) createBoundary() {
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id.String()), Address: "x"})
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
-	b.Must(command.KindToken, command.TokenAdd{Role: "member", Until: b.Now.Add(time.Hour), Uses: 9})
+	b.Must(command.KindToken, command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9})
 	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M2, Name: "m2"}})
 	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M3, Name: "m3"}})
 	for i, id := range []mail.MemberID{M1, M2, M3} {

@@ -23,7 +23,7 @@ type Client struct {
 	http  http.Client
 	path  string
 	local bool
-	role  atomic.Value // string: what the member has answered last, see HeaderRole
+	role  atomic.Value // tables.Role: what the member has answered last, see HeaderRole
 }
 
 // HeaderRole is the reply header with the role of the client's certificate. Replies on the Unix socket do not have it.
@@ -34,7 +34,7 @@ func (c *Client) IsLocal() bool { return c.local }
 
 // MayChange reports whether the member accepts changes from this client, as far as it is known.
 func (c *Client) MayChange() bool {
-	role, _ := c.role.Load().(string)
+	role, _ := c.role.Load().(tables.Role)
 	return role == "" || role == tables.RoleClient
 }
 
@@ -180,7 +180,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, withoutURL(err))
 	}
-	c.role.Store(answer.Header.Get(HeaderRole))
+	c.role.Store(tables.Role(answer.Header.Get(HeaderRole)))
 	if answer.StatusCode/100 == 2 {
 		return answer.Body, nil
 	}

@@ -5,6 +5,28 @@ import (
 	"mailraft/internal/mail"
 )
 
+// MemberState shows whether a member can serve now.
+type MemberState string
+
+// The states of a member.
+const (
+	MemberUp       MemberState = "up"
+	MemberDown     MemberState = "down"
+	MemberDraining MemberState = "draining" // it hands its messages over to other members
+	MemberDrained  MemberState = "drained"
+	MemberRetired  MemberState = "retired" // it was removed or replaced, but messages still refer to it
+)
+
+// MemberRole is the part that a member has in the decisions of the boundary.
+type MemberRole string
+
+// The roles of a member. The leader is a voter, too.
+const (
+	RoleLeader   MemberRole = "leader"
+	RoleVoter    MemberRole = "voter"
+	RoleNonVoter MemberRole = "non-voter"
+)
+
 // MemberInfo describes a member.
 type MemberInfo struct {
 	ID                mail.MemberID   `json:"id"` // queue database ID
@@ -13,8 +35,8 @@ type MemberInfo struct {
 	Address           string          `json:"address"`        // cluster address
 	SMTP              string          `json:"smtp,omitempty"` // address of the SMTP listener
 	Host              string          `json:"host,omitempty"` // name of its host
-	State             string          `json:"state"`          // up, down, draining, drained, retired
-	Role              string          `json:"role"`           // leader, voter, non-voter
+	State             MemberState     `json:"state"`          // up, down, draining, drained, retired
+	Role              MemberRole      `json:"role"`           // leader, voter, non-voter
 	Since             mail.Time       `json:"since,omitzero"` // when the member went up or down last
 	Joined            mail.Time       `json:"joined,omitzero"`
 	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address from which the member joined
@@ -77,7 +99,7 @@ type Leader struct {
 // TokenOrder is the body of POST /v1/tokens.
 type TokenOrder struct {
 	Order
-	Role     string        `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
+	Role     tables.Role   `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
 	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
 	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
@@ -87,7 +109,7 @@ type TokenOrder struct {
 // again.
 type Token struct {
 	Token    string        `json:"token"`
-	Role     string        `json:"role"`
+	Role     tables.Role   `json:"role"`
 	Uses     int           `json:"uses"`
 	Lifetime mail.Duration `json:"lifetime"`
 	// cluster address of the member that replies, where the new host can join

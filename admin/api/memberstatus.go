@@ -2,12 +2,23 @@ package api
 
 import "mailraft/internal/mail"
 
+// RaftRole is what the Raft node of a member does at the moment.
+type RaftRole string
+
+// The roles of a Raft node.
+const (
+	RaftLeader    RaftRole = "leader"
+	RaftFollower  RaftRole = "follower"
+	RaftCandidate RaftRole = "candidate"
+	RaftStopped   RaftRole = "stopped"
+)
+
 // MemberStatus describes the state of one member.
 type MemberStatus struct {
 	ID           mail.MemberID `json:"id"` // queue database ID
 	Name         string        `json:"name"`
 	Version      string        `json:"version"`
-	Role         string        `json:"role"` // leader, follower, candidate, non-voter, stopped
+	Role         RaftRole      `json:"role"` // leader, follower, candidate, stopped
 	Leader       mail.MemberID `json:"leader_id,omitempty"`
 	LeaderName   string        `json:"leader,omitempty"`
 	Term         uint64        `json:"term"`

@@ -83,7 +83,7 @@ func newStatus() api.Status {
 		Answers: api.Answers{Accepted: yes, Delivered: yes, Protected: yes}, Boundary: api.BoundaryInfo{Name: "example", Opened: true, Voters: 3, VotersUp: 3, Tolerance: 1},
 		Member: api.MemberStatus{ID: 1, Name: "m1", Leader: 1}, Queue: api.QueueTotals{Messages: 3, Deferred: 1, Oldest: now - 60_000}}
 	for i, name := range []string{"m1", "m2", "m3"} {
-		st.Members = append(st.Members, api.MemberInfo{ID: mail.MemberID(i + 1), Name: name, State: "up", Role: "voter", DiskFree: 5 << 30, DiskTotal: 10 << 30, Refill: &api.Refill{}})
+		st.Members = append(st.Members, api.MemberInfo{ID: mail.MemberID(i + 1), Name: name, State: "up", Role: api.RoleVoter, DiskFree: 5 << 30, DiskTotal: 10 << 30, Refill: &api.Refill{}})
 		st.Flow.In = append(st.Flow.In, api.Inflow{Member: name, Rate: 4, State: "up"})
 	}
 	st.Flow.Out = []api.Outflow{{Queue: "db/DB1", Rate: 11, State: "up"}, {Queue: "relay/smtp://partner.test:25", State: "down", Waiting: 1, Note: "connection refused"}}
@@ -320,10 +320,10 @@ func TestAddressWorksOnce(t *testing.T) {
 }
 
 func TestOnlyTheRoleClientIsOfferedActions(t *testing.T) {
-	for role, mayAct := range map[string]bool{tables.RoleClient: true, tables.RoleReader: false} {
-		t.Run(role, func(t *testing.T) {
+	for role, mayAct := range map[tables.Role]bool{tables.RoleClient: true, tables.RoleReader: false} {
+		t.Run(string(role), func(t *testing.T) {
 			member := newFakeMember()
-			member.role = role
+			member.role = string(role)
 			c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}, By: "anna"})
 			if _, text := c.get(c.base + "/queues"); strings.Contains(text, "Suspend…") != mayAct {
 				t.Errorf("the page offers to suspend a queue: %t", !mayAct)

@@ -77,7 +77,7 @@ func (m *members) learn(list []api.MemberInfo) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, x := range list {
-		if x.State != "retired" && !m.known[x.Address] {
+		if x.State != api.MemberRetired && !m.known[x.Address] {
 			m.known[x.Address] = true
 			m.list = append(m.list, m.open(x.Address))
 		}

@@ -149,6 +149,8 @@ type memberLine struct {
 	Mark, Word string
 	For        *timeText
 	Up         bool
+	IsLeader   bool
+	CanDrain   bool
 	Stored     string
 	Days       int // for which the free space is enough; 0 if it is not known
 }
@@ -159,19 +161,23 @@ func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(
 func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 	daily := dailyBytes(m, coverage)
 	for _, x := range m.Status.Members {
-		if x.State == "retired" {
+		if x.State == api.MemberRetired {
 			continue
 		}
-		line := memberLine{MemberInfo: x, Up: x.State != "down", Stored: describeStored(m, &x), For: m.Age(x.Since)}
+		line := memberLine{MemberInfo: x, Up: x.State != api.MemberDown, Stored: describeStored(m, &x), For: m.Age(x.Since)}
+		line.IsLeader = x.Role == api.RoleLeader
+		line.CanDrain = x.State == api.MemberUp
 		switch {
-		case x.State == "down" && x.UnreachableFor != 0:
+		case x.State == api.MemberDown && x.UnreachableFor != 0:
 			line.Mark, line.Word, line.For = "no", "No contact", m.Age(m.Now.Add(-x.UnreachableFor.Std()))
-		case x.State == "down":
+		case x.State == api.MemberDown:
 			line.Mark, line.Word = "no", "Down"
-		case x.State == "up":
+		case x.State == api.MemberUp:
 			line.Mark, line.Word = "ok", "Up"
+		case x.State == api.MemberDraining:
+			line.Mark, line.Word = "warn", "Draining"
 		default:
-			line.Mark, line.Word = "warn", strings.ToUpper(x.State[:1])+x.State[1:]
+			line.Mark, line.Word = "warn", "Drained"
 		}
 		if daily > 0 {
 			line.Days = int(min(x.DiskFree/daily, 99))
@@ -184,7 +190,7 @@ func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 // describeStored describes how much of the mail a member stores.
 func describeStored(m moment, x *api.MemberInfo) string {
 	switch {
-	case x.State == "down" && x.Contact != 0:
+	case x.State == api.MemberDown && x.Contact != 0:
 		return "all up to " + m.At(x.Contact).Text
 	case x.Refill == nil:
 		return "unknown"

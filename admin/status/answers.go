@@ -62,7 +62,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 		m := &j.st.Members[i]
 		_, replied := j.reports[m.ID]
 		switch {
-		case m.Role == "non-voter" || m.State != "up":
+		case m.Role == api.RoleNonVoter || m.State != api.MemberUp:
 		case noQuorum && !replied && m.ID != j.st.Member.ID:
 		case m.Refusal != nil || m.ID == j.st.Member.ID && slices.ContainsFunc(j.st.Checks, isFailed):
 			refusing = append(refusing, m)

@@ -150,7 +150,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 		}
 	}
 	for i, want := range []string{"up", "up", "down"} { // m2 is connected again
-		if m := st.Members[i]; m.State != want || st.Now().Sub(m.Contact) != b.Unreachable[m.ID].Std() {
+		if m := st.Members[i]; string(m.State) != want || st.Now().Sub(m.Contact) != b.Unreachable[m.ID].Std() {
 			t.Errorf("%s is %s, last contact %s ago", m.Name, m.State, st.Now().Sub(m.Contact))
 		}
 	}

@@ -20,7 +20,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 	}
 	for i := range st.Members {
 		m := &st.Members[i]
-		if m.State == "retired" {
+		if m.State == api.MemberRetired {
 			continue
 		}
 		report := reports.ByMember[m.ID]
@@ -45,9 +45,9 @@ func roundRate(perSecond float64) float64 { return math.Round(10*perSecond) / 10
 
 func inflowState(m *api.MemberInfo) api.FlowState {
 	switch {
-	case m.State == "down":
+	case m.State == api.MemberDown:
 		return api.FlowDown
-	case m.State != "up" || m.Refusal != nil:
+	case m.State != api.MemberUp || m.Refusal != nil:
 		return api.FlowStopped
 	}
 	return api.FlowUp

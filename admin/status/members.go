@@ -73,7 +73,7 @@ func (j *judgement) judgeQuorum() {
 func (j *judgement) findDown(majority int) (down []*api.MemberInfo, since mail.Time) {
 	var times []mail.Time
 	for i := range j.st.Members {
-		if m := &j.st.Members[i]; m.Role != "non-voter" && m.State == "down" {
+		if m := &j.st.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
 			down, times = append(down, m), append(times, j.downSince(m))
 		}
 	}
@@ -189,11 +189,11 @@ func (j *judgement) judgeMembers() {
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
 			j.warn(m.Name + ": " + text)
 		}
-		if m.State == "down" && m.Role == "voter" && j.st.Boundary.VotersUp >= j.minVoters {
+		if m.State == api.MemberDown && m.Role == api.RoleVoter && j.st.Boundary.VotersUp >= j.minVoters {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{Label: "If " + m.Name + " will not return, remove it", Command: "mailraft boundary remove " + m.Name})
 		}
-		if m.UnreachableFor != 0 && m.State != "retired" {
+		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			j.warn(m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}

@@ -60,7 +60,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 var answerNumbers = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
 func writeMembers(w metric.Writer, members []api.MemberInfo) {
-	states := map[string]int{"up": 0, "down": 0, "draining": 0, "drained": 0, "retired": 0}
+	states := map[api.MemberState]int{api.MemberUp: 0, api.MemberDown: 0, api.MemberDraining: 0, api.MemberDrained: 0, api.MemberRetired: 0}
 	for _, m := range members {
 		states[m.State]++
 		if m.Progress != nil {
@@ -71,7 +71,7 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 		}
 	}
 	for state, n := range states {
-		w.Gauge("members", "Members, by state.", float64(n), "state", state)
+		w.Gauge("members", "Members, by state.", float64(n), "state", string(state))
 	}
 }
 

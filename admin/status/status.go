@@ -127,7 +127,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	info := api.BoundaryInfo{ID: b.Boundary, Name: b.Name, Generation: b.Generation, Created: b.Created, Opened: b.Opened,
 		Protected: v.Params().ShadowRedundancyEnabled, Voters: len(b.Voters), Lost: lost, Recovery: b.Recovery, Restored: b.Restored, Rollback: b.Rollback}
 	for _, m := range members {
-		if m.Role != "non-voter" && m.State != "down" && m.State != "retired" {
+		if m.Role != api.RoleNonVoter && m.State != api.MemberDown && m.State != api.MemberRetired {
 			info.VotersUp++
 		}
 	}

@@ -51,7 +51,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryMemberLeft:
 		return fmt.Sprintf("Member %s was %s", e.Name, e.Action)
 	case tables.BoundaryClientJoined:
-		return fmt.Sprintf("%s %s got access", clientNoun(e.To), e.Name)
+		return fmt.Sprintf("%s %s got access", clientNoun(tables.Role(e.To)), e.Name)
 	case tables.BoundaryTakeover:
 		return fmt.Sprintf("Other members took over the %s messages that %s had in its queue", humanize.Comma(int64(e.Count)), e.Name)
 	case tables.BoundaryCopyDown:
@@ -78,8 +78,8 @@ func describeEvent(e tables.BoundaryEvent) string {
 }
 
 // clientNoun returns the word for a host with a role that is not a member.
-func clientNoun(role string) string {
-	if role == "frontend" {
+func clientNoun(role tables.Role) string {
+	if role == tables.RoleFrontend {
 		return "Front end"
 	}
 	return "Client"

@@ -35,16 +35,16 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			m.Up = true // the state may be old, so only the connections count
 		}
 		i := api.MemberInfo{ID: m.ID, Name: m.Name, Site: m.Site, Address: m.Addr, SMTP: m.SMTP, Host: m.Host,
-			State: stateOfMember(m, away != 0), UnreachableFor: away, Role: "non-voter", Since: m.Since, Joined: m.Joined, CompleteIndex: m.Complete,
+			State: stateOfMember(m, away != 0), UnreachableFor: away, Role: api.RoleNonVoter, Since: m.Since, Joined: m.Joined, CompleteIndex: m.Complete,
 			JoinedFrom: m.JoinedFrom, InvitedBy: m.InvitedBy, Drained: m.Drained, Leaving: m.Leaving, RemainingMessages: m.Remaining, Gap: gaps[m.ID]}
 		if away != 0 {
 			i.Since = now.Add(-away.Std())
 		}
 		switch {
 		case m.ID == self.Leader:
-			i.Role = "leader"
+			i.Role = api.RoleLeader
 		case slices.Contains(b.Voters, m.ID):
-			i.Role = "voter"
+			i.Role = api.RoleVoter
 		}
 		if m.Retired == 0 {
 			i.Contact = now.Add(-self.Unreachable[m.ID].Std())
@@ -73,18 +73,18 @@ const awayMin = 5 * time.Second
 
 // stateOfMember returns whether a member can serve now. In the replicated state, a member is down only
 // when others take over its messages, which may be hours later.
-func stateOfMember(m tables.Member, away bool) string {
+func stateOfMember(m tables.Member, away bool) api.MemberState {
 	switch {
 	case m.Retired != 0:
-		return "retired"
+		return api.MemberRetired
 	case !m.Up || away:
-		return "down"
+		return api.MemberDown
 	case m.Draining && m.Drained != 0:
-		return "drained"
+		return api.MemberDrained
 	case m.Draining:
-		return "draining"
+		return api.MemberDraining
 	}
-	return "up"
+	return api.MemberUp
 }
 
 // Gaps returns the times for which Primary Safety Nets were lost.

@@ -44,7 +44,7 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 
 func hasLapsed(f tables.Peer, now mail.Time) bool {
 	life := pki.CertLife
-	if f.Role != "" {
+	if f.IsClient() {
 		life = pki.ClientLife
 	}
 	return now.Sub(max(f.Joined, f.Renewed)) > life+lapseGrace

@@ -140,7 +140,7 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 
 // keyUsage allows only members to be TLS servers. So a stolen certificate of a front end
 // cannot be used to act as a member, even if a caller does not check the role.
-func keyUsage(role string) []x509.ExtKeyUsage {
+func keyUsage(role Role) []x509.ExtKeyUsage {
 	if role == RoleMember {
 		return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	}

@@ -12,12 +12,15 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Role is the kind of host that a certificate belongs to.
+type Role string
+
 // Roles of a certificate. A member can connect to members, and a front end can request
 // information from members and hand over mail. A client can use only the API.
 const (
-	RoleMember   = "member"
-	RoleFrontend = "frontend"
-	RoleClient   = "client"
+	RoleMember   Role = "member"
+	RoleFrontend Role = "frontend"
+	RoleClient   Role = "client"
 )
 
 const (
@@ -34,7 +37,7 @@ var ErrIdentity = errors.New("invalid mailraft identity")
 // address, so a member can move to another host.
 type Identity struct {
 	Boundary string
-	Role     string        // RoleMember, RoleFrontend or RoleClient
+	Role     Role          // RoleMember, RoleFrontend or RoleClient
 	Member   mail.MemberID // 0 unless the role is RoleMember
 	Name     string
 	Serial   string // serial number of the certificate, 32 hexadecimal digits
@@ -45,7 +48,7 @@ func (id Identity) String() string { return id.uri().String() }
 
 func (id Identity) uri() *url.URL {
 	u := &url.URL{Scheme: scheme, Host: id.Boundary}
-	return u.JoinPath(id.Role, id.Member.String(), url.PathEscape(id.Name))
+	return u.JoinPath(string(id.Role), id.Member.String(), url.PathEscape(id.Name))
 }
 
 // check returns an error if the identity is not valid.
@@ -98,7 +101,7 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	if err != nil {
 		return Identity{}, invalid
 	}
-	id := Identity{Boundary: u.Host, Role: parts[1], Member: member, Name: name}
+	id := Identity{Boundary: u.Host, Role: Role(parts[1]), Member: member, Name: name}
 	if err := id.check(); err != nil {
 		return Identity{}, err
 	}

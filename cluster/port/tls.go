@@ -14,7 +14,7 @@ import (
 
 // roles lists, for each protocol, the roles that a client certificate may have. Join is not
 // listed, because it needs no certificate.
-var roles = map[string][]string{
+var roles = map[string][]pki.Role{
 	Raft: {pki.RoleMember}, Link: {pki.RoleMember}, Content: {pki.RoleMember},
 	Front: {pki.RoleFrontend}, SMTP: {pki.RoleFrontend},
 	API: {pki.RoleMember, pki.RoleClient},
@@ -93,7 +93,7 @@ func withCA(creds Credentials) tls.Certificate {
 
 // verifyPeer checks that a peer's certificate is signed by a CA of this boundary, has not
 // expired, has the given usage, and has one of the roles.
-func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage x509.ExtKeyUsage, roles []string) (pki.Identity, error) {
+func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage x509.ExtKeyUsage, roles []pki.Role) (pki.Identity, error) {
 	if creds.CA == nil {
 		return pki.Identity{}, errors.New("this side has no CA certificate")
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
@@ -58,7 +59,7 @@ func createToken(s *session) error {
 	if err != nil {
 		return usageError("--life: %w", err)
 	}
-	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: s.String("role"),
+	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: tables.Role(s.String("role")),
 		Replace: s.String("replace"), Uses: s.Int("uses"), Lifetime: mail.Duration(life.Milliseconds())})
 	if err != nil {
 		return err
@@ -75,9 +76,9 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 	}
 	life, command := mail.FormatDuration(t.Lifetime.Std()), "boundary join"
 	switch t.Role {
-	case "frontend":
+	case tables.RoleFrontend:
 		command = "frontend join --config FILE"
-	case "client", "reader", "monitor", "mailbox":
+	case tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleMailbox:
 		command = "boundary enroll"
 	}
 	if replaced != "" {
@@ -87,7 +88,7 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", t.Token, countTimes(t.Uses), life)
 	}
 	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n", command, cmp.Or(t.Address, "HOST:PORT"))
-	if t.Role == "mailbox" {
+	if t.Role == tables.RoleMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
 }
@@ -132,5 +133,5 @@ func memberRow(now mail.Time, commit uint64, m api.MemberInfo) []string {
 	if m.Progress != nil {
 		behind = fmt.Sprint(commit - min(commit, m.Progress.AppliedIndex))
 	}
-	return []string{m.Name, m.State, m.Role, orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since)}
+	return []string{m.Name, string(m.State), string(m.Role), orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since)}
 }

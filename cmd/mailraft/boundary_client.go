@@ -110,7 +110,7 @@ func boundaryClientCommand() *cli.Command {
 			noun: "client", header: "client\trole\tjoined\tserial number",
 			id: func(f api.FrontendInfo) string { return f.Name },
 			row: func(now mail.Time, f api.FrontendInfo) []string {
-				return []string{f.Name, f.Role, formatAge(now, f.Joined), f.Serial}
+				return []string{f.Name, string(f.Role), formatAge(now, f.Joined), f.Serial}
 			},
 		})
 	})

@@ -238,7 +238,7 @@ func (b *testBoundary) Unheld(_ context.Context, but mail.MemberID) (list []api.
 
 func (b *testBoundary) Reports(context.Context) api.Reports {
 	index, _ := b.f.Applied()
-	s := api.MemberStatus{ID: m1, Name: "m1", Version: "1.2.3", Role: "leader", Leader: m1, Term: 1, CommitIndex: index, AppliedIndex: index,
+	s := api.MemberStatus{ID: m1, Name: "m1", Version: "1.2.3", Role: api.RaftLeader, Leader: m1, Term: 1, CommitIndex: index, AppliedIndex: index,
 		LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30, ContentBytes: 1 << 20, ContentSegments: 1, StateBytes: 4096,
 		Pressure: pressure(b.squeezed.Load()), LogBytes: 65536, CertNotAfter: b.now.Add(60 * 24 * time.Hour), Uptime: 3_600_000}
 	leader := api.LeaderView{TimeTrusted: true,

@@ -86,12 +86,12 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 func canSpare(st api.Status) bool {
 	voters, ready := 0, 0
 	for _, m := range st.Members {
-		if m.Role == "non-voter" {
+		if m.Role == api.RoleNonVoter {
 			continue
 		}
 		voters++
 		hasAnswered := m.Refill != nil // just now; a member that has stopped is "up" for some seconds
-		if m.ID != st.Member.ID && m.State == "up" && hasAnswered && m.Refusal == nil {
+		if m.ID != st.Member.ID && m.State == api.MemberUp && hasAnswered && m.Refusal == nil {
 			ready++
 		}
 	}
@@ -105,7 +105,7 @@ const failureAge = 24 * time.Hour
 // hasRecentFailure reports whether a voter is down that was up within failureAge.
 func hasRecentFailure(st api.Status) bool {
 	return slices.ContainsFunc(st.Members, func(m api.MemberInfo) bool {
-		return m.Role != "non-voter" && m.State == "down" && st.Time.Sub(m.Since) < failureAge
+		return m.Role != api.RoleNonVoter && m.State == api.MemberDown && st.Time.Sub(m.Since) < failureAge
 	})
 }
 

@@ -17,7 +17,7 @@ import (
 func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
 	st := api.Status{AsOf: api.AsOf{Time: mail.At(time.Now())}, Member: api.MemberStatus{ID: id, Leader: 1}}
 	for _, other := range []mail.MemberID{3, 1, 2} {
-		m := api.MemberInfo{ID: other, State: "up", Role: "voter", Refill: &api.Refill{}}
+		m := api.MemberInfo{ID: other, State: "up", Role: api.RoleVoter, Refill: &api.Refill{}}
 		if slices.Contains(missing, other) {
 			m.Refusal = &api.Check{Reason: "shutting down"}
 		}
@@ -109,8 +109,8 @@ func TestMembersThatCannotBeSpared(t *testing.T) {
 		t.Error("a member of three cannot be spared although the others accept mail")
 	}
 	for name, change := range map[string]func(*api.MemberInfo){
-		"down":          func(m *api.MemberInfo) { m.State = "down" },
-		"draining":      func(m *api.MemberInfo) { m.State = "draining" },
+		"down":          func(m *api.MemberInfo) { m.State = api.MemberDown },
+		"draining":      func(m *api.MemberInfo) { m.State = api.MemberDraining },
 		"has no answer": func(m *api.MemberInfo) { m.Refill = nil },
 		"refuses mail":  func(m *api.MemberInfo) { m.Refusal = &api.Check{Reason: "disk"} },
 	} {

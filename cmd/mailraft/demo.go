@@ -14,6 +14,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
@@ -265,7 +266,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 			return false, nil
 		}
 		for _, m := range s.Members {
-			if m.Name == victim.Name && m.State == "up" && m.Role != "non-voter" {
+			if m.Name == victim.Name && m.State == api.MemberUp && m.Role != api.RoleNonVoter {
 				d.refill = time.Since(began)
 				d.printLine("  %s has joined again, has all %s of mail, and is a voter after %s", victim.Name, mail.FormatSize(s.Member.ContentBytes>>20<<20), formatSeconds(d.refill))
 				return true, nil

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -56,7 +55,7 @@ type FrontendChange struct {
 // What returns "client" or "front end", for messages to the operator.
 func (c *FrontendChange) What() string {
 	if c.Client {
-		return tables.RoleClient
+		return "client"
 	}
 	return "front end"
 }

@@ -8,10 +8,10 @@ import (
 // TokenAdd creates an invitation to join. The state contains only the hash of the
 // token.
 type TokenAdd struct {
-	Hash  [32]byte  `cbor:"1,keyasint"`
-	Role  string    `cbor:"2,keyasint"`
-	Until mail.Time `cbor:"3,keyasint"`
-	Uses  int       `cbor:"4,keyasint"`
+	Hash  [32]byte    `cbor:"1,keyasint"`
+	Role  tables.Role `cbor:"2,keyasint"`
+	Until mail.Time   `cbor:"3,keyasint"`
+	Uses  int         `cbor:"4,keyasint"`
 	// Replace is the name of a member that has lost its disk and joins again.
 	Replace string `cbor:"5,keyasint,omitempty"`
 	By      string `cbor:"6,keyasint,omitempty"` // operator who has created it

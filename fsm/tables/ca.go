@@ -51,7 +51,7 @@ func (m *Member) BehindCA(op ops.Op, pin string) bool {
 // BehindCA is like Member.BehindCA for a front end. API clients never delay a step:
 // their users must enroll them again.
 func (f *Peer) BehindCA(op ops.Op, pin string) bool {
-	return f.Role == "" && behindCA(op, pin, f.TrustedCA, f.SigningCA)
+	return !f.IsClient() && behindCA(op, pin, f.TrustedCA, f.SigningCA)
 }
 
 func behindCA(op ops.Op, pin, believes, signer string) bool {

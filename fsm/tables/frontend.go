@@ -19,23 +19,31 @@ type Peer struct {
 	Renewed        mail.Time `cbor:"6,keyasint,omitempty" json:"renewed,omitzero"`
 	Token          [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token that it joined with
 	// Role is one of ClientRoles for an API client, and empty for a front end.
-	Role string `cbor:"8,keyasint,omitempty" json:"role,omitempty"`
+	Role Role `cbor:"8,keyasint,omitempty" json:"role,omitempty"`
 	// SigningCA is the pin of the CA that signed its certificate, and TrustedCA that of the
 	// newest CA that it trusts. For an API client both are from when it joined.
 	SigningCA string `cbor:"9,keyasint,omitempty" json:"signing_ca,omitempty"`
 	TrustedCA string `cbor:"10,keyasint,omitempty" json:"trusted_ca,omitempty"`
 }
 
-// The roles of API clients, as in their tokens.
+// Role is what a host may do after it has joined with a token.
+type Role string
+
+// The roles of tokens. All except the first two are for API clients.
 const (
-	RoleClient  = "client"  // has the same rights as users of a member's local socket
-	RoleReader  = "reader"  // cannot change anything or see message content
-	RoleMonitor = "monitor" // sees only the health of the boundary, and numbers
-	RoleMailbox = "mailbox" // only reports about database copies; for mailbox servers, which users log in to
+	RoleMember   Role = "member"
+	RoleFrontend Role = "frontend"
+	RoleClient   Role = "client"  // has the same rights as users of a member's local socket
+	RoleReader   Role = "reader"  // cannot change anything or see message content
+	RoleMonitor  Role = "monitor" // sees only the health of the boundary, and numbers
+	RoleMailbox  Role = "mailbox" // only reports about database copies; for mailbox servers, which users log in to
 )
 
 // ClientRoles are the roles of API clients.
-var ClientRoles = []string{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
+var ClientRoles = []Role{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
+
+// IsClient reports whether the peer is an API client, and not a front end.
+func (f *Peer) IsClient() bool { return f.Role != "" }
 
 // HasSerial reports whether a certificate with this serial number is valid for the peer.
 func (f *Peer) HasSerial(serial string) bool {
@@ -73,7 +81,7 @@ func (t Tables) CountPeers() (n int) {
 // of its secret is stored.
 type Token struct {
 	Hash    [32]byte      `cbor:"1,keyasint"`
-	Role    string        `cbor:"2,keyasint"`
+	Role    Role          `cbor:"2,keyasint"`
 	Until   mail.Time     `cbor:"3,keyasint"`
 	Uses    int           `cbor:"4,keyasint"`           // how often it can still be used
 	Replace mail.MemberID `cbor:"5,keyasint,omitempty"` // member that may join again with an empty disk

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 )
 
@@ -221,7 +222,7 @@ func hasContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) (
 		return false, err
 	}
 	for _, i := range s.Members {
-		if i.Name == m.Name && i.State == "up" && i.Refill != nil {
+		if i.Name == m.Name && i.State == api.MemberUp && i.Refill != nil {
 			return i.Refill.Missing == 0 && !i.Refill.Counting, nil
 		}
 	}

@@ -80,7 +80,7 @@ func TestCARotate(t *testing.T) {
 	b.kill(away)
 	b.eventually("the boundary reports m3 as down", func() error {
 		for _, m := range b.members() {
-			if m.Name == away.Name && m.State == "down" {
+			if m.Name == away.Name && m.State == api.MemberDown {
 				return nil
 			}
 		}

@@ -212,7 +212,7 @@ func (b *boundary) isolateLeader(h *hosts) {
 			if m == lead {
 				continue
 			}
-			if st, err := b.Status(b.ctx, m); err == nil && st.Member.Role == "leader" {
+			if st, err := b.Status(b.ctx, m); err == nil && st.Member.Role == api.RaftLeader {
 				return nil
 			}
 		}

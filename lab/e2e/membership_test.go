@@ -43,7 +43,7 @@ func (b *boundary) awaitVoters(names ...string) {
 			return errors.New(text)
 		}
 		for i, m := range ms {
-			if m.Name != names[i] || m.State != "up" || m.Role == "non-voter" {
+			if m.Name != names[i] || m.State != api.MemberUp || m.Role == api.RoleNonVoter {
 				return errors.New(text)
 			}
 		}
@@ -110,7 +110,7 @@ func TestGrowAndShrink(t *testing.T) {
 		}
 		b.eventually("the new member votes", func() error {
 			ms := b.members()
-			if n := len(b.Members); len(ms) != n || ms[n-1].State != "up" || ms[n-1].Role == "non-voter" {
+			if n := len(b.Members); len(ms) != n || ms[n-1].State != api.MemberUp || ms[n-1].Role == api.RoleNonVoter {
 				return fmt.Errorf("%v", ms)
 			}
 			return nil
@@ -133,7 +133,7 @@ func TestGrowAndShrink(t *testing.T) {
 	b.kill(dead)
 	b.eventually("the killed member is reported as down", func() error {
 		for _, m := range b.members() {
-			if m.Name == dead.Name && m.State == "down" {
+			if m.Name == dead.Name && m.State == api.MemberDown {
 				return nil
 			}
 		}
@@ -175,7 +175,7 @@ func TestDrain(t *testing.T) {
 	b.cli("boundary", "drain", leader.Name, "--reason", "new disk")
 	b.eventually("the member is drained", func() error {
 		for _, m := range b.members() {
-			if m.Name == leader.Name && m.State == "drained" && m.RemainingMessages == 0 {
+			if m.Name == leader.Name && m.State == api.MemberDrained && m.RemainingMessages == 0 {
 				return nil
 			}
 		}

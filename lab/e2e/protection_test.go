@@ -110,7 +110,7 @@ func TestMoveMember(t *testing.T) {
 	b.editConfig(b.Members[1], moved.Address, to)
 	b.eventually("the voter is up at its new address", func() error {
 		m, err := b.findMember("m2")
-		if err == nil && (m.Address != to || m.State != "up" || m.Role == "non-voter") {
+		if err == nil && (m.Address != to || m.State != api.MemberUp || m.Role == api.RoleNonVoter) {
 			err = fmt.Errorf("%+v", m)
 		}
 		return err
@@ -123,7 +123,7 @@ func TestMoveMember(t *testing.T) {
 	}
 	b.eventually("the new member is a non-voter with an unreachable address", func() error {
 		m, err := b.findMember(learner.Name)
-		if err == nil && (m.Role != "non-voter" || m.Address != nowhere) {
+		if err == nil && (m.Role != api.RoleNonVoter || m.Address != nowhere) {
 			err = fmt.Errorf("%+v", m)
 		}
 		return err

@@ -225,7 +225,7 @@ func (w *world) createBoundary() error {
 			"shadow-heartbeat-frequency": "2s", "shadow-resubmit-time-span": mail.FormatDuration(w.span)}}),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
-		w.step(command.KindToken, command.TokenAdd{Hash: token, Role: "member", Until: mail.At(time.Now().Add(time.Hour)), Uses: len(w.machines)}),
+		w.step(command.KindToken, command.TokenAdd{Hash: token, Role: tables.RoleMember, Until: mail.At(time.Now().Add(time.Hour)), Uses: len(w.machines)}),
 	}
 	for _, m := range w.machines[1:] {
 		steps = append(steps, w.step(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token}), m.start)

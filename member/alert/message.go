@@ -61,7 +61,7 @@ func formatSubject(st *api.Status, text string) string {
 func findUnreachable(st *api.Status) string {
 	var names []string
 	for i := range st.Members {
-		if m := &st.Members[i]; m.UnreachableFor != 0 && m.State != "retired" && st.Member.Leader == 0 {
+		if m := &st.Members[i]; m.UnreachableFor != 0 && m.State != api.MemberRetired && st.Member.Leader == 0 {
 			names = append(names, m.Name)
 		}
 	}

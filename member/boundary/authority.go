@@ -102,7 +102,7 @@ func (auth *Authority) certTime() time.Time {
 }
 
 // issueOther signs the certificate request of a front end or of an API client.
-func (auth *Authority) issueOther(b *tables.Boundary, csr []byte, name, role string) (cert []byte, serial string, err error) {
+func (auth *Authority) issueOther(b *tables.Boundary, csr []byte, name string, role pki.Role) (cert []byte, serial string, err error) {
 	life := pki.CertLife
 	if role == pki.RoleClient {
 		life = pki.ClientLife

@@ -109,7 +109,7 @@ func (p *Peers) DropRemoved(ctx context.Context, conns Port) {
 func (p *Peers) allowFrontend(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
-	if f, ok := v.Peer(peer.Name); !ok || f.Role != "" || !f.HasSerial(peer.Serial) {
+	if f, ok := v.Peer(peer.Name); !ok || f.IsClient() || !f.HasSerial(peer.Serial) {
 		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; join again with: mailraft boundary token --role frontend", peer.Name)
 	}
 	return nil
@@ -117,11 +117,11 @@ func (p *Peers) allowFrontend(peer pki.Identity) error {
 
 // ClientRole returns the role of an API client, one of tables.ClientRoles. It returns an error if
 // the boundary does not know the client's certificate, or has removed the client.
-func (p *Peers) ClientRole(peer pki.Identity) (string, error) {
+func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.state.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	if !ok || f.Role == "" || !f.HasSerial(peer.Serial) {
+	if !ok || !f.IsClient() || !f.HasSerial(peer.Serial) {
 		return "", fmt.Errorf("client %s is not enrolled, or was removed; enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil

@@ -29,7 +29,7 @@ type peerKey struct{}
 
 // Role returns what the sender of a request may do, according to the current state.
 // Changes are recorded under the name in the client's certificate.
-func (cl Clients) Role(r *http.Request) (string, error) {
+func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
 	if !ok {
 		return "", errors.New("no certificate")

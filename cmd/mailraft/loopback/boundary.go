@@ -278,7 +278,7 @@ func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 		if !m.Running() {
 			continue
 		}
-		if s, err := b.Status(ctx, m); err == nil && s.Member.Role == "leader" {
+		if s, err := b.Status(ctx, m); err == nil && s.Member.Role == api.RaftLeader {
 			return m, nil
 		}
 	}
