@@ -40,8 +40,12 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.Act
 	}
 	c = command.Activate{Database: d.Name, Copy: order.Copy, DataThrough: order.DataThrough.Of(as.Time), Reason: order.Reason, By: order.By,
 		From: cmp.Or(order.From, d.Active), Activation: cmp.Or(order.FromActivation, d.Activation)}
-	if err := checkActivation(d, c, as.Time); err != nil {
-		return a, c, err
+	if refusal := failover.CheckActivation(d, c, as.Time); refusal != nil {
+		problem := problemFromReply(refusal)
+		if refusal.Temporary() { // another copy was activated meanwhile, so repeating the request would not help
+			problem.Status = http.StatusConflict
+		}
+		return a, c, problem
 	}
 	start := failover.MissingSince(v.Tables, d, order.Copy, c.DataThrough, as.Time)
 	a = api.Activation{AsOf: as, DryRun: order.DryRun, Database: d.Name, From: d.Active, FromActivation: d.Activation, Copy: order.Copy,
@@ -68,23 +72,6 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.Act
 		a.Start, a.StartReason = a.Plan.Start, a.StartReason+", including mail that an earlier activation has not sent yet"
 	}
 	return a, c, nil
-}
-
-// checkActivation returns the same errors as the state machine, so that a dry run fails for the
-// same reasons.
-func checkActivation(d tables.Database, c command.Activate, now mail.Time) error {
-	switch {
-	case findCopy(d, c.Copy) == nil:
-		return noSuchCopy(d, c.Copy)
-	case c.From != d.Active || c.Activation != d.Activation:
-		return api.Problemf(http.StatusConflict, "the active copy of %s is %s with activation %d since %s, not %s with activation %d",
-			d.Name, d.Active, d.Activation, d.Since, c.From, c.Activation)
-	case c.Copy == d.Active && c.DataThrough == 0:
-		return api.Problemf(http.StatusConflict, "copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME", c.Copy, d.Name)
-	case c.DataThrough > now.Add(time.Minute):
-		return api.Problemf(http.StatusUnprocessableEntity, "data-through %s is later than the time of the boundary, %s", c.DataThrough, now)
-	}
-	return nil
 }
 
 func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {

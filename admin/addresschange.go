@@ -121,51 +121,41 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 // checkAddresses finds addresses that would belong to two objects, that are in domains without
 // mailboxes, or that are removed although they are members of groups.
 func (d *directoryPlan) checkAddresses() {
-	owners := map[string]int{}               // changes by the keys of the addresses that their objects have afterwards
+	var all command.Directory
+	kept := map[string]bool{}                // keys of the addresses that the changed objects have afterwards
 	changed := map[command.ObjectName]bool{} // kinds and keys of the changed objects
 	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
-	for i, c := range d.changes {
+	for _, c := range d.changes {
+		c.write(&all)
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
-			switch other, ok := owners[k]; {
-			case ok && d.changes[other].key == c.key && d.changes[other].item.Kind == c.item.Kind:
-				d.failChange(c, "it is in the list twice")
-				continue
-			case ok:
-				d.failChange(c, "%s also belongs to %s %s in the same change", k, d.changes[other].item.Kind, d.changes[other].item.Name)
-				continue
-			}
-			owners[k] = i
+			kept[k] = true
 			if err := directory.CheckHome(domains, k); err != nil && isChange(c.item) {
-				d.failChange(c, "%v", err)
+				d.failObject(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
 	}
+	for _, conflict := range fsm.AddressConflicts(d.v.Tables, all) {
+		d.failObject(conflict.Object.Kind, conflict.Object.Name, conflict.Reason)
+	}
 	for _, c := range d.changes {
-		for _, k := range c.after {
-			if m, ok := d.v.Mailbox(k); ok && !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
-				d.failChange(c, "%s belongs to mailbox %s", k, m.Address)
-			}
-			if g, ok := d.v.Group(k, 0); ok && !changed[command.ObjectName{Kind: ops.Group, Name: k}] {
-				d.failChange(c, "%s is a group", g.Address)
-			}
-		}
 		for _, k := range c.before {
-			if _, ok := owners[k]; !ok {
+			if !kept[k] {
 				d.removed = append(d.removed, k)
 			}
 		}
 	}
-	d.findMemberships(changed, domains)
+	d.findMemberships(all.Groups, changed, domains)
 }
 
-func (d *directoryPlan) failChange(c addressChange, format string, a ...any) {
-	d.fail(http.StatusUnprocessableEntity, c.item.Kind, c.item.Name, string(c.item.Kind)+" "+c.item.Name+": "+format, a...)
+func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
+	d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %s", kind, name, reason)
 }
 
 // findMemberships finds groups that contain removed addresses after the change. Everybody who
 // writes to such a group would get a bounce.
-func (d *directoryPlan) findMemberships(changed map[command.ObjectName]bool, domains func(string) (api.Domain, bool)) {
+func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
+	domains func(string) (api.Domain, bool)) {
 	rejected := map[string][]string{} // removed addresses, with the groups that contain them
 	for _, k := range d.removed {
 		if x, ok := domains(k[strings.LastIndexByte(k, '@')+1:]); ok && x.Kind == api.Accepted && !x.AnyMailbox && !x.Verify {
@@ -188,11 +178,7 @@ func (d *directoryPlan) findMemberships(changed map[command.ObjectName]bool, dom
 			search(g)
 		}
 	}
-	var written command.Directory
-	for _, c := range d.changes {
-		c.write(&written)
-	}
-	for _, g := range written.Groups {
+	for _, g := range written {
 		search(g)
 	}
 	for _, k := range d.removed {

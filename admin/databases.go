@@ -68,15 +68,6 @@ func findDatabase(r *http.Request, v *tables.View) (tables.Database, error) {
 	return d, nil
 }
 
-// findCopy returns the copy of a database with a name, or nil.
-func findCopy(d tables.Database, name string) *api.Copy {
-	i := slices.IndexFunc(d.Copies, func(c api.Copy) bool { return c.Name == name })
-	if i < 0 {
-		return nil
-	}
-	return &d.Copies[i]
-}
-
 func noSuchCopy(d tables.Database, name string) error {
 	return api.NotFoundf("database %s has no copy %q", d.Name, name)
 }
@@ -130,7 +121,7 @@ func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order 
 		if item.Action == ops.Remove {
 			continue
 		}
-		if known := findCopy(next, c.Name); known != nil {
+		if known := next.Copy(c.Name); known != nil {
 			c.DataThrough = keepDataThrough(*known, c)
 			*known = c
 		} else {
@@ -177,7 +168,7 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 		addItem(ops.Database, d.Name, d.Suspended)
 	}
 	for _, c := range order.Copies {
-		known := findCopy(d, c.Name)
+		known := d.Copy(c.Name)
 		if known == nil {
 			return plan{}, noSuchCopy(d, c.Name)
 		}
@@ -190,7 +181,7 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 
 // describeCopyChange returns the item for a change of a copy, without its name.
 func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeItem, error) {
-	known := findCopy(d, c.Name)
+	known := d.Copy(c.Name)
 	if op == ops.CopySet && known != nil {
 		c.DataThrough = keepDataThrough(*known, c)
 	}

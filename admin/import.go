@@ -149,7 +149,7 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 	var add, set []api.Copy
 	for _, c := range x.Copies {
 		copyOp := op
-		if known := findCopy(old, c.Name); known != nil {
+		if known := old.Copy(c.Name); known != nil {
 			copyOp = ops.CopySet
 			if c.Addr == known.Addr { // a report may have updated the time since the file was written
 				c.DataThrough = known.DataThrough

@@ -152,16 +152,13 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 		return to, nil
 	case (c.Database == "") == (c.To == ""):
 		return to, api.BadRequestf("redirect needs either a database or an address")
-	case c.Database != "":
-		d, ok := v.Database(c.Database)
-		if !ok {
-			return to, api.NotFoundf("there is no database %q", c.Database)
-		}
-		c.Database = d.Name
 	}
 	to, refused := queue.Redirection(v.Tables, *c)
 	if refused != nil {
 		return to, problemFromReply(refused)
+	}
+	if c.Database != "" {
+		c.Database = to.Database
 	}
 	return to, nil
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -56,23 +57,6 @@ func databaseName(t *tables.Tx, s string) string {
 // checkObjects refuses objects that are invalid, or that have an address of another
 // object in the directory or in the same command.
 func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
-	taken := map[string]string{}
-	claim := func(address string, keys ...string) *mail.Reply {
-		for _, k := range keys {
-			if other, ok := taken[k]; ok {
-				return mail.Replyf(501, "5.5.4", "%s: %s belongs to %s of the same change", address, k, other)
-			}
-			taken[k] = address
-		}
-		return nil
-	}
-	goes := map[command.ObjectName]bool{} // removed or replaced by the command
-	for _, n := range c.Remove {
-		goes[command.ObjectName{Kind: n.Kind, Name: directory.Mailbox{Address: n.Name}.Key()}] = true
-	}
-	for _, m := range c.Mailboxes {
-		goes[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] = true
-	}
 	for _, d := range c.Domains {
 		if err := d.Validate(); err != nil {
 			return mail.Replyf(501, "5.5.4", "domain %s: %v", d.Name, err)
@@ -88,27 +72,10 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 		if _, ok := t.Database(m.Database); !ok {
 			return mail.Replyf(501, "5.5.4", "mailbox %s: there is no database %q", m.Address, m.Database)
 		}
-		if r := claim(m.Address, m.Keys()...); r != nil {
-			return r
-		}
-		for _, k := range m.Keys() {
-			if other, ok := t.Mailbox(k); ok && other.Key() != m.Key() && !goes[command.ObjectName{Kind: ops.Mailbox, Name: other.Key()}] {
-				return mail.Replyf(501, "5.5.4", "mailbox %s: %s belongs to mailbox %s", m.Address, k, other.Address)
-			}
-			if g, ok := t.Group(k, 0); ok && !goes[command.ObjectName{Kind: ops.Group, Name: k}] {
-				return mail.Replyf(501, "5.5.4", "mailbox %s: %s is a group", m.Address, g.Address)
-			}
-		}
 	}
 	for _, g := range c.Groups {
 		if err := g.Validate(); err != nil {
 			return mail.Replyf(501, "5.5.4", "group %s: %v", g.Address, err)
-		}
-		if m, ok := t.Mailbox(g.Key()); ok && !goes[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
-			return mail.Replyf(501, "5.5.4", "group %s: the address belongs to mailbox %s", g.Address, m.Address)
-		}
-		if r := claim(g.Address, g.Key()); r != nil {
-			return r
 		}
 	}
 	for _, n := range c.Remove {
@@ -116,7 +83,64 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 			return mail.Replyf(501, "5.5.4", "unknown kind of object %q", n.Kind)
 		}
 	}
+	if conflicts := AddressConflicts(t.Tables, c); len(conflicts) > 0 {
+		first := conflicts[0]
+		return mail.Replyf(501, "5.5.4", "%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
+	}
 	return nil
+}
+
+// AddressConflict says why a mailbox or group cannot have one of its addresses.
+type AddressConflict struct {
+	Object command.ObjectName
+	Reason string
+}
+
+// AddressConflicts returns a conflict for each address that would belong to two objects after a command.
+func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []AddressConflict) {
+	byKey := func(kind ops.Object, address string) command.ObjectName {
+		return command.ObjectName{Kind: kind, Name: directory.Mailbox{Address: address}.Key()}
+	}
+	released := map[command.ObjectName]bool{} // objects that the command removes or replaces
+	for _, n := range c.Remove {
+		released[byKey(n.Kind, n.Name)] = true
+	}
+	for _, m := range c.Mailboxes {
+		released[byKey(ops.Mailbox, m.Address)] = true
+	}
+	for _, g := range c.Groups {
+		released[byKey(ops.Group, g.Address)] = true
+	}
+	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
+	claim := func(object command.ObjectName, key string) {
+		owner, isClaimed := owners[key]
+		mailbox, isMailbox := t.Mailbox(key)
+		group, isGroup := t.Group(key, 0)
+		var reason string
+		switch {
+		case isClaimed && byKey(owner.Kind, owner.Name) == byKey(object.Kind, object.Name):
+			reason = "it is in the list twice"
+		case isClaimed:
+			reason = fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name)
+		case isMailbox && !released[byKey(ops.Mailbox, mailbox.Address)]:
+			reason = key + " belongs to mailbox " + mailbox.Address
+		case isGroup && !released[byKey(ops.Group, group.Address)]:
+			reason = group.Address + " is a group"
+		default:
+			owners[key] = object
+			return
+		}
+		conflicts = append(conflicts, AddressConflict{Object: object, Reason: reason})
+	}
+	for _, m := range c.Mailboxes {
+		for _, key := range m.Keys() {
+			claim(command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, key)
+		}
+	}
+	for _, g := range c.Groups {
+		claim(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key())
+	}
+	return conflicts
 }
 
 // removeObjects removes objects by name, and returns how many of them there were.

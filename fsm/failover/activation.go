@@ -16,8 +16,12 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if !ok {
 		return command.Refuse(550, "5.1.0", "there is no database %q", c.Database)
 	}
-	if r := checkActivation(t, d, c); r != nil {
-		return command.Answer{Refused: r}
+	refusal := CheckActivation(d, c, t.Now())
+	if refusal == nil && c.Auto {
+		refusal = checkAutomatic(t, d, c)
+	}
+	if refusal != nil {
+		return command.Answer{Refused: refusal}
 	}
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
 	recordDataThrough(t, &d, c.Copy)
@@ -40,12 +44,11 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	return command.Answer{Count: 1, Text: fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)}
 }
 
-// checkActivation refuses an activation that is invalid, or that was decided before the
-// database changed. An automatic one is also refused unless it is still necessary.
-func checkActivation(t *tables.Tx, d tables.Database, c command.Activate) *mail.Reply {
-	x := d.Copy(c.Copy)
+// CheckActivation refuses an activation that is invalid, or that was decided before the
+// database changed.
+func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail.Reply {
 	switch {
-	case x == nil:
+	case d.Copy(c.Copy) == nil:
 		return unknownCopy(&d, c.Copy)
 	case c.From != d.Active || c.Activation != d.Activation:
 		return mail.Replyf(450, "4.3.2", "the active copy of %s is %s with activation %d since %s, not %s with activation %d",
@@ -54,15 +57,20 @@ func checkActivation(t *tables.Tx, d tables.Database, c command.Activate) *mail.
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Copy, d.Name)
 	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto):
 		return mail.Replyf(550, "5.5.0", "copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME", c.Copy, d.Name)
-	case !c.Auto:
-		return checkDataThrough(t, d.Name, c.Copy, c.DataThrough)
+	}
+	return checkDataThrough(d.Name, c.Copy, c.DataThrough, now)
+}
+
+// checkAutomatic refuses an automatic activation unless it is still allowed and necessary.
+func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.Reply {
+	switch {
 	case c.Term != t.At.Term:
 		return mail.Replyf(450, "4.3.2", "outdated: decided in term %d, but the current term is %d", c.Term, t.At.Term)
 	case c.DataThrough != 0:
 		return mail.Replyf(501, "5.5.4", "an automatic activation must not set a data-through time")
 	case t.Settings().Boundary.Restored.Suspended():
 		return mail.Replyf(450, "4.3.2", "no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
-	case d.Suspended != nil || x.Suspended != nil:
+	case d.Suspended != nil || d.Copy(c.Copy).Suspended != nil:
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:
 		return mail.Replyf(450, "4.3.2", "copy %s of %s was not seen healthy", c.Copy, d.Name)

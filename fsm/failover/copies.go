@@ -166,7 +166,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 	if r := checkIMAP(d, c); r != nil {
 		return r
 	}
-	return checkDataThrough(t, d.Name, c.Name, c.DataThrough)
+	return checkDataThrough(d.Name, c.Name, c.DataThrough, t.Now())
 }
 
 // imapAddr matches the IMAP address of a copy, and hostInAddr the beginning of any address. The first group is the host.
@@ -209,9 +209,9 @@ const aheadMax = time.Minute
 
 // checkDataThrough refuses a data-through time in the future. Otherwise mail that is
 // delivered until then would never be sent again.
-func checkDataThrough(t *tables.Tx, database, copy string, through mail.Time) *mail.Reply {
-	if through > t.Now().Add(aheadMax) {
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through %s is ahead of the boundary's time %s", copy, database, through, t.Now())
+func checkDataThrough(database, copy string, through, now mail.Time) *mail.Reply {
+	if through > now.Add(aheadMax) {
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through %s is ahead of the boundary's time %s", copy, database, through, now)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		if n.DataThrough == 0 && len(c.Failed) == 0 {
 			return mail.Replyf(501, "5.5.4", "report: the time up to which copy %s of %s is complete is missing", n.Name, e.Name)
 		}
-		if r := checkDataThrough(t, e.Name, n.Name, n.DataThrough); r != nil {
+		if r := checkDataThrough(e.Name, n.Name, n.DataThrough, t.Now()); r != nil {
 			return r
 		}
 		if n.Name == e.Active {
