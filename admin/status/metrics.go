@@ -113,10 +113,10 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 			"Value that determines the level: free bytes (disk), used bytes (memory), active messages (queue).",
 			float64(r.Value), "resource", r.Name)
 		if r.HasLimit() {
-			w.Gauge("pressure_limit", "Limit at which a level of back pressure begins.",
-				float64(r.Medium), "resource", r.Name, "level", api.PressureMedium)
-			w.Gauge("pressure_limit", "Limit at which a level of back pressure begins.",
-				float64(r.High), "resource", r.Name, "level", api.PressureHigh)
+			for level, limit := range map[string]int64{api.PressureMedium: r.Medium, api.PressureHigh: r.High} {
+				w.Gauge("pressure_limit", "Limit at which a level of back pressure begins.",
+					float64(limit), "resource", r.Name, "level", level)
+			}
 			w.Gauge("pressure_left", "Distance from the value to the next limit, 0 at the level high.",
 				float64(r.Headroom), "resource", r.Name)
 		}
