@@ -68,7 +68,12 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		case lookedUp:
 			domains++
 		default:
-			list = append(list, api.UnusableDestination{Name: destinationName(d.Key), Since: since, Error: d.Reply.String()})
+			list = append(list, api.UnusableDestination{
+				Name:  destinationName(d.Key),
+				Queue: d.Key,
+				Since: since,
+				Error: d.Reply.String(),
+			})
 		}
 	}
 	if domains >= unfoundMin {

@@ -165,9 +165,10 @@ type Milter struct {
 // UnusableDestination is a next hop or database that accepts no mail: it is unreachable, lacks the
 // required TLS or password, or defers every message.
 type UnusableDestination struct {
-	Name  string    `json:"name"`
-	Since mail.Time `json:"since"` // time of the first of the failures in a row
-	Error string    `json:"error"`
+	Name  string        `json:"name"`            // for people
+	Queue mail.QueueKey `json:"queue,omitempty"` // missing for the domains whose MX records cannot be found
+	Since mail.Time     `json:"since"`           // time of the first of the failures in a row
+	Error string        `json:"error"`
 }
 
 // Certificate is a certificate that SMTP clients see.

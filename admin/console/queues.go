@@ -94,7 +94,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Title, l.Kind, l.Link = "All queues", "", "/messages?state=pending"
 		}
 		for _, u := range m.Status.Member.Unusable {
-			if queue == mail.QueueDatabase.Key(u.Name) || queue == mail.QueueRelay.Key(u.Name) || q.Name == u.Name {
+			if u.Queue == queue && u.Queue != "" {
 				l.Since = m.Age(u.Since)
 			}
 		}

@@ -37,7 +37,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", "df -h"},
 		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
-			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
+			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}
 		}, api.ValueNo, "DB1 has accepted no mail for 20m: 451 4.4.2 no answer for 5m", "127.0.0.1", "systemctl restart dovecot"},
 		{"the only mailbox server does not answer", func(b *admintest.Boundary) { b.SetHealth("DB1", "a", false) },
 			api.ValueNo, "DB1 gets no mail, because its only server 127.0.0.1 does not answer.", "127.0.0.1", "systemctl restart dovecot"},
@@ -59,7 +59,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Pass(3 * day)
 		}, api.ValueNo, "The queue db/DB1 has been suspended for 3d by anna, and mail waits: storage upgrade.", "", "mailraft queue resume db/DB1"},
 		{"a next hop refuses mail", func(b *admintest.Boundary) {
-			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
+			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Queue: "relay/smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
 		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
 		{"a database has no healthy copy", func(b *admintest.Boundary) {
 			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})

@@ -34,8 +34,10 @@ func TestHealthJudgement(t *testing.T) {
 		}, "healthy"},
 		{"the CA near its end", func() { b.CAExpires = b.Now.Add(364 * 24 * time.Hour) }, "degraded"},
 		{"far from it", func() { b.CAExpires = b.Now.Add(366 * 24 * time.Hour) }, "healthy"},
-		{"a database takes no mail", func() { b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Since: b.Now.Add(-unusableMax)}} }, "critical"},
-		{"a next hop takes no mail", func() { b.Member.Unusable[0].Name = "mx:example.org" }, "degraded"},
+		{"a database takes no mail", func() {
+			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-unusableMax)}}
+		}, "critical"},
+		{"a next hop takes no mail", func() { b.Member.Unusable[0].Queue = "relay/mx:example.org" }, "degraded"},
 		{"not for long", func() { b.Member.Unusable[0].Since++ }, "healthy"},
 		{"redundancy off", func() {
 			b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false"}})
@@ -112,7 +114,9 @@ func TestAnswers(t *testing.T) {
 			b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 			b.Pass(overdueMax)
 		}, "critical", "Yes", "No", "Yes"},
-		{"a stranger takes no mail", func(b *admintest.Boundary) { b.Member.Unusable = []api.UnusableDestination{{Name: "mx:example.org"}} }, "degraded", "Yes", "Yes", "Yes"},
+		{"a stranger takes no mail", func(b *admintest.Boundary) {
+			b.Member.Unusable = []api.UnusableDestination{{Name: "mx:example.org", Queue: "relay/mx:example.org"}}
+		}, "degraded", "Yes", "Yes", "Yes"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := admintest.New(t)

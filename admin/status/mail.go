@@ -108,12 +108,12 @@ func (j *judgement) judgeDestinations() {
 			p.headline = fmt.Sprintf("%s: %s", text, u.Error)
 		}
 		p.remedies = []api.Action{{Label: "See how much mail waits, and the last reply", Command: listQueues}}
-		if d := j.findDatabase(u.Name); d != nil {
+		if d := j.findDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
 			p.health, p.stopped, p.since = api.Critical, []string{d.Name}, u.Since
 			if i := slices.IndexFunc(d.Copies, func(c api.DatabaseCopy) bool { return c.Name == d.Active }); i >= 0 {
 				p.remedies = append(restartServers(waitingIsDelivered, d.Copies[i]), p.remedies...)
 			}
-		} else if strings.Contains(u.Name, "://") {
+		} else if u.Queue.Kind() == mail.QueueRelay {
 			p.remedies = append(p.remedies, api.Action{Label: "When it accepts mail again, deliver at once", Command: "mailraft queue retry " + u.Name})
 		}
 		j.add(p)
