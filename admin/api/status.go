@@ -26,6 +26,8 @@ type Status struct {
 	Databases   []Database    `json:"databases"`
 	Requests    RequestsInfo  `json:"requests"`
 	SafetyNet   SafetyNetInfo `json:"safetynet"`
+	// The reasons by keys that stay the same while a problem lasts, although its counts and ages change.
+	Problems map[string]string `json:"problems,omitempty"`
 	// Imports that have changed nothing, because they need the consent of an administrator.
 	RefusedImports []tables.ImportRefusal `json:"refused_imports,omitempty"`
 }

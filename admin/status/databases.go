@@ -64,7 +64,8 @@ func (j *judgement) findObstacle(d *api.Database) string {
 // reportWaitingMail reports that mail for a database is not delivered until an administrator acts.
 func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	active := activeCopy(d)
-	p := problem{health: api.Critical, text: fmt.Sprintf("database %s: its mail waits: %s", d.Name, why), stopped: []string{d.Name}, since: active.Health.Since}
+	p := problem{key: "database " + d.Name + ": its mail waits",
+		health: api.Critical, text: fmt.Sprintf("database %s: its mail waits: %s", d.Name, why), stopped: []string{d.Name}, since: active.Health.Since}
 	p.remedies = restartServers(waitingIsDelivered, active)
 	switch {
 	case d.State() == api.DatabaseDead:
@@ -112,7 +113,8 @@ func (j *judgement) isSuspended(d *api.Database) bool {
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
 		if c.Resends != nil {
-			j.add(problem{health: api.Degraded, text: d.DescribeResends(c.Copy, *c.Resends),
+			j.add(problem{key: fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
+				health: api.Degraded, text: d.DescribeResends(c.Copy, *c.Resends),
 				headline: fmt.Sprintf("A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.", d.Name, c.Name),
 				remedies: adviseLive(d, c)})
 		}
@@ -128,6 +130,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 			p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(c), faultOf(c))
 			p.stopped, p.since = []string{d.Name}, h.Since
 		}
+		p.key = fmt.Sprintf("database %s: %s %s is dead", d.Name, which, c.Name)
 		p.text = fmt.Sprintf("database %s: %s %s has been dead for %s: %s", d.Name, which, c.Name, j.formatAge(h.Since), h.Error)
 		p.remedies = restartServers(then, c)
 		j.add(p)
@@ -137,7 +140,8 @@ func (j *judgement) judgeCopies(d *api.Database) {
 // judgeActivation reports what delays or prevents the automatic activation of another copy.
 func (j *judgement) judgeActivation(d *api.Database) {
 	if stuck := j.findStuck(d); stuck != nil && stuck.ActivationPending && d.State() == api.DatabaseDead {
-		j.warn(fmt.Sprintf("database %s: another copy will be activated: %s", d.Name, stuck.Reason))
+		j.warnAs("database "+d.Name+": another copy will be activated",
+			fmt.Sprintf("database %s: another copy will be activated: %s", d.Name, stuck.Reason))
 	}
 	stopped := func(what, resume string, s *api.Stop) {
 		if s != nil {

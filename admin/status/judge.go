@@ -14,7 +14,8 @@ import (
 // problem is a fault of the boundary with its remedies.
 type problem struct {
 	health     int          // api.Degraded; or api.Critical if some mail is not accepted or delivered now, or may be lost
-	text       string       // for the reasons; it begins with the same words while the problem lasts
+	text       string       // for the reasons
+	key        string       // names the problem for alerts, if text has parts that change while the problem lasts
 	headline   string       // the fault and its effect on mail, in full sentences; if it is empty, text is used
 	answers    api.Answers  // those that the problem changes
 	stopped    []string     // databases that get no mail because of the problem
@@ -67,9 +68,26 @@ func (j *judgement) add(p problem) {
 	}
 }
 
-// warn adds a problem that changes no answer.
+// warn adds a problem that changes no answer, and whose text stays the same while it lasts.
 func (j *judgement) warn(text string, remedies ...api.Action) {
 	j.add(problem{health: api.Degraded, text: text, remedies: remedies})
+}
+
+// warnAs adds a problem that changes no answer, and whose text has counts or ages. Alerts recognize the
+// problem by its key.
+func (j *judgement) warnAs(key, text string, remedies ...api.Action) {
+	j.add(problem{health: api.Degraded, key: key, text: text, remedies: remedies})
+}
+
+// stablePart returns a key for a problem that another component reports only as a text, such as an error
+// of the operating system. The key ends before the first number, because counts and ages change.
+func stablePart(text string) string {
+	words := strings.Fields(text)
+	isNumber := func(word string) bool { return word[0] >= '0' && word[0] <= '9' }
+	if i := slices.IndexFunc(words, isNumber); i >= 0 {
+		words = words[:i]
+	}
+	return strings.Join(words, " ")
 }
 
 // actionsMax limits the remedies in a status. The others appear when the first problems are solved.
@@ -83,10 +101,12 @@ func (j *judgement) report(base api.Answers) {
 		return cmp.Or(cmp.Compare(b.health, a.health), cmp.Compare(severityOf(b.answers), severityOf(a.answers)))
 	})
 	health, reasons, answers := api.Healthy, []string{}, base
+	j.st.Problems = map[string]string{}
 	for i := range j.problems {
 		p := &j.problems[i]
 		health = max(health, p.health)
 		reasons = append(reasons, p.text)
+		j.st.Problems[cmp.Or(p.key, p.text)] = p.text
 		worsen(&answers.Accepted, p.answers.Accepted)
 		worsen(&answers.Delivered, p.answers.Delivered)
 		worsen(&answers.Protected, p.answers.Protected)

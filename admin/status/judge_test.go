@@ -1,6 +1,8 @@
 package status
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -240,5 +242,29 @@ func TestPartOfWaitingMailIsNotReportedAsAll(t *testing.T) {
 	}
 	if got, want := j.deliveredExcept(0, []string{"DB1"}).Text, "At least 50,000 messages for DB1 wait. All other mail is delivered."; got != want {
 		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+// Alerts recognize a problem by its key. If the key changed with time, the problem would never count as lasting.
+func TestKeysOfProblemsStayTheSame(t *testing.T) {
+	b := admintest.New(t)
+	b.SetHealth("DB1", "a", false)
+	b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay", Queue: "relay/smtp://relay", Since: b.Now.Add(-time.Hour)}}
+	observe := func(minutes int) api.Status {
+		b.Pass(time.Minute)
+		age := mail.Duration(minutes * 60_000)
+		b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: age}
+		b.LeaderView.TimeAhead, b.LeaderView.Progress[0].ClockOffset = age, age
+		b.Member.Milters = []api.Milter{{Name: "spam", Away: true, AwayFor: age}}
+		b.Member.Faults = []string{fmt.Sprintf("a listener has been closed for %dm", minutes)}
+		return currentStatus(t, b)
+	}
+	first, second := observe(1), observe(2)
+	if len(first.Problems) < 8 || len(first.Problems) != len(first.Reasons) {
+		t.Errorf("the problems are %q, want one for each of at least 8 reasons %q", first.Problems, first.Reasons)
+	}
+	before, after := slices.Sorted(maps.Keys(first.Problems)), slices.Sorted(maps.Keys(second.Problems))
+	if !slices.Equal(before, after) {
+		t.Errorf("the keys were %q, and a minute later are %q", before, after)
 	}
 }

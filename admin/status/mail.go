@@ -40,12 +40,14 @@ func (j *judgement) judgeMail() {
 	for i := range j.st.Requests.Items {
 		x := &j.st.Requests.Items[i]
 		for _, w := range x.Waiting {
-			j.warn(fmt.Sprintf("request %s: %d deliveries wait for %s, which is down", x.ID, w.Count, w.Member))
+			j.warnAs("resubmissions wait for "+w.Member,
+				fmt.Sprintf("request %s: %d deliveries wait for %s, which is down", x.ID, w.Count, w.Member))
 		}
 	}
 	if h := j.st.SafetyNet.Held; h != nil {
-		j.warn(fmt.Sprintf("nothing in the Safety Net expires: there was no quorum from %s to %s, and the active copy of %s was not healthy since then; this ends at %s at the latest",
-			h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
+		j.warnAs("nothing in the Safety Net expires",
+			fmt.Sprintf("nothing in the Safety Net expires: there was no quorum from %s to %s, and the active copy of %s was not healthy since then; this ends at %s at the latest",
+				h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
 	}
 }
 
@@ -57,12 +59,14 @@ func (j *judgement) judgeBoundary() {
 			headline: text, answers: api.Answers{Delivered: no(0, text)}, remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}}})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
-		j.warn(fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks", r.From, r.Until),
+		j.warnAs("accepted mail may be missing",
+			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks", r.From, r.Until),
 			api.Action{Label: "If you have a newer disk, send its mail", Command: "mailraft salvage DIR"}, api.Action{Label: "Otherwise end this warning", Command: "mailraft boundary confirm-loss"})
 	}
 	if b.Lost > 0 {
 		text := fmt.Sprintf("no member has the content of %d messages", b.Lost)
-		j.add(problem{health: api.Degraded, text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
+		j.add(problem{key: "the content of messages is lost",
+			health: api.Degraded, text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
 			remedies: []api.Action{{Label: "See which messages they are", Command: "mailraft message list --state " + string(api.StateLost)}}})
 	}
 	if !b.Protected {
@@ -83,7 +87,8 @@ func (j *judgement) judgeBoundary() {
 func (j *judgement) judgeImports() {
 	for _, r := range j.st.RefusedImports {
 		if j.now.Sub(r.At) < refusalMax {
-			j.warn(fmt.Sprintf("the import of %s changed nothing at %s: %s; if the file is correct, import it with --force", r.Source, r.At, r.Text))
+			j.warnAs("the import of "+r.Source+" changed nothing",
+				fmt.Sprintf("the import of %s changed nothing at %s: %s; if the file is correct, import it with --force", r.Source, r.At, r.Text))
 		}
 	}
 }
@@ -103,7 +108,8 @@ func (j *judgement) judgeDestinations() {
 			continue
 		}
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
-		p := problem{health: api.Degraded, text: j.st.Member.Name + ": " + text, headline: sentence(text)}
+		p := problem{key: j.st.Member.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains"),
+			health: api.Degraded, text: j.st.Member.Name + ": " + text, headline: sentence(text)}
 		if u.Error != "" {
 			p.headline = fmt.Sprintf("%s: %s", text, u.Error)
 		}
@@ -177,17 +183,21 @@ func (j *judgement) judgeQueue() {
 		return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
 	}
 	if q.Poison > 0 {
-		j.warn(fmt.Sprintf("%d messages are set aside as poison", q.Poison), list(api.StatePoison))
+		j.warnAs("messages are set aside as poison",
+			fmt.Sprintf("%d messages are set aside as poison", q.Poison), list(api.StatePoison))
 	}
 	if q.Waiting > 0 {
-		j.warn(fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting), list(api.StateWaiting))
+		j.warnAs("messages wait for their content",
+			fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting), list(api.StateWaiting))
 	}
 	if q.Unrouted > 0 {
-		j.warn(fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted), list(api.StateUnrouted))
+		j.warnAs("messages have no destination",
+			fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted), list(api.StateUnrouted))
 	}
 	unprotected := func(n int, state api.State, format string) {
 		if text := fmt.Sprintf(format, n); n > 0 && j.st.Boundary.Protected {
-			j.add(problem{health: api.Degraded, text: text, answers: api.Answers{Protected: yesBut("", 0, sentence(text))}, remedies: []api.Action{list(state)}})
+			j.add(problem{key: "messages have the state " + string(state),
+				health: api.Degraded, text: text, answers: api.Answers{Protected: yesBut("", 0, sentence(text))}, remedies: []api.Action{list(state)}})
 		}
 	}
 	unprotected(q.NoShadow, api.StateNoShadow, "%d messages have no shadow server")
@@ -195,7 +205,8 @@ func (j *judgement) judgeQueue() {
 	isKnown := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, isKnown) {
 		text := fmt.Sprintf("%d messages for mailbox databases have been due for more than %s, and no member delivers them", q.Overdue, mail.FormatDuration(overdueMax))
-		j.add(problem{health: api.Critical, text: text, answers: api.Answers{Delivered: no(0, sentence(text))},
+		j.add(problem{key: "messages are overdue",
+			health: api.Critical, text: text, answers: api.Answers{Delivered: no(0, sentence(text))},
 			remedies: []api.Action{{Label: "See which queues are late", Command: listQueues}, {Label: "See what the members report", Command: "journalctl -u mailraft -p warning"}}})
 	}
 }

@@ -37,10 +37,11 @@ func (j *judgement) judgeReports() {
 	self := &j.st.Member
 	j.judgeMember(self, j.hostOf(self.ID))
 	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
-		j.warn("resubmission waits because of back pressure: " + reason)
+		j.warnAs("resubmission waits because of back pressure",
+			"resubmission waits because of back pressure: "+reason)
 	}
 	for _, text := range self.FrontendProblems {
-		j.warn(text)
+		j.warnAs(stablePart(text), text)
 	}
 	for _, m := range j.st.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
@@ -51,15 +52,17 @@ func (j *judgement) judgeReports() {
 
 func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 	for _, n := range m.Notices {
-		j.warn(n.Name + ": " + n.Text)
+		j.warnAs(n.Name+": "+stablePart(n.Text), n.Name+": "+n.Text)
 	}
 	j.judgeCertificates(m, host)
 	for _, fault := range m.Faults {
-		j.warn(m.Name+": "+fault, api.Action{Label: "Check the configuration of " + m.Name, Host: host, Command: "mailraft config check", Effect: "Names the file and the error."})
+		j.warnAs(m.Name+": "+stablePart(fault),
+			m.Name+": "+fault, api.Action{Label: "Check the configuration of " + m.Name, Host: host, Command: "mailraft config check", Effect: "Names the file and the error."})
 	}
 	for i := range m.Milters {
 		if x := &m.Milters[i]; x.Away && x.WhenAway != "tempfail" { // with tempfail the member refuses mail, which judgeAcceptance reports
-			j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s", m.Name, x.Name, x.Address, formatSpan(x.AwayFor.Std()), milterEffect(x), x.Error),
+			j.add(problem{key: m.Name + ": milter " + x.Name + " does not answer",
+				health: api.Degraded, text: fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s", m.Name, x.Name, x.Address, formatSpan(x.AwayFor.Std()), milterEffect(x), x.Error),
 				headline: fmt.Sprintf("The mail filter %s does not answer, and %s.", x.Name, milterEffect(x))})
 		}
 	}
@@ -111,7 +114,8 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	if p.Level == api.PressureHigh {
 		limit, effect = r.High, "no new mail is accepted"
 	}
-	x := problem{health: api.Degraded, text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
+	x := problem{key: fmt.Sprintf("%s: back pressure is %s: %s", m.Name, p.Level, r.Name),
+		health: api.Degraded, text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
 	switch r.Name {
 	case api.ResourceDisk:
 		x.text += fmt.Sprintf(": %s is free, %s begins below %s", r.Amount(r.Value), r.Level, r.Amount(limit))
@@ -141,7 +145,8 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
 	}
-	j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
+	j.add(problem{key: m.Name + ": its disk has damaged stored content",
+		health: api.Degraded, text: fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
 		remedies: []api.Action{{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
 			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."}}})

@@ -40,7 +40,8 @@ func (j *judgement) judgeSetup() api.Answers {
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{Accepted: notYet(joined + ". SMTP opens when all of them have."),
 		Delivered: notYet("No mail was accepted yet."), Protected: notYet("Mail is protected as soon as all members have joined.")}
-	j.add(problem{health: api.Degraded, answers: a, text: fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
+	j.add(problem{key: "SMTP is not open yet",
+		health: api.Degraded, answers: a, text: fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
 		headline: "This boundary is being set up: " + joined + ".", remedies: []api.Action{addMember("Add the next member")}})
 	return a
 }
@@ -56,7 +57,8 @@ func (j *judgement) judgeQuorum() {
 	case b.VotersUp < b.Voters:
 		j.reportVotersDown()
 	case b.Tolerance == 0 && b.Voters > 1:
-		j.add(problem{health: api.Degraded, text: fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
+		j.add(problem{key: "the failure of one voter stops the boundary",
+			health: api.Degraded, text: fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
 			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters), remedies: []api.Action{addMember("Add another member")}})
 	}
 	switch {
@@ -65,7 +67,8 @@ func (j *judgement) judgeQuorum() {
 		j.add(problem{health: api.Critical, text: fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
 			headline: text, answers: api.Answers{Protected: no(0, text)}, remedies: []api.Action{addMember("Add another member")}})
 	case b.Voters < j.minVoters:
-		j.warn(fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addMember("Add another member"))
+		j.warnAs("fewer voters than min-voters",
+			fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addMember("Add another member"))
 	}
 }
 
@@ -128,7 +131,8 @@ func (j *judgement) reportMajorityLost(majority int) {
 	case missing == 1:
 		needed = "one of them"
 	}
-	p := problem{health: api.Critical, text: j.describeNoQuorum(),
+	p := problem{key: "no quorum",
+		health: api.Critical, text: j.describeNoQuorum(),
 		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", self, english.WordSeries(names, "or"), needed),
 		answers: api.Answers{Accepted: no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself, seconds after enough members are up."),
@@ -148,7 +152,8 @@ func (j *judgement) reportMajorityLost(majority int) {
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect one within
 // seconds, unless some of them may not vote.
 func (j *judgement) reportNoLeader() {
-	j.add(problem{health: api.Critical, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
+	j.add(problem{key: "no quorum",
+		health: api.Critical, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
 		answers:  api.Answers{Accepted: no(0, sendersRetry), Delivered: no(0, "Accepted mail waits on disk until there is a leader.")},
 		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: "journalctl -u mailraft -p warning --since -10min"}}})
 }
@@ -165,7 +170,8 @@ func (j *judgement) reportVotersDown() {
 	if b.Tolerance > 0 {
 		spare, risk = fmt.Sprintf("and %d more may fail", b.Tolerance), fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
-	p := problem{health: api.Degraded, text: fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
+	p := problem{key: "voters are down",
+		health: api.Degraded, text: fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
 		headline: fmt.Sprintf("%s %s %s down. Mail still flows, %s.", english.PluralWord(len(names), "Member", "Members"), english.WordSeries(names, "and"), english.PluralWord(len(names), "is", "are"), spare),
 		answers:  api.Answers{Protected: yesBut("", since, fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Voters/2+1), risk))}}
 	for _, m := range down {
@@ -187,14 +193,15 @@ func (j *judgement) judgeMembers() {
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
-			j.warn(m.Name + ": " + text)
+			j.warnAs(m.Name+": "+stablePart(text), m.Name+": "+text)
 		}
 		if m.State == api.MemberDown && m.Role == api.RoleVoter && j.st.Boundary.VotersUp >= j.minVoters {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{Label: "If " + m.Name + " will not return, remove it", Command: "mailraft boundary remove " + m.Name})
 		}
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			j.warn(m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
+			j.warnAs(m.Name+": no answer",
+				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}
 }
@@ -232,6 +239,7 @@ func (j *judgement) judgeAcceptance() {
 func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
 	p := problem{health: api.Degraded, text: c.Describe()}
 	why := cmp.Or(refusals[c.Name], p.text)
+	p.key = member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason))
 	p.text = member + ": " + p.text
 	others := english.WordSeries(accepting, "and")
 	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.", member, why, others, english.PluralWord(len(accepting), "does", "do"))
@@ -275,11 +283,13 @@ func (j *judgement) judgeClocks() {
 	for i := range j.st.Members {
 		if p := &j.st.Members[i]; p.Progress != nil && p.Progress.ClockOffset.Std() > clockOffsetMax {
 			offset := formatSpan(p.Progress.ClockOffset.Std())
-			j.add(problem{health: api.Degraded, text: fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
+			j.add(problem{key: p.Name + ": its clock is wrong",
+				health: api.Degraded, text: fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
 				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", p.Name, offset), remedies: look("Look at the clock of "+p.Name, j.hostOf(p.ID))})
 		}
 	}
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
-		j.warn(fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up", mail.FormatDuration(ahead)))
+		j.warnAs("the time of the boundary is ahead",
+			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up", mail.FormatDuration(ahead)))
 	}
 }

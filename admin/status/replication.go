@@ -17,7 +17,8 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	repair := api.Action{Label: "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
 		Command: "journalctl -u mailraft-dovecot"}
 	if r.Failures > 0 {
-		j.add(problem{health: api.Degraded, text: fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
+		j.add(problem{key: fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
+			health: api.Degraded, text: fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
 			remedies: []api.Action{repair}})
 	}
@@ -25,7 +26,8 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		return
 	}
 	state := r.Describe(j.now)
-	p := problem{health: api.Degraded, text: fmt.Sprintf("database %s: copy %s is stale: %s", d.Name, c.Name, state),
+	p := problem{key: fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name),
+		health: api.Degraded, text: fmt.Sprintf("database %s: copy %s is stale: %s", d.Name, c.Name, state),
 		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state)}
 	switch {
 	case c.Live && !activeCopy(d).Live && d.Request != "":

@@ -22,7 +22,8 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 	if !isSuspected || isDead || !isLasting && !s.TestRefused {
 		return
 	}
-	p := problem{health: api.Degraded, remedies: []api.Action{inspectStorage(active)},
+	p := problem{key: fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
+		health: api.Degraded, remedies: []api.Action{inspectStorage(active)},
 		text: fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text)}
 	switch {
 	case s.TestRefused:

@@ -41,6 +41,8 @@ func (w *world) status(context.Context) api.Status {
 	st.Boundary.Name, st.Member.Name, st.Member.Leader = "example", "m1", w.leader(w.minute())
 	if problem != "" {
 		st.Reasons = append(st.Reasons, problem)
+		key := strings.TrimRight(problem, " 0123456789m") // without its age
+		st.Problems = map[string]string{key: problem}
 	}
 	return st
 }
@@ -169,7 +171,7 @@ func TestAlertIsRetriedAndNotRepeated(t *testing.T) {
 // A member without a leader does not know whether the problems of others are solved.
 func TestProblemsAreNotOverWithoutLeader(t *testing.T) {
 	w := newWatch(api.Alert{Problems: []string{degraded, "m2: no answer for"}})
-	st := api.Status{Health: critical, Headline: api.Headline{Text: "Mail has stopped."}, Reasons: []string{"no quorum: there is no leader"}}
+	st := api.Status{Health: critical, Headline: api.Headline{Text: "Mail has stopped."}, Problems: map[string]string{"no quorum": "no quorum: there is no leader"}}
 	for minute := range 10 {
 		w.observe(time.Unix(int64(60*minute), 0), &st)
 	}

@@ -3,7 +3,6 @@ package alert
 import (
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -139,24 +138,7 @@ func (w *watch) findProblems(st *api.Status) map[string]string {
 		problems[critical] = critical
 	}
 	if st.Member.Leader != 0 {
-		for _, text := range st.Reasons {
-			problems[problemKey(text)] = text
-		}
+		maps.Copy(problems, st.Problems)
 	}
 	return problems
 }
-
-// problemKey returns the part of a text that stays the same while the problem lasts. Counts, ages
-// and the error messages after them change.
-func problemKey(text string) string {
-	words := strings.Fields(text)
-	if startsWithDigit(words[0]) {
-		words[0] = "#"
-	}
-	if i := slices.IndexFunc(words, startsWithDigit); i >= 0 {
-		words = words[:i]
-	}
-	return strings.Join(words, " ")
-}
-
-func startsWithDigit(word string) bool { return word[0] >= '0' && word[0] <= '9' }
