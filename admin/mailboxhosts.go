@@ -16,22 +16,24 @@ import (
 )
 
 // hostPlan moves databases away from a mailbox server before its maintenance, and back afterwards.
-// While they are away, the copies on that server are not activated automatically. The reason of this
-// suspension names the server, so that other suspensions stay when the databases return.
+// While they are away, the copies on that server are not activated automatically. These suspensions
+// are marked as Vacated, so that other suspensions stay when the databases return.
 type hostPlan struct {
 	plan
 	server *Server
 	v      *tables.View
 	now    mail.Time
 	host   string
+	op     ops.Op
 	by     string
 	reason string
 }
 
 func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.MailboxHostOrder) (plan, error) {
-	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), by: order.By}
-	if p.reason = p.away(); pathOp(r) != ops.Vacate {
-		p.reason = "back to " + p.host
+	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), op: pathOp(r), by: order.By}
+	p.reason = "back to " + p.host
+	if p.op == ops.Vacate {
+		p.reason = "away from " + strings.ToLower(p.host)
 	}
 	if order.Reason != "" {
 		p.reason += ": " + order.Reason
@@ -47,10 +49,10 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Mail
 				continue
 			}
 			found = true
-			if pathOp(r) == ops.Vacate {
+			if p.op == ops.Vacate {
 				p.vacate(d, c)
 			} else {
-				p.release(d, c, pathOp(r) == ops.Return)
+				p.release(d, c)
 			}
 		}
 	}
@@ -94,14 +96,14 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy without a lag; its mail waits while %s is down", p.host, p.host))
 }
 
-// release allows the automatic activation of a copy again. With back, it also activates the copy if
-// it was active before.
-func (p *hostPlan) release(d tables.Database, c api.Copy, back bool) {
-	if c.Suspended != nil && strings.HasPrefix(c.Suspended.Reason, p.away()) {
+// release allows the automatic activation of a copy again. For ops.Return, it also activates the
+// copy if the copy was active before.
+func (p *hostPlan) release(d tables.Database, c api.Copy) {
+	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
 	switch {
-	case !back || c.Name == d.Active || !p.hasLeft(d, c.Name):
+	case p.op != ops.Return || c.Name == d.Active || !p.hasLeft(d, c.Name):
 	case isKnownHealthy(p.v, d, c.Name):
 		p.activate(d, c)
 	default:
@@ -119,19 +121,16 @@ func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
 		case e.Copy == copy:
 			left = false
 		case e.From == copy:
-			left = e.Activation == d.Activation || strings.HasPrefix(e.Reason, p.away())
+			left = e.Activation == d.Activation || e.Vacated
 		}
 	}
 	return left
 }
 
-// away returns the beginning of the reason of everything that vacate changes.
-func (p *hostPlan) away() string { return "away from " + strings.ToLower(p.host) }
-
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.add(api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: action})
 	p.addStep(command.KindDatabase, command.DatabaseChange{Op: op, Name: d.Name,
-		Copies: []api.Copy{{Name: c.Name}}, By: p.by, Reason: p.reason})
+		Copies: []api.Copy{{Name: c.Name}}, By: p.by, Reason: p.reason, Vacate: p.op == ops.Vacate})
 }
 
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
@@ -144,7 +143,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: fmt.Sprintf("%s, with the mail delivered since %s", c.Name, start)})
 	p.warnings = append(p.warnings, p.server.warnResends(p.v, d, []api.Copy{c})...)
 	p.addStep(command.KindActivate, command.Activate{Database: d.Name, Copy: c.Name, From: d.Active, Activation: d.Activation,
-		By: p.by, Reason: p.reason})
+		By: p.by, Reason: p.reason, Vacate: p.op == ops.Vacate})
 }
 
 func (p *hostPlan) stay(d tables.Database, reason string) {

@@ -16,6 +16,7 @@ type DatabaseChange struct {
 	Verify bool          `cbor:"6,keyasint,omitempty"` // add, set: see tables.Database
 
 	TestMailbox string `cbor:"11,keyasint,omitempty"` // add, set: see tables.Database
+	Vacate      bool   `cbor:"16,keyasint,omitempty"` // suspend-activation: see tables.Stop
 
 	// The rest of a report. Copies has the copies that were filled, and the time at which the run began.
 	From     string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
@@ -37,6 +38,7 @@ type Activate struct {
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // Auto: term of the leader that decided it
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
+	Vacate     bool   `cbor:"10,keyasint,omitempty"` // the server of From is vacated for maintenance
 }
 
 // Health records which database copies a majority of the members finds healthy. The

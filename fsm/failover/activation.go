@@ -36,7 +36,17 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	if r.Start < start.At {
 		start.Text += ", including mail that an earlier activation has not sent yet"
 	}
-	e := tables.HistoryEvent{Kind: tables.HistoryActivate, Copy: x.Name, From: c.From, Activation: d.Activation, Request: r.ID, By: c.By, Reason: c.Reason, Text: start.Text}
+	e := tables.HistoryEvent{
+		Kind:       tables.HistoryActivate,
+		Copy:       x.Name,
+		From:       c.From,
+		Activation: d.Activation,
+		Request:    r.ID,
+		By:         c.By,
+		Reason:     c.Reason,
+		Text:       start.Text,
+		Vacated:    c.Vacate,
+	}
 	if c.Auto {
 		e.Kind = tables.HistoryFailover
 	}

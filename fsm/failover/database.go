@@ -100,7 +100,8 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	case ops.Report:
 		return reportCopies(t, e, c)
 	case ops.SuspendActivation:
-		return e.setSuspended(c.Copies, &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason)}, tables.HistorySuspend)
+		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
+		return e.setSuspended(c.Copies, stop, tables.HistorySuspend)
 	case ops.ResumeActivation:
 		return e.setSuspended(c.Copies, nil, tables.HistoryResume)
 	default:

@@ -64,6 +64,9 @@ type Stop struct {
 	At     mail.Time `cbor:"1,keyasint" json:"at"`
 	By     string    `cbor:"2,keyasint,omitempty" json:"by,omitempty"`
 	Reason string    `cbor:"3,keyasint,omitempty" json:"reason,omitempty"`
+
+	// Vacated means that the copy is suspended because its mailbox server was vacated for maintenance.
+	Vacated bool `cbor:"4,keyasint,omitempty" json:"vacated,omitempty"`
 }
 
 // Copy returns the named copy, or nil.

@@ -26,7 +26,8 @@ type HistoryEvent struct {
 	By         string      `cbor:"7,keyasint,omitempty" json:"by,omitempty"`
 	Reason     string      `cbor:"8,keyasint,omitempty" json:"reason,omitempty"`
 	Text       string      `cbor:"9,keyasint,omitempty" json:"text,omitempty"`
-	Times      int         `cbor:"10,keyasint,omitempty" json:"times,omitempty"` // report: number of consecutive reports that this event stands for
+	Times      int         `cbor:"10,keyasint,omitempty" json:"times,omitempty"`   // report: number of consecutive reports that this event stands for
+	Vacated    bool        `cbor:"11,keyasint,omitempty" json:"vacated,omitempty"` // activation: the server of From was vacated
 }
 
 // HistoryKind is what happened to a database. The numbers are stored: never change
