@@ -52,19 +52,18 @@ type Destination struct {
 
 // Recipient is a recipient that is due.
 type Recipient struct {
-	Index    int    // in the message
-	Address  string // where to deliver
-	Original string // as given in the envelope
-	InGroup  bool   // Original is a group, and Address one of its members, which the sender must not learn
-	Detail   string // of user+detail@domain, if Address is the mailbox of user
-	Attempts int    // before this one
-	// LastReply is the text of the reply to the last attempt; empty: none.
-	LastReply string
-	Asked     mail.DSNParams // notices that the sender requests (RFC 3461)
-	Repeated  bool           // the mailbox may already have the message: this is a resubmission, or the result of an earlier attempt is unknown
-	After     []int          // recipients that this one replaces; it waits for deliveries to them
-	Returned  bool           // by an operator, so Refused is for the sender
-	Refused   mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
+	Index    int            // in the message
+	Address  string         // where to deliver
+	Original string         // as given in the envelope
+	InGroup  bool           // Original is a group, and Address one of its members, which the sender must not learn
+	Detail   string         // of user+detail@domain, if Address is the mailbox of user
+	Attempts int            // before this one
+	Doubt    mail.Doubt     // about the refusal in the last attempt
+	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)
+	Repeated bool           // the mailbox may already have the message: this is a resubmission, or the result of an earlier attempt is unknown
+	After    []int          // recipients that this one replaces; it waits for deliveries to them
+	Returned bool           // by an operator, so Refused is for the sender
+	Refused  mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
 
 	// These two say why a recipient is Repeated. Both are false if there is only a general suspicion, as after a takeover.
 	InDoubt         bool // an earlier attempt of this job has sent the whole message, and a mailbox server may have stored it

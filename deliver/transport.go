@@ -44,6 +44,7 @@ type RecipientResult struct {
 	Fault          bool       // neither the server nor the network is the cause: handling the message failed here
 	Postponed      bool       // we have deferred the recipient without sending the message, so the server has refused nothing
 	Unreadable     bool       // the content could not be read, so the message must not expire
+	Doubt          mail.Doubt // deferred, because the refusal of the recipient is not certain
 
 	Down         bool // the destination could not be used at all, or closed the connection
 	AboutMessage bool // with Down: the cause may be the message, so other hosts must not be tried

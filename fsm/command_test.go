@@ -372,6 +372,7 @@ var results = map[string]mail.Result{"delivered": mail.Delivered, "relayed": mai
 func (s *script) outcome(i int, text string) mail.Outcome {
 	o := mail.Outcome{Recipient: i, Activation: 1, Copy: "a", Remote: "host"}
 	text, uncertain := strings.CutSuffix(text, "?")
+	text, o.Doubt.RecipientExists = strings.CutSuffix(text, "~")
 	text, duplicate := strings.CutSuffix(text, "!")
 	text, passed := strings.CutSuffix(text, "^")
 	text, at, ok := strings.Cut(text, "@")

@@ -121,6 +121,9 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.LeftSafetyNet {
 			b.WriteString(" gone")
 		}
+		if r.Doubt.RecipientExists {
+			b.WriteString(" refusal-doubted")
+		}
 		if r.State == tables.Pending && r.InDoubt {
 			b.WriteString(" in-doubt")
 		}

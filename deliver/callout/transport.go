@@ -25,13 +25,6 @@ type Prober interface {
 	deliver.Prober
 }
 
-// These texts begin the reply if a refusal is not certain. The next attempt gets them in Recipient.LastReply.
-// So the time of the first refusal is replicated, and is still known after a takeover.
-const (
-	refusedSince   = "the recipient may exist although the server has refused it since " // followed by the time
-	refusedMessage = "the server has refused the message, but accepts the recipient now, will retry"
-)
-
 // refusedMin is for how long a next hop must refuse a message before it is returned, if the next hop does not say
 // clearly whether the recipient exists. The first attempts follow within seconds, but a user database may be down
 // for longer.
@@ -58,8 +51,9 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 		if q == nil {
 			continue
 		}
-		if doubt := t.findDoubt(ctx, q, a.Recipients[i].LastReply); doubt != "" {
-			answers[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", doubt, answers[i].Reply.String())
+		if doubt := t.findDoubt(ctx, q, a.Recipients[i].Doubt); doubt != (mail.Doubt{}) {
+			answers[i].Doubt = doubt
+			answers[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", describeDoubt(doubt), answers[i].Reply.String())
 		}
 	}
 	return answers
@@ -69,19 +63,16 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
 	return Recipient{Address: a.Recipients[i].Address, Server: to.Addr, Destination: cmp.Or(to.Database, to.Addr), MustAnswer: to.Database != "",
-		firstRefusal: findFirstRefusal(a.Recipients[i].LastReply)}
+		firstRefusal: findFirstRefusal(a.Recipients[i].Doubt)}
 }
 
-// findFirstRefusal returns when the present series of uncertain refusals began. It begins now if the reply to the
-// attempt before was no such refusal.
-func findFirstRefusal(lastReply string) time.Time {
-	rest, isRefusal := strings.CutPrefix(lastReply, refusedSince)
-	text, _, _ := strings.Cut(rest, ",")
-	first, err := time.Parse(time.RFC3339, text)
-	if !isRefusal || err != nil {
+// findFirstRefusal returns when the present series of uncertain refusals began. It begins now if the
+// previous attempt did not end with such a refusal.
+func findFirstRefusal(previous mail.Doubt) time.Time {
+	if previous.Since.IsZero() {
 		return time.Now()
 	}
-	return first
+	return previous.Since.Std()
 }
 
 // ask asks the server again about a recipient that it has just refused.
@@ -95,21 +86,30 @@ func (t Transport) ask(r Recipient) *question {
 	return t.Verifier.ask(r, 0)
 }
 
-// findDoubt returns why a recipient may exist although its server has refused a message for it, or "" if the
-// refusal is certain. lastReply is the reply to the attempt before.
-func (t Transport) findDoubt(ctx context.Context, q *question, lastReply string) string {
-	first := findFirstRefusal(lastReply) // not q.firstRefusal, because messages for the same recipient share a question
+// findDoubt returns why a recipient may exist although its server has refused a message for it. It returns the
+// zero value if the refusal is certain. previous is the result for the previous attempt.
+func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Doubt) mail.Doubt {
+	first := findFirstRefusal(previous) // not q.firstRefusal, because messages for the same recipient share a question
 	switch answer := t.Verifier.wait(ctx, q); {
 	case answer == missing && !q.wasAccepted(): // otherwise the mail waits until the state machine forgets the recipient
-		return ""
-	case answer == exists && strings.HasPrefix(lastReply, refusedMessage):
-		return ""
+		return mail.Doubt{}
+	case answer == exists && previous.RecipientExists:
+		return mail.Doubt{}
 	case answer == exists:
 		// The server was without its users until now, or it refuses the message for another reason. The next
 		// attempt shows which is true.
-		return refusedMessage
+		return mail.Doubt{RecipientExists: true}
 	case answer == unclear && !q.MustAnswer && !t.Verifier.hasLostUsers(&q.Recipient) && time.Since(first) >= refusedMin:
-		return ""
+		return mail.Doubt{}
 	}
-	return refusedSince + first.UTC().Format(time.RFC3339) + ", will retry"
+	return mail.Doubt{Since: mail.At(first)}
+}
+
+// describeDoubt explains to the administrator why a refused recipient is tried again.
+func describeDoubt(doubt mail.Doubt) string {
+	if doubt.RecipientExists {
+		return "the server has refused the message, but accepts the recipient now, will retry"
+	}
+	since := doubt.Since.Std().Format(time.RFC3339)
+	return "the recipient may exist although the server has refused it since " + since + ", will retry"
 }

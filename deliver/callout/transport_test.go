@@ -31,7 +31,7 @@ func refuse(t *testing.T, v *Verifier, a *deliver.Attempt) (codes []int) {
 	t.Helper()
 	for i, answer := range (Transport{refusing{}, v}).Deliver(t.Context(), a) {
 		codes = append(codes, answer.Reply.Code)
-		a.Recipients[i].LastReply = answer.Reply.Text
+		a.Recipients[i].Doubt = answer.Doubt
 	}
 	return codes
 }

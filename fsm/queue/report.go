@@ -215,7 +215,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 	r.Attempts++
 	r.Next = min(max(o.Next, t.Now()), t.Now().Add(deferMax))
-	r.Reply, r.Remote = &o.Reply, o.Remote
+	r.Reply, r.Remote, r.Doubt = &o.Reply, o.Remote, o.Doubt
 }
 
 // applyFailure records a failure that admitFailures has admitted.
@@ -239,6 +239,7 @@ func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Attempts++
 	r.PendingNotices &^= mail.NotifyDelay
 	r.Done, r.Next, r.Reply, r.Remote = t.Now(), 0, &o.Reply, o.Remote
+	r.Doubt = mail.Doubt{}
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
 

@@ -79,6 +79,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		return to, false
 	}
 	to.Unrouted, to.Attempts, to.Reply, to.Remote = !ok, 0, nil, ""
+	to.Doubt = mail.Doubt{}
 	if !ok {
 		return to, true
 	}

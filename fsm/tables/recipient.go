@@ -39,6 +39,8 @@ type Recipient struct {
 	Missing         bool `cbor:"24,keyasint,omitempty"` // part of a resubmission: the mailbox was searched, and lacked the message
 	InDoubt         bool `cbor:"25,keyasint,omitempty"` // an attempt has sent the whole message, but its result does not count
 	DeliveredBefore bool `cbor:"26,keyasint,omitempty"` // a copy of the mailbox has accepted the message before
+
+	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"` // Pending: why the refusal in Reply does not count yet
 }
 
 // RecipientState is the outcome for a recipient. The numbers are stored: never

@@ -52,6 +52,17 @@ type Outcome struct {
 	Queue QueueKey `cbor:"13,keyasint,omitempty"`
 	// Missing means that the mailbox was searched for the message before this delivery, and did not have it.
 	Missing bool `cbor:"14,keyasint,omitempty"`
+	// Doubt is set if the recipient is deferred because its refusal is not certain.
+	Doubt Doubt `cbor:"15,keyasint,omitempty"`
+}
+
+// Doubt describes why a server's refusal of a recipient does not count yet. It is stored with the recipient,
+// so that the next attempt knows it, even after a takeover. The zero value means that there is no doubt.
+type Doubt struct {
+	// Since is the first refusal in a series after which it stayed unknown whether the recipient exists.
+	Since Time `cbor:"1,keyasint,omitempty"`
+	// RecipientExists means that the server has accepted the recipient right after it refused the message.
+	RecipientExists bool `cbor:"2,keyasint,omitempty"`
 }
 
 // Encrypted reports whether the connection was encrypted.

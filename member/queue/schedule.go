@@ -206,9 +206,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		if r.Database != "" && len(r.Via) == 0 {
 			dr.Detail = directory.Detail(q.v, r.Original, r.Address)
 		}
-		if r.Reply != nil {
-			dr.LastReply = r.Reply.Text
-		}
+		dr.Doubt = r.Doubt
 		if to.Key == mail.FailQueue && r.Reply != nil {
 			dr.Refused, dr.Returned = *r.Reply, r.BouncedByOperator
 		}
