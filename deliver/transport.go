@@ -37,6 +37,7 @@ type RecipientResult struct {
 	Reply          mail.Reply // zero: the recipient was not tried
 	Remote         string     // that has replied: a server with its address, or a Maildir
 	TLS            string     // protection of the connection, see mail.Outcome
+	Encrypted      bool       // the connection used TLS
 	Duplicate      bool       // delivered, but the mailbox already had the message
 	Missing        bool       // delivered, and the mailbox was searched for the message before, without finding it
 	NotifiesSender bool       // delivered, and the server notifies the sender of the success

@@ -323,7 +323,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 // setAnswer sets the answer for a recipient and for the others with the same address.
 func (d *delivery) setAnswer(i int, a deliver.RecipientResult) {
 	if a.Remote != "" {
-		a.TLS = d.tls
+		a.TLS, a.Encrypted = d.tls, d.encrypted
 	}
 	for j, to := range d.to {
 		if j == i || to == d.to[i] {
@@ -341,6 +341,7 @@ func (d *delivery) answerRemaining(r mail.Reply, down bool) {
 			d.answers[i] = deliver.RecipientResult{Reply: r, Down: down}
 			if d.session != nil {
 				d.answers[i].Remote, d.answers[i].TLS = d.name, d.tls
+				d.answers[i].Encrypted = d.encrypted
 			}
 		}
 	}

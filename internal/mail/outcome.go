@@ -1,7 +1,5 @@
 package mail
 
-import "strings"
-
 // Result is the result of an attempt to deliver to one recipient. The numbers are stored, so
 // they must not change.
 type Result uint8
@@ -54,6 +52,8 @@ type Outcome struct {
 	Missing bool `cbor:"14,keyasint,omitempty"`
 	// Doubt is set if the recipient is deferred because its refusal is not certain.
 	Doubt Doubt `cbor:"15,keyasint,omitempty"`
+	// Encrypted means that the connection to Remote used TLS.
+	Encrypted bool `cbor:"16,keyasint,omitempty"`
 }
 
 // Doubt describes why a server's refusal of a recipient does not count yet. It is stored with the recipient,
@@ -64,9 +64,6 @@ type Doubt struct {
 	// RecipientExists means that the server has accepted the recipient right after it refused the message.
 	RecipientExists bool `cbor:"2,keyasint,omitempty"`
 }
-
-// Encrypted reports whether the connection was encrypted.
-func (o Outcome) Encrypted() bool { return strings.HasPrefix(o.TLS, "TLSv") }
 
 // AttemptResult contains the results of one attempt to deliver a message.
 type AttemptResult struct {
