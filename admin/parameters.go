@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
@@ -85,7 +84,7 @@ func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (
 // warnRefusals names the members that will accept no mail, because the parameters allow no other member
 // as the shadow server of their messages.
 func warnRefusals(now *tables.Settings, next params.Params) (warnings []string) {
-	if !next.ShadowRedundancyEnabled || !next.RejectMessageOnShadowFailure || !strings.HasSuffix(next.ShadowMessagePreference, "-only") {
+	if !next.ShadowRedundancyEnabled || !next.RejectMessageOnShadowFailure || next.ShadowMessagePreference == params.PreferRemote {
 		return nil
 	}
 	s := tables.Settings{Params: next, Boundary: now.Boundary, Members: now.Members}

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
@@ -23,7 +22,7 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 	if err != nil {
 		return nil, err
 	}
-	groups, err := groupRecipients(r, selection, as, "destination")
+	groups, err := groupRecipients(r, selection, as, api.ByDestination)
 	if err != nil {
 		return nil, err
 	}
@@ -47,9 +46,9 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 }
 
 func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.QueueGroup], error) {
-	by := cmp.Or(r.URL.Query().Get("by"), "destination")
+	by := cmp.Or(api.Grouping(r.URL.Query().Get("by")), api.ByDestination)
 	if !slices.Contains(api.Groupings(), by) {
-		return nil, api.BadRequestf("by: %q is not one of %s", by, strings.Join(api.Groupings(), ", "))
+		return nil, api.BadRequestf("by: %q is not one of %s", by, ops.List(api.Groupings()))
 	}
 	selection, err := parseSelection(r, v)
 	if err != nil {
@@ -70,7 +69,7 @@ func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (
 }
 
 // groupRecipients groups the selected pending recipients by a property, one of api.Groupings.
-func groupRecipients(r *http.Request, selection *view.Selection, as api.AsOf, by string) (map[string]*groupCount, error) {
+func groupRecipients(r *http.Request, selection *view.Selection, as api.AsOf, by api.Grouping) (map[string]*groupCount, error) {
 	groups := map[string]*groupCount{}
 	for m := range selection.Messages() {
 		if r.Context().Err() != nil {
@@ -92,26 +91,26 @@ func groupRecipients(r *http.Request, selection *view.Selection, as api.AsOf, by
 }
 
 // groupName returns the name of the group that a recipient of a message belongs to.
-func groupName(by string, m *tables.Message, r *tables.Recipient, n view.Names, now mail.Time) string {
+func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.Names, now mail.Time) string {
 	switch by {
-	case "member":
+	case api.ByMember:
 		return n.Name(m.Primary)
-	case "state":
+	case api.ByState:
 		return string(view.StateOf(m, now))
-	case "destination":
+	case api.ByDestination:
 		return string(r.Destination())
-	case "database":
+	case api.ByDatabase:
 		return cmp.Or(r.Database, "(none)")
-	case "sender":
+	case api.BySender:
 		return cmp.Or(m.Envelope.ReversePath, "<>")
-	case "user":
+	case api.ByUser:
 		return cmp.Or(m.Trace.User, "(none)")
-	case "domain":
+	case api.ByDomain:
 		if a, err := mail.ParseAddress(r.Address); err == nil {
 			return directory.DomainKey(a.Domain)
 		}
 		return "(malformed)"
-	case "error":
+	case api.ByError:
 		if r.Reply != nil {
 			return view.Cause(r.Reply.String())
 		}

@@ -79,9 +79,9 @@ func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	}
 	switch {
 	case members < 2:
-	case preference == "remote-only" && len(sites) == 1:
+	case preference == params.RemoteOnly && len(sites) == 1:
 		return mail.Replyf(501, "5.5.4", "shadow-message-preference remote-only: all %d members are at one site", members)
-	case preference == "local-only" && len(sites) == members:
+	case preference == params.LocalOnly && len(sites) == members:
 		return mail.Replyf(501, "5.5.4", "shadow-message-preference local-only: no two members are at one site")
 	}
 	return nil

@@ -44,7 +44,22 @@ type QueueOrder struct {
 // AllQueues is the name under which a suspension of all queues is listed.
 const AllQueues = "(all)"
 
-// Groupings returns the properties by which a summary of the queue can group messages.
-func Groupings() []string {
-	return []string{"database", "destination", "domain", "error", "member", "sender", "state", "user"}
+// Grouping is a property by which a summary of the queue groups messages.
+type Grouping string
+
+// The groupings.
+const (
+	ByDatabase    Grouping = "database"
+	ByDestination Grouping = "destination"
+	ByDomain      Grouping = "domain"
+	ByError       Grouping = "error"
+	ByMember      Grouping = "member"
+	BySender      Grouping = "sender"
+	ByState       Grouping = "state"
+	ByUser        Grouping = "user"
+)
+
+// Groupings returns all groupings.
+func Groupings() []Grouping {
+	return []Grouping{ByDatabase, ByDestination, ByDomain, ByError, ByMember, BySender, ByState, ByUser}
 }

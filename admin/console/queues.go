@@ -13,16 +13,17 @@ import (
 
 // grouping is a property by which the page groups the waiting messages.
 type grouping struct {
-	By, Name string
-	filter   string // parameter of the messages page that selects a group
+	By     api.Grouping
+	Name   string
+	filter string // parameter of the messages page that selects a group
 }
 
 var groupings = []grouping{
-	{"destination", "Destination", "queue"},
-	{"error", "Reply", "reason"},
-	{"domain", "Domain", "recipient"},
-	{"sender", "Sender", "sender"},
-	{"member", "Member", "member"},
+	{api.ByDestination, "Destination", "queue"},
+	{api.ByError, "Reply", "reason"},
+	{api.ByDomain, "Domain", "recipient"},
+	{api.BySender, "Sender", "sender"},
+	{api.ByMember, "Member", "member"},
 }
 
 type queuesPage struct {
@@ -60,7 +61,7 @@ func (c *Console) loadQueues(r *http.Request, m moment) (view, error) {
 	v := view{Page: "queues", Title: "Queues", Template: "queues", Regions: []string{"queues-total", "queues-list"}, Every: queuesEvery}
 	p := queuesPage{moment: m, Groupings: groupings, Grouping: groupings[0]}
 	by := r.URL.Query().Get("by")
-	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == by }); i > 0 {
+	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
 		list, err := read[api.List[api.QueueGroup]](r.Context(), c, searchTime, "/v1/queues/summary", url.Values{"by": {by}})
 		if err != nil {
@@ -137,9 +138,9 @@ func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []group
 	for _, x := range groups {
 		value := x.Name
 		switch {
-		case g.By == "domain":
+		case g.By == api.ByDomain:
 			value = "@" + strings.TrimPrefix(value, "@")
-		case g.By == "sender" && value == "":
+		case g.By == api.BySender && value == "":
 			value = "<>"
 		}
 		list = append(list, groupLine{QueueGroup: x, OldestAge: m.Age(x.Oldest), Share: float64(x.Messages) / float64(most),

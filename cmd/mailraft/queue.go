@@ -12,7 +12,7 @@ import (
 
 func queueCommand() *cli.Command {
 	summaryFlags := []cli.Flag{
-		&cli.StringFlag{Name: "by", Value: "destination", Usage: "`KEY` to group by: " + strings.Join(api.Groupings(), ", ")},
+		&cli.StringFlag{Name: "by", Value: "destination", Usage: "`KEY` to group by: " + ops.List(api.Groupings())},
 		&cli.BoolFlag{Name: "ages", Usage: "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes"},
 	}
 	return &cli.Command{
@@ -80,7 +80,7 @@ func summarizeQueues(s *session) error {
 	switch {
 	case s.Bool("ages"):
 		l.header, l.row = agesHeader(by), agesRow
-	case by == "error":
+	case api.Grouping(by) == api.ByError:
 		l.header = groupColumns + "\terror"
 		l.row = func(now mail.Time, x api.QueueGroup) []string { return append(groupRow(now, &x), x.Name) }
 	default:

@@ -11,6 +11,19 @@ import (
 	"mailraft/internal/mail"
 )
 
+// The values of Params.ShadowMessagePreference.
+const (
+	PreferRemote = "prefer-remote"
+	RemoteOnly   = "remote-only"
+	LocalOnly    = "local-only"
+)
+
+// The values of Params.ShadowResubmitRecipients.
+const (
+	ResolvedRecipients = "resolved"
+	OriginalRecipients = "original"
+)
+
 // Params are the parameters of the boundary. They are part of the replicated state, so
 // all members have the same values at the same log index. Parameters describes each.
 type Params struct {
@@ -102,7 +115,7 @@ var Parameters = []Parameter{
 		Exchange:     "prefer-remote",
 		Doc:          "site of the shadow server, relative to the primary server",
 		Field:        func(p *Params) any { return &p.ShadowMessagePreference },
-		limit:        oneOf("prefer-remote", "remote-only", "local-only"),
+		limit:        oneOf(PreferRemote, RemoteOnly, LocalOnly),
 	},
 	{
 		Name:         "reject-message-on-shadow-failure",
@@ -150,7 +163,7 @@ var Parameters = []Parameter{
 		Exchange:    "original",
 		Doc:         "whether shadow servers send messages again to the mailboxes that got them, or to the original addresses",
 		Field:       func(p *Params) any { return &p.ShadowResubmitRecipients },
-		limit:       oneOf("resolved", "original"),
+		limit:       oneOf(ResolvedRecipients, OriginalRecipients),
 	},
 	{
 		Name:         "delay-notification-timeout",

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -33,7 +34,7 @@ func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID, qual
 		}
 	}
 	best, second := remote, local
-	if now.Params.ShadowMessagePreference == "local-only" {
+	if now.Params.ShadowMessagePreference == params.LocalOnly {
 		best, second = local, remote
 	}
 	if len(best) == 0 {

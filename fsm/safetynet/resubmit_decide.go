@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -41,7 +42,7 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		Tables:       t,
 		request:      r,
 		now:          now,
-		resolveAgain: t.Params().ShadowResubmitRecipients == "original",
+		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients,
 		awaitFetch:   true,
 	}
 	if r.ResubmitTo != "" {

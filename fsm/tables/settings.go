@@ -60,9 +60,9 @@ func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 		return false
 	}
 	switch s.Params.ShadowMessagePreference {
-	case "local-only":
+	case params.LocalOnly:
 		return s.SameSite(m, primary)
-	case "remote-only":
+	case params.RemoteOnly:
 		return !s.SameSite(m, primary)
 	}
 	return true
