@@ -168,7 +168,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/messages/retry", nil, map[string]any{"al": true}, 400, "al"},
 		{"/v1/track", nil, nil, 400, "missing"},
 		{"/v1/track", query("message_id", "x"), nil, 404, "Message-ID"},
-		{"/v1/track", query("message_id", "x", "member", "m9"), nil, 404, "no member"},
+		{"/v1/track", query("id", "x"), nil, 400, "id"},
 		{"/v1/queues/summary", query("by", "mood"), nil, 400, "mood"},
 		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB9"}}, 404, "DB9"},
 		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"x/y"}}, 400, "x/y"},

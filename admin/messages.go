@@ -2,7 +2,6 @@ package admin
 
 import (
 	"bytes"
-	"errors"
 	"io"
 	"iter"
 	"net/http"
@@ -102,20 +101,21 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter.Seq[api.Event], silent []string, err error) {
 	s.logAccess(r, "tracking records searched")
 	query := r.URL.Query()
-	selection, err := parseSelection(r, v)
-	var held []api.Event // of messages in the queue or the Safety Net
-	switch p := (*api.Problem)(nil); {
-	case errors.As(err, &p) && p.Status == http.StatusNotFound && query.Has("id"): // it may have expired
-	case err != nil:
+	filter, err := api.ParseFilter(url.Values{"id": query["id"], "message_id": query["message_id"]})
+	if err != nil {
 		return nil, nil, err
-	case len(selection.IDs) == 0 && selection.MessageID == "":
+	}
+	if !filter.Given {
 		return nil, nil, api.BadRequestf("id or message_id is missing")
-	default:
+	}
+	var held []api.Event // of messages in the queue or the Safety Net
+	// The only possible error is an unknown ID. Such a message may have expired, and still have a record.
+	if selection, err := view.NewSelection(v, filter); err == nil {
 		held = findHeldEvents(v, selection)
 	}
 	var events []api.Event
 	// Several messages can have the same Message-ID, and some of them may have expired.
-	if len(held) == 0 || v.Params().TrackingHoldTime != 0 && hasOnlyMessageID(query) {
+	if len(held) == 0 || v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 {
 		if events, silent, err = s.findTrackedEvents(r); err != nil {
 			return nil, nil, err
 		}
@@ -142,14 +142,4 @@ func findHeldEvents(v *tables.View, selection *view.Selection) (events []api.Eve
 		}
 	}
 	return events
-}
-
-// hasOnlyMessageID reports whether a query selects messages by nothing else than their Message-ID.
-func hasOnlyMessageID(q url.Values) bool {
-	for name := range q {
-		if !slices.Contains([]string{"message_id", "administrator", "limit"}, name) {
-			return false
-		}
-	}
-	return q.Get("message_id") != ""
 }

@@ -14,7 +14,6 @@ type (
 	Mailbox      = directory.Mailbox
 	AddressGroup = directory.Group
 	NextHop      = directory.NextHop
-	TLSPolicy    = directory.TLSPolicy
 	Copy         = tables.Copy
 )
 
