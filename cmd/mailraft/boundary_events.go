@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 
 	"mailraft/admin/api"
@@ -11,7 +12,7 @@ import (
 
 func boundaryEventsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "events", Usage: "list what happened to the boundary, and what administrators changed, the newest first",
+		Name: "events", Usage: "list what happened to the boundary, and what administrators changed",
 		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
 			example("mailraft boundary events --kind change --made-by anna --newer 30d"),
 		Flags:  withMemberFlags(newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)),
@@ -26,7 +27,9 @@ func listBoundaryEvents(s *session) error {
 	}
 	s.limitTable(q)
 	return printList(s, apiPath("events"), q, listing[api.BoundaryEvent]{
-		noun: "event", header: "time\tevent\tby\treason\tfrom\tto",
+		// The API begins with the newest event, so that a limit keeps the latest events.
+		order: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
+		noun:  "event", header: "time\tevent\tby\treason\tfrom\tto",
 		id: func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
 		row: func(_ mail.Time, e api.BoundaryEvent) []string {
 			return []string{e.Time.String(), e.Text, orDash(e.By), orDash(truncateText(e.Reason, 60)), orDash(truncateText(e.From, 60)), orDash(truncateText(e.To, 60))}

@@ -43,8 +43,9 @@ func activationCommands() []*cli.Command {
 		{Name: "resume-activation", Usage: "resume the automatic activation of copies", ArgsUsage: "[DATABASE]",
 			Flags:  withMemberFlags([]cli.Flag{optional, &cli.StringFlag{Name: "host", Usage: "`HOST` from which the databases were moved away; they stay where they are"}}, changeFlags()),
 			Action: askMember(0, 1, resumeActivation)},
-		{Name: "history", Usage: "print the events of a database and its copies, oldest first", ArgsUsage: "DATABASE",
-			Flags: withMemberFlags(), Action: askMember(1, 1, databaseHistory)},
+		{Name: "history", Usage: "show the reports about the copies, and the reasoning of each activation", ArgsUsage: "DATABASE",
+			Description: "Use it to find out why a failover has sent mail again from a certain time. Changes of the copies are shown too.",
+			Flags:       withMemberFlags(), Action: askMember(1, 1, databaseHistory)},
 	}
 }
 

@@ -25,6 +25,9 @@ type listing[T any] struct {
 	row    func(now mail.Time, item T) []string
 	id     func(T) string
 	fit    bool // shorten the last column to the width of the terminal
+
+	// order sorts the rows of the table. It is nil if the API has the right order already.
+	order func(a, b T) int
 }
 
 // printList fetches a list from the API and prints it. It copies JSON unchanged.
@@ -56,6 +59,9 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 }
 
 func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
+	if l.order != nil {
+		slices.SortStableFunc(doc.Items, l.order)
+	}
 	if len(doc.Items) > 0 {
 		var b bytes.Buffer
 		t := newTable(&b, l.header)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -16,8 +17,9 @@ import (
 func trackCommand() *cli.Command {
 	return &cli.Command{
 		Name: "track", Usage: "find out what became of messages, also weeks later, and of rejected mail", ArgsUsage: "[ID|MESSAGE-ID]",
-		Description: "With only an ID, it prints the events of this message, the oldest first. Otherwise it searches, and prints the newest messages first.\n" + example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
-		Flags:       withMemberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)), Action: askMember(0, 1, trackMessages),
+		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
+			example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
+		Flags: withMemberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)), Action: askMember(0, 1, trackMessages),
 	}
 }
 
@@ -54,7 +56,7 @@ func searchTracking(s *session, q url.Values) error {
 	}
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w io.Writer) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\treply")
-		for _, m := range found.Items {
+		for _, m := range slices.Backward(found.Items) {
 			t.addRow(trackingRow(m, cmp.Or(q.Get("recipient"), q.Get("address")))...)
 		}
 		t.Flush()
