@@ -117,8 +117,8 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	out, errs := io.MultiWriter(ts.Stdout(), &printed), io.MultiWriter(ts.Stderr(), &printed)
 	code := run(context.Background(), append([]string{"mailraft"}, args...), &scriptInput{ts: ts}, out, errs)
 	isForPeople := !slices.Contains(args, "-o")
-	if found := apiTime.FindString(printed.String()); isForPeople && found != "" {
-		ts.Fatalf("the output has a time that did not pass terminalFilter: %s", found)
+	if text := printed.String(); isForPeople && mail.LocalizeTimes(text, time.UTC) != text {
+		ts.Fatalf("the output has a time that did not pass terminalFilter:\n%s", text)
 	}
 	return code
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"regexp"
 	"time"
 
 	"mailraft/admin/api"
@@ -9,26 +8,6 @@ import (
 
 // momentForms are the forms of a time that all commands accept.
 const momentForms = "2h for two hours ago, 13:50, today, yesterday or 2026-12-21 in your time zone, or 2026-12-21T13:50:00+01:00"
-
-// apiTime matches a word that is a time as mail.Time writes it: in UTC and with milliseconds. It does not
-// match inside of an address or a Message-ID.
-var apiTime = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)`)
-
-// localizeTimes rewrites the times in a text for a reader in a time zone. It works on text, because members
-// also put times into sentences, and do not know the zone of the reader.
-//
-// A time keeps its offset from UTC, so that it means the same in a flag on any host. It is rounded down to the
-// second, because --start and --data-through then select more mail, and never less.
-func localizeTimes(text string, zone *time.Location) string {
-	return apiTime.ReplaceAllStringFunc(text, func(match string) string {
-		parts := apiTime.FindStringSubmatch(match)
-		t, err := time.Parse(time.RFC3339, parts[2])
-		if err != nil {
-			return match
-		}
-		return parts[1] + t.In(zone).Format(time.RFC3339)
-	})
-}
 
 // parseMoment parses the value of a flag that is a time. See momentForms.
 func (s *session) parseMoment(name string) (api.Moment, error) {

@@ -39,7 +39,7 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 		{"<2026-03-01T09:00:00.000Z@example.test>", "<2026-03-01T09:00:00.000Z@example.test>"},
 		{"2026-13-01T09:00:00.000Z", "2026-13-01T09:00:00.000Z"},
 	} {
-		if got := localizeTimes(c.text, zone); got != c.want {
+		if got := mail.LocalizeTimes(c.text, zone); got != c.want {
 			t.Errorf("%q: %q, want %q", c.text, got, c.want)
 		}
 	}
@@ -48,7 +48,7 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 // An operator copies a time from a table into a flag, perhaps on a host in another time zone.
 func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
 	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
-	shown := localizeTimes(at.String(), time.FixedZone("", -9000))
+	shown := mail.LocalizeTimes(at.String(), time.FixedZone("", -9000))
 	if _, isLocal := parseLocalTime(shown, time.Now()); isLocal {
 		t.Errorf("%s depends on the time zone of the host", shown)
 	}

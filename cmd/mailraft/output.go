@@ -239,7 +239,7 @@ func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateText returns s as one line of at most n characters.
 func truncateText(s string, n int) string {
-	line := localizeTimes(joinLines(s), time.Local) // a time that is cut off would stay in UTC
+	line := mail.LocalizeTimes(joinLines(s), time.Local) // a time that is cut off would stay in UTC
 	return mail.Truncate(line, n)
 }
 

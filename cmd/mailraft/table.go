@@ -42,7 +42,7 @@ func columnNames(header string) []string {
 type terminalFilter struct{ io.Writer }
 
 func (w terminalFilter) Write(p []byte) (int, error) {
-	text := localizeTimes(string(p), time.Local)
+	text := mail.LocalizeTimes(string(p), time.Local)
 	_, err := io.WriteString(w.Writer, strings.Map(func(r rune) rune {
 		if r != '\n' && mail.IsControl(r) {
 			return '?'
@@ -57,7 +57,7 @@ func (t textTable) addRow(cells ...string) {
 		cells = cells[:len(cells)-1] // avoids trailing spaces
 	}
 	row := strings.Join(cells, "\t")
-	fmt.Fprintln(t, localizeTimes(row, time.Local)) // before the columns are measured
+	fmt.Fprintln(t, mail.LocalizeTimes(row, time.Local)) // before the columns are measured
 }
 
 // addField adds a row with a name and a value, unless the value is empty.

@@ -2,6 +2,7 @@ package mail
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -51,6 +52,26 @@ func (t *Time) UnmarshalText(b []byte) error {
 	}
 	*t = At(v)
 	return nil
+}
+
+// timeInText matches a word that is a time as Time.String writes it: in UTC and with milliseconds. It does not
+// match inside of an address or a Message-ID.
+var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)`)
+
+// LocalizeTimes rewrites the times in a text for a reader in a time zone. It works on text, because members
+// also put times into sentences, and do not know the zone of the reader.
+//
+// A time keeps its offset from UTC, so that it means the same in a flag on any host. It is rounded down to the
+// second, because --start and --data-through then select more mail, and never less.
+func LocalizeTimes(text string, zone *time.Location) string {
+	return timeInText.ReplaceAllStringFunc(text, func(match string) string {
+		parts := timeInText.FindStringSubmatch(match)
+		t, err := time.Parse(time.RFC3339, parts[2])
+		if err != nil {
+			return match
+		}
+		return parts[1] + t.In(zone).Format(time.RFC3339)
+	})
 }
 
 // Duration is a duration in milliseconds.
