@@ -12,6 +12,7 @@ import (
 	"github.com/emersion/go-message"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // newMessage returns a message about the present status. changes are the problems that began or
@@ -29,7 +30,7 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 	}
 	fmt.Fprintf(&b, "\nReported by %s. To see the present state, run: mailraft status\n", st.Member.Name)
 	b.WriteString("Alerts about further problems may wait for an hour. A critical state, a failover and the all-clear do not wait.\n")
-	m.Text = b.String()
+	m.Text = mail.LocalizeTimes(b.String(), time.UTC)
 	return m
 }
 
@@ -41,7 +42,7 @@ func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.Aler
 		fmt.Fprintf(&b, "It does not return by itself. To see the mail that is sent again, run: mailraft resubmit show %s\n\n", e.Request)
 	}
 	m := newMessage(st, nil)
-	m.Text = b.String() + m.Text
+	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + m.Text
 	m.Subject = formatSubject(st, fmt.Sprintf("There were %d failovers.", len(failovers)))
 	if e := failovers[0]; len(failovers) == 1 {
 		m.Subject = formatSubject(st, fmt.Sprintf("%s has failed over to copy %s.", e.Database, e.Copy))
