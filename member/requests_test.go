@@ -1,0 +1,40 @@
+package member
+
+import (
+	"slices"
+	"testing"
+
+	"mailraft/cluster/repair"
+	"mailraft/internal/mail"
+)
+
+// The removal of a member relies on this answer, so missing content must never count as stored.
+func TestAMemberNamesTheContentThatItLacks(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	h.send(1)
+	h.finished()
+	m := h.members[0]
+	unknown := mail.ContentID{1}
+	asked := []mail.ContentID{unknown}
+	v := m.fsm.View()
+	for _, c := range v.MessageContents(mail.ID{}) {
+		asked = append(asked, c.ID)
+	}
+	v.Close()
+	missing, err := repair.UnheldMethod.Call(h.ctx, m.caller, h.members[1].id.Addr, asked)
+	if err != nil || len(asked) < 2 || !slices.Equal(missing, []mail.ContentID{unknown}) {
+		t.Errorf("%v of %v are missing (%v), want only the first one", missing, asked, err)
+	}
+}
+
+func TestAFollowerAsksForLeadership(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	h.until("a follower has become the leader", func() bool {
+		follower := h.members[0]
+		if leader, _ := follower.node.Leader(); leader == follower.id.ID {
+			follower = h.members[1]
+		}
+		leader, err := follower.TransferLeader(h.ctx, follower.id.ID)
+		return err == nil && leader == follower.id.ID
+	})
+}
