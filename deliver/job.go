@@ -7,8 +7,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Job is one message for one destination, with the recipients that are due. If it has
-// Notices, nothing is delivered: the sender is notified instead.
+// Job is the unit of work that the queue gives to the Deliverer: one message for one
+// destination, with the recipients that are due. It has everything but the content, so that a
+// transport need not read the replicated state. If it has Notices, nothing is delivered: the
+// sender is notified instead.
 type Job struct {
 	ID          mail.ID
 	Content     mail.Content
@@ -33,7 +35,8 @@ type Job struct {
 	Header      []byte   // header fields to add above the content, as whole lines with CRLF
 	All         []string // envelope recipients, for the "for" clause of Received
 
-	// Of a resubmission:
+	// These are set for a resubmission, which sends a delivered message again because a
+	// mailbox database may have lost it in a failover or a restore.
 	Request   uint64    // number of its request
 	Requested mail.Time // when the request was created
 	Again     bool      // the operator wants the message stored even if the mailbox has it
@@ -44,8 +47,8 @@ type Destination struct {
 	Key        mail.QueueKey
 	Addr       string // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
 	Database   string // mailbox database; empty for other mail systems
-	Copy       string // copy of the database at Addr
-	Activation uint64 // activation number of that copy
+	Copy       string // name of the server at Addr among those that have a copy of the database
+	Activation uint64 // changes each time a copy of the database is made the active one
 	IMAP       string // where that copy can be asked which messages it has; empty: nowhere
 	Yields     bool   // the queue has resubmissions, which leave most connections to new mail
 }
@@ -60,10 +63,13 @@ type Recipient struct {
 	Attempts int            // before this one
 	Doubt    mail.Doubt     // about the refusal in the last attempt
 	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)
-	Repeated bool           // the mailbox may already have the message: this is a resubmission, or the result of an earlier attempt is unknown
-	After    []int          // recipients that this one replaces; it waits for deliveries to them
-	Returned bool           // by an operator, so Refused is for the sender
+	After    []int          // indexes of the recipients that this one replaces; it waits for deliveries to them
+	Returned bool           // an operator has bounced the recipient, so the text of Refused is meant for the sender
 	Refused  mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
+
+	// Repeated means that the mailbox may already have the message: this is a resubmission, or
+	// the result of an earlier attempt is unknown.
+	Repeated bool
 
 	// These two say why a recipient is Repeated. Both are false if there is only a general suspicion, as after a takeover.
 	InDoubt         bool // an earlier attempt of this job has sent the whole message, and a mailbox server may have stored it
@@ -73,12 +79,15 @@ type Recipient struct {
 // PendingNotice is an event about which the sender must be notified, other than a failure.
 type PendingNotice struct {
 	Recipient
-	Event    mail.Notify // success or delay; 0: a group was expanded, and Index is that in the envelope
+	Event    mail.Notify // success, delay, or groupExpanded, for which Index is that in the envelope
 	Relayed  bool        // success: another mail system has the message, and will not notify the sender
 	Reply    mail.Reply  // last reply for the recipient; zero: none
 	Remote   string      // server of that reply
 	LastTime mail.Time   // of the last attempt; 0: unknown
 }
+
+// groupExpanded is the Event of the notice that a group was replaced by its members.
+const groupExpanded mail.Notify = 0
 
 // Source returns the id under which the message was accepted, and when. A resubmission has those
 // of the original message.
@@ -90,7 +99,8 @@ func (j *Job) Source() (mail.ID, mail.Time) {
 }
 
 // AddedHeader returns the fields that are added above the content at each delivery: Received,
-// the stamp if the destination is a mailbox database, and those in Header.
+// and those in Header. For a mailbox database it adds the stamp, a field with the queue id by
+// which the message can later be found in a mailbox.
 func (j *Job) AddedHeader() []byte {
 	id, at := j.Source()
 	fields := j.Trace.Received(id, at, j.All)

@@ -8,6 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// These interfaces are all that delivery needs from the rest of a member. They keep Raft and
+// the stores out of this package, and state the promises on which it relies.
+
 // Queue is the due work of this member.
 type Queue interface {
 	// Due returns jobs that are due at now, oldest first: at most limit in all, at most
@@ -17,7 +20,9 @@ type Queue interface {
 	//
 	// room and taken are fast, so Due may call them for every destination and every due
 	// message. Only one goroutine calls Due.
-	Due(now mail.Time, room func(Destination) int, taken func(id mail.ID, to Destination) bool, limit int) (jobs []Job, next mail.Time, err error)
+	Due(
+		now mail.Time, room func(Destination) int, taken func(mail.ID, Destination) bool, limit int,
+	) (jobs []Job, next mail.Time, err error)
 	// Changed returns a channel that is closed at the next change of the queue.
 	Changed() <-chan struct{}
 	// Current reports whether a destination is still the one of its queue.
@@ -46,10 +51,13 @@ type Uploader interface {
 	Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.MemberID, error)
 }
 
-// Lease is the permission of this member to deliver mail.
+// Lease is the permission of this member to deliver mail. It is valid for a limited time, so
+// that a member that is cut off stops delivering before other members take over its messages.
 type Lease interface {
 	Valid() bool
-	// Run returns a number that changes whenever the lease was interrupted. It is 0 while
-	// the lease is not valid.
+	// Run returns a number that changes whenever the lease was interrupted. It is noLease
+	// while the lease is not valid.
 	Run() uint64
 }
+
+const noLease = 0

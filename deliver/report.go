@@ -10,6 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file brings the outcomes of deliveries into the replicated state. Until a report is
+// applied there, the queue still lists its recipients as due, and a crash would send the
+// message again. So a report is retried until it succeeds. Each call costs a round of Raft, so
+// reports are combined in batches.
+
 const (
 	outcomesMax   = 256                   // outcomes in one call, so that log entries stay small
 	reportWaitMin = 50 * time.Millisecond // after a failed call
@@ -18,13 +23,13 @@ const (
 
 // pending is a report that is not applied yet.
 type pending struct {
-	flight *flight
-	final  []int // recipients that it finishes, see Job.indices
+	flight *flight // the delivery that it is about
+	final  []int   // recipients that it finishes, see Job.indices
 	report mail.AttemptResult
 }
 
-// outcomes returns how many outcomes a report counts for. One about notices has none, but
-// counts as one.
+// outcomes returns how much of the limit of a batch a report uses. A report about notices has
+// no outcomes, but counts as one.
 func (p *pending) outcomes() int { return max(1, len(p.report.Outcomes)) }
 
 // reporter passes reports to a Reporter, one call at a time. Reports that arrive during a call
@@ -32,7 +37,7 @@ func (p *pending) outcomes() int { return max(1, len(p.report.Outcomes)) }
 type reporter struct {
 	to      Reporter
 	log     hclog.Logger
-	applied func([]*pending)
+	applied func([]*pending) // called after each batch that has succeeded
 	wake    chan struct{}
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -82,6 +87,7 @@ func (r *reporter) stop(within time.Duration) {
 	}
 }
 
+// run sends batches until the reporter stops. After a failure it waits, and sends a smaller batch.
 func (r *reporter) run() {
 	defer close(r.done)
 	limit, wait := outcomesMax, reportWaitMin
@@ -133,9 +139,9 @@ func (r *reporter) takeBatch(limit int) (batch []*pending, closing bool) {
 	return batch, r.closing
 }
 
-// putBack returns a batch that failed to the queue. It returns the limit for the next batch,
-// which is smaller, because a single report may be the cause. That one is isolated at last, and
-// goes to the end of the queue.
+// putBack returns a batch that failed to the queue. It returns half its size as the limit for
+// the next batch, because a single report may be the cause. If that report finally fails
+// alone, it goes to the end of the queue, so that it does not block the other reports.
 func (r *reporter) putBack(batch []*pending) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,6 +7,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file computes how long a deferred recipient waits for the next attempt. Short waits
+// bring mail soon after an outage, and longer ones spare a server that keeps failing.
+
 // schedule has the waits after the first failed attempt, the second, and so on. The last one
 // is repeated. It is the default for jobs, and applies to probes of a destination that is
 // down. It begins with short waits, because mailbox servers usually fail only for a restart.
@@ -27,9 +30,9 @@ func retryWait(waits []time.Duration, attempts int, age time.Duration, id mail.I
 	return spreadWait(wait, id[:], attempts)
 }
 
-// quickCopies is the number of attempts after which uncertainWait applies to a mailbox server.
-// Before, the server was probably restarted, and its users want their mail.
-const quickCopies = 3
+// quickUncertainAttempts is how many attempts a mailbox server gets before uncertainWait applies.
+// A reply that is lost earlier probably means a restart of the server, and its users want their mail.
+const quickUncertainAttempts = 3
 
 // uncertainWait returns how long to wait at least if the server may have accepted a message of
 // this age. Each further attempt may give the recipient another copy. So the waits begin with 5
@@ -38,12 +41,14 @@ func uncertainWait(age time.Duration) time.Duration {
 	return min(max(age, 5*time.Minute), 4*time.Hour)
 }
 
-// spreadWait changes d by up to a fifth, depending on seed and n.
+// spreadWait makes d up to a fifth longer or shorter. It uses a hash of seed and n instead of
+// a random number, so that the result is the same on all members.
 func spreadWait(d time.Duration, seed []byte, n int) time.Duration {
 	h := fnv.New64a()
 	h.Write(seed)
 	h.Write([]byte{byte(n), byte(n >> 8), byte(n >> 16)})
 	const steps = 4096
-	at := int64((h.Sum64()*0x9e3779b97f4a7c15)>>32) % (2*steps + 1) // 0 … 2*steps
+	const mixBits = 0x9e3779b97f4a7c15                   // the multiplier of Fibonacci hashing
+	at := int64((h.Sum64()*mixBits)>>32) % (2*steps + 1) // 0 … 2*steps
 	return d + d/5*time.Duration(at-steps)/steps
 }

@@ -12,6 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A mailbox server can pass every connection check and still store no mail, for example when
+// its disk is full. Only deliveries show that. This file collects such signs for each copy,
+// which is one of the servers that have a mailbox database, and sends test messages. The
+// health check of the copies uses both to decide whether a database must fail over.
+
 const (
 	hangTime      = 10 * time.Second // a delivery to a mailbox server that takes longer counts as a refusal
 	refusalsMax   = 3                // mailboxes that are remembered for each copy
@@ -21,8 +26,8 @@ const (
 // CopyID identifies a copy of a mailbox database.
 type CopyID struct{ Database, Addr string }
 
-// Signs returns for each copy its last stored delivery, its latest refusals since then, and a
-// delivery that hangs.
+// Signs returns the evidence of whether each copy stores mail: its last stored delivery, its
+// latest refusals since then, and a delivery that hangs.
 func (d *Deliverer) Signs() map[CopyID][]mail.StorageSign {
 	now := d.Now()
 	d.mu.Lock()
@@ -64,7 +69,12 @@ func (d *Deliverer) recordSigns(j *Job, answers []RecipientResult, now mail.Time
 			delete(d.signs, id) // the server was stopped, so earlier refusals say nothing about its next start
 		case a.BlamesServer():
 			reply := shortenReply(a.Reply)
-			refusal := mail.StorageSign{At: now, Mailbox: j.Recipients[i].Address, Permanent: reply.Permanent(), Text: reply.String()}
+			refusal := mail.StorageSign{
+				At:        now,
+				Mailbox:   j.Recipients[i].Address,
+				Permanent: reply.Permanent(),
+				Text:      reply.String(),
+			}
 			d.signs[id] = addSign(d.signs[id], refusal)
 		}
 	}
@@ -83,7 +93,8 @@ func addSign(signs []mail.StorageSign, refusal mail.StorageSign) []mail.StorageS
 // BlamesServer reports whether a server has greeted us and then failed to store a message, for a
 // reason that may concern all its mailboxes.
 func (a RecipientResult) BlamesServer() bool {
-	if a.Reply.Code < 400 || a.Remote == "" || a.Fault || a.Unreadable || a.Postponed {
+	causedHere := a.Fault || a.Unreadable || a.Postponed
+	if a.Reply.Code < 400 || a.Remote == "" || causedHere {
 		return false
 	}
 	// The codes are those of RFC 3463. Dovecot reports its internal errors as 4.2.0.

@@ -9,8 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport hands messages over to a kind of destination. It returns one answer for each
-// recipient, in their order, and soon after ctx has ended.
+// Transport hands messages over to a kind of destination, such as LMTP servers or Maildirs. It
+// keeps protocols out of this package: a transport only tells what has happened, and the
+// Deliverer decides about retries and notices. Deliver returns one answer for each recipient,
+// in their order, and returns soon after ctx has ended.
 type Transport interface {
 	Deliver(ctx context.Context, a *Attempt) []RecipientResult
 }
@@ -21,9 +23,10 @@ type Attempt struct {
 	// Open returns the content from its beginning, with the header changes of filters.
 	// Overlay.Size returns its length.
 	Open func() (io.ReadSeekCloser, error)
-	// Final must be called immediately before the step that hands the message over: the
-	// final dot, or the link into new/ of a Maildir. If it returns an error, the step must
-	// not be taken, and the recipients get no answer.
+	// Final checks that this member may still deliver the message. It must be called
+	// immediately before the step that cannot be undone: the final dot, or the link into new/
+	// of a Maildir. If it returns an error, the step must not be taken, and the recipients get
+	// no answer.
 	Final func() error
 	// Last means that the message expires if this attempt fails. So the destination must be
 	// contacted, even if it is known to be down.

@@ -9,9 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Ask asks a server whether it accepts mail for a recipient, and returns its reply to RCPT. It sends no
-// message. The error is not nil if the server has not replied to RCPT, for example because it refuses
-// the null reverse-path, which bounces need as well.
+// Ask finds out whether a server knows a recipient, so that package callout can reject unknown
+// addresses before a message is accepted. It sends MAIL and RCPT, but no message, and returns the
+// reply to RCPT. The error is not nil if the server has not replied to RCPT, for example because
+// it refuses the null reverse-path, which bounces need as well.
 func (t *Transport) Ask(ctx context.Context, addr, recipient string) (r mail.Reply, err error) {
 	to, err := t.target(addr)
 	if err != nil {
@@ -33,7 +34,9 @@ func (t *Transport) Ask(ctx context.Context, addr, recipient string) (r mail.Rep
 func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r mail.Reply, err error) {
 	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
 	defer stop()
-	if r, err = s.ask(recipient); err != nil || isClosing(r) || !s.reset() || !stop() {
+	r, err = s.ask(recipient)
+	reusable := err == nil && !isClosing(r) && s.reset()
+	if !reusable || !stop() {
 		s.conn.Close()
 		return r, err
 	}
@@ -47,7 +50,8 @@ func (s *session) ask(recipient string) (r mail.Reply, err error) {
 	if offered, _ := s.client.Extension("SMTPUTF8"); utf8 && !offered {
 		return *mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, recipient), nil
 	}
-	if s.transactions++; s.transactions > 1 && !s.reset() {
+	s.transactions++
+	if s.transactions > 1 && !s.reset() {
 		return r, fmt.Errorf("%s does not accept another transaction", s.name)
 	}
 	s.client.CommandTimeout = mailTimeout

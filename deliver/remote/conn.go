@@ -24,7 +24,9 @@ var (
 	errUnasked    = errors.New("the server sent a reply before a command")
 )
 
-// conn is a connection to a server, made for go-smtp and net/textproto:
+// conn wraps the connection to a server, to protect the SMTP client (go-smtp and net/textproto)
+// from servers that break the protocol. A reply that is taken for the wrong command could lose
+// or return mail.
 //
 //   - It detects replies that no command has asked for. Otherwise they would be taken for
 //     the reply to the next command.
@@ -40,7 +42,7 @@ type conn struct {
 	listening bool        // listen is running, because a message is sent or the session is idle
 	heard     atomic.Bool // while listening, the server has sent something or hung up
 	lost      error       // why the connection was lost while listening
-	refusal   string      // of EHLO; the server may hang up instead of replying to HELO
+	refusal   string      // the server's refusal of EHLO, for the error if it hangs up instead of replying to HELO
 }
 
 // checkUnasked returns an error if the server has sent more than the reply to the last command.
@@ -100,9 +102,11 @@ func (c *conn) receiveReply() error {
 				break
 			}
 			line := strings.TrimRight(string(c.received[next:next+length]), "\r\n")
-			lines, next = append(lines, line), next+length
+			lines = append(lines, line)
+			next += length
 			if endsReply(line, len(lines) == 1) {
-				c.reply, c.received = c.correctReply(lines), c.received[next:]
+				c.reply = c.correctReply(lines)
+				c.received = c.received[next:]
 				return nil
 			}
 		}
@@ -167,7 +171,8 @@ func (c *conn) correctReply(lines []string) []byte {
 	code := last[:3]
 	switch {
 	case c.command == "EHLO" && code[0] == '5':
-		code, c.refusal = "502", mail.ReplaceControls(strings.Join(lines, " "))
+		code = "502"
+		c.refusal = mail.ReplaceControls(strings.Join(lines, " "))
 	case c.command == "MAIL" && code[:2] == "25":
 		code = "250"
 	}
@@ -192,7 +197,8 @@ func (c *conn) correctReply(lines []string) []byte {
 
 // listen reads from the server while it owes no reply: while a message is sent, and while
 // the session is idle. If the server sends something or hangs up, the present write fails.
-// stop ends the listening after the grace time, and returns whether that has happened.
+// stop ends the listening after the grace time, and reports whether the server has sent
+// something or hung up.
 func (c *conn) listen() (stop func(grace time.Duration) bool) {
 	c.heard.Store(len(c.received) > 0)
 	c.listening = true
@@ -206,11 +212,12 @@ func (c *conn) listen() (stop func(grace time.Duration) bool) {
 		n, err := c.Conn.Read(b)
 		var timeout net.Error
 		if n == 0 && errors.As(err, &timeout) && timeout.Timeout() {
-			return // by stop
+			return // stop has set the deadline
 		}
-		c.received, c.lost = append(c.received, b[:n]...), err
+		c.received = append(c.received, b[:n]...)
+		c.lost = err
 		c.heard.Store(true)
-		_ = c.SetWriteDeadline(time.Unix(1, 0))
+		_ = c.SetWriteDeadline(time.Unix(1, 0)) // a time in the past interrupts the present write
 	}()
 	return func(grace time.Duration) bool {
 		_ = c.SetReadDeadline(time.Now().Add(grace))

@@ -16,6 +16,12 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the dialogue from MAIL to the replies after the final dot. Its task is to give
+// each recipient the right answer even if the server misbehaves, because a wrong success loses
+// mail and a wrong refusal returns it. So if an earlier message on the connection may have caused
+// a refusal, the recipients are tried on a new connection. If a reply to the final dot is missing
+// or unclear, they are marked as uncertain, and get the message again later.
+
 // delivery is one attempt to deliver a message. It usually takes one transaction, from MAIL
 // to the replies after the final dot. It takes more of them, on one session or several, if a
 // server limits the number of recipients or of messages, or if a server of a domain is down.
@@ -32,8 +38,8 @@ type delivery struct {
 
 	// Of the present transaction:
 	reused   bool  // the session has had other transactions before
-	named    []int // recipients that were sent with RCPT
-	accepted []int // those of them that the server accepted
+	named    []int // indexes of the recipients that were sent with RCPT
+	accepted []int // indexes of the named recipients that the server accepted
 	hasMore  bool  // the server accepts the remaining recipients only in another transaction
 }
 
@@ -41,7 +47,8 @@ type delivery struct {
 // whether the session can be used for another one. It returns errNewConnection if recipients
 // are left that need a new connection.
 func (d *delivery) transact() (reusable bool, err error) {
-	d.hasMore, d.named, d.accepted = false, nil, nil
+	d.hasMore = false
+	d.named, d.accepted = nil, nil
 	d.reused = d.transactions > 0
 	d.transactions++
 	if r := d.findUnsupported(); r != nil {
@@ -78,10 +85,12 @@ func (d *delivery) transact() (reusable bool, err error) {
 		if !d.reused {
 			d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
 		}
-		if r, _ := serverReply(err); d.reused && r.Permanent() {
+		r, _ := serverReply(err)
+		if d.reused && r.Permanent() {
 			return false, errNewConnection // it may be a late reply to an earlier transaction
-		} else if r.Permanent() && !requiresSettings(r) && d.hasMore {
-			for _, i := range d.accepted { // the others have not been refused yet
+		}
+		if r.Permanent() && !requiresSettings(r) && d.hasMore {
+			for _, i := range d.accepted { // the recipients that were not named yet have not been refused
 				d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
 			}
 			return false, errNewConnection
@@ -105,15 +114,16 @@ func (d *delivery) transact() (reusable bool, err error) {
 // sendRecipients sends RCPT once for each address. It returns an error if the transaction
 // cannot continue. If the server has only refused some recipients, it returns nil.
 func (d *delivery) sendRecipients() error {
-	sent, limit := make(map[string]bool), d.limits.get(d.target.addr)
+	sent := make(map[string]bool)
+	limit := d.limits.get(d.target.addr)
 	if n := d.target.hop.RecipientsMax; n > 0 {
 		limit = min(limit, n)
 	}
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
-		limit = 1 // the header names the recipient, and other recipients must not see it
+		limit = 1 // suppressionFields names the recipient in the header, and other recipients must not see that
 	}
-	// Each attempt begins with another recipient. Otherwise one with which the connection
-	// always fails would block all others.
+	// Each attempt begins with another recipient. Otherwise a recipient that always breaks the
+	// connection would block all recipients after it.
 	first := d.attempt.Recipients[0].Attempts
 	for n := range d.to {
 		i := (first + n) % len(d.to)
@@ -162,7 +172,8 @@ func (d *delivery) endTransaction(err error) (reusable bool, _ error) {
 			d.setAnswer(i, deliver.RecipientResult{}) // a refusal may have been for another recipient
 		}
 	}
-	if r, ok := serverReply(err); d.reused && (!ok || isOutOfStep(err) || mayConcernSession(r)) {
+	r, replied := serverReply(err)
+	if d.reused && (!replied || isOutOfStep(err) || mayConcernSession(r)) {
 		return false, errNewConnection
 	}
 	return d.answerFailure(err), nil
@@ -179,13 +190,14 @@ func (d *delivery) sendMessage(data *smtp.DataCommand) bool {
 	}
 	defer content.Close()
 	source := &errorReader{Reader: content}
-	stop := d.conn.listen()
-	_, err = io.Copy(data, io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source))
+	stopListening := d.conn.listen()
+	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source)
+	_, err = io.Copy(data, message)
 	grace := time.Duration(0)
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		grace = lastReplyTimeout
+		grace = lastReplyTimeout // the server may have sent its reason before it hung up
 	}
-	heard := stop(grace)
+	heard := stopListening(grace)
 	switch {
 	case source.err != nil:
 		d.answerUnreadable(source.err)
@@ -267,8 +279,11 @@ func (d *delivery) finishLMTP(data *smtp.DataCommand) (reusable bool) {
 		d.setAnswer(i, a)
 	}
 	if len(d.named) > len(d.accepted) {
+		// Some servers also reply for the recipients that they refused at RCPT, which shifts
+		// the replies. QUIT shows whether there are more replies than there should be.
 		surplus, complete := d.quit()
-		unclear = unclear || len(refused) > 0 && !(reusable && complete) || !d.matchReplies(surplus)
+		mayBeShifted := len(refused) > 0 && !(reusable && complete)
+		unclear = unclear || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
 		if unclear || len(surplus) > 0 {
 			d.limits.set(d.target.addr, 1, rcptLimitTime) // a single reply is always clear
@@ -376,7 +391,8 @@ func (d *delivery) answerFailure(err error) (reusable bool) {
 		d.answerRemaining(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
 		return false
 	case requiresSettings(r):
-		d.answerRemaining(*mail.Replyf(451, "4.7.0", "%s requires a login or TLS, so change the settings for its address: %s", d.name, r.String()), true)
+		const text = "%s requires a login or TLS, so change the settings for its address: %s"
+		d.answerRemaining(*mail.Replyf(451, "4.7.0", text, d.name, r.String()), true)
 		return false
 	}
 	r = correctRefusal(r, d.target)
@@ -392,6 +408,7 @@ func (d *delivery) answerUnreadable(err error) {
 // answerInterrupted answers the accepted recipients if the message could not be sent
 // completely. A refusal that the server has sent meanwhile counts. Anything else is
 // temporary: without the final dot the server cannot have accepted the message.
+// heard means that the server has sent something, or hung up, while the message was sent.
 func (d *delivery) answerInterrupted(heard bool, err error) {
 	var r mail.Reply
 	ok := false
@@ -416,7 +433,8 @@ func (d *delivery) answerInterrupted(heard bool, err error) {
 // dot.
 func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
 	return deliver.RecipientResult{
-		Reply: r, Remote: d.name,
+		Reply:          r,
+		Remote:         d.name,
 		Duplicate:      d.target.lmtp && strings.HasSuffix(r.Text, deliver.DuplicateText),
 		NotifiesSender: d.notifiesSender(i),
 	}
@@ -432,7 +450,12 @@ func (d *delivery) answerAfterDot(err error) deliver.RecipientResult {
 	case isOutOfStep(err) && r.Code/100 != 2:
 		return d.uncertainAnswer("no clear reply")
 	}
-	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name, Down: isClosing(r), AboutMessage: isClosing(r)}
+	return deliver.RecipientResult{
+		Reply:        correctRefusal(r, d.target),
+		Remote:       d.name,
+		Down:         isClosing(r),
+		AboutMessage: isClosing(r),
+	}
 }
 
 // uncertainAnswer returns the answer for a recipient if it is unclear whether the server has

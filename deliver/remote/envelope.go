@@ -8,6 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file prepares what a server gets besides the content: the addresses and parameters of
+// MAIL and RCPT, and a few header fields. Much of that comes from the sender, who may be
+// hostile, and servers differ in the extensions that they support.
+
 // encodeAddresses parses each address and encodes it again, so that no part of it can be
 // taken for SMTP syntax. Recipients with an invalid address get an answer. withDetail sends
 // user+detail@domain where the mailbox is that of user. It returns false if no recipient is
@@ -20,9 +24,10 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 			d.answerRemaining(*mail.Replyf(553, "5.1.7", "malformed reverse-path"), false)
 			return false
 		}
-		d.from, d.utf8 = from.String(), d.utf8 || from.UTF8()
+		d.from = from.String()
+		d.utf8 = d.utf8 || from.UTF8()
 	}
-	left := false
+	anyValid := false
 	d.to = make([]string, len(a.Recipients))
 	for i, r := range a.Recipients {
 		to, err := mail.ParseAddress(r.Address)
@@ -33,9 +38,11 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 		if withDetail && r.Detail != "" {
 			to.Local += "+" + r.Detail
 		}
-		d.to[i], d.utf8, left = to.String(), d.utf8 || to.UTF8(), true
+		d.to[i] = to.String()
+		d.utf8 = d.utf8 || to.UTF8()
+		anyValid = true
 	}
-	return left
+	return anyValid
 }
 
 // findUnsupported returns the refusal of a message that the server does not support, or nil.
@@ -103,7 +110,8 @@ func (d *delivery) rcptOptions(i int) *smtp.RcptOptions {
 	if d.attempt.Quiet {
 		return &smtp.RcptOptions{Notify: []smtp.DSNNotify{smtp.DSNNotifyNever}}
 	}
-	wishes, o := d.attempt.Recipients[i].Asked, &smtp.RcptOptions{}
+	wishes := d.attempt.Recipients[i].Asked
+	o := &smtp.RcptOptions{}
 	for _, w := range wishes.Notify.Words() {
 		o.Notify = append(o.Notify, smtp.DSNNotify(w))
 	}
@@ -120,5 +128,6 @@ func (d *delivery) rcptOptions(i int) *smtp.RcptOptions {
 // delivered to a recipient, because the sender wants it and the server supports DSN.
 func (d *delivery) notifiesSender(i int) bool {
 	offered, _ := d.client.Extension("DSN")
-	return offered && !d.target.hop.NoDSN && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess) && !d.attempt.Quiet
+	passedOn := offered && !d.target.hop.NoDSN && !d.attempt.Quiet
+	return passedOn && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
 }

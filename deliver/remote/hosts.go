@@ -9,13 +9,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// hosts records the state of each host that MX records name, by address and port. Queues are
-// for domains, but many domains may have the same host. Together they open no more
-// connections to it than to any other server. If it is down, only one delivery at a time
-// tries it, and those for other domains go to their next host.
+// hosts limits the connections to the servers that MX records name, and remembers which of them
+// are down. Package deliver does that for each domain, but many domains may share one host.
+// Together they must open no more connections to it than to any other server. If the host is
+// down, only one delivery at a time tries it, and the other deliveries go to their next host.
 type hosts struct {
-	mu sync.Mutex
-	m  map[string]*host
+	mu     sync.Mutex
+	byAddr map[string]*host // by address and port
 }
 
 type host struct {
@@ -50,28 +50,28 @@ const (
 func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.m == nil {
-		h.m = make(map[string]*host)
+	if h.byAddr == nil {
+		h.byAddr = make(map[string]*host)
 	}
-	x := h.m[addr]
-	if x == nil {
+	server := h.byAddr[addr]
+	if server == nil {
 		h.forgetOne()
-		x = &host{}
-		h.m[addr] = x
+		server = &host{}
+		h.byAddr[addr] = server
 	}
 	now := time.Now()
-	if !now.Before(x.until) {
-		x.limit = 0
+	if !now.Before(server.until) {
+		server.limit = 0
 	}
 	switch {
-	case x.failures > 0 && now.Before(x.until) && !last:
-		return hostDown, x.reply
-	case x.open >= cmp.Or(x.limit, limit, hostMax):
-		return hostFull, x.reply
-	case x.failures > 0:
-		x.until = now.Add(x.wait()) // the other deliveries wait for the result of this one
+	case server.failures > 0 && now.Before(server.until) && !last:
+		return hostDown, server.reply
+	case server.open >= cmp.Or(server.limit, limit, hostMax):
+		return hostFull, server.reply
+	case server.failures > 0:
+		server.until = now.Add(server.wait()) // the other deliveries wait for the result of this one
 	}
-	x.open++
+	server.open++
 	return hostReady, mail.Reply{}
 }
 
@@ -81,31 +81,34 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 func (h *hosts) leave(addr string, failure *deliver.RecipientResult) (full bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	x := h.m[addr]
-	x.open--
+	server := h.byAddr[addr]
+	server.open--
 	switch {
 	case failure == nil:
-		x.failures, x.reply = 0, mail.Reply{}
-	case failure.Busy && x.open > 0:
-		x.limit, x.until = x.open, time.Now().Add(hostWaits[len(hostWaits)-1])
+		server.failures, server.reply = 0, mail.Reply{}
+	case failure.Busy && server.open > 0:
+		server.limit = server.open
+		server.until = time.Now().Add(hostWaits[len(hostWaits)-1])
 		return true
 	default:
-		x.failures++
-		x.reply, x.until = failure.Reply, time.Now().Add(x.wait())
+		server.failures++
+		server.reply = failure.Reply
+		server.until = time.Now().Add(server.wait())
 	}
 	return false
 }
 
-func (x *host) wait() time.Duration { return hostWaits[min(x.failures, len(hostWaits))-1] }
+// wait returns how long a host that has failed is left alone.
+func (h *host) wait() time.Duration { return hostWaits[min(h.failures, len(hostWaits))-1] }
 
 // forgetOne makes room for another host. The caller holds mu.
 func (h *hosts) forgetOne() {
-	if len(h.m) < hostsKnown {
+	if len(h.byAddr) < hostsKnown {
 		return
 	}
-	for addr, x := range h.m {
+	for addr, x := range h.byAddr {
 		if x.open == 0 {
-			delete(h.m, addr)
+			delete(h.byAddr, addr)
 			return
 		}
 	}

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// recipientLimits remembers how many recipients a transaction with a server may have, by
-// address. It has only servers that have failed with more of them. Without it, the next
-// attempt would fail in the same way.
+// recipientLimits gets mail through to servers that fail when a transaction has many
+// recipients, for example by hanging up. It remembers a lower number of recipients for such a
+// server. Otherwise each further attempt would fail in the same way, until the message expires.
 type recipientLimits struct {
-	mu sync.Mutex
-	m  map[string]recipientLimit
+	mu     sync.Mutex
+	byAddr map[string]recipientLimit // by the address of the server
 }
 
 type recipientLimit struct {
@@ -24,15 +24,15 @@ type recipientLimit struct {
 const (
 	rcptLimitTime      = 24 * time.Hour // after a server has limited the recipients, or miscounted them
 	lostReplyLimitTime = time.Hour      // after a connection was lost, for which there may be other reasons
-	limitsKnown        = 10_000         // in memory
+	limitsKnown        = 10_000         // most servers in memory; beyond that, a random one is forgotten
 )
 
 // get returns how many recipients a transaction may have.
 func (l *recipientLimits) get(addr string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if x, ok := l.m[addr]; ok && time.Now().Before(x.until) {
-		return x.recipients
+	if known, ok := l.byAddr[addr]; ok && time.Now().Before(known.until) {
+		return known.recipients
 	}
 	return math.MaxInt
 }
@@ -41,27 +41,29 @@ func (l *recipientLimits) get(addr string) int {
 func (l *recipientLimits) set(addr string, recipients int, life time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if x, ok := l.m[addr]; ok && time.Now().Before(x.until) && x.recipients < recipients {
+	known, ok := l.byAddr[addr]
+	if ok && time.Now().Before(known.until) && known.recipients < recipients {
 		return
 	}
-	if l.m == nil {
-		l.m = make(map[string]recipientLimit)
+	if l.byAddr == nil {
+		l.byAddr = make(map[string]recipientLimit)
 	}
-	for other := range l.m {
-		if len(l.m) < limitsKnown {
+	for other := range l.byAddr {
+		if len(l.byAddr) < limitsKnown {
 			break
 		}
-		delete(l.m, other)
+		delete(l.byAddr, other)
 	}
-	l.m[addr] = recipientLimit{recipients, time.Now().Add(life)}
+	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(life)}
 }
 
 // sendFewer limits the recipients of the next transactions with this server if err shows that
 // the server has closed the connection. It does nothing if the transaction had one recipient,
 // or if we have closed the connection.
 func (d *delivery) sendFewer(err error, recipients int, life time.Duration) {
-	r, ok := serverReply(err)
-	if recipients > 0 && (!ok || isClosing(r)) && !errors.Is(err, net.ErrClosed) {
+	r, replied := serverReply(err)
+	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)
+	if recipients > 0 && closedByServer {
 		d.limits.set(d.target.addr, recipients, life)
 	}
 }

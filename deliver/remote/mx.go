@@ -11,6 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file delivers to a domain that has no configured next hop. DNS names several mail
+// servers for it, and the message goes to the first one that can be used.
+
 // hostsTried limits the addresses that one delivery tries, because each of them can take
 // minutes to fail.
 const hostsTried = 6
@@ -60,7 +63,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	if t.Hop != nil {
 		hop = t.Hop(hop.Address)
 	}
-	version := hop.IPVersion
+	version := hop.IPVersion                // 0 allows both
 	if version == 0 && len(t.Source) == 1 { // the other version would use an address that is not configured
 		version = 6
 		if t.Source[0].Is4() {
@@ -73,7 +76,8 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 			if version != 0 && a.Is4() != (version == 4) {
 				continue
 			}
-			targets = append(targets, target{network: "tcp", addr: net.JoinHostPort(a.String(), cmp.Or(t.MXPort, "25")), host: h.Name, hop: hop})
+			addr := net.JoinHostPort(a.String(), cmp.Or(t.MXPort, "25"))
+			targets = append(targets, target{network: "tcp", addr: addr, host: h.Name, hop: hop})
 		}
 	}
 	if len(targets) == 0 {

@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// This file keeps connections open between messages, so that the next message to the same
+// server (the target) needs no new greeting, TLS handshake and login. A timer ends a session
+// that stays idle. Only the caller that succeeds in stopping this timer may use the session.
+
 const messagesMax = 100 // on one connection, unless configured
 
 // takeIdle returns the idle session that was used last, or nil if there is none.

@@ -7,9 +7,12 @@ import (
 	"mailraft/internal/directory"
 )
 
-// Probe implements deliver.Prober. It opens a new connection, waits for the greeting, and
-// sends LHLO (RFC 2033 §4.1) or EHLO (RFC 5321 §4.1.1.1), and QUIT. It tries TLS only if
-// that is required, because otherwise mail is delivered without it, too.
+// Probe checks whether a server could take mail now, without sending any, so that health checks
+// notice a dead server even while no mail flows. It implements deliver.Prober.
+//
+// Probe opens a new connection, waits for the greeting, and sends LHLO (RFC 2033 §4.1) or EHLO
+// (RFC 5321 §4.1.1.1), and QUIT. It tries TLS only if that is required, because otherwise mail
+// is delivered without it, too.
 func (t *Transport) Probe(ctx context.Context, addr string) error {
 	to, err := t.target(addr)
 	if err != nil {

@@ -11,6 +11,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file decides what a reply of a server really means. A permanent refusal returns the
+// message to its sender, but real servers also give one for passing problems, such as
+// greylisting or a full disk. Such refusals are recognized here and made temporary. Their codes
+// do not tell them apart, so some rules must look at the text of the server.
+
 // serverReply returns the reply that an error of go-smtp contains. It returns false if the
 // error is not a reply of the server.
 func serverReply(err error) (mail.Reply, bool) {
@@ -53,9 +58,10 @@ func isClosing(r mail.Reply) bool { return r.Code == 421 }
 func requiresSettings(r mail.Reply) bool { return r.Code == 530 }
 
 // mayConcernSession reports whether a refusal of RCPT or DATA may be due to earlier messages
-// on the connection, as "452 4.4.5 Maximum number of messages per session exceeded" is. A
-// refusal with a status about an address or a mailbox (X.1.X and X.2.X, RFC 3463) is not.
-// Other permanent refusals count, because the message would be returned.
+// on the connection, as "452 4.4.5 Maximum number of messages per session exceeded" is. Then a
+// new connection is worth a try. A refusal with a status about an address or a mailbox (X.1.X
+// and X.2.X, RFC 3463) is not such a case. All other permanent refusals are suspected, because
+// a mistake would return the message.
 func mayConcernSession(r mail.Reply) bool {
 	if isClosing(r) || r.Code == 503 {
 		return true
@@ -74,11 +80,13 @@ func isAboutAddress(r mail.Reply) bool {
 // laterTexts are in permanent refusals that are not meant to be permanent.
 var laterTexts = []string{"greylist", "graylist", "try again later", "too many connections", "too many concurrent"}
 
-// correctRefusal makes a permanent refusal temporary if its reason is neither the message nor a recipient:
-// the server asks to try again later, or it is a configured one and denies relaying. Then its configuration
-// is wrong, or our address has changed. Postfix defers mail in this case by default, too
-// (defer_unauth_destination).
-// A full disk of a configured server is temporary, too.
+// correctRefusal makes a permanent refusal temporary if its reason is neither the message nor a
+// recipient:
+//
+//   - A configured server has a full disk.
+//   - The server asks to try again later.
+//   - A configured server denies relaying. Then its configuration is wrong, or our address has
+//     changed. Postfix defers mail in this case by default, too (defer_unauth_destination).
 func correctRefusal(r mail.Reply, from target) mail.Reply {
 	if !from.isStranger() && isDiskFull(r) {
 		return *mail.Replyf(452, "4.3.1", "%s", r.String())
@@ -95,7 +103,8 @@ func correctRefusal(r mail.Reply, from target) mail.Reply {
 		return word == "relay" || word == "relaying" || word == "rcpthosts"
 	}
 	if !from.isStranger() && slices.ContainsFunc(strings.Fields(text), isRelay) {
-		return *mail.Replyf(451, "4.7.1", "%s must accept mail for this domain from this member, so change its configuration: %s", from.addr, r.String())
+		const advice = "%s must accept mail for this domain from this member, so change its configuration: %s"
+		return *mail.Replyf(451, "4.7.1", advice, from.addr, r.String())
 	}
 	return r
 }

@@ -20,6 +20,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file opens and ends connections to servers: greeting, EHLO, TLS, login and QUIT. If a
+// connection is less secure than the settings for its address (target.hop) require, it is not
+// used, and the error is temporary, so that the mail waits.
+
 // session is a connection that is ready for MAIL: the server has answered EHLO, and the
 // connection is encrypted and logged in as the settings for the address require.
 type session struct {
@@ -88,7 +92,8 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 		if err != nil {
 			return nil, newInsecureReply(to, err)
 		}
-		c, s.encrypted, s.tls = encrypted, true, describeTLS(encrypted)
+		c = encrypted
+		s.encrypted, s.tls = true, describeTLS(encrypted)
 	}
 	if err := s.hello(c, cmp.Or(to.hop.Hello, t.Host)); err != nil {
 		return nil, err
@@ -105,10 +110,12 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 // the error contains the refusal.
 func (s *session) hello(c net.Conn, host string) error {
 	s.conn = &conn{Conn: c}
-	if s.client = smtp.NewClient(s.conn); s.target.lmtp {
+	s.client = smtp.NewClient(s.conn)
+	if s.target.lmtp {
 		s.client = smtp.NewClientLMTP(s.conn)
 	}
-	s.client.CommandTimeout, s.client.SubmissionTimeout = greetingTimeout, finalTimeout
+	s.client.CommandTimeout = greetingTimeout
+	s.client.SubmissionTimeout = finalTimeout
 	err := s.client.Hello(host)
 	if _, replied := serverReply(err); err != nil && !replied && s.conn.refusal != "" {
 		return fmt.Errorf("%w after the reply to EHLO: %s", err, s.conn.refusal)
@@ -117,8 +124,8 @@ func (s *session) hello(c net.Conn, host string) error {
 }
 
 // startTLS encrypts the connection and sends EHLO again (RFC 3207). If the server does not
-// offer it, startTLS returns an error only if TLS is required. The method of go-smtp would
-// greet as "localhost" first.
+// offer it, startTLS returns an error only if TLS is required. The STARTTLS of go-smtp is not
+// used, because it would greet as "localhost" first.
 func (t *Transport) startTLS(s *session, raw net.Conn) error {
 	required := s.target.hop.Policy() >= directory.TLSRequired
 	if offered, _ := s.client.Extension("STARTTLS"); !offered {
@@ -217,7 +224,8 @@ func (s *session) exchange(lines ...string) (r mail.Reply, err error) {
 		if err != nil {
 			return r, err
 		}
-		if r = parseReply(code, text); code != 334 || i == len(lines)-1 {
+		r = parseReply(code, text)
+		if code != 334 || i == len(lines)-1 {
 			break
 		}
 	}

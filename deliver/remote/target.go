@@ -11,17 +11,18 @@ import (
 	"mailraft/internal/directory"
 )
 
-// target is a server with the settings for its address. It is parsed from an address, which
-// is lmtp://host:port, lmtp:///path/of/socket, smtp://host:port, or lmtps or smtps for TLS
-// from the first byte, or it comes from MX records.
+// target is a server to connect to, with the settings that the operator has made for its
+// address. It comes from MX records, or is parsed from a configured address: lmtp://host:port,
+// lmtp:///path/of/socket, smtp://host:port, or lmtps or smtps for TLS from the first byte.
 //
-// It is the key of idle sessions, so no session is used after the settings have changed.
+// Idle sessions are kept by target. Because the settings are part of it, no session is used
+// after they have changed.
 type target struct {
 	network string // "tcp" or "unix"
 	addr    string // as for net.Dial
 	host    string // name in the certificate and in replies
 	lmtp    bool
-	hop     directory.NextHop
+	hop     directory.NextHop // the settings: TLS, login and limits
 }
 
 // Schemes are the schemes of the addresses to which this package delivers.
@@ -40,10 +41,16 @@ func parseTarget(addr string) (target, error) {
 	if !known || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
 	}
-	t := target{network: "tcp", lmtp: u.Scheme[0] == 'l', host: u.Hostname(), hop: directory.NextHop{Address: addr}}
+	t := target{
+		network: "tcp",
+		lmtp:    strings.HasPrefix(u.Scheme, "lmtp"),
+		host:    u.Hostname(),
+		hop:     directory.NextHop{Address: addr},
+	}
 	switch {
 	case u.Host == "" && u.Path != "" && u.Scheme == "lmtp":
-		t.network, t.addr, t.host = "unix", u.Path, u.Path
+		t.network = "unix"
+		t.addr, t.host = u.Path, u.Path
 	case u.Hostname() == "" || u.Path != "" && u.Path != "/":
 		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
 	default:

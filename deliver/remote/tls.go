@@ -11,6 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file encrypts connections to servers as the policy for their address requires, and
+// describes the result, so that an operator can see how each delivery was protected.
+
 // tlsConfig returns the TLS settings for a target. The certificate is verified only if the
 // policy says so. With a lower policy, a failed verification would only lead to a connection
 // without encryption.
@@ -55,7 +58,8 @@ func handshake(raw net.Conn, config *tls.Config) (*tls.Conn, error) {
 // describeTLS returns version and cipher suite of an encrypted connection.
 func describeTLS(c *tls.Conn) string {
 	state := c.ConnectionState()
-	return strings.Replace(tls.VersionName(state.Version), "TLS ", "TLSv", 1) + " " + tls.CipherSuiteName(state.CipherSuite)
+	version := strings.Replace(tls.VersionName(state.Version), "TLS ", "TLSv", 1)
+	return version + " " + tls.CipherSuiteName(state.CipherSuite)
 }
 
 // clearReasonMax limits the reason why a connection is not encrypted, because it is replicated.

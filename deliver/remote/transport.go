@@ -17,19 +17,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport delivers by LMTP and SMTP. It implements deliver.Transport and deliver.Prober.
-// Set the fields before the first delivery.
+// Transport delivers by LMTP and SMTP. It finds the server for an address, takes an idle
+// connection or opens a new one, and runs transactions until each recipient has an answer. It
+// implements deliver.Transport and deliver.Prober. Set the fields before the first delivery.
 type Transport struct {
-	Host        string                                                            // name in EHLO and LHLO
-	TLS         *tls.Config                                                       // root and client certificates; nil: the roots of the system
-	Dial        func(ctx context.Context, network, addr string) (net.Conn, error) // nil: from Source
-	Source      []netip.Addr                                                      // local addresses of connections: at most one IPv4 and one IPv6
-	Hop         func(addr string) directory.NextHop                               // settings for an address; nil: the defaults
-	Credential  func(name string) (Credential, error)                             // called at each login; nil: there are none
-	MessagesMax int                                                               // messages on one connection; 0: 100
-	MX          *mx.Resolver                                                      // nil: mail cannot be delivered by MX records
-	MXPort      string                                                            // port of the hosts in MX records; empty: 25
-	HostMax     int                                                               // connections to one of these hosts; 0: 20
+	Host        string       // name in EHLO and LHLO
+	TLS         *tls.Config  // root and client certificates; nil: the roots of the system
+	Source      []netip.Addr // local addresses of connections: at most one IPv4 and one IPv6
+	MessagesMax int          // messages on one connection; 0: 100
+	MX          *mx.Resolver // nil: mail cannot be delivered by MX records
+	MXPort      string       // port of the hosts in MX records; empty: 25
+	HostMax     int          // connections to one of these hosts; 0: 20
+
+	// Dial opens a connection. If it is nil, connections are opened from Source.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// Hop returns the settings for an address. If it is nil, the defaults apply.
+	Hop func(addr string) directory.NextHop
+	// Credential is called at each login. If it is nil, there are no credentials.
+	Credential func(name string) (Credential, error)
 
 	mu     sync.Mutex
 	idle   map[target][]*session // the one used last is at the end
@@ -51,7 +56,13 @@ func (c Credential) GoString() string { return c.String() }
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
-	d := &delivery{attempt: a, header: a.AddedHeader(), answers: make([]deliver.RecipientResult, len(a.Recipients)), utf8: a.UTF8, limits: &t.limits}
+	d := &delivery{
+		attempt: a,
+		header:  a.AddedHeader(),
+		answers: make([]deliver.RecipientResult, len(a.Recipients)),
+		utf8:    a.UTF8,
+		limits:  &t.limits,
+	}
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
 		return d.answers
