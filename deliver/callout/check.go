@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Asking a server whether a recipient exists is useless if the server accepts every address. This
+// file detects such a server by asking it for an invented recipient: when an administrator sets up the
+// verification (Check), and before new recipients are stored for all members (checkAnswers).
+
 // checkMax limits the time of Check, because an administrator waits for it.
 const checkMax = 15 * time.Second
 
@@ -28,10 +32,12 @@ func (v *Verifier) Check(ctx context.Context, server, domain string) error {
 	case missing:
 		return nil
 	case exists:
-		return fmt.Errorf("%s cannot be asked whether recipients exist, because it accepts every address: it has accepted the invented address %s. "+
-			"Mail for invented addresses would cause bounces to forged senders. List the mailboxes in the directory, or let the server refuse unknown recipients at RCPT", server, invented)
+		return fmt.Errorf("%s cannot be asked whether recipients exist, because it accepts every address: "+
+			"it has accepted the invented address %s. Mail for invented addresses would cause bounces to forged senders. "+
+			"List the mailboxes in the directory, or let the server refuse unknown recipients at RCPT", server, invented)
 	}
-	return fmt.Errorf("%s does not say whether recipients exist: it has replied %q for the invented address %s, and not that this recipient is unknown. "+
+	return fmt.Errorf("%s does not say whether recipients exist: "+
+		"it has replied %q for the invented address %s, and not that this recipient is unknown. "+
 		"It must accept the domain, and the null reverse-path from all members, without greylisting", server, r.String(), invented)
 }
 
@@ -43,11 +49,13 @@ func inventName() string { return "no-such-user-" + strings.ToLower(rand.Text()[
 
 // checkAnswers returns the answers that can be shared now, and those that must be checked again later.
 //
-// Strangers could invent any number of recipients if a server accepts every address of a domain, or every
-// detail of a user. So checkAnswers asks for invented ones first. It drops new recipients of a domain in
-// which the server accepts everybody. An address with a detail is shared only if the server accepts every
-// detail of this user, because all of them are remembered as one recipient. A server that gives no clear answer
-// is not asked again before the next call.
+// Strangers could fill the replicated state with invented recipients if a server accepts every address of
+// a domain, or every detail of a user (user+detail@domain). So checkAnswers first asks for invented ones:
+//
+//   - It drops new recipients of a domain in which the server accepts everybody.
+//   - It shares an address with a detail only if the server accepts every detail of this user, because
+//     all of them are remembered as one recipient.
+//   - It does not ask a server again in this call after an unclear answer.
 func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verification) {
 	ctx, cancel := context.WithTimeout(v.ctx, checkMax)
 	defer cancel()
@@ -74,11 +82,12 @@ func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verificat
 		if _, asked := domains[key]; !asked {
 			domains[key] = v.checkDomain(ctx, &r, a.Domain)
 		}
-		got, want := domains[key], missing
+		got := domains[key]
+		want := missing // an invented user must be refused
 		if detail, ok := directory.ReplaceDetail(a, inventName()); ok && got == missing {
 			answer.Address = detail.String()
 			_, got, _ = v.askOnce(ctx, r.Server, answer.Address)
-			want = exists
+			want = exists // an invented detail must be accepted
 		}
 		switch got {
 		case want:

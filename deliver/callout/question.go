@@ -10,6 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file asks a mailbox server whether one recipient exists, and caches the answer. A refusal
+// makes us reject or return mail, and a server whose user database is down refuses everybody. So a
+// refusal counts only if the server accepts another recipient at the same time, see askServer.
+
 // question asks for one recipient. All clients that name the recipient meanwhile wait for it.
 type question struct {
 	Recipient
@@ -66,14 +70,16 @@ func (q *question) isDoubtful() bool {
 	return q.isDone() && interpret(q.reply) == missing && q.wasAccepted()
 }
 
-// isFresh reports whether the answer is valid for at least as long as its kind allows, and is not older
-// than maxAge. An operator may have discarded it.
+// isFresh reports whether the answer can be used for r instead of asking again. It must be younger than
+// maxAge and than the limit for its kind, it must be from the present server of r, and no operator may
+// have discarded it since.
 func (q *question) isFresh(r *Recipient, maxAge time.Duration) bool {
 	age := map[result]time.Duration{exists: existsAge, missing: missingAge, unclear: unclearAge}[q.result]
 	if q.reply.Code == 0 {
 		age = downPause
 	}
-	return time.Since(q.at) < min(age, maxAge) && q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
+	stillApplies := q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
+	return stillApplies && time.Since(q.at) < min(age, maxAge)
 }
 
 // ask returns the last question for a recipient if it is not answered yet, or if the answer is not older
@@ -147,7 +153,8 @@ func (v *Verifier) askServer(q *question, s *server) {
 	ctx, cancel := context.WithTimeout(v.ctx, askMax)
 	defer cancel()
 	var r mail.Reply
-	answer, others := unclear, unclear
+	answer := unclear // about this recipient
+	others := unclear // about other recipients of the same server
 	err := s.acquire(ctx)
 	if err == nil {
 		r, answer, err = v.askOnce(ctx, q.Server, q.Address)
@@ -186,8 +193,8 @@ func (v *Verifier) askServer(q *question, s *server) {
 // It returns exists if the server accepts one of them, and missing if it refuses all, for example because
 // its user database is down.
 //
-// It begins with the recipient that the server has accepted last. The others may have been removed together
-// with this one, for example all students of a year.
+// It begins with the recipient that the server has accepted last, because older ones may have been removed
+// together with the refused one, for example all students of a year.
 //
 // If no such recipient is known, it asks for postmaster, which must exist in every domain (RFC 5321 §4.5.1).
 // It returns unclear if the server refuses that, because many domains have no postmaster nevertheless. Many
@@ -207,19 +214,20 @@ func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) res
 			others = append([]mail.Address{a}, others...)
 		}
 	}
-	refused := missing
+	ifAllRefused := missing
 	if len(others) == 0 {
-		others, refused = []mail.Address{{Local: "postmaster", Domain: domainOf(q.Address)}}, unclear
+		others = []mail.Address{{Local: "postmaster", Domain: domainOf(q.Address)}}
+		ifAllRefused = unclear
 	}
 	for _, a := range others {
 		if _, answer, _ := v.askOnce(ctx, q.Server, a.String()); answer != missing {
 			return answer
 		}
 	}
-	return refused
+	return ifAllRefused
 }
 
-// shareNews has an answer shared if it is new for the other members. The caller holds mu.
+// shareNews queues an answer for sharing if it is new for the other members. The caller holds mu.
 func (v *Verifier) shareNews(q *question) {
 	switch {
 	case q.result == exists && (q.Known.Refused != 0 || mail.At(q.at).Sub(q.Known.Accepted) > sharedAge):

@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file keeps what we know about each mailbox server that is asked whether recipients exist.
+// It limits the questions, because strangers can cause any number of them. It also records when the
+// answers of a server are useless, so that the status can tell the operator what to repair.
+
 const (
 	askingMax  = 4                // questions to one server at the same time
 	pendingMax = 100              // questions to one server that are not answered
@@ -23,12 +27,12 @@ const (
 
 // server limits the questions to one mailbox server, and remembers whether it answers them.
 type server struct {
-	destination string // mailbox database or next hop
-	slots       chan struct{}
+	destination string        // mailbox database or next hop
+	slots       chan struct{} // has an element for each question that is being asked
 
 	// protected by Verifier.mu:
-	pending     int
-	failed      time.Time // last failure; zero if it has answered since
+	pending     int       // questions without an answer, including those that wait for a slot
+	failed      time.Time // last failure; zero if the server has answered since
 	unclear     time.Time // first unclear answer in a row
 	lastUnclear time.Time
 	problem     string              // reason of the last unclear answer
@@ -52,7 +56,12 @@ type fault struct {
 func (v *Verifier) findServer(r *Recipient) *server {
 	s := v.servers[r.Server]
 	if s == nil {
-		s = &server{destination: r.Destination, slots: make(chan struct{}, askingMax), faults: map[string]fault{}, accepted: map[string]accepted{}}
+		s = &server{
+			destination: r.Destination,
+			slots:       make(chan struct{}, askingMax),
+			faults:      map[string]fault{},
+			accepted:    map[string]accepted{},
+		}
 		v.servers[r.Server] = s
 	}
 	return s
@@ -113,7 +122,7 @@ func (s *server) setAccepted(address string) {
 			break
 		}
 	}
-	s.accepted[domain] = accepted{address, time.Now()}
+	s.accepted[domain] = accepted{address: address, at: time.Now()}
 	s.endFault(domain, missing)
 }
 
@@ -126,7 +135,7 @@ func (s *server) refusesOnlyQuestions(q *question) bool {
 
 // setFault records that a server gives the same answer for all recipients of a domain. The caller holds mu.
 func (s *server) setFault(domain string, answer result) {
-	s.faults[domain] = fault{answer, time.Now()}
+	s.faults[domain] = fault{answer: answer, seen: time.Now()}
 }
 
 // endFault records that a server does not, or no longer, give this answer for all recipients of a domain.
@@ -147,12 +156,18 @@ func (v *Verifier) Problems() (list []string) {
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
-			list = append(list, fmt.Sprintf("the server of %s (%s) accepts every address of %s, so mail for invented ones causes bounces; let it refuse unknown recipients at RCPT", s.destination, addr, domains))
+			list = append(list, fmt.Sprintf("the server of %s (%s) accepts every address of %s, "+
+				"so mail for invented ones causes bounces; let it refuse unknown recipients at RCPT",
+				s.destination, addr, domains))
 		}
+		staysUnclear := !s.unclear.IsZero() && s.lastUnclear.Sub(s.unclear) >= problemAge
 		if domains := s.describeDomains(missing); domains != "" {
-			list = append(list, fmt.Sprintf("the server of %s (%s) refuses recipients of %s that it has accepted before, so mail for them is deferred; check the users of this server", s.destination, addr, domains))
-		} else if s.lastUnclear.Sub(s.unclear) >= problemAge && time.Since(s.lastUnclear) < existsAge && !s.unclear.IsZero() {
-			list = append(list, fmt.Sprintf("the server of %s (%s) has given no clear answer about recipients for %s, so mail for new ones is deferred: %s",
+			list = append(list, fmt.Sprintf("the server of %s (%s) refuses recipients of %s that it has accepted before, "+
+				"so mail for them is deferred; check the users of this server",
+				s.destination, addr, domains))
+		} else if staysUnclear && time.Since(s.lastUnclear) < existsAge {
+			list = append(list, fmt.Sprintf("the server of %s (%s) has given no clear answer about recipients for %s, "+
+				"so mail for new ones is deferred: %s",
 				s.destination, addr, mail.FormatDuration(time.Since(s.unclear).Truncate(time.Second)), s.problem))
 		}
 	}

@@ -11,11 +11,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport delivers with another transport, and returns mail only if the refusal of a recipient is certain:
-// while the user database of a server is down, the server refuses all recipients. Servers in MX records are
-// not asked, because they belong to strangers, who could take the questions for a search for addresses.
+// Transport keeps mail from being returned by mistake. While the user database of a server is down, the
+// server refuses all recipients as unknown. So Transport wraps another transport, asks the server again
+// after each such refusal, and makes the refusal temporary unless it is certain.
+//
+// Servers in MX records are not asked, because they belong to strangers, who could take the questions for
+// a search for addresses.
 type Transport struct {
-	Prober
+	Prober   // the wrapped transport
 	Verifier *Verifier
 }
 
@@ -62,8 +65,13 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 // newRecipient returns recipient i of an attempt, without what the members remember about it.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
-	return Recipient{Address: a.Recipients[i].Address, Server: to.Addr, Destination: cmp.Or(to.Database, to.Addr), MustAnswer: to.Database != "",
-		firstRefusal: findFirstRefusal(a.Recipients[i].Doubt)}
+	return Recipient{
+		Address:      a.Recipients[i].Address,
+		Server:       to.Addr,
+		Destination:  cmp.Or(to.Database, to.Addr),
+		MustAnswer:   to.Database != "",
+		firstRefusal: findFirstRefusal(a.Recipients[i].Doubt),
+	}
 }
 
 // findFirstRefusal returns when the present series of uncertain refusals began. It begins now if the
@@ -79,11 +87,13 @@ func findFirstRefusal(previous mail.Doubt) time.Time {
 func (t Transport) ask(r Recipient) *question {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.find(a); ok {
-			known.Server, known.Destination, known.firstRefusal = r.Server, r.Destination, r.firstRefusal
+			known.Server = r.Server
+			known.Destination = r.Destination
+			known.firstRefusal = r.firstRefusal
 			r = known
 		}
 	}
-	return t.Verifier.ask(r, 0)
+	return t.Verifier.ask(r, 0) // no earlier answer is recent enough
 }
 
 // findDoubt returns why a recipient may exist although its server has refused a message for it. It returns the
@@ -91,16 +101,17 @@ func (t Transport) ask(r Recipient) *question {
 func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Doubt) mail.Doubt {
 	first := findFirstRefusal(previous) // not q.firstRefusal, because messages for the same recipient share a question
 	switch answer := t.Verifier.wait(ctx, q); {
-	case answer == missing && !q.wasAccepted(): // otherwise the mail waits until the state machine forgets the recipient
+	case answer == missing && !q.wasAccepted():
+		// Mail for a recipient who was accepted before waits until the state machine forgets the recipient.
 		return mail.Doubt{}
 	case answer == exists && previous.RecipientExists:
-		return mail.Doubt{}
+		return mail.Doubt{} // the second refusal of this message, so the user database is not the cause
 	case answer == exists:
 		// The server was without its users until now, or it refuses the message for another reason. The next
 		// attempt shows which is true.
 		return mail.Doubt{RecipientExists: true}
 	case answer == unclear && !q.MustAnswer && !t.Verifier.hasLostUsers(&q.Recipient) && time.Since(first) >= refusedMin:
-		return mail.Doubt{}
+		return mail.Doubt{} // a next hop that does not answer questions has refused the message for long enough
 	}
 	return mail.Doubt{Since: mail.At(first)}
 }

@@ -1,10 +1,11 @@
 // Package callout asks mailbox servers whether recipients exist that the directory does not list, as
-// the address verification of Postfix does.
+// the address verification of Postfix does. So mail for an unknown recipient is rejected at RCPT,
+// instead of being accepted and then bounced to a sender who may be forged.
 //
-// A Verifier asks with RCPT, when mail for a recipient arrives, and remembers the answer. If a
-// recipient exists, the state machine stores this for all members. It also decides when a recipient is
-// forgotten because its server refuses it. All other answers stay on this member for minutes,
-// because strangers can invent recipients.
+// A Verifier asks with RCPT when mail for a recipient arrives, and remembers the answer. If a
+// recipient exists, the state machine stores this for all members. The state machine also decides when
+// such a recipient is forgotten because its server refuses it. All other answers stay on this member,
+// and only for minutes, because strangers can invent any number of recipients.
 //
 // The package does not know the state. It gets recipients with their servers from Config.Find, and
 // passes its answers to Config.Share.
@@ -89,7 +90,13 @@ type Verifier struct {
 
 // New returns a Verifier. ctx ends when the member stops.
 func New(ctx context.Context, c Config) *Verifier {
-	return &Verifier{Config: c, ctx: ctx, questions: map[string]*question{}, servers: map[string]*server{}, unshared: map[string]Verification{}}
+	return &Verifier{
+		Config:    c,
+		ctx:       ctx,
+		questions: map[string]*question{},
+		servers:   map[string]*server{},
+		unshared:  map[string]Verification{},
+	}
 }
 
 // Verify returns nil if mail for a recipient can be accepted, and otherwise a *mail.Reply. Known
@@ -102,7 +109,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 	maxAge := existsAge
 	if r.wasAccepted() {
 		if r.Known.Refused == 0 && !v.hasLostUsers(&r) {
-			v.ask(r, existsAge)
+			v.ask(r, existsAge) // renews an old answer in the background
 			return nil
 		}
 		maxAge = missingAge // the last answer was a refusal
@@ -121,8 +128,8 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 	return reply.NotVerified.Reply()
 }
 
-// find returns a recipient whose server must be asked. If all details of a user are known, the server is
-// asked for the one that is remembered.
+// find returns a recipient whose server must be asked. All addresses user+detail of one user may be
+// remembered as one recipient, so the server is asked for the address that is remembered.
 func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	r, ok := v.Find(a)
 	r.MustAnswer = ok
@@ -189,8 +196,8 @@ func (v *Verifier) shareAnswers() {
 	}
 }
 
-// addUnshared has an answer shared. If there are too many, it is dropped, and the server will be asked
-// again. The caller holds mu.
+// addUnshared queues an answer for shareAnswers. If too many are queued, the answer is dropped, and the
+// server will be asked again. The caller holds mu.
 func (v *Verifier) addUnshared(a Verification) {
 	if len(v.unshared) < questionsMax {
 		v.unshared[shareKey(a)] = a

@@ -8,6 +8,10 @@ import (
 	"unicode/utf8"
 )
 
+// A notice to a sender quotes text from strangers: addresses, replies of servers, the original
+// message. The functions here make such text safe, so that it cannot add header fields to the notice
+// or make it an invalid message that servers refuse.
+
 // lineMax is the length of the longest line in a message, with CRLF (RFC 5322 §2.1.1).
 const lineMax = 1000
 
@@ -47,11 +51,12 @@ func toXtext(s string) string {
 
 // foldValue breaks the value of a long field at spaces (RFC 5322 §2.2.3).
 func foldValue(s string) string {
+	const nameWidth, lineWidth = 30, 76 // the first line begins with the name of the field
 	var b strings.Builder
-	width := 30 // of the field name
+	width := nameWidth
 	for i, word := range strings.Split(s, " ") {
 		if i > 0 {
-			if width+len(word) > 76 {
+			if width+len(word) > lineWidth {
 				b.WriteString("\r\n")
 				width = 0
 			}
@@ -89,7 +94,8 @@ func isPlain(b []byte) bool {
 // no line is too long, all end in CRLF, and there is no NUL.
 func isReturnable(b []byte) bool {
 	for l := range bytes.Lines(b) {
-		if len(l) > lineMax || !bytes.HasSuffix(l, []byte("\r\n")) || bytes.IndexByte(l, 0) >= 0 || bytes.IndexByte(l, '\r') != len(l)-2 {
+		hasOnlyFinalCRLF := bytes.HasSuffix(l, []byte("\r\n")) && bytes.IndexByte(l, '\r') == len(l)-2
+		if len(l) > lineMax || !hasOnlyFinalCRLF || bytes.IndexByte(l, 0) >= 0 {
 			return false
 		}
 	}
@@ -98,5 +104,7 @@ func isReturnable(b []byte) bool {
 
 // isValidReference reports whether a Message-ID can be used in our header.
 func isValidReference(id string) bool {
-	return len(id) > 2 && len(id) < 250 && id[0] == '<' && id[len(id)-1] == '>' && toASCII(id) == id && !strings.Contains(id, " ")
+	isBracketed := len(id) > 2 && id[0] == '<' && id[len(id)-1] == '>'
+	isOneWord := toASCII(id) == id && !strings.Contains(id, " ")
+	return isBracketed && isOneWord && len(id) < 250
 }

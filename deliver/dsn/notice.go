@@ -15,7 +15,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Notice is the content of a notice.
+// Notice tells a sender what became of a message, most often that it could not be delivered (a
+// bounce). Write turns it into a message of three parts: a text for people, a status for programs,
+// and the original or its header, by which the sender recognizes the message.
 type Notice struct {
 	Host       string // of the member that writes it
 	To         string // reverse-path of the original message
@@ -88,9 +90,10 @@ func (n *Notice) Write(w io.Writer) (Written, error) {
 	if err != nil {
 		return out, err
 	}
+	statusType := n.chooseType("message/delivery-status", "message/global-delivery-status")
 	err = errors.Join(
 		writePart(report, "text/plain", n.formatText()),
-		writePart(report, n.chooseType("message/delivery-status", "message/global-delivery-status"), n.formatStatus()))
+		writePart(report, statusType, n.formatStatus()))
 	if kind := n.originalType(); kind != "" && err == nil {
 		err = writePart(report, kind, n.Original)
 		out.EightBit = n.Whole && !isPlain(n.Original)

@@ -8,7 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// formatStatus returns the part for programs (RFC 3464 §2.2 and §2.3).
+// formatStatus returns the part of a notice that programs read, such as a mailing list that removes
+// dead addresses. It has fields about the message, and then a block of fields for each recipient
+// (RFC 3464 §2.2 and §2.3).
 func (n *Notice) formatStatus() []byte {
 	var b strings.Builder
 	if n.EnvelopeID != "" {
@@ -32,7 +34,8 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 	if !mail.IsASCII(r.Final) {
 		kind = "utf-8"
 	}
-	fmt.Fprintf(b, "Final-Recipient: %s; %s\r\nAction: %s\r\nStatus: %s\r\n", kind, n.formatAddress(r.Final), r.Action, r.enhancedCode())
+	fmt.Fprintf(b, "Final-Recipient: %s; %s\r\n", kind, n.formatAddress(r.Final))
+	fmt.Fprintf(b, "Action: %s\r\nStatus: %s\r\n", r.Action, r.enhancedCode())
 	if r.Remote != "" {
 		fmt.Fprintf(b, "Remote-MTA: dns; %s\r\n", toASCII(r.Remote))
 	}
@@ -74,6 +77,7 @@ func (r *Recipient) enhancedCode() string {
 	return "2.0.0"
 }
 
+// formatAddress returns an address in UTF-8 if the notice may contain that, and otherwise in ASCII.
 func (n *Notice) formatAddress(s string) string {
 	switch {
 	case n.isInternational():

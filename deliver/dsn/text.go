@@ -8,6 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file writes what the sender of a message reads in a notice about it: the subject, and a plain
+// text that lists the recipients by result, each with the reason. status.go has the same for programs.
+
 // DelayedSubject is the subject of a notice with delayed recipients, but no failed ones.
 const DelayedSubject = "Delayed mail, still being retried"
 
@@ -44,13 +47,13 @@ func (n *Notice) formatText() []byte {
 	if n.Subject != "" {
 		fmt.Fprintf(&b, "\r\nSubject: %s\r\n", toOneLine(n.Subject))
 	}
-	for _, i := range introductions {
-		if !n.hasAction(i.action) {
+	for _, intro := range introductions {
+		if !n.hasAction(intro.action) {
 			continue
 		}
-		b.WriteString("\r\n" + i.text)
+		b.WriteString("\r\n" + intro.text)
 		for _, r := range n.Recipients {
-			if r.Action == i.action {
+			if r.Action == intro.action {
 				r.writeText(&b)
 			}
 		}

@@ -12,8 +12,11 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 )
 
-// listPersonalFolders returns the folders that belong to the user. A message in a shared folder does not count,
-// because it may have been sent to both the user and the team.
+// This file chooses the IMAP folders that are searched to find out whether a user already has a
+// message. A message that is found is not delivered again, so only the user's own folders may count.
+// A shared folder can have the message for another reason: it was sent to both the user and the team.
+
+// listPersonalFolders returns the folders that belong to the user.
 func listPersonalFolders(c *imapclient.Client) (folders []string, err error) {
 	namespaces, err := c.Namespace().Wait()
 	if err != nil {

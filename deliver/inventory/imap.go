@@ -20,6 +20,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the IMAP client that finds out which messages a mailbox has, so that they are not
+// delivered twice. Each delivery adds a header field with the queue id, the stamp. The client logs in
+// as a master user, opens the folders read-only, and fetches only the stamps of recent messages.
+
 // Inventory lists the recent messages of a mailbox.
 type Inventory struct {
 	// Folders has a folder of each message, by queue id. It is mail.ExpungedFolder only if no other folder has the message.
@@ -53,7 +57,8 @@ func Read(ctx context.Context, findLogin LoginFunc, addr, mailbox string, since 
 	s := scan{since: since.Std().AddDate(0, 0, -2), watchdog: watchdog, nextUID: map[string]imap.UID{}}
 	s.Folders = map[mail.ID]string{}
 	var err error
-	if s.client, err = logIn(ctx, findLogin, addr, mailbox); err == nil {
+	s.client, err = logIn(ctx, findLogin, addr, mailbox)
+	if err == nil {
 		err = s.readMailbox()
 	}
 	if err != nil {
@@ -160,7 +165,12 @@ func (s *scan) readMailbox() error {
 	return nil
 }
 
-var stampSection = &imap.FetchItemBodySection{Specifier: imap.PartSpecifierHeader, HeaderFields: []string{mail.StampField}, Peek: true}
+// stampSection fetches the stamp of a message without marking the message as seen.
+var stampSection = &imap.FetchItemBodySection{
+	Specifier:    imap.PartSpecifierHeader,
+	HeaderFields: []string{mail.StampField},
+	Peek:         true,
+}
 
 // readFolder adds the recent messages of a folder, unless it has got none since it was read.
 func (s *scan) readFolder(folder string) error {
@@ -184,11 +194,14 @@ func (s *scan) readFolder(folder string) error {
 	}
 	// One range keeps the command short, however many gaps there are. Older messages within it do no harm.
 	var uids imap.UIDSet
-	uids.AddRange(ranges[0].Start, 0)
-	messages, err := s.client.Fetch(uids, &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}).Collect()
+	uids.AddRange(ranges[0].Start, 0) // 0 is "*", the last message
+	options := &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}
+	messages, err := s.client.Fetch(uids, options).Collect()
 	for _, m := range messages {
+		// A message that the user has deleted counts as present. But a twin was put away by us, as the
+		// second copy of a message, and the first copy may have been lost with another server.
 		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.TwinKeyword) {
-			continue // the user has not deleted it, and its twin may have been lost with another server
+			continue
 		}
 		for _, section := range m.BodySection {
 			if stamp, ok := mail.ReadStamp(bytes.NewReader(section.Bytes)); ok {

@@ -9,7 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Reader reads inventories, and remembers which servers fail. Its methods can be called at the same time.
+// Reader reads inventories, which list the recent messages of a mailbox, for deliveries that must know
+// whether the mailbox has their message already. It saves IMAP sessions in two ways. It caches inventories,
+// because mail that is sent again after a failover has many messages for the same mailbox. And it remembers
+// which servers fail, so that not every delivery waits for a timeout. It is safe for concurrent use.
 type Reader struct {
 	Login LoginFunc
 
@@ -61,7 +64,8 @@ func (r *Reader) recordResult(addr, mailbox string, err error) {
 		return
 	}
 	f := r.failures[addr]
-	f.count, f.last = f.count+1, err
+	f.count++
+	f.last = err
 	if len(f.mailboxes) < failuresMax && !slices.Contains(f.mailboxes, mailbox) {
 		f.mailboxes = append(f.mailboxes, mailbox)
 	}
@@ -74,7 +78,8 @@ func (r *Reader) expectsFailure(addr, mailbox string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f := r.failures[addr]
-	return len(f.mailboxes) == failuresMax || f.count >= failuresMax && slices.Contains(f.mailboxes, mailbox)
+	serverFails := len(f.mailboxes) == failuresMax
+	return serverFails || f.count >= failuresMax && slices.Contains(f.mailboxes, mailbox)
 }
 
 // Failure returns the last error of a server that fails again and again, and otherwise nil. A server counts as
@@ -88,15 +93,15 @@ func (r *Reader) Failure(addr string) error {
 	return nil
 }
 
-// cacheKey names the inventory that the messages of one request share. Each request reads the mailbox anew, because
-// the mailbox may have lost mail since an earlier one.
+// cacheKey names the inventory that the messages of one resubmit request share. Each request, and each
+// activation of a copy, reads the mailbox anew, because the mailbox may have lost mail since.
 type cacheKey struct {
 	addr, mailbox       string
 	activation, request uint64
 }
 
 type cacheEntry struct {
-	since mail.Time
+	since mail.Time // the inventory has all messages that were accepted from then on
 	read  func() (Inventory, error)
 }
 

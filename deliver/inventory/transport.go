@@ -9,12 +9,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport delivers with another transport, but skips recipients whose mailboxes have the message already.
-// It asks only copies with an IMAP address, and only about resubmissions and deliveries that are in doubt.
+// Transport spares users duplicates. It wraps another transport, and skips recipients whose mailboxes have
+// the message already. That is likely in two cases: a resubmission, which sends mail again that a failover
+// may have lost, and a delivery in doubt, whose earlier attempt got no clear reply. Only then is the mailbox
+// asked, and only if its server has an IMAP address.
 type Transport struct {
-	callout.Prober
-	Reader *Reader
-	Now    func() mail.Time // the time of the boundary
+	callout.Prober // the wrapped transport
+	Reader         *Reader
+	Now            func() mail.Time // the time of the boundary
 }
 
 const (
@@ -23,8 +25,8 @@ const (
 	WaitMax = 5 * time.Minute
 	// doubtTimeout limits the question about a delivery that is in doubt, because this is new mail.
 	doubtTimeout = 5 * time.Second
-	// askTime is for how long one attempt begins to ask about further recipients of a resubmission. The others
-	// stay due, so that a message with many recipients does not keep its connection for long.
+	// askTime limits how long one attempt keeps asking about the recipients of a resubmission. The remaining
+	// recipients stay due, so that a message with many recipients does not keep its connection for long.
 	askTime = 30 * time.Second
 )
 
@@ -77,7 +79,8 @@ func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answer
 
 // askMailbox returns an answer without a reply if the message must be sent to the recipient.
 func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
-	addr, sendAt := a.Destination.IMAP, a.Requested.Add(WaitMax)
+	addr := a.Destination.IMAP
+	sendAt := a.Requested.Add(WaitMax)
 	mayWait := a.Request != 0 && t.Now() < sendAt && !a.Last
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
 		return deliver.RecipientResult{} // each question could take until its timeout
@@ -88,7 +91,8 @@ func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver
 	if r.InDoubt { // an inventory from before the last attempt would lack the message
 		inventory, err = t.Reader.Read(ctx, addr, r.Address, accepted)
 	} else {
-		inventory, err = t.Reader.readShared(ctx, cacheKey{addr, r.Address, a.Destination.Activation, a.Request}, accepted)
+		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.Request}
+		inventory, err = t.Reader.readShared(ctx, key, accepted)
 	}
 	switch folder, found := inventory.Folders[id]; {
 	case found:

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// listener limits the number of connections. If all are in use, it closes the one that has
-// been silent for longest, so that idle clients cannot keep the members out.
+// listener limits the number of connections to the LMTP server. If all are in use, it closes
+// the one that has been silent for longest, so that idle clients cannot keep out the members
+// that want to deliver mail.
 type listener struct {
 	net.Listener
-	slots     chan struct{}
+	slots     chan struct{} // has an element for each open or awaited connection
 	silentMax time.Duration // how long a connection may be silent before it can be closed
 
 	mu   sync.Mutex
@@ -19,7 +20,12 @@ type listener struct {
 }
 
 func newListener(l net.Listener, connections int, silentMax time.Duration) *listener {
-	return &listener{Listener: l, slots: make(chan struct{}, connections), silentMax: silentMax, open: map[*conn]struct{}{}}
+	return &listener{
+		Listener:  l,
+		slots:     make(chan struct{}, connections),
+		silentMax: silentMax,
+		open:      map[*conn]struct{}{},
+	}
 }
 
 // Accept waits for a free slot, and then for a connection.

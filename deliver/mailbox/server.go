@@ -1,10 +1,11 @@
-// Package mailbox is an LMTP server (RFC 2033) that stores mail in the Maildirs of one
-// database copy. It runs on hosts that have Maildirs, but no member.
+// Package mailbox is an LMTP server (RFC 2033) that stores mail in the Maildirs of one copy of
+// a mailbox database. With it, the members of the mail queue can deliver to a host that has
+// Maildirs, but runs no member itself.
 //
 // It accepts every valid address, and answers for each recipient after that mailbox has the
-// message on disk. It recognizes a message that a member sends again by its queue id. There is no queue and no
-// authentication: everybody who can connect can deliver, so it must listen only where the
-// members can connect.
+// message on disk. It recognizes a message that a member sends again by its queue id. There is
+// no queue and no authentication: everybody who can connect can deliver, so it must listen only
+// where the members can connect.
 package mailbox
 
 import (
@@ -118,10 +119,12 @@ func (s *Server) addMessage() bool {
 	return true
 }
 
+// finishStep counts one of the two steps of a message as done, see addMessage.
 func (s *Server) finishStep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pending--; s.closing && s.pending == 0 {
+	s.pending--
+	if s.closing && s.pending == 0 {
 		close(s.idle)
 	}
 }

@@ -15,9 +15,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// session is the session of one connection. go-smtp calls its methods one after the other,
-// with one exception: while LMTPData receives a message that was sent with BDAT, go-smtp may
-// call Reset or Logout.
+// session receives messages on one LMTP connection and stores them in Maildirs. It confirms a
+// recipient only after that mailbox has the message on disk, because the client then stops
+// trying.
+//
+// go-smtp calls the methods one after the other, with one exception, which is the reason for
+// mu: while LMTPData receives a message that was sent with BDAT, go-smtp may call Reset or Logout.
 type session struct {
 	server *Server
 	conn   *smtp.Conn
@@ -49,7 +52,8 @@ func (s *session) Mail(from string, _ *smtp.MailOptions) error {
 		}
 		from = a.String()
 	}
-	s.reversePath, s.hasReversePath = from, true
+	s.reversePath = from
+	s.hasReversePath = true
 	return nil
 }
 
@@ -94,7 +98,9 @@ func (s *session) Logout() error {
 
 // endTransaction resets the envelope. The caller holds mu.
 func (s *session) endTransaction() {
-	s.reversePath, s.hasReversePath, s.recipients = "", false, nil
+	s.reversePath = ""
+	s.hasReversePath = false
+	s.recipients = nil
 	if s.repliesPending {
 		s.repliesPending = false
 		s.server.finishStep()
@@ -130,7 +136,7 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 		return s.receiveFailed(r, err)
 	}
 	defer content.Close()
-	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size))
+	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // the header field with the queue id, if any
 	for _, to := range recipients {
 		status.SetStatus(to.key, s.store(to, stamp.ID, reversePath, io.NewSectionReader(content, 0, size)))
 	}
@@ -153,7 +159,8 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	}
 	os.Remove(f.Name())
 	size, err := io.CopyBuffer(f, struct{ io.Reader }{r}, make([]byte, 64<<10))
-	if c, ok := s.conn.Conn().(*conn); err == nil && ok && c.ended.Load() {
+	c, ok := s.conn.Conn().(*conn)
+	if err == nil && ok && c.ended.Load() { // go-smtp can take a lost connection for the end of the message
 		err = errDisconnected
 	}
 	if err != nil {
@@ -182,7 +189,13 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 func (s *session) store(to recipient, id mail.ID, reversePath string, content io.ReadSeeker) error {
 	// A client other than mailraft may send text without a header, or a Return-Path field.
 	overlay := mail.Overlay{Omit: []string{"Return-Path"}}
-	r, err := s.server.store.Deliver(maildir.Message{Mailbox: to.addr, ID: id, Repeated: true, ReversePath: reversePath, Content: overlay.Apply(content)})
+	r, err := s.server.store.Deliver(maildir.Message{
+		Mailbox:     to.addr,
+		ID:          id,
+		Repeated:    true, // LMTP cannot tell us whether the message was sent before
+		ReversePath: reversePath,
+		Content:     overlay.Apply(content),
+	})
 	log := s.server.opts.Logger.With("to", to.addr.String(), "from", reversePath)
 	if err != nil {
 		reply, _ := s.server.store.Reply(err)

@@ -6,8 +6,8 @@ import (
 	"mailraft/internal/files"
 )
 
-// disk makes changes durable. Tests replace it to fail, and to see what would survive a power
-// failure.
+// disk makes changes durable, which a delivery must do before it reports success. It is an
+// interface so that tests can make it fail, and can see what would survive a power failure.
 type disk interface {
 	SyncFile(f *os.File) error
 	SyncDir(path string) error // makes the names in a directory durable

@@ -13,6 +13,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file finds out whether a mailbox already has a message, so that a repeated delivery adds no
+// duplicate. It looks at the files themselves, because a separate record could differ from the mailbox
+// after a restore. The queue id is in the name of a file, and in a header field, the stamp.
+
 // clockSlop is the time by which the clock of the mailbox server may be behind.
 const clockSlop = time.Hour
 
@@ -79,7 +83,8 @@ func findFile(mailbox string, match func(dir, name string) bool) (found bool) {
 			return fs.SkipDir
 		}
 		// Mail readers move messages from new to cur, so new comes first.
-		if found = findInDir(filepath.Join(path, "new"), match) || findInDir(filepath.Join(path, "cur"), match); found {
+		found = findInDir(filepath.Join(path, "new"), match) || findInDir(filepath.Join(path, "cur"), match)
+		if found {
 			return fs.SkipAll
 		}
 		return nil

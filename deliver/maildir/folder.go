@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file finds and creates the directory of a mailbox. A file in the directory names the address
+// that owns it, so that mail never goes to another person's directory. That file is written last, so
+// the next delivery completes a directory that a crash has left unfinished.
+
 // ownerFile is in the folder of each mailbox and contains its address. If it exists, the folder
 // is complete and synced.
 const ownerFile = ".mailraft-mailbox"
@@ -46,7 +50,8 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 		return err // another delivery has created the folder
 	}
 	domain := filepath.Dir(dir)
-	if err := makeDirs(domain, dir, filepath.Join(dir, "tmp"), filepath.Join(dir, "new"), filepath.Join(dir, "cur")); err != nil {
+	err = makeDirs(domain, dir, filepath.Join(dir, "tmp"), filepath.Join(dir, "new"), filepath.Join(dir, "cur"))
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(s.disk.SyncDir(dir), s.disk.SyncDir(domain), s.disk.SyncDir(s.dir)); err != nil {

@@ -9,6 +9,9 @@ import (
 	"time"
 )
 
+// Several processes may deliver to the same Maildirs. They take a lock so that two of them do not
+// store the same message, or create the same mailbox, at the same time.
+
 const lockFile = ".mailraft-lock"
 
 // lockWait limits the wait for another delivery. A lock is held only for a few synced writes,

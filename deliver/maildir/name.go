@@ -14,6 +14,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file names the directories of mailboxes and the files of messages. An address can contain
+// almost any character, so it is encoded: it must not lead out of the mail directory, or to the
+// directory of another mailbox.
+
 // folderNameMax is less than the 255 bytes that file systems allow.
 const folderNameMax = 200
 
@@ -41,8 +45,8 @@ func encodeName(s string) string {
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {
 		c := s[i]
-		isSafe := c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' || c == '+' || c == '=' ||
-			i > 0 && (c == '.' || c == '-')
+		isAlphanumeric := c >= 'a' && c <= 'z' || c >= '0' && c <= '9'
+		isSafe := isAlphanumeric || c == '_' || c == '+' || c == '=' || i > 0 && (c == '.' || c == '-')
 		if isSafe {
 			b.WriteByte(c)
 		} else {
@@ -67,7 +71,7 @@ func lowerASCII(s string) string {
 	b := []byte(s)
 	for i, c := range b {
 		if c >= 'A' && c <= 'Z' {
-			b[i] = c | 0x20
+			b[i] = c - 'A' + 'a'
 		}
 	}
 	return string(b)
@@ -79,10 +83,10 @@ var filesNamed atomic.Uint64
 // random digits, and host. The name of a message also has its queue id, by which a search finds
 // it, and its size in the form that Dovecot and Courier use.
 func newFileName(host string, size int64, id mail.ID) string {
-	var r [6]byte
-	rand.Read(r[:])
-	t := time.Now()
-	name := fmt.Sprintf("%d.M%dP%dQ%dR%s", t.Unix(), t.Nanosecond()/1000, os.Getpid(), filesNamed.Add(1), hex.EncodeToString(r[:]))
+	var random [6]byte
+	rand.Read(random[:])
+	now := time.Now()
+	name := fmt.Sprintf("%d.M%dP%dQ%dR%x", now.Unix(), now.Nanosecond()/1000, os.Getpid(), filesNamed.Add(1), random)
 	if !id.IsZero() {
 		name += "_" + id.String()
 	}

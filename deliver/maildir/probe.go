@@ -9,8 +9,11 @@ import (
 	"strings"
 )
 
-// Probe returns nil if the copy can accept mail. It writes, syncs and removes a file. Its name
-// depends only on the host, so at most one such file is left after crashes.
+// This file is the health check for a copy of a mailbox database that is a directory of Maildirs.
+// It notices a missing, full or hanging file system even while no mail is delivered there.
+
+// Probe returns nil if the copy can accept mail. It writes, syncs and removes a file. The name of
+// the file depends only on the host, so at most one such file is left after crashes.
 func (s *Store) Probe() error {
 	if err := s.checkDir(); err != nil {
 		return fmt.Errorf("probe %s: %w", s.dir, err)
@@ -24,7 +27,8 @@ func (s *Store) Probe() error {
 		err = f.Sync()
 	}
 	err = errors.Join(err, f.Close())
-	if removeErr := os.Remove(path); !errors.Is(removeErr, os.ErrNotExist) { // another process of this host may have removed it
+	removeErr := os.Remove(path)
+	if !errors.Is(removeErr, os.ErrNotExist) { // another process of this host may have removed it
 		err = errors.Join(err, removeErr)
 	}
 	if err != nil {

@@ -8,7 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// copyError is an error that affects all mailboxes of the copy.
+// This file turns errors of the file system into SMTP replies, because the queue handles a delivery
+// to a Maildir like one to a server.
+
+// copyError is an error that affects all mailboxes of the copy, which is the directory of a Store.
 type copyError struct{ error }
 
 func (e *copyError) Unwrap() error { return e.error }

@@ -13,12 +13,16 @@ import (
 
 // Options configure a Store.
 type Options struct {
-	Dir    string // of the copy
-	Host   string // for file names
-	Create bool   // create Dir if it is missing. Do not set it if a file system is mounted there: it may be missing for now
+	Dir  string // of the copy
+	Host string // for file names
+	// Create allows creating Dir if it is missing. Do not set it if a file system is mounted there,
+	// because an empty directory would take the place of a mount that is missing for now.
+	Create bool
 }
 
-// Store is one copy. It keeps no files open between deliveries.
+// Store delivers to the Maildirs below one directory, which is one copy of a mailbox database.
+// A message is written to tmp/ and becomes visible in new/ only when it is complete and synced, so a
+// crash leaves no partial message. A Store keeps no files open between deliveries.
 type Store struct {
 	dir    string
 	host   string
@@ -133,7 +137,7 @@ func (s *Store) checkDir() error {
 	fi, err := os.Stat(s.dir)
 	if errors.Is(err, os.ErrNotExist) && s.create {
 		if err := os.MkdirAll(s.dir, 0o700); err != nil {
-			return &copyError{err}
+			return &copyError{error: err}
 		}
 		return s.disk.SyncDir(filepath.Dir(s.dir))
 	}
@@ -141,7 +145,7 @@ func (s *Store) checkDir() error {
 		err = fmt.Errorf("%s: %w", s.dir, syscall.ENOTDIR)
 	}
 	if err != nil {
-		return &copyError{err}
+		return &copyError{error: err}
 	}
 	return nil
 }

@@ -14,8 +14,9 @@ import (
 // Scheme begins the address of a copy that is a directory.
 const Scheme = "maildir"
 
-// Transport delivers to addresses such as "maildir:/srv/mail". It implements
-// deliver.Transport and deliver.Prober.
+// Transport lets the queue deliver straight into local Maildirs, without a mailbox server, at
+// addresses such as "maildir:/srv/mail". It answers for each recipient as an LMTP server would.
+// It implements deliver.Transport and deliver.Prober.
 type Transport struct {
 	Host   string                 // see Options
 	Create func(path string) bool // reports whether a missing directory may be created; nil: never
@@ -62,14 +63,29 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	return answers
 }
 
-func (s *Store) deliverTo(to mail.Address, repeated bool, a *deliver.Attempt, header []byte, content io.ReadSeeker) deliver.RecipientResult {
+// deliverTo stores the message in one mailbox. repeated means that the mailbox may already have it.
+// The answer is empty if Attempt.Final has denied the delivery, so that the recipient stays due.
+func (s *Store) deliverTo(
+	to mail.Address, repeated bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
+) deliver.RecipientResult {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
 		return unreadableAnswer(err)
 	}
 	var denied error
-	final := func() error { denied = a.Final(); return denied }
+	final := func() error {
+		denied = a.Final()
+		return denied
+	}
 	id, _ := a.Source()
-	r, err := s.Deliver(Message{Mailbox: to, ID: id, Repeated: repeated, ReversePath: a.ReversePath, Header: header, Content: content, Final: final})
+	r, err := s.Deliver(Message{
+		Mailbox:     to,
+		ID:          id,
+		Repeated:    repeated,
+		ReversePath: a.ReversePath,
+		Header:      header,
+		Content:     content,
+		Final:       final,
+	})
 	answer := deliver.RecipientResult{Remote: r.Dir, Duplicate: r.Duplicate}
 	if answer.Remote == "" {
 		answer.Remote = s.dir

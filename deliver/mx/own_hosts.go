@@ -8,15 +8,15 @@ import (
 	"time"
 )
 
-// OwnHosts recognises hosts that belong to this boundary, by the name of a member or
-// an address of this machine. If MX records lead there, the mail would come back in a
-// loop.
+// OwnHosts prevents mail loops. If the MX records of a domain lead to our own cluster (the
+// boundary), mail that we send there would come back again and again. OwnHosts recognises such
+// hosts by the name of a member or by an address of this machine.
 type OwnHosts struct {
 	IsOwnName func(host string) bool
 
 	mu  sync.Mutex
-	at  time.Time
-	own []netip.Addr
+	at  time.Time    // when own was read
+	own []netip.Addr // the addresses of this machine
 }
 
 // addressesFor is how long the addresses of this machine are cached.
@@ -37,7 +37,8 @@ func (h *OwnHosts) addresses() []netip.Addr {
 	if time.Since(h.at) < addressesFor {
 		return h.own
 	}
-	h.at, h.own = time.Now(), nil
+	h.at = time.Now()
+	h.own = nil
 	all, _ := net.InterfaceAddrs() // if this fails, only names are compared
 	for _, a := range all {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {

@@ -12,6 +12,10 @@ import (
 	"github.com/miekg/dns"
 )
 
+// This file sends DNS queries and caches the answers. An answer that a domain or record does not
+// exist makes us return mail, so it is believed only from a resolver that shows no sign of being
+// broken. Everything else is an error, and the mail waits.
+
 const (
 	queryTimeout = 5 * time.Second
 	rootTimeout  = 2 * time.Second // for deniesRoot; some resolvers do not answer this question
@@ -23,6 +27,8 @@ const (
 	negativeTTLMax = 5 * time.Minute // for a missing name or record
 	failureTTL     = 5 * time.Second // for a failed query
 	cacheMax       = 20_000          // answers
+
+	udpSize = 1232 // largest answer by UDP that needs no fragments on common networks
 )
 
 type question struct {
@@ -44,7 +50,7 @@ type answer struct {
 // lookUp returns the answer to a question, from the cache if possible. It follows aliases.
 func (r *Resolver) lookUp(ctx context.Context, name string, recordType uint16) (*answer, error) {
 	for range aliasesMax {
-		q := question{strings.ToLower(dns.Fqdn(name)), recordType}
+		q := question{name: strings.ToLower(dns.Fqdn(name)), recordType: recordType}
 		a := r.cachedAnswer(q)
 		if a == nil {
 			a = r.query(ctx, q)
@@ -92,7 +98,7 @@ func (r *Resolver) cacheAnswer(q question, a *answer) {
 func (r *Resolver) query(ctx context.Context, q question) *answer {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.recordType)
-	m.SetEdns0(1232, false)
+	m.SetEdns0(udpSize, false)
 	servers, err := r.currentServers()
 	for _, server := range servers {
 		var reply *dns.Msg
@@ -135,12 +141,13 @@ func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, e
 		if network == "tcp" && (reply == nil || !reply.Truncated) {
 			break
 		}
-		c := dns.Client{Net: network, Timeout: queryTimeout, UDPSize: 1232}
+		c := dns.Client{Net: network, Timeout: queryTimeout, UDPSize: udpSize}
 		var got *dns.Msg
 		if got, _, err = c.ExchangeContext(ctx, m.Copy(), server); err != nil {
 			continue
 		}
-		if reply = got; network == "tcp" || !got.Truncated {
+		reply = got
+		if network == "tcp" || !got.Truncated {
 			return reply, nil
 		}
 	}
