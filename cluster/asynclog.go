@@ -15,14 +15,14 @@ import (
 //
 // Raft believes that the leader has written these entries, and may count them as committed
 // too early. Therefore nothing outside Raft learns that an entry is committed before it is
-// on this disk. DESIGN.md explains why this is safe, and on which behavior of Raft it
-// depends.
+// on this disk: durableMachine delays applying the entry, and limitToWritten lowers the commit
+// index that this member sends. DESIGN.md says on which behavior of Raft this depends.
 type asyncLog struct {
 	raft.LogStore
 	stable   raft.StableStore
 	leads    func() bool // called only in Raft's main goroutine
-	mayVote  func(term uint64, candidate raft.ServerAddress) error
-	voteTerm uint64 // of the vote that Raft is storing; used only in its main goroutine
+	mayVote  voteCheck   // nil allows every vote
+	voteTerm uint64      // of the vote that Raft is storing; used only in its main goroutine
 
 	mu    sync.Mutex
 	moved sync.Cond   // signalled when queue, err or ended changes
@@ -31,12 +31,15 @@ type asyncLog struct {
 	ended bool
 }
 
+// voteCheck returns an error if this member must not vote for the candidate; see Config.MayVote.
+type voteCheck func(term uint64, candidate raft.ServerAddress) error
+
 const (
 	queueMax = 1024 // entries in the queue; when it is full, Raft waits for the disk
 	batchMax = 64   // entries in one write, as in Raft
 )
 
-func newAsyncLog(log raft.LogStore, stable raft.StableStore, leads func() bool, mayVote func(uint64, raft.ServerAddress) error) *asyncLog {
+func newAsyncLog(log raft.LogStore, stable raft.StableStore, leads func() bool, mayVote voteCheck) *asyncLog {
 	a := &asyncLog{LogStore: log, stable: stable, leads: leads, mayVote: mayVote}
 	a.moved.L = &a.mu
 	return a
@@ -139,7 +142,9 @@ func (a *asyncLog) DeleteRange(lo, hi uint64) error {
 // GetLog implements raft.LogStore.
 func (a *asyncLog) GetLog(index uint64, l *raft.Log) error {
 	a.mu.Lock()
-	if n := len(a.queue); n > 0 && index >= a.queue[0].Index && index <= a.queue[n-1].Index {
+	n := len(a.queue)
+	isQueued := n > 0 && index >= a.queue[0].Index && index <= a.queue[n-1].Index
+	if isQueued {
 		*l = *a.queue[index-a.queue[0].Index]
 		a.mu.Unlock()
 		return nil

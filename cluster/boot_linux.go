@@ -10,7 +10,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Clock provides the two times that the package needs.
+// Clock provides the two times that a node needs: a steady time that measures leases (a member's
+// permission to deliver mail for some seconds), and the time of day. Tests replace the Clock.
 type Clock interface {
 	// Boot returns the time since the host was started, including the time in which it was
 	// suspended. So the leases of a paused process or a suspended host have ended when it

@@ -8,6 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file keeps the common time: the time that the leader writes into each log entry, and by
+// which the state machine decides when mail is retried, expires or is deleted. The leader's wall
+// clock alone is not good enough, because one clock that jumps ahead would expire all mail.
+
 // agreement is the largest difference between clocks that agree.
 const agreement = 5 * time.Second
 
@@ -23,8 +27,8 @@ type timekeeper struct {
 	self  mail.MemberID
 
 	mu       sync.Mutex
-	base     mail.Time // the common time at boot time at
-	at       time.Duration
+	base     mail.Time     // the common time at the last adjustment
+	at       time.Duration // boot time of the last adjustment
 	ahead    time.Duration // how far base was ahead of the majority's clocks
 	readings map[mail.MemberID]reading
 }
@@ -46,6 +50,8 @@ func (k *timekeeper) now() mail.Time {
 	return k.timeAt(k.clock.Boot())
 }
 
+// timeAt returns the common time at a boot time. The common time advances at half speed until
+// it has lost the amount by which it was ahead.
 func (k *timekeeper) timeAt(boot time.Duration) mail.Time {
 	passed := boot - k.at
 	return k.base.Add(passed - min(passed/2, k.ahead))
@@ -55,7 +61,7 @@ func (k *timekeeper) set(t mail.Time, boot, ahead time.Duration) {
 	k.base, k.at, k.ahead = t, boot, ahead
 }
 
-// raiseTo sets the time to t if it is earlier.
+// raiseTo advances the common time to t, unless it is already later.
 func (k *timekeeper) raiseTo(t mail.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -70,7 +76,7 @@ func (k *timekeeper) addReading(id mail.MemberID, wall mail.Time, voters []mail.
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	boot := k.clock.Boot()
-	k.readings[id] = reading{wall, boot}
+	k.readings[id] = reading{wall: wall, at: boot}
 	now := k.timeAt(boot)
 	median, ok := k.findAgreement(boot, voters)
 	switch {
@@ -104,7 +110,8 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 	own := k.clock.Wall() // read now, because it may have changed since the last heartbeat
 	clocks := []mail.Time{own}
 	for _, id := range voters {
-		if r, ok := k.readings[id]; ok && id != k.self && boot-r.at <= readingTime {
+		r, ok := k.readings[id]
+		if ok && id != k.self && boot-r.at <= readingTime {
 			clocks = append(clocks, r.wall.Add(boot-r.at))
 		}
 	}
@@ -115,8 +122,10 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 		for last+1 < len(clocks) && clocks[last+1].Sub(first) <= agreement {
 			last++
 		}
-		if first <= own && own <= clocks[last] && last-i+1 > len(best) {
-			best = clocks[i : last+1]
+		group := clocks[i : last+1]
+		includesLeader := first <= own && own <= clocks[last]
+		if includesLeader && len(group) > len(best) {
+			best = group
 		}
 	}
 	if len(best) <= len(voters)/2 {

@@ -10,12 +10,13 @@ import (
 
 const (
 	logCheckEvery = 10 * time.Second
-	compactTime   = time.Minute
-	trailingLeast = 64 // 0 does not work: hashicorp/raft #86
+	compactTime   = time.Minute // limit for taking a snapshot
+	trailingLeast = 64          // fewest entries to keep; 0 does not work (hashicorp/raft #86)
 )
 
-// limitLog keeps the log below its maximum size. Raft limits it only by number of entries,
-// but their size depends on the mail.
+// limitLog keeps the Raft log from filling the disk. Raft limits the log only by the number of
+// entries, but the size of an entry depends on the mail. So when the log has too many bytes,
+// limitLog lowers that number and takes a snapshot, after which Raft deletes the older entries.
 func (n *Node) limitLog() {
 	t := time.NewTicker(logCheckEvery)
 	defer t.Stop()
@@ -25,7 +26,8 @@ func (n *Node) limitLog() {
 			return
 		case <-t.C:
 		}
-		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
+		err := n.limitLogOnce(n.cfg.EntriesToKeep())
+		if err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
 		}
 	}

@@ -9,15 +9,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// confirmations lets callers share one confirmation of leadership. A caller that arrives
-// during a confirmation must wait for the next one, because the current one may only prove
-// that this member led before the call.
+// A leader that was paused or cut off may have been replaced without knowing it. So before it
+// grants a lease or answers a consistent read, a majority must confirm that it still leads.
+
+// confirmations lets callers share one confirmation, because each costs a round trip to the
+// followers. A caller that arrives during a confirmation must wait for the next confirmation,
+// because the current one may only prove that this member led before the call.
 type confirmations struct {
 	mu   sync.Mutex
-	next *confirmation
-	kick chan struct{} // has room for one value
+	next *confirmation // has not begun yet; nil if no caller waits
+	kick chan struct{} // wakes runConfirmations; has room for one value
 }
 
+// confirmation is one round of asking the followers. err is valid after done is closed.
 type confirmation struct {
 	lead *leadership
 	done chan struct{}
@@ -41,6 +45,7 @@ func (n *Node) confirm(ctx context.Context, l *leadership) error {
 	}
 }
 
+// join returns the next confirmation for l, and has runConfirmations begin it.
 func (v *confirmations) join(l *leadership) (*confirmation, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -57,7 +62,8 @@ func (v *confirmations) join(l *leadership) (*confirmation, error) {
 	return v.next, nil
 }
 
-func (v *confirmations) take() *confirmation {
+// takeNext returns the confirmation that callers wait for, or nil. Later callers get a new one.
+func (v *confirmations) takeNext() *confirmation {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	r := v.next
@@ -73,7 +79,7 @@ func (n *Node) runConfirmations() {
 		case <-n.ctx.Done():
 			return
 		}
-		if r := n.verify.take(); r != nil {
+		if r := n.verify.takeNext(); r != nil {
 			r.err = n.confirmOnce(r.lead)
 			close(r.done)
 		}
@@ -81,7 +87,8 @@ func (n *Node) runConfirmations() {
 }
 
 // confirmOnce lets Raft send heartbeats, and waits until a majority has answered to
-// requests that were sent after the call began.
+// requests that were sent after the call began. Raft's VerifyLeader alone is not enough,
+// because it also accepts answers to older requests.
 func (n *Node) confirmOnce(l *leadership) error {
 	since := n.clock.Boot()
 	ctx, cancel := context.WithTimeout(l.ctx, 2*n.cfg.Timeouts.Election)

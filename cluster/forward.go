@@ -10,15 +10,20 @@ import (
 	"mailraft/cluster/pki"
 )
 
+// Only the leader can add entries to the log, so a follower forwards its proposals. This file has
+// the format of that request and its answer, and the leader's handler.
+
 // handleTime limits how long the leader waits for a forwarded proposal.
 const handleTime = 30 * time.Second
 
-// A forwarded proposal consists of four bytes, the milliseconds that the sender will wait,
-// and the entry. The answer consists of one of these bytes and the result or an error text.
+// A forwarded proposal consists of the milliseconds that the sender will wait, and the entry.
+const waitBytes = 4
+
+// An answer consists of one of these bytes, and the result or an error text.
 const (
 	answerResult    byte = 1
 	answerNotLeader byte = 2 // the entry was not committed
-	answerUnknown   byte = 3
+	answerUnknown   byte = 3 // the entry may have been committed
 	answerRefused   byte = 4 // the entry is invalid
 )
 
@@ -27,7 +32,7 @@ func encodeProposal(ctx context.Context, entry []byte) []byte {
 	if end, ok := ctx.Deadline(); ok {
 		wait = min(wait, max(time.Until(end), 0))
 	}
-	body := make([]byte, 4, 4+len(entry))
+	body := make([]byte, waitBytes, waitBytes+len(entry))
 	binary.BigEndian.PutUint32(body, uint32(wait.Milliseconds()))
 	return append(body, entry...)
 }
@@ -53,7 +58,7 @@ func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte
 	if peer.Role != pki.RoleMember {
 		return nil, fmt.Errorf("propose: %q is not a member", peer.Name)
 	}
-	if len(body) < 4 || checkEntry(body[4:]) != nil {
+	if len(body) < waitBytes || checkEntry(body[waitBytes:]) != nil {
 		return append([]byte{answerRefused}, fmt.Sprintf("%d bytes", len(body))...), nil
 	}
 	wait := time.Duration(binary.BigEndian.Uint32(body)) * time.Millisecond
@@ -63,7 +68,7 @@ func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte
 	if l == nil {
 		return []byte{answerNotLeader}, nil
 	}
-	result, err := n.proposeHere(ctx, l, body[4:])
+	result, err := n.proposeHere(ctx, l, body[waitBytes:])
 	switch {
 	case err == nil:
 		return append([]byte{answerResult}, result...), nil

@@ -68,14 +68,14 @@ func awaitFuture[F raft.Future](ctx context.Context, n *Node, ask func() F) (F, 
 	if !n.futures.begin() {
 		return none, raft.ErrRaftShutdown
 	}
-	home := make(chan answer, 1)
+	answered := make(chan answer, 1)
 	go func() {
 		defer n.futures.end()
 		f := ask()
-		home <- answer{f, f.Error()}
+		answered <- answer{future: f, err: f.Error()}
 	}()
 	select {
-	case a := <-home:
+	case a := <-answered:
 		return a.future, a.err
 	case <-ctx.Done():
 		return none, ctx.Err()

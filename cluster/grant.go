@@ -12,6 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the leader's side of leases. A lease permits a member to deliver mail for a few
+// seconds. The leader grants leases on request, and blocks them before it has a member's messages
+// taken over, so that the old and the new owner of a message never deliver at the same time.
+
 // HandleLease answers a lease request from another member.
 func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
 	var req leaseRequest
@@ -39,27 +43,33 @@ func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
 	}
 	span := n.cfg.Span()
 	index, _ := n.cfg.Machine.Applied()
-	ticket := l.leases.recordHeartbeat(Heartbeat{
-		Member: req.Member, Applied: req.Applied, Complete: req.Complete, Active: max(req.Active, req.Complete),
-		Commit: req.Commit, Starts: req.Starts, Wall: req.Wall, Format: req.Format,
-	}, index, n.clock.Boot(), span)
+	heartbeat := Heartbeat{
+		Member:   req.Member,
+		Applied:  req.Applied,
+		Complete: req.Complete,
+		Active:   max(req.Active, req.Complete),
+		Commit:   req.Commit,
+		Starts:   req.Starts,
+		Wall:     req.Wall,
+		Format:   req.Format,
+	}
+	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
+	ticket := l.leases.recordHeartbeat(heartbeat, index, n.clock.Boot(), span)
 	l.time.addReading(req.Member, req.Wall, n.Voters())
 	if index < l.index {
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
 	}
-	why := l.leases.refusal(req.Member, ticket)
-	switch {
-	case why != "":
-	case n.cfg.Down(req.Member):
-		why = "this member is down"
-	case !slices.Contains(n.memberIDs(false), req.Member):
-		why = "not a member of this boundary" // removed: others have its messages
-	}
-	if why != "" {
+	if why := l.leases.refusal(req.Member, ticket); why != "" {
 		return leaseAnswer{Refused: why}
 	}
-	// The index is read again, because the member may have come up after the first time.
-	// The last takeover from this member must be before the index.
+	if n.cfg.Down(req.Member) {
+		return leaseAnswer{Refused: "this member is down"}
+	}
+	if !slices.Contains(n.memberIDs(), req.Member) { // it was removed, and other members have its messages
+		return leaseAnswer{Refused: "not a member of this boundary"}
+	}
+	// The index is read again, because the member may have been down at the first reading. The
+	// index must include every entry that took messages from the member while it was down.
 	index, _ = n.cfg.Machine.Applied()
 	if err := n.confirm(ctx, l); err != nil {
 		return leaseAnswer{Refused: err.Error()}
@@ -93,7 +103,7 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 		return nil
 	}
 	var up, down []mail.MemberID
-	for _, id := range n.memberIDs(false) {
+	for _, id := range n.memberIDs() {
 		if n.cfg.Down(id) {
 			down = append(down, id)
 		} else {
@@ -114,9 +124,9 @@ func (n *Node) BlockLeases(id mail.MemberID) (over bool) {
 	return l != nil && l.leases.setBlocked(id, true, n.clock.Boot())
 }
 
-// AllowLeases ends the effect of BlockLeases. Call it when the entry is applied or was
-// certainly not committed. If that is unknown, do not call it. The end of the term has the
-// same effect.
+// AllowLeases ends the effect of BlockLeases, as the end of the term does. Call it when the
+// entry that takes the messages is applied or was certainly not committed, but not while the
+// result is unknown.
 func (n *Node) AllowLeases(id mail.MemberID) {
 	if l := n.readyLeadership(); l != nil {
 		l.leases.setBlocked(id, false, n.clock.Boot())

@@ -12,9 +12,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// epoch is a period in which this member knows the same leader.
+// This file follows who leads, and passes leadership on.
+//
+// Winning an election is not enough to act as the leader, because the winner's state may
+// still lack entries of earlier leaders. So the winner first "opens" its term: it proposes
+// an entry, and leads only after it has applied that entry itself. A leader that is about to
+// stop transfers leadership, so that mail does not wait for an election timeout.
+
+// noMember is an id that no member has: no leader is known, or no successor is named.
+const noMember mail.MemberID = 0
+
+// epoch is a period in which this member knows the same leader. Requests to the leader use
+// its context, so that they do not keep waiting for a leader that was replaced.
 type epoch struct {
-	leader mail.MemberID // 0 if no leader is known
+	leader mail.MemberID // noMember if no leader is known
 	addr   string
 	ctx    context.Context // ends when the known leader changes
 	end    context.CancelFunc
@@ -66,7 +77,7 @@ func (n *Node) awaitReady(ctx context.Context) *leadership {
 	return nil
 }
 
-// watchLeader follows which member leads.
+// watchLeader keeps Node.epoch and Node.lead up to date until the node stops.
 func (n *Node) watchLeader() {
 	heard := make(chan raft.Observation, 1) // one is enough, because updateLeader asks Raft for the current leader
 	o := raft.NewObserver(heard, false, func(o *raft.Observation) bool {
@@ -79,11 +90,11 @@ func (n *Node) watchLeader() {
 	n.updateLeader()
 	for {
 		select {
-		case is := <-n.raft.LeaderCh():
-			// The channel keeps only the last word: true after true is another
-			// term with a loss between.
+		case leads := <-n.raft.LeaderCh():
+			// The channel keeps only the latest value. So true after true means that this
+			// member has lost leadership and won a new term.
 			n.endTerm()
-			if is {
+			if leads {
 				n.beginTerm()
 			}
 			n.updateLeader()
@@ -117,10 +128,10 @@ func (n *Node) beginTerm() {
 		term:   n.raft.CurrentTerm(),
 		ready:  make(chan struct{}),
 		time:   newTimekeeper(n.clock, n.cfg.ID, now),
-		leases: newTermLeases(began, n.memberIDs(false)),
+		leases: newTermLeases(began, n.memberIDs()),
 	}
-	// A single voter is a majority. Its clock must count before the first entry of a new
-	// boundary.
+	// If this member is the only voter, its clock alone is a majority. The clock must count
+	// at once, so that the very first entry of a new log already has the right time.
 	l.time.addReading(n.cfg.ID, n.clock.Wall(), n.Voters())
 	l.ctx, l.end = context.WithCancel(n.ctx)
 	n.lead.Store(l)
@@ -210,12 +221,12 @@ func (n *Node) HandOver(ctx context.Context) error {
 	if n.awaitReady(ctx) == nil {
 		return nil // this member does not lead
 	}
-	if err := n.TransferLeadership(0); err != nil {
+	if err := n.TransferLeadership(AnySuccessor); err != nil {
 		return err
 	}
 	for {
 		e := n.epoch.Load()
-		if e.leader != 0 && e.leader != n.cfg.ID {
+		if e.leader != noMember && e.leader != n.cfg.ID {
 			return nil
 		}
 		select {
@@ -226,8 +237,11 @@ func (n *Node) HandOver(ctx context.Context) error {
 	}
 }
 
-// TransferLeadership makes another voter the leader: the member to, or if to is 0, the one
-// that is least behind. No entries are accepted until the new leader is elected.
+// AnySuccessor lets TransferLeadership choose the voter that is least behind.
+const AnySuccessor = noMember
+
+// TransferLeadership makes the voter to, or AnySuccessor, the leader. No entries are accepted
+// until the new leader is elected, so a transfer that hangs stops the process.
 func (n *Node) TransferLeadership(to mail.MemberID) error {
 	successor, err := n.findSuccessor(to)
 	if err != nil {
@@ -237,10 +251,13 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 	n.noteChoice(successor.ID)
 	done := make(chan error, 1)
 	go func() {
-		_, err := awaitFuture(context.Background(), n, func() raft.Future { return n.raft.LeadershipTransferToServer(successor.ID, successor.Address) })
+		_, err := awaitFuture(context.Background(), n, func() raft.Future {
+			return n.raft.LeadershipTransferToServer(successor.ID, successor.Address)
+		})
 		done <- err
 	}()
-	for _, wait := range []time.Duration{2 * n.cfg.Timeouts.Election, n.cfg.Timeouts.Election} { // in two steps, because a pause of this process could use up one timer
+	// The wait has two steps, because a pause of this process could use up a single timer.
+	for _, wait := range []time.Duration{2 * n.cfg.Timeouts.Election, n.cfg.Timeouts.Election} {
 		select {
 		case err := <-done:
 			if err != nil {
@@ -260,8 +277,8 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 const LagMax = 1000
 
 // A member may become the next leader only if it has sent a heartbeat within heartbeatAge, and has
-// answered a request that was sent within answerAge. Raft sends some requests each second, so
-// that a member that has just stopped is not chosen.
+// answered a request that was sent within answerAge. Raft sends several requests each second, so
+// these limits exclude a member that has just stopped.
 const (
 	heartbeatAge = 4 * time.Second
 	answerAge    = time.Second
@@ -296,25 +313,37 @@ func (n *Node) hasFailedToLead(id mail.MemberID) bool {
 	return n.clock.Boot() < n.chosen[id].until
 }
 
-// findSuccessor returns a voter that could lead at once: the given one, or if to is zero
-// the one that is least behind and has not just failed to lead. It returns ErrNoSuccessor if there is none.
+// findSuccessor returns a voter that could lead at once: the member to, or for AnySuccessor the
+// voter that is least behind and has not just failed to lead. It returns ErrNoSuccessor if there is none.
 func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
 	l := n.readyLeadership()
 	if l == nil {
 		return s, ErrNotLeader
 	}
-	c, now := n.Configuration(), n.clock.Boot()
+	servers := n.Configuration().Servers
+	now := n.clock.Boot()
 	var best *raft.Server
-	least := uint64(LagMax + 1)
-	for _, r := range n.Heartbeats() {
-		if r.Member == n.cfg.ID || to != 0 && r.Member != to || to == 0 && n.hasFailedToLead(r.Member) || r.Stalled || r.Lag >= least ||
-			now-r.At > heartbeatAge || !n.transport.hasAnswered(raft.ServerID(r.Member.String()), l.term, now-answerAge) ||
-			n.cfg.Down(r.Member) || n.cfg.Drained(r.Member) || n.cfg.Abstains != nil && n.cfg.Abstains(r.Member) {
+	leastLag := uint64(LagMax + 1)
+	for _, beat := range n.Heartbeats() {
+		id := beat.Member
+		server := raft.ServerID(id.String())
+		wanted := id == to || to == AnySuccessor && !n.hasFailedToLead(id)
+		if id == n.cfg.ID || !wanted {
 			continue
 		}
-		for i, s := range c.Servers {
-			if s.ID == raft.ServerID(r.Member.String()) && s.Suffrage == raft.Voter {
-				best, least = &c.Servers[i], r.Lag
+		if beat.Stalled || beat.Lag >= leastLag {
+			continue
+		}
+		alive := now-beat.At <= heartbeatAge && n.transport.hasAnswered(server, l.term, now-answerAge)
+		if !alive || n.cfg.Down(id) || n.cfg.Drained(id) {
+			continue
+		}
+		if n.cfg.Abstains != nil && n.cfg.Abstains(id) {
+			continue
+		}
+		for i, s := range servers {
+			if s.ID == server && s.Suffrage == raft.Voter {
+				best, leastLag = &servers[i], beat.Lag
 			}
 		}
 	}
@@ -325,7 +354,8 @@ func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
 }
 
 // ErrNoSuccessor means that the requested member, or any other, cannot lead now.
-var ErrNoSuccessor = errors.New("no other voter can lead now: each is down, behind or drained, or did not become the leader when it was chosen before")
+var ErrNoSuccessor = errors.New(
+	"no other voter can lead now: each is down, behind or drained, or did not become the leader when it was chosen before")
 
 // transferGuard detects a transfer of leadership that does not end. After an interrupted
 // transfer, Raft can refuse all entries for ever, even in later terms (hashicorp/raft
@@ -333,8 +363,8 @@ var ErrNoSuccessor = errors.New("no other voter can lead now: each is down, behi
 // process stops.
 type transferGuard struct {
 	mu    sync.Mutex
-	first time.Duration // the first refusal without a pause since then
-	last  time.Duration // the last refusal, or 0
+	first time.Duration // boot time at which the current series of refusals began
+	last  time.Duration // boot time of the last refusal; 0 if the last proposal was not refused
 }
 
 // checkRefusal is called after each proposal. refused means that Raft has refused it

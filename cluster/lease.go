@@ -13,12 +13,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// LeaseMax is the longest lease. A new leader does not know the leases of the previous one,
+// A member may deliver mail only while it has a lease from the leader. Without leases, a member
+// that is cut off from the others would keep delivering messages that they have taken over, and
+// recipients would get them twice. This file is the member's side: it renews the lease every
+// few seconds, and tells deliveries whether it is valid. grant.go is the leader's side.
+//
+// All times here are boot times (see Clock), so a wrong wall clock cannot extend a lease.
+
+// LeaseMax is the longest lease. A new leader does not know the leases of the previous leader,
 // but it knows this limit.
 const LeaseMax = 10 * time.Second
 
-// leaseTime returns the length of leases for a takeover span. A third ensures that the
-// owner stops long before another member takes over, even if its clock is slower.
+// leaseTime returns the length of leases. span is how long a member may be without a lease
+// before its messages are taken over. A third of the span ensures that the member stops
+// delivering long before that, even if its clock is slower.
 func leaseTime(span time.Duration) time.Duration { return min(LeaseMax, span/3) }
 
 // Lease is a member's permission to deliver mail. The leader grants it together with its
@@ -35,6 +43,7 @@ type Lease struct {
 	waiting []grant       // grants whose index is not applied yet, oldest first
 }
 
+// grant is a lease as the leader has granted it. It counts only after index is applied here.
 type grant struct {
 	index uint64
 	until time.Duration
@@ -49,7 +58,7 @@ func newLease(clock Clock, applied func() uint64) *Lease {
 }
 
 // Valid reports whether this member may deliver now. It must be called before a delivery
-// and again before the final dot.
+// and again before the final dot, with which the receiving server takes the message.
 func (l *Lease) Valid() bool { return l.Left() > 0 }
 
 // Run returns the number of the current period in which the lease is valid without a gap,
@@ -85,11 +94,12 @@ func (l *Lease) addGrant(index uint64, sent, length time.Duration) {
 	if len(l.waiting) == waitingMax {
 		l.waiting = slices.Delete(l.waiting, 0, 1)
 	}
-	l.waiting = append(l.waiting, grant{index, sent + length})
+	l.waiting = append(l.waiting, grant{index: index, until: sent + length})
 	l.useGrants()
 }
 
-// useGrants makes the grants valid whose index is applied. They never shorten the lease.
+// useGrants extends the lease by each waiting grant whose index is applied, and drops grants
+// that have expired while they waited. The caller must hold mu.
 func (l *Lease) useGrants() {
 	if len(l.waiting) == 0 {
 		return
@@ -159,7 +169,7 @@ func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), h
 // requestLease sends one request. The lease is counted from the time before it was sent, so
 // that delays can only shorten it.
 func (n *Node) requestLease(e *epoch, wait time.Duration) error {
-	if e.leader == 0 {
+	if e.leader == noMember {
 		return ErrNotLeader
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, wait)

@@ -9,27 +9,32 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the leader's record of the leases that it has granted. A lease permits a member to
+// deliver mail for a few seconds. The leader needs the record for two questions: which member has
+// had no lease for so long (the "span") that other members should take over its messages, and
+// when that member has certainly stopped delivering, so that no message is delivered twice.
+
 // withMargin returns how long the leader waits for the end of a lease. The clocks of two
-// members may differ by a tenth.
+// members may differ in speed by a tenth.
 func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 
 // Heartbeat is the progress that a member sends to the leader with each lease request.
 type Heartbeat struct {
 	Member   mail.MemberID
 	At       time.Duration // when the leader received it, in its boot time
-	Applied  uint64
-	Complete uint64 // the member has all content up to this index
-	Active   uint64 // the member has the content of undelivered messages up to this index
-	Commit   uint64
-	Starts   uint64
-	Wall     mail.Time
-	Format   uint64 // newest format of log entries that the member knows
-	Lag      uint64 // entries that the member has not applied yet
-	Stalled  bool   // the state of the member does not advance, or too slowly, so it gets no lease
+	Applied  uint64        // the last index that the member has applied
+	Complete uint64        // the member has all content up to this index
+	Active   uint64        // the member has the content of undelivered messages up to this index
+	Commit   uint64        // the highest commit index that the member knows
+	Starts   uint64        // how often its data directory was started
+	Wall     mail.Time     // its wall clock
+	Format   uint64        // newest format of log entries that the member knows
+	Lag      uint64        // entries that the member has not applied yet
+	Stalled  bool          // the state of the member does not advance, or too slowly, so it gets no lease
 }
 
 // termLeases records the leases that this leader has granted in its term. It reads no
-// clock.
+// clock; callers pass the leader's boot time as now.
 type termLeases struct {
 	began time.Duration // boot time at the beginning of the term
 	// older is the longest time after began for which leases of earlier leaders may be
@@ -51,16 +56,23 @@ type memberLeases struct {
 	granted   time.Duration // when it got the last one
 	until     time.Duration // when all leases of this term have ended
 	blocked   bool          // it gets no leases
-	blocks    int           // how often it was blocked; a request from before the last time gets no lease
+	blocks    int           // how often it was blocked; see recordHeartbeat
 
-	moved       time.Duration // when Applied last grew or was up to date
+	// These fields detect a stalled member.
+	advancedAt  time.Duration // when the member's applied index last grew or was up to date
 	leaderIndex uint64        // the leader's applied index at the previous heartbeat
-	mark        uint64        // the leader's applied index at markAt
-	markAt      time.Duration
+	target      uint64        // an applied index of the leader that the member must reach within the span
+	targetSetAt time.Duration
 }
 
 func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
-	g := &termLeases{began: began, older: LeaseMax, lastConfirmed: began, confirmedSince: began, members: map[mail.MemberID]*memberLeases{}}
+	g := &termLeases{
+		began:          began,
+		older:          LeaseMax,
+		lastConfirmed:  began,
+		confirmedSince: began,
+		members:        map[mail.MemberID]*memberLeases{},
+	}
 	for _, id := range members {
 		g.member(id, began)
 	}
@@ -77,7 +89,9 @@ func (g *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 }
 
 // recordHeartbeat records a heartbeat that arrived at now, when the leader had applied index. It
-// returns a ticket for addLease.
+// returns a ticket for addLease, which is the number of times that the member was blocked. If the
+// member is blocked while its request is in progress, the ticket no longer matches. So the request
+// is refused even if the block has ended meanwhile, because messages may have been taken over.
 //
 // A member is stalled if its applied index has not grown for the length of a lease,
 // although the leader was ahead at the previous heartbeat. It is also stalled if it needs
@@ -88,15 +102,15 @@ func (g *termLeases) recordHeartbeat(r Heartbeat, index uint64, now, span time.D
 	defer g.mu.Unlock()
 	a := g.member(r.Member, now)
 	if !a.heard || r.Applied > a.heartbeat.Applied || r.Applied >= a.leaderIndex {
-		a.moved = now
+		a.advancedAt = now
 	}
-	if !a.heard || r.Applied >= a.mark {
-		a.mark, a.markAt = index, now
+	if !a.heard || r.Applied >= a.target {
+		a.target, a.targetSetAt = index, now
 	}
 	a.leaderIndex = index
 	r.At = now
 	r.Lag = index - min(index, r.Applied)
-	r.Stalled = now-a.moved >= leaseTime(span) || now-a.markAt >= span
+	r.Stalled = now-a.advancedAt >= leaseTime(span) || now-a.targetSetAt >= span
 	a.heartbeat, a.heard = r, true
 	return a.blocks
 }
@@ -133,9 +147,9 @@ func (g *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Dur
 	return ""
 }
 
-// noteConfirmation records that a majority has confirmed this leader. After a pause that is
-// longer than a lease, no member can be blamed for missing leases, so the time for
-// findOverdue begins again.
+// noteConfirmation records that a majority has confirmed this leader. If the previous
+// confirmation is older than a lease, the leader itself was paused or cut off, and no member
+// could get a lease. Then findOverdue counts the span from now.
 func (g *termLeases) noteConfirmation(now, span time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -155,7 +169,7 @@ func (g *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Durati
 		g.member(id, now).since = now
 	}
 	if now-g.lastConfirmed > leaseTime(span) {
-		return nil
+		return nil // the leader itself could not grant leases
 	}
 	var ids []mail.MemberID
 	for _, id := range up {
@@ -170,7 +184,7 @@ func (g *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Durati
 
 // haveEnded reports whether all leases of a member have ended, including those of earlier
 // leaders. Earlier leaders granted them for requests that were sent before this term began,
-// and for at most g.older.
+// and for at most the time in the field older.
 func (g *termLeases) haveEnded(a *memberLeases, now time.Duration) bool {
 	return (!a.leased || now >= a.until) && now >= g.began+withMargin(g.older)
 }

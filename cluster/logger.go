@@ -6,9 +6,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// RaftLogger returns a logger for hashicorp/raft. Raft reports events as warnings and errors that
-// are normal while members join, restart or change their leader. They become information, except the
-// loss of the quorum. The leader itself reports members that are down.
+// RaftLogger returns a logger for hashicorp/raft that does not alarm operators without need. Raft
+// reports warnings and errors that are normal while members join, restart or change their leader.
+// The logger lowers these to the level Info, but keeps the warning about a lost quorum. Nothing is
+// hidden by that, because the leader itself warns about members that are down.
+//
+// Raft gives its messages no codes, so they can be recognized only by their text.
 func RaftLogger(l hclog.Logger) hclog.Logger { return raftLogger{l} }
 
 type raftLogger struct{ hclog.Logger }

@@ -10,7 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Bootstrap creates the first configuration of a new boundary.
+// This file reads and changes Raft's configuration: which members get the log, and which of them
+// vote. It only carries out a change. Package cluster/leader decides when a change is safe.
+
+// Bootstrap creates the first configuration of a new boundary, which is one Raft cluster.
 func (n *Node) Bootstrap(ctx context.Context, servers []raft.Server) error {
 	_, err := awaitFuture(ctx, n, func() raft.Future {
 		return n.raft.BootstrapCluster(raft.Configuration{Servers: servers})
@@ -28,16 +31,20 @@ func (n *Node) Configuration() raft.Configuration {
 }
 
 // Voters returns the ids of all voters in the latest configuration.
-func (n *Node) Voters() []mail.MemberID { return n.memberIDs(true) }
+func (n *Node) Voters() []mail.MemberID {
+	return n.selectMembers(func(s raft.Server) bool { return s.Suffrage == raft.Voter })
+}
 
-// memberIDs returns the ids of all members in the latest configuration, or only of the
-// voters.
-func (n *Node) memberIDs(voters bool) []mail.MemberID {
-	c := n.Configuration()
+// memberIDs returns the ids of all members in the latest configuration.
+func (n *Node) memberIDs() []mail.MemberID {
+	return n.selectMembers(func(raft.Server) bool { return true })
+}
+
+func (n *Node) selectMembers(wanted func(raft.Server) bool) []mail.MemberID {
 	var ids []mail.MemberID
-	for _, s := range c.Servers {
+	for _, s := range n.Configuration().Servers {
 		id, err := mail.ParseMemberID(string(s.ID))
-		if err == nil && (!voters || s.Suffrage == raft.Voter) {
+		if err == nil && wanted(s) {
 			ids = append(ids, id)
 		}
 	}
@@ -72,7 +79,11 @@ func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) 
 	})
 }
 
-func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, ask func(raft.ServerID, time.Duration) raft.IndexFuture) (uint64, error) {
+// changeFunc asks Raft to change a server. Raft waits at most wait for the previous change.
+type changeFunc func(server raft.ServerID, wait time.Duration) raft.IndexFuture
+
+// changeConfiguration makes a change and returns its log index. what names the change in errors.
+func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, ask changeFunc) (uint64, error) {
 	wait := changeTime
 	if end, ok := ctx.Deadline(); ok {
 		wait = max(time.Until(end), time.Millisecond) // zero would mean no limit

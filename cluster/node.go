@@ -1,5 +1,6 @@
 // Package cluster runs the Raft node of one member. It brings proposals of any member to
-// the leader, grants the leases under which members deliver, and keeps the common time.
+// the leader, and keeps the common time that all members use instead of their own clocks. It
+// also grants leases: a lease permits a member to deliver mail for the next few seconds.
 //
 // It has no state except Raft's. Of a log entry it knows only the first ten bytes: kind,
 // version, and the time that the leader writes. The Machine knows the rest. The caller
@@ -50,7 +51,9 @@ type Config struct {
 
 	Term func(term uint64) []byte    // returns the entry that opens a term
 	Down func(id mail.MemberID) bool // reports whether a member is down in the state of this member
-	Span func() time.Duration        // returns shadow-resubmit-time-span in the state of this member
+	// Span returns the parameter shadow-resubmit-time-span in the state of this member: how long
+	// a member may be without a lease before other members take over its messages.
+	Span func() time.Duration
 	// LongestSpan returns the longest span for which leases that may still be valid were
 	// granted. It differs from Span after a change of the parameter. It is called when a
 	// term opens. If it is nil, leases of LeaseMax are assumed.
@@ -88,7 +91,7 @@ type Config struct {
 type Timeouts struct {
 	Heartbeat time.Duration // 2 s
 	Election  time.Duration // 2 s
-	Lease     time.Duration // 1.5 s
+	Lease     time.Duration // 1.5 s; Raft's own leader lease, not the lease for deliveries
 }
 
 // Log entries are small, so the log can cover days. A member that was away then needs no
@@ -140,18 +143,29 @@ func Start(cfg Config) (*Node, error) {
 		chosen:    map[mail.MemberID]succession{},
 		verify:    confirmations{kick: make(chan struct{}, 1)},
 	}
-	n.lease = newLease(cfg.Clock, func() uint64 { index, _ := cfg.Machine.Applied(); return index })
+	n.lease = newLease(cfg.Clock, func() uint64 {
+		index, _ := cfg.Machine.Applied()
+		return index
+	})
 	n.ctx, n.cancel = context.WithCancel(context.Background())
-	n.epoch.Store(newEpoch(n.ctx, 0, ""))
+	n.epoch.Store(newEpoch(n.ctx, noMember, ""))
 	var running atomic.Pointer[raft.Raft] // Raft uses the log before NewRaft returns
-	leads := func() bool { r := running.Load(); return r != nil && r.State() == raft.Leader }
-	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, leads, cfg.MayVote)
-	serves := func(id raft.ServerID) bool {
-		return leads() && slices.ContainsFunc(running.Load().GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
+	leads := func() bool {
+		r := running.Load()
+		return r != nil && r.State() == raft.Leader
 	}
-	n.transport = newGuardedTransport(cfg.Transport, cfg.Clock, serves, n.raftLog.limitToWritten)
+	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, leads, cfg.MayVote)
+	isFollower := func(id raft.ServerID) bool {
+		if !leads() {
+			return false
+		}
+		servers := running.Load().GetConfiguration().Configuration().Servers
+		return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
+	}
+	n.transport = newGuardedTransport(cfg.Transport, cfg.Clock, isFollower, n.raftLog.limitToWritten)
 	n.transport.abstains = cfg.Abstains
-	r, err := raft.NewRaft(cfg.raftConfig(), durableMachine{cfg.Machine, n.raftLog}, n.raftLog, n.raftLog, cfg.Snapshots, n.transport)
+	machine := durableMachine{Machine: cfg.Machine, log: n.raftLog}
+	r, err := raft.NewRaft(cfg.raftConfig(), machine, n.raftLog, n.raftLog, cfg.Snapshots, n.transport)
 	if err != nil {
 		n.cancel()
 		return nil, fmt.Errorf("start raft node: %w", err)
@@ -211,8 +225,8 @@ func (c *Config) raftConfig() *raft.Config {
 	r.HeartbeatTimeout = c.Timeouts.Heartbeat
 	r.ElectionTimeout = c.Timeouts.Election
 	r.LeaderLeaseTimeout = c.Timeouts.Lease
-	// The buffer lets Raft write many entries at once. Raft never answers entries that
-	// are in it during a shutdown, so each wait for an answer needs a limit.
+	// A buffer for proposals lets Raft write many entries at once. Raft never answers entries
+	// that are in the buffer during a shutdown, so each wait for an answer needs a limit.
 	r.BatchApplyCh = true
 	r.TrailingLogs = c.TrailingLogs
 	r.SnapshotThreshold = c.SnapshotThreshold
@@ -257,7 +271,7 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 	// Raft can answer pending requests only before its shutdown. A leader without a quorum
-	// answers them after its lease.
+	// answers them when it steps down, after Timeouts.Lease.
 	drain, done := context.WithTimeout(ctx, 2*n.cfg.Timeouts.Election)
 	defer done()
 	if err := n.futures.stop(drain); err != nil {

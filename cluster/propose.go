@@ -14,6 +14,10 @@ import (
 	"mailraft/cluster/link"
 )
 
+// This file is how any member gets an entry into the Raft log. A follower forwards the entry to the
+// leader, and the leader writes the common time into it and passes it to Raft. The errors keep two
+// cases apart: the entry was certainly not committed, or the result is unknown (errUnknown).
+
 // Kinds of requests between members.
 const (
 	KindPropose byte = 1 // handled by HandlePropose
@@ -22,6 +26,7 @@ const (
 
 const (
 	entryHead = 10           // kind, version, eight bytes of time
+	entryTime = 2            // offset of the time
 	entryMax  = 1<<20 - 1024 // a forwarded entry must fit into a request of 1 MiB
 
 	retryMin = 10 * time.Millisecond
@@ -106,7 +111,7 @@ func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte,
 	if l := n.lead.Load(); l != nil {
 		return n.proposeHere(ctx, l, entry)
 	}
-	if e.leader == 0 || e.leader == n.cfg.ID {
+	if e.leader == noMember || e.leader == n.cfg.ID {
 		return nil, ErrNotLeader
 	}
 	// A paused leader keeps its connections open. Therefore the request ends when this
@@ -175,6 +180,7 @@ type proposal struct {
 	done  chan outcome // buffered, because the proposer may not wait any more
 }
 
+// outcome is the state machine's result for a proposal and its log index, or an error.
 type outcome struct {
 	result []byte
 	index  uint64
@@ -218,7 +224,7 @@ func (n *Node) submitProposals() {
 				p.done <- outcome{err: ErrNotLeader}
 				continue
 			}
-			binary.BigEndian.PutUint64(p.entry[2:], uint64(p.lead.time.now()))
+			binary.BigEndian.PutUint64(p.entry[entryTime:], uint64(p.lead.time.now()))
 			f := n.raft.Apply(p.entry, 0) // no timeout, because Raft empties its queue or shuts down
 			go func() {
 				defer n.futures.end()
@@ -230,6 +236,8 @@ func (n *Node) submitProposals() {
 	}
 }
 
+// readOutcome waits for Raft's answer to a proposal. The error contains errUnknown unless the
+// entry is certainly not in the log.
 func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	err := f.Error()
 	n.transfer.checkRefusal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))

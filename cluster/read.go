@@ -5,8 +5,9 @@ import (
 	"fmt"
 )
 
-// Linearize waits until the state of this member contains everything that was committed
-// before the call, and returns the applied index. It works only on the leader.
+// Linearize makes the next read of the state consistent, without writing to the log. It waits
+// until the state of this member contains everything that was committed before the call, and
+// returns the applied index. It works only on the leader.
 //
 // The commit index must be read before leadership is confirmed. Otherwise another leader
 // could commit entries in between.
@@ -15,8 +16,9 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	if l == nil {
 		return 0, fmt.Errorf("read: %w", ErrNotLeader)
 	}
-	// All entries after the opening entry are commands or configurations, so
-	// Machine.Applied reaches the commit index.
+	// The index is at least that of the entry with which this leader opened its term, so it
+	// covers all earlier terms. The wait for it ends, because Raft's own entries, which the
+	// machine never sees, come only before that entry.
 	index := max(n.raft.CommitIndex(), l.index)
 	if err := n.confirm(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)

@@ -11,7 +11,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Requests to the leader, beside KindPropose and KindLease.
+// These requests let any member use two things that only the leader can do: name the index for a
+// consistent read, and transfer leadership. So an administrator can talk to any member.
 var (
 	commitIndexMethod = link.Method[link.None, uint64]{Kind: 0x22}
 	transferMethod    = link.Method[mail.MemberID, link.None]{Kind: 0x23}
@@ -51,19 +52,19 @@ func (n *Node) askCommitIndexOnce(ctx context.Context) (uint64, error) {
 	switch leader {
 	case n.cfg.ID:
 		return n.Linearize(ctx)
-	case 0:
+	case noMember:
 		return 0, ErrNotLeader
 	}
 	return commitIndexMethod.Call(ctx, n.cfg.Link, addr, link.None{})
 }
 
-// AskTransfer asks the leader to make another member the leader: the given one, or the one with the
-// most complete log if to is zero. It returns the new leader.
+// AskTransfer asks the leader to make the member to, or AnySuccessor, the leader. It returns the
+// new leader as soon as this member knows it.
 func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
 	previous, addr := n.Leader()
 	var err error
 	switch previous {
-	case 0:
+	case noMember:
 		return 0, mail.Replyf(421, "4.3.2", "no quorum: there is no leader whose role could be transferred")
 	case to:
 		return to, nil
@@ -76,7 +77,7 @@ func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID
 		return 0, err
 	}
 	for {
-		if leader, _ := n.Leader(); leader != 0 && leader != previous {
+		if leader, _ := n.Leader(); leader != noMember && leader != previous {
 			return leader, nil
 		}
 		if !Sleep(ctx, leaderRetry) {

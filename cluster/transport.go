@@ -11,11 +11,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// guardedTransport is the transport that Raft uses. For each peer, it records when the last
-// AppendEntries request was sent that the peer has answered in the current term. Leases
-// need this, because VerifyLeader of Raft is not strict enough: it accepts an answer to a
-// heartbeat that was sent long before, for example if this process was paused, and it also
-// counts non-voters.
+// guardedTransport wraps Raft's transport, to prove that this member still leads before it
+// grants a lease (a permission to deliver mail). For each peer, it records when the last
+// AppendEntries request was sent that the peer has answered in the current term. Raft's own
+// VerifyLeader is not strict enough: it accepts an answer to a heartbeat that was sent long
+// before, for example if this process was paused, and it also counts non-voters.
 //
 // It also prevents known problems of Raft:
 //
@@ -33,12 +33,14 @@ type guardedTransport struct {
 	abstains func(mail.MemberID) bool  // nil if all members vote
 
 	mu    sync.Mutex
-	term  uint64
-	sent  map[raft.ServerID]time.Duration // boot time
+	term  uint64                          // the highest term in which a peer has answered
+	sent  map[raft.ServerID]time.Duration // per peer: boot time at which the last request was sent that it answered in term
 	moved chan struct{}                   // closed when sent changes
 }
 
-func newGuardedTransport(t raft.Transport, clock Clock, serves func(raft.ServerID) bool, written func(uint64) uint64) *guardedTransport {
+func newGuardedTransport(
+	t raft.Transport, clock Clock, serves func(raft.ServerID) bool, written func(uint64) uint64,
+) *guardedTransport {
 	return &guardedTransport{
 		Transport: t,
 		serves:    serves,
@@ -50,12 +52,16 @@ func newGuardedTransport(t raft.Transport, clock Clock, serves func(raft.ServerI
 	}
 }
 
-// AppendEntries implements raft.Transport. Raft reads the fields of a request one after the
-// other, while another leader may already change the log. So the fields may not belong
-// together.
-func (w *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+// AppendEntries implements raft.Transport. It corrects or refuses requests whose fields do not
+// belong together. That can happen because Raft reads the fields one after the other, while a
+// new leader may already be changing this member's log.
+func (w *guardedTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	term, sent := req.Term, w.clock.Boot()
-	if n := len(req.Entries); req.PrevLogTerm > term || n > 0 && req.Entries[n-1].Term > term {
+	n := len(req.Entries)
+	hasLaterEntry := n > 0 && req.Entries[n-1].Term > term
+	if req.PrevLogTerm > term || hasLaterEntry {
 		return errLaterTerm
 	}
 	// Heartbeats have no commit index. They must not be changed, because Raft sends the
@@ -110,7 +116,9 @@ var errLaterTerm = errors.New("not sent: it is from a later term, in which this 
 // another leader was elected meanwhile, the state may have a later term than the request.
 // The receiver would then have a state with a later term than its log, and could not start
 // again.
-func (w *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (w *guardedTransport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	if req.LastLogTerm > req.Term {
 		return errLaterTerm
 	}
@@ -121,15 +129,19 @@ func (w *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddre
 // handled by the main loop.
 func (w *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntriesPipeline implements raft.Transport.
+// AppendEntriesPipeline implements raft.Transport. Its error makes Raft use AppendEntries.
 func (w *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// RequestPreVote implements raft.WithPreVote.
-func (w *guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+// RequestPreVote implements raft.WithPreVote. It ignores the pre-vote of a member that would
+// refuse the real vote.
+func (w *guardedTransport) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	err := w.prevote.RequestPreVote(id, to, req, resp)
-	if member, _ := mail.ParseMemberID(string(id)); resp.Granted && w.abstains != nil && w.abstains(member) {
+	member, _ := mail.ParseMemberID(string(id))
+	if resp.Granted && w.abstains != nil && w.abstains(member) {
 		resp.Granted = false // otherwise this member would begin a term that it cannot win
 	}
 	return err
@@ -164,12 +176,16 @@ func (w *guardedTransport) noteAnswer(term uint64, id raft.ServerID, sent time.D
 // isConfirmed reports whether a majority of the voters has answered in term to requests
 // that were sent at since or later. If self is a voter, it counts. The channel is closed
 // when that may have changed.
-func (w *guardedTransport) isConfirmed(term uint64, since time.Duration, self mail.MemberID, voters []mail.MemberID) (bool, <-chan struct{}) {
+func (w *guardedTransport) isConfirmed(
+	term uint64, since time.Duration, self mail.MemberID, voters []mail.MemberID,
+) (confirmed bool, changed <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
 	for _, id := range voters {
-		if sent, ok := w.sent[raft.ServerID(id.String())]; id == self || w.term == term && ok && sent >= since {
+		sent, ok := w.sent[raft.ServerID(id.String())]
+		answered := w.term == term && ok && sent >= since
+		if id == self || answered {
 			n++
 		}
 	}

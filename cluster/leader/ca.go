@@ -7,9 +7,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// useNewCA lets the new certificate authority sign as soon as all members and
-// front ends trust it. An operator decides when the old one is no longer
-// trusted, because certificates that it signed are refused from then on.
+// useNewCA takes the middle step when an operator replaces the certificate authority (CA). First
+// all members and front ends learn to trust the new CA. Only then may the new CA sign, because a
+// peer that does not trust it would refuse the new certificates. The last step, to stop trusting
+// the old CA, is left to the operator, because its certificates are refused from then on.
 func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	v := d.state.View()
 	defer v.Close()

@@ -17,35 +17,38 @@ const (
 	lapseGrace        = 30 * 24 * time.Hour // after the end of a certificate
 )
 
-// removeLapsed removes front ends and API clients after their certificates have been
-// invalid for a long time. They can join again under the same name. Without this, a
-// rotation of the CA would wait for them for ever.
+// removeLapsed removes front ends and API clients whose certificates expired long ago. The leader
+// switches to a new certificate authority only when all front ends trust it, so a front end that
+// is gone for good would block that for ever. A removed peer can join again under the same name.
 func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 	boot := d.node.Boot()
 	now, ok := d.node.Time()
-	if !ok || d.lastLapseScan != 0 && boot-d.lastLapseScan < lapseScanInterval {
+	scannedRecently := d.lastLapseScan != 0 && boot-d.lastLapseScan < lapseScanInterval
+	if !ok || scannedRecently {
 		return nil
 	}
 	v := d.state.View()
-	frontends := slices.Collect(v.Peers())
+	peers := slices.Collect(v.Peers())
 	v.Close()
-	for _, f := range frontends {
-		if !hasLapsed(f, now) {
+	for _, peer := range peers {
+		if !hasLapsed(peer, now) {
 			continue
 		}
-		if _, err := d.propose(ctx, term, command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: f.Name}); err != nil {
+		removal := command.FrontendChange{Op: ops.Remove, Name: peer.Name}
+		if _, err := d.propose(ctx, term, command.KindFrontend, removal); err != nil {
 			return err
 		}
-		d.log.Info("removed a client, because its certificate ended long ago", "name", f.Name, "role", f.Role)
+		d.log.Info("removed a client, because its certificate ended long ago", "name", peer.Name, "role", peer.Role)
 	}
 	d.lastLapseScan = boot
 	return nil
 }
 
-func hasLapsed(f tables.Peer, now mail.Time) bool {
+// hasLapsed reports whether the last certificate of a peer expired more than lapseGrace ago.
+func hasLapsed(peer tables.Peer, now mail.Time) bool {
 	life := pki.CertLife
-	if f.IsClient() {
+	if peer.IsClient() {
 		life = pki.ClientLife
 	}
-	return now.Sub(max(f.Joined, f.Renewed)) > life+lapseGrace
+	return now.Sub(max(peer.Joined, peer.Renewed)) > life+lapseGrace
 }

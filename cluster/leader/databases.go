@@ -12,9 +12,10 @@ import (
 	"mailraft/resubmit"
 )
 
-// Term manages databases and resubmit requests as the leader of one term. It implements
-// resubmit.Boundary and resubmit.Requests: package resubmit decides what to do, and Term
-// reads the replicated state for it and proposes the commands.
+// Term connects package resubmit to the cluster for one term of the leader. Package resubmit decides
+// which copy of a mailbox database gets the mail, and sends mail again after a failover, but knows
+// nothing about Raft. Term implements its interfaces Boundary and Requests: it reads the replicated
+// state, and proposes the decisions as log entries.
 type Term struct {
 	node   *cluster.Node
 	state  State
@@ -24,7 +25,7 @@ type Term struct {
 
 // NewTerm returns the Term of a leader. In a later term its commands are refused.
 func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
-	return &Term{n, s, member, term}
+	return &Term{node: n, state: s, member: member, term: term}
 }
 
 // propose returns an error if the state machine refuses the command.
@@ -44,7 +45,7 @@ func (t *Term) propose(ctx context.Context, k command.Kind, body any) (command.A
 	return a, err
 }
 
-// State implements resubmit.Boundary.
+// State implements resubmit.Boundary. It returns all databases with the health of their copies.
 func (t *Term) State() resubmit.State {
 	v := t.state.View()
 	defer v.Close()
@@ -57,44 +58,72 @@ func (t *Term) State() resubmit.State {
 	return state
 }
 
-// automaticTime is how long an automatic activation counts when the manager limits
-// further ones.
+// automaticTime is how far back automatic failovers are counted. Package resubmit waits longer
+// after each, so that a database does not switch between its copies again and again.
 const automaticTime = time.Hour
 
+// databaseOf returns what package resubmit needs to know about a database.
 func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Database {
-	out := resubmit.Database{Name: d.Name, Active: d.Active, Activation: d.Activation, Since: d.Since, Suspended: d.Suspended != nil || v.Settings().Boundary.Restored.Suspended()}
+	out := resubmit.Database{
+		Name:       d.Name,
+		Active:     d.Active,
+		Activation: d.Activation,
+		Since:      d.Since,
+		Suspended:  d.Suspended != nil || v.Settings().Boundary.Restored.Suspended(),
+	}
 	known := map[string]tables.CopyRecord{}
 	for _, r := range v.Health(d.Name) {
 		known[r.Copy] = r
 	}
 	copies := d.Copies
-	if !known[d.Active].Healthy { // the manager needs this only then, and reading it takes time
-		h, _ := v.History(d.Name)
-		out.Automatic = h.Failovers(now.Add(-automaticTime))
+	// Earlier failovers and the order of the copies matter only for a failover, and take time to read.
+	if !known[d.Active].Healthy {
+		history, _ := v.History(d.Name)
+		out.Automatic = history.Failovers(now.Add(-automaticTime))
 		copies = failover.InOrder(v.Tables, d, now)
 	}
 	for _, c := range copies {
-		r, judged := known[c.Name]
-		out.Copies = append(out.Copies, resubmit.Copy{Name: c.Name, Addr: c.Addr, Suspended: c.Suspended != nil,
-			Judged: judged, Healthy: r.Healthy, StoresNothing: r.StoresNothing})
+		record, judged := known[c.Name]
+		out.Copies = append(out.Copies, resubmit.Copy{
+			Name:          c.Name,
+			Addr:          c.Addr,
+			Suspended:     c.Suspended != nil,
+			Judged:        judged,
+			Healthy:       record.Healthy,
+			StoresNothing: record.StoresNothing,
+		})
 	}
 	return out
 }
 
-// Declare implements resubmit.Boundary.
+// Declare implements resubmit.Boundary. It records in the log which copies are healthy.
 func (t *Term) Declare(ctx context.Context, verdicts []resubmit.Verdict) error {
 	h := command.Health{Term: t.term}
 	for _, v := range verdicts {
-		h.Copies = append(h.Copies, command.CopyHealth{Database: v.Database, Copy: v.Copy, Addr: v.Addr, Healthy: v.Healthy, Text: v.Text,
-			StoresNothing: v.StoresNothing})
+		h.Copies = append(h.Copies, command.CopyHealth{
+			Database:      v.Database,
+			Copy:          v.Copy,
+			Addr:          v.Addr,
+			Healthy:       v.Healthy,
+			Text:          v.Text,
+			StoresNothing: v.StoresNothing,
+		})
 	}
 	_, err := t.propose(ctx, command.KindHealth, h)
 	return err
 }
 
-// Activate implements resubmit.Boundary.
+// Activate implements resubmit.Boundary. It makes another copy the one that gets the mail.
 func (t *Term) Activate(ctx context.Context, a resubmit.Activation) error {
-	_, err := t.propose(ctx, command.KindActivate, command.Activate{Database: a.Database, Copy: a.Copy, From: a.From, Activation: a.Activation,
-		Auto: true, Term: t.term, Reason: a.Reason, By: t.member})
+	_, err := t.propose(ctx, command.KindActivate, command.Activate{
+		Database:   a.Database,
+		Copy:       a.Copy,
+		From:       a.From,
+		Activation: a.Activation,
+		Auto:       true,
+		Term:       t.term,
+		Reason:     a.Reason,
+		By:         t.member,
+	})
 	return err
 }

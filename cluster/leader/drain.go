@@ -11,6 +11,11 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// This file frees members of their work, so that they can be stopped without a risk for mail. It
+// concerns members that an operator drains, and retired members (removed or replaced). The leader
+// moves their messages to other members in passes over all messages, and does not stay the leader
+// if it is such a member itself.
+
 const (
 	passRows  = 500             // messages looked at in one entry
 	passPause = 2 * time.Second // least time between two passes
@@ -32,7 +37,8 @@ func (p pass) mustWait(now time.Duration) bool {
 // lease has ended. The boundary does not wait for their return.
 func (d *Duties) endRetired(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
-		if m.Retired == 0 || !m.Up || !d.node.BlockLeases(m.ID) {
+		retiredButUp := m.Retired != 0 && m.Up
+		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
 		// AllowLeases is not called afterwards: the member must never get a lease again.
@@ -53,11 +59,14 @@ func (d *Duties) endRetired(ctx context.Context, term uint64) error {
 // each round proposes only one entry, so that the member does not fall behind.
 func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
-		draining := m.Draining && m.Drained == 0 && m.Retired == 0 && (m.Up || m.Phase == tables.PhaseDone)
+		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
+		takeoverRuns := !m.Up && m.Phase != tables.PhaseDone
+		draining := drainUnfinished && !takeoverRuns
 		if !draining && m.Phase != tables.PhaseHolders {
 			continue
 		}
-		now, p := d.node.Boot(), d.passes[m.ID]
+		now := d.node.Boot()
+		p := d.passes[m.ID]
 		if m.DrainCursor == nil { // the next entry begins a new pass
 			if m.Remaining > 0 && p.mustWait(now) {
 				continue
@@ -65,7 +74,8 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 			p.took = 0
 		}
 		var err error
-		if entry := (command.MemberChange{Member: m.ID, Rows: passRows}); isCatchingUp(d.node.Heartbeats(), now) {
+		entry := command.MemberChange{Member: m.ID, Rows: passRows}
+		if isCatchingUp(d.node.Heartbeats(), now) {
 			_, err = d.propose(ctx, term, command.KindTakeover, entry)
 		} else {
 			err = d.proposeForRound(ctx, term, command.KindTakeover, entry)
@@ -83,11 +93,13 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 // yield makes another member the leader while this one is drained or removed, so that it can be
 // stopped at any moment. If no other member can lead, this one continues.
 func (d *Duties) yield(context.Context, uint64) error {
-	i := slices.IndexFunc(d.members(), func(m tables.Member) bool { return m.ID == d.node.ID() && (m.Draining || m.Retired != 0) })
-	if i < 0 {
+	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
+		return m.ID == d.node.ID() && (m.Draining || m.Retired != 0)
+	})
+	if !mustYield {
 		return nil
 	}
-	err := d.node.TransferLeadership(0)
+	err := d.node.TransferLeadership(cluster.AnySuccessor)
 	if errors.Is(err, cluster.ErrNoSuccessor) {
 		return nil
 	}
@@ -95,8 +107,8 @@ func (d *Duties) yield(context.Context, uint64) error {
 }
 
 // isCatchingUp reports whether a running member is far behind the leader.
-func isCatchingUp(reports []cluster.Heartbeat, now time.Duration) bool {
-	return slices.ContainsFunc(reports, func(r cluster.Heartbeat) bool {
-		return r.Lag > cluster.LagMax && now-r.At < cluster.LeaseMax
+func isCatchingUp(beats []cluster.Heartbeat, now time.Duration) bool {
+	return slices.ContainsFunc(beats, func(beat cluster.Heartbeat) bool {
+		return beat.Lag > cluster.LagMax && now-beat.At < cluster.LeaseMax
 	})
 }

@@ -1,8 +1,9 @@
-// Package leader has those duties of the Raft leader that need the replicated
-// state. While a member leads, it lets time pass, declares silent members down
-// and has their messages taken over, changes the voters, empties drained
-// members, and deletes expired mail. Databases and resubmit requests are managed by
-// package resubmit, through a Term.
+// Package leader has the background work that only the Raft leader does, and that needs the
+// replicated state. The state machine changes only through log entries, so some member must notice
+// that work is due and propose the entry. Five times a second, the leader lets time pass, declares
+// silent members down and has their messages taken over, changes the voters, moves messages away
+// from drained members, and deletes expired mail. Package resubmit manages mailbox databases and
+// resubmit requests, through a Term.
 //
 // The package only reads the state and proposes log entries. It stores nothing
 // that the next leader would need.
@@ -26,7 +27,7 @@ import (
 const (
 	roundInterval = 200 * time.Millisecond // between two rounds of duties
 	proposalTime  = 10 * time.Second       // limit for one proposal
-	freshTime     = 2 * time.Second        // a report older than this is not used for decisions
+	freshTime     = 2 * time.Second        // a heartbeat older than this is not used for decisions
 
 	// roundTime limits each kind of bulk work in a round, so that a silent member
 	// is noticed in time even if a million messages expire at once.
@@ -45,9 +46,9 @@ type Duties struct {
 	state State
 	log   hclog.Logger
 
-	lastTick      time.Duration                   // boot time
-	lastProtect   time.Duration                   // boot time
-	lastLapseScan time.Duration                   // boot time
+	lastTick      time.Duration                   // boot time of the last tick; 0 before the first
+	lastProtect   time.Duration                   // boot time at which protect last looked for work
+	lastLapseScan time.Duration                   // boot time at which removeLapsed last ran; 0 before the first time
 	lastExpanded  mail.ID                         // the next round continues with the group after this one
 	joinedAt      map[mail.MemberID]uint64        // per non-voter: the last log index when this term first saw it
 	undecided     []mail.MemberID                 // members whose MemberDown has an unknown result
@@ -64,7 +65,9 @@ func New(n *cluster.Node, s State, log hclog.Logger) *Duties {
 // Run does the duties until ctx ends, which is when the member stops leading.
 func (d *Duties) Run(ctx context.Context, term uint64) {
 	*d = Duties{
-		node: d.node, state: d.state, log: d.log,
+		node:      d.node,
+		state:     d.state,
+		log:       d.log,
 		joinedAt:  map[mail.MemberID]uint64{},
 		downSince: map[mail.MemberID]time.Duration{},
 		passes:    map[mail.MemberID]pass{},
@@ -87,7 +90,11 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 // second group is independent, so that a member that cannot join delays no mail.
 func (d *Duties) runRound(ctx context.Context, term uint64) error {
 	for _, duty := range []func(context.Context, uint64) error{
-		d.declareDown, d.endRetired, d.takeOver, d.readmit, d.tick,
+		d.declareDown,
+		d.endRetired,
+		d.takeOver,
+		d.readmit,
+		d.tick,
 	} {
 		if err := duty(ctx, term); err != nil {
 			return err
@@ -95,7 +102,15 @@ func (d *Duties) runRound(ctx context.Context, term uint64) error {
 	}
 	var errs error
 	for _, duty := range []func(context.Context, uint64) error{
-		d.reconcileVoters, d.useNewCA, d.useNewFormat, d.protect, d.emptyMembers, d.expandGroups, d.expire, d.removeLapsed, d.yield,
+		d.reconcileVoters,
+		d.useNewCA,
+		d.useNewFormat,
+		d.protect,
+		d.emptyMembers,
+		d.expandGroups,
+		d.expire,
+		d.removeLapsed,
+		d.yield,
 	} {
 		if ctx.Err() == nil {
 			errs = errors.Join(errs, duty(ctx, term))
@@ -139,7 +154,8 @@ func (d *Duties) proposeAll(ctx context.Context, term uint64, k command.Kind, bo
 		if err != nil {
 			return n, err
 		}
-		if n += a.Count; !a.More {
+		n += a.Count
+		if !a.More {
 			return n, nil
 		}
 	}

@@ -11,27 +11,36 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file keeps mail moving when a member fails. It has three steps: declareDown records that the
+// member is down, takeOver gives its messages to other members, and readmit lets it work again when
+// it is back. A member delivers only while it has a lease from the leader. So the leader declares
+// it down only after its last lease has ended, and no message is delivered by two members at once.
+
 // takeoverRows limits the messages in one entry. New mail waits while an entry
 // is applied, which takes some milliseconds at this size.
 const takeoverRows = 250
 
-// declareDown proposes MemberDown for members without a lease. From then on the
-// leader grants such a member no lease. If the result is unknown this stays so,
-// and the entry is proposed again: the second answer is valid for both.
+// declareDown proposes MemberDown for members that have had no lease for too long. It blocks a
+// member's leases until the result is known. If the result is unknown, the leases stay blocked and
+// the next round proposes the entry again, because the first entry may still be committed.
 func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 	v := d.state.View()
 	span := v.Params().ShadowResubmitTimeSpan
 	v.Close()
 	for _, id := range append(slices.Clone(d.undecided), d.node.Overdue(span)...) {
 		if !d.node.BlockLeases(id) {
-			d.node.AllowLeases(id)
+			d.node.AllowLeases(id) // a lease is still valid
 			continue
 		}
 		a, err := d.propose(ctx, term, command.KindMemberDown, command.MemberChange{Member: id, Term: term})
 		if err != nil {
-			if nq := new(cluster.NoQuorumError); errors.As(err, &nq) && !nq.Unknown && !slices.Contains(d.undecided, id) {
+			if slices.Contains(d.undecided, id) {
+				return err // an earlier entry may still be committed
+			}
+			var noQuorum *cluster.NoQuorumError
+			if errors.As(err, &noQuorum) && !noQuorum.Unknown {
 				d.node.AllowLeases(id) // certainly not committed
-			} else if !slices.Contains(d.undecided, id) {
+			} else {
 				d.undecided = append(d.undecided, id)
 			}
 			return err
@@ -51,7 +60,8 @@ func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 // also completes takeovers that an earlier leader began.
 func (d *Duties) takeOver(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
-		if m.Up || m.Phase != tables.PhasePrimaries && m.Phase != tables.PhaseShadows {
+		hasMessagesLeft := m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows
+		if m.Up || !hasMessagesLeft {
 			continue
 		}
 		n, err := d.proposeAll(ctx, term, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})
@@ -71,8 +81,10 @@ func (d *Duties) readmit(ctx context.Context, term uint64) error {
 		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
 			continue
 		}
-		for _, r := range d.node.Heartbeats() {
-			if r.Member != m.ID || r.Stalled || r.Lag > cluster.LagMax || now-r.At > freshTime || r.At <= d.downSince[m.ID] {
+		for _, beat := range d.node.Heartbeats() {
+			caughtUp := !beat.Stalled && beat.Lag <= cluster.LagMax
+			isBack := now-beat.At <= freshTime && beat.At > d.downSince[m.ID]
+			if beat.Member != m.ID || !caughtUp || !isBack {
 				continue
 			}
 			a, err := d.propose(ctx, term, command.KindMemberUp, command.MemberChange{Member: m.ID})

@@ -13,6 +13,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file has the leader's routine work on messages. The state machine has no clock and does
+// nothing by itself, so the leader proposes an entry whenever such work is due. Each entry handles
+// a limited number of messages, because new mail waits while an entry is applied.
+
 const (
 	tickInterval      = time.Second // how often time passes in an idle boundary
 	expireRows        = 150         // messages in one entry; each deletes about eight keys
@@ -32,24 +36,35 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		known[m.ID] = m
 	}
-	var t command.Tick
-	for _, r := range d.node.Heartbeats() {
-		was, ok := known[r.Member]
-		if ok && (r.Complete > was.Complete || r.Active > was.CompleteActive || r.Commit > was.Commit || r.Starts > was.Starts) {
-			t.Complete = append(t.Complete, command.Complete{Member: r.Member, Index: r.Complete, Active: r.Active, Commit: r.Commit, Starts: r.Starts})
+	var tick command.Tick
+	for _, beat := range d.node.Heartbeats() {
+		was, ok := known[beat.Member]
+		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
+		hasNews := hasMoreContent || beat.Commit > was.Commit || beat.Starts > was.Starts
+		if ok && hasNews {
+			tick.Complete = append(tick.Complete, command.Complete{
+				Member: beat.Member,
+				Index:  beat.Complete,
+				Active: beat.Active,
+				Commit: beat.Commit,
+				Starts: beat.Starts,
+			})
 		}
 	}
 	d.lastTick = now
-	_, err := d.propose(ctx, term, command.KindTick, t)
+	_, err := d.propose(ctx, term, command.KindTick, tick)
 	return err
 }
 
-// protect gives a shadow server, or a primary server that is up, to messages
-// without one. If no member can be chosen now, the next call tries again.
+// protect finds members for messages that lack a primary server that is up (the member that
+// delivers the message), a shadow server (the member that takes over if the primary fails), or
+// enough copies of their content.
+// If no member can be chosen now, the next call tries again.
 func (d *Duties) protect(ctx context.Context, term uint64) error {
 	now := d.node.Boot()
 	v := d.state.View()
-	needed, interval := v.NeedsProtection(), tickInterval
+	needed := v.NeedsProtection()
+	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
 		interval = unshadowedProtect // only messages without a primary server can be helped
 	}
@@ -64,31 +79,35 @@ func (d *Duties) protect(ctx context.Context, term uint64) error {
 	return d.proposeForRound(ctx, term, command.KindProtect, command.Limit{Rows: protectRows})
 }
 
-// expandGroups continues the expansion of messages to large groups. The
-// messages take turns, so that one large group does not delay the others.
+// expandGroups adds the next recipients to messages that are addressed to groups too large for
+// one entry. The messages take turns, so that one large group does not delay other messages.
 func (d *Duties) expandGroups(ctx context.Context, term uint64) error {
 	v := d.state.View()
 	var ids []mail.ID
 	for id := range v.Expanding() {
-		if ids = append(ids, id); len(ids) == groupsPerRound {
+		ids = append(ids, id)
+		if len(ids) == groupsPerRound {
 			break
 		}
 	}
 	v.Close()
 	end := d.node.Boot() + roundTime
-	next := max(0, slices.IndexFunc(ids, func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }))
+	hasNextTurn := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
+	next := max(0, slices.IndexFunc(ids, hasNextTurn)) // after the last message, the first follows
 	for _, id := range slices.Concat(ids[next:], ids[:next]) {
 		if err := d.proposeForRound(ctx, term, command.KindExpand, command.Expand{ID: id}); err != nil {
 			return err
 		}
-		if d.lastExpanded = id; d.node.Boot() >= end {
+		d.lastExpanded = id
+		if d.node.Boot() >= end {
 			return nil
 		}
 	}
 	return nil
 }
 
-// expire deletes messages after their hold time.
+// expire deletes messages whose time in the Safety Net is over. The Safety Net keeps delivered
+// mail for a while, so that it can be sent again.
 func (d *Duties) expire(ctx context.Context, term uint64) error {
 	now, ok := d.node.Time()
 	if !ok {

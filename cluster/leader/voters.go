@@ -14,6 +14,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file adds members to Raft and removes them, without losing mail. The content of a message
+// is not in the log; it is only known to be on a majority of the voters that accepted it. A plain
+// Raft change could leave the new voters without a majority that has the content. So voters change
+// in two steps. A log entry announces the new voters, and from then on new content must reach a
+// majority of the old and of the new voters. When a majority of the new voters has fetched all
+// older content too, changeVoters makes the change in Raft.
+
 const (
 	// changeTimeout is how long an announced change of voters waits until a
 	// majority of the new voters has all content. Meanwhile each new message needs
@@ -44,11 +51,11 @@ func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
 	config := d.node.Configuration() // read after the state, so that it is not older
 	switch {
 	case b.ConfigIndex == 0:
-		return nil
+		return nil // no configuration is applied yet
 	case !slices.Equal(config.Servers, raft.DecodeConfiguration(b.Config).Servers):
 		return nil // the last change is not applied here yet
 	case b.NextVotersIndex != 0:
-		return d.changeVoters(ctx, term, b)
+		return d.changeVoters(ctx, term, b) // a change is announced
 	case d.node.Boot() < d.change.pauseUntil:
 		return nil
 	}
@@ -87,10 +94,14 @@ func mustLeave(m tables.Member) bool {
 
 // reconcileMember makes the next change that a member needs. It returns false
 // if no change is needed.
-func (d *Duties) reconcileMember(ctx context.Context, term uint64, b tables.Boundary, m tables.Member, s raft.Server, configured bool) (changed bool, err error) {
+func (d *Duties) reconcileMember(
+	ctx context.Context, term uint64, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
+) (changed bool, err error) {
+	hasLeftRaft := !configured && m.Drained != 0
+	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // it died, and other members have its messages
+	votersWithMember := append(slices.Clone(b.Voters), m.ID)
 	switch {
-	case m.Leaving && (!configured && m.Drained != 0 || !m.Up && m.Phase == tables.PhaseDone):
-		// It has left the configuration, or died while it was drained.
+	case m.Leaving && (hasLeftRaft || isTakenOver):
 		err = d.proposeChange(ctx, term, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
 	case mustLeave(m):
 		return false, nil
@@ -98,8 +109,9 @@ func (d *Duties) reconcileMember(ctx context.Context, term uint64, b tables.Boun
 		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Addr, b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
-	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID, append(slices.Clone(b.Voters), m.ID)):
-		err = d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: append(slices.Clone(b.Voters), m.ID), ConfigIndex: b.ConfigIndex})
+	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID, votersWithMember):
+		announcement := command.VotersChange{Voters: votersWithMember, ConfigIndex: b.ConfigIndex}
+		err = d.proposeChange(ctx, term, command.KindVotersChange, announcement)
 	case string(s.Address) != m.Addr:
 		setAddress := d.node.AddVoter
 		if s.Suffrage == raft.Nonvoter {
@@ -125,10 +137,10 @@ func (d *Duties) proposeChange(ctx context.Context, term uint64, k command.Kind,
 	return err
 }
 
-// canVote reports whether a non-voter has the state, and the content of all
-// undelivered mail, up to the log index at which this term first saw it. It
-// copies the Safety Net later, as a voter. The new voters also need a majority
-// with all content, because changeVoters waits for one.
+// canVote reports whether a non-voter has caught up enough to vote. It must have the state, and
+// the content of all undelivered mail, up to the log index at which this term first saw it. It
+// copies the content of delivered mail later, as a voter. The new voters also need a majority
+// with all content, because changeVoters waits for such a majority.
 func (d *Duties) canVote(id mail.MemberID, voters []mail.MemberID) bool {
 	reports := d.node.Heartbeats()
 	i := slices.IndexFunc(reports, func(r cluster.Heartbeat) bool { return r.Member == id })
@@ -168,7 +180,8 @@ func (d *Duties) removeServer(ctx context.Context, term uint64, b tables.Boundar
 		return err
 	}
 	rest := slices.DeleteFunc(slices.Clone(b.Voters), func(id mail.MemberID) bool { return id == m.ID })
-	return d.proposeChange(ctx, term, command.KindVotersChange, command.VotersChange{Voters: rest, ConfigIndex: b.ConfigIndex})
+	announcement := command.VotersChange{Voters: rest, ConfigIndex: b.ConfigIndex}
+	return d.proposeChange(ctx, term, command.KindVotersChange, announcement)
 }
 
 // changeVoters carries out the announced change once a majority of the new
@@ -189,11 +202,14 @@ func (d *Duties) changeVoters(ctx context.Context, term uint64, b tables.Boundar
 		}
 		d.change.pauseUntil = now + changePause
 		d.log.Warn("change of voters aborted: too few of the new voters have all content", "voters", len(b.NextVoters))
-		_, err := d.propose(ctx, term, command.KindVotersAbort, command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: term})
+		abort := command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: term}
+		_, err := d.propose(ctx, term, command.KindVotersAbort, abort)
 		return err
 	}
 	err := d.proposeVoters(ctx, b)
-	d.change.proposed = d.change.proposed || err == nil || !errors.Is(err, cluster.ErrNotLeader)
+	if !errors.Is(err, cluster.ErrNotLeader) { // after any other error, the change may still take effect
+		d.change.proposed = true
+	}
 	return err
 }
 

@@ -14,6 +14,10 @@ import (
 	"mailraft/cluster/port"
 )
 
+// This file gives Raft its connections. It adds two things to those of the cluster port: a greeting,
+// in which members that must not exchange votes or entries refuse each other, and a timeout for
+// peers that freeze in the middle of a request.
+
 // greetingTimeout limits the greeting on an accepted connection.
 const greetingTimeout = 5 * time.Second
 
@@ -41,15 +45,20 @@ type stream struct {
 	work         sync.WaitGroup
 
 	mu       sync.Mutex
-	accepted map[*acceptedConn]struct{} // and not closed
+	accepted map[*acceptedConn]struct{} // open connections, for closeAccepted
 	closed   bool
 }
 
 func newStream(p *port.Port, advertise string, logger hclog.Logger) *stream {
 	return &stream{
-		Listener: p.Listener(port.Raft), dial: p.Dial, addr: address(advertise), logger: logger,
-		ready: make(chan net.Conn), done: make(chan struct{}), stallTimeout: stallTimeout,
-		accepted: map[*acceptedConn]struct{}{},
+		Listener:     p.Listener(port.Raft),
+		dial:         p.Dial,
+		addr:         address(advertise),
+		logger:       logger,
+		ready:        make(chan net.Conn),
+		done:         make(chan struct{}),
+		stallTimeout: stallTimeout,
+		accepted:     map[*acceptedConn]struct{}{},
 	}
 }
 
@@ -148,7 +157,7 @@ func (s *stream) closeAccepted() {
 	s.work.Wait()
 }
 
-// register returns false if the stream is closed.
+// register records a connection for closeAccepted. It returns false if the stream is closed.
 func (s *stream) register(c *acceptedConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,8 +9,8 @@
 //   - A leadership transfer waits for the peer for one second at most (#696). The leader
 //     refuses all entries until that call returns.
 //
-// Before the first RPC, both sides can greet and refuse each other, so that a refused member
-// cannot vote either.
+// Before the first RPC, a Greeter lets both sides check each other. A member that is refused
+// there, for example because its log has another history, exchanges no entries and no votes.
 package transport
 
 import (
@@ -76,9 +76,11 @@ func New(p *port.Port, advertise string, logger hclog.Logger, options ...Option)
 // receives heartbeats in order, like any other RPC.
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// TimeoutNow implements raft.Transport. If the peer receives the request only after the
-// timeout, it starts an election, which is harmless.
-func (t *Transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+// TimeoutNow implements raft.Transport. It asks a peer to become the leader, and waits at most
+// transferTimeout. If the peer receives the request later, it starts an election, which is harmless.
+func (t *Transport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	type answer struct {
 		raft.TimeoutNowResponse
 		err error
