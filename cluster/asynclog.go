@@ -212,13 +212,13 @@ type durableMachine struct {
 }
 
 // ApplyBatch implements raft.BatchingFSM.
-func (g durableMachine) ApplyBatch(logs []*raft.Log) []any {
-	if err := g.log.waitFor(logs[len(logs)-1].Index); err != nil {
+func (m durableMachine) ApplyBatch(logs []*raft.Log) []any {
+	if err := m.log.waitFor(logs[len(logs)-1].Index); err != nil {
 		results := make([]any, len(logs))
 		for i := range results {
 			results[i] = err // not a []byte, so readOutcome reports an unknown result
 		}
 		return results
 	}
-	return g.Machine.ApplyBatch(logs)
+	return m.Machine.ApplyBatch(logs)
 }

@@ -31,13 +31,13 @@ type confirmation struct {
 // confirm returns nil if this member was still the leader in the term of l at some moment
 // after the call.
 func (n *Node) confirm(ctx context.Context, l *leadership) error {
-	r, err := n.verify.join(l)
+	round, err := n.confirmations.join(l)
 	if err != nil {
 		return err
 	}
 	select {
-	case <-r.done:
-		return r.err
+	case <-round.done:
+		return round.err
 	case <-ctx.Done():
 		return fmt.Errorf("confirm leadership: %w", ctx.Err())
 	case <-l.ctx.Done():
@@ -46,42 +46,42 @@ func (n *Node) confirm(ctx context.Context, l *leadership) error {
 }
 
 // join returns the next confirmation for l, and has runConfirmations begin it.
-func (v *confirmations) join(l *leadership) (*confirmation, error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.next == nil || v.next.lead.term < l.term {
-		v.next = &confirmation{lead: l, done: make(chan struct{})} // callers of an older term notice its end
+func (c *confirmations) join(l *leadership) (*confirmation, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.next == nil || c.next.lead.term < l.term {
+		c.next = &confirmation{lead: l, done: make(chan struct{})} // callers of an older term notice its end
 	}
-	if v.next.lead != l {
+	if c.next.lead != l {
 		return nil, fmt.Errorf("confirm leadership: %w", ErrNotLeader)
 	}
 	select {
-	case v.kick <- struct{}{}:
+	case c.kick <- struct{}{}:
 	default:
 	}
-	return v.next, nil
+	return c.next, nil
 }
 
 // takeNext returns the confirmation that callers wait for, or nil. Later callers get a new one.
-func (v *confirmations) takeNext() *confirmation {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	r := v.next
-	v.next = nil
-	return r
+func (c *confirmations) takeNext() *confirmation {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	round := c.next
+	c.next = nil
+	return round
 }
 
 // runConfirmations confirms leadership while callers wait for it.
 func (n *Node) runConfirmations() {
 	for {
 		select {
-		case <-n.verify.kick:
+		case <-n.confirmations.kick:
 		case <-n.ctx.Done():
 			return
 		}
-		if r := n.verify.takeNext(); r != nil {
-			r.err = n.confirmOnce(r.lead)
-			close(r.done)
+		if round := n.confirmations.takeNext(); round != nil {
+			round.err = n.confirmOnce(round.lead)
+			close(round.done)
 		}
 	}
 }

@@ -174,7 +174,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	}
 	_, now := n.cfg.Machine.Applied()
 	l.time.raiseTo(now)
-	l.leases.older = leaseTime(n.cfg.LongestSpan())
+	l.leases.earlierLeaseMax = leaseTime(n.cfg.LongestSpan())
 	l.index = index
 	close(l.ready)
 	if n.lead.Load() == l {

@@ -37,9 +37,9 @@ type Heartbeat struct {
 // clock; callers pass the leader's boot time as now.
 type termLeases struct {
 	began time.Duration // boot time at the beginning of the term
-	// older is the longest time after began for which leases of earlier leaders may be
+	// earlierLeaseMax is the longest time after began for which leases of earlier leaders may be
 	// valid. It is set before the term is open.
-	older time.Duration
+	earlierLeaseMax time.Duration
 
 	mu             sync.Mutex
 	lastConfirmed  time.Duration // when a majority last confirmed this leader
@@ -66,26 +66,26 @@ type memberLeases struct {
 }
 
 func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
-	g := &termLeases{
-		began:          began,
-		older:          LeaseMax,
-		lastConfirmed:  began,
-		confirmedSince: began,
-		members:        map[mail.MemberID]*memberLeases{},
+	t := &termLeases{
+		began:           began,
+		earlierLeaseMax: LeaseMax,
+		lastConfirmed:   began,
+		confirmedSince:  began,
+		members:         map[mail.MemberID]*memberLeases{},
 	}
 	for _, id := range members {
-		g.member(id, began)
+		t.member(id, began)
 	}
-	return g
+	return t
 }
 
-func (g *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
-	a := g.members[id]
-	if a == nil {
-		a = &memberLeases{since: now}
-		g.members[id] = a
+func (t *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
+	m := t.members[id]
+	if m == nil {
+		m = &memberLeases{since: now}
+		t.members[id] = m
 	}
-	return a
+	return m
 }
 
 // recordHeartbeat records a heartbeat that arrived at now, when the leader had applied index. It
@@ -97,85 +97,85 @@ func (g *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 // although the leader was ahead at the previous heartbeat. It is also stalled if it needs
 // longer than the takeover span to reach an index of the leader. It could not use a lease,
 // so another member should take over its messages.
-func (g *termLeases) recordHeartbeat(r Heartbeat, index uint64, now, span time.Duration) (ticket int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	a := g.member(r.Member, now)
-	if !a.heard || r.Applied > a.heartbeat.Applied || r.Applied >= a.leaderIndex {
-		a.advancedAt = now
+func (t *termLeases) recordHeartbeat(beat Heartbeat, index uint64, now, span time.Duration) (ticket int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.member(beat.Member, now)
+	if !m.heard || beat.Applied > m.heartbeat.Applied || beat.Applied >= m.leaderIndex {
+		m.advancedAt = now
 	}
-	if !a.heard || r.Applied >= a.target {
-		a.target, a.targetSetAt = index, now
+	if !m.heard || beat.Applied >= m.target {
+		m.target, m.targetSetAt = index, now
 	}
-	a.leaderIndex = index
-	r.At = now
-	r.Lag = index - min(index, r.Applied)
-	r.Stalled = now-a.advancedAt >= leaseTime(span) || now-a.targetSetAt >= span
-	a.heartbeat, a.heard = r, true
-	return a.blocks
+	m.leaderIndex = index
+	beat.At = now
+	beat.Lag = index - min(index, beat.Applied)
+	beat.Stalled = now-m.advancedAt >= leaseTime(span) || now-m.targetSetAt >= span
+	m.heartbeat, m.heard = beat, true
+	return m.blocks
 }
 
 // refusal returns why a member gets no lease, or "".
-func (g *termLeases) refusal(id mail.MemberID, ticket int) string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.members[id].refusal(ticket)
+func (t *termLeases) refusal(id mail.MemberID, ticket int) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.members[id].refusal(ticket)
 }
 
-func (a *memberLeases) refusal(ticket int) string {
+func (m *memberLeases) refusal(ticket int) string {
 	switch {
-	case a.blocked:
+	case m.blocked:
 		return "the leader is about to declare this member down, or to take messages from it"
-	case a.blocks != ticket:
+	case m.blocks != ticket:
 		return "the state of this member has changed since the request"
-	case a.heartbeat.Stalled:
+	case m.heartbeat.Stalled:
 		return "this member is too slow to apply the log"
 	}
 	return ""
 }
 
 // addLease records a lease. If the member must not get one, it returns the reason.
-func (g *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Duration) string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	a := g.member(id, now)
-	if why := a.refusal(ticket); why != "" {
+func (t *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Duration) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.member(id, now)
+	if why := m.refusal(ticket); why != "" {
 		return why
 	}
-	a.granted, a.leased = now, true
-	a.until = max(a.until, now+withMargin(length)) // the member counts from an earlier time
+	m.granted, m.leased = now, true
+	m.until = max(m.until, now+withMargin(length)) // the member counts from an earlier time
 	return ""
 }
 
 // noteConfirmation records that a majority has confirmed this leader. If the previous
 // confirmation is older than a lease, the leader itself was paused or cut off, and no member
 // could get a lease. Then findOverdue counts the span from now.
-func (g *termLeases) noteConfirmation(now, span time.Duration) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if now-g.lastConfirmed > leaseTime(span) {
-		g.confirmedSince = now
+func (t *termLeases) noteConfirmation(now, span time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if now-t.lastConfirmed > leaseTime(span) {
+		t.confirmedSince = now
 	}
-	g.lastConfirmed = now
+	t.lastConfirmed = now
 }
 
 // findOverdue returns the members of up that got no lease for span. The time counts from
 // the latest of: the last lease, the beginning of the term, the end of the leader's last
 // pause, and the time when the member came up.
-func (g *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Duration) []mail.MemberID {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (t *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Duration) []mail.MemberID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for _, id := range down {
-		g.member(id, now).since = now
+		t.member(id, now).since = now
 	}
-	if now-g.lastConfirmed > leaseTime(span) {
+	if now-t.lastConfirmed > leaseTime(span) {
 		return nil // the leader itself could not grant leases
 	}
 	var ids []mail.MemberID
 	for _, id := range up {
-		a := g.member(id, now)
-		since := max(a.granted, g.began, g.confirmedSince, a.since)
-		if !a.blocked && now-since >= span && g.haveEnded(a, now) {
+		m := t.member(id, now)
+		since := max(m.granted, t.began, t.confirmedSince, m.since)
+		if !m.blocked && now-since >= span && t.haveEnded(m, now) {
 			ids = append(ids, id)
 		}
 	}
@@ -184,42 +184,42 @@ func (g *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Durati
 
 // haveEnded reports whether all leases of a member have ended, including those of earlier
 // leaders. Earlier leaders granted them for requests that were sent before this term began,
-// and for at most the time in the field older.
-func (g *termLeases) haveEnded(a *memberLeases, now time.Duration) bool {
-	return (!a.leased || now >= a.until) && now >= g.began+withMargin(g.older)
+// and for at most earlierLeaseMax.
+func (t *termLeases) haveEnded(m *memberLeases, now time.Duration) bool {
+	return (!m.leased || now >= m.until) && now >= t.began+withMargin(t.earlierLeaseMax)
 }
 
 // setBlocked blocks or allows leases for a member. It returns whether its leases have
 // ended.
-func (g *termLeases) setBlocked(id mail.MemberID, blocked bool, now time.Duration) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	a := g.member(id, now)
-	if blocked && !a.blocked {
-		a.blocks++
+func (t *termLeases) setBlocked(id mail.MemberID, blocked bool, now time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.member(id, now)
+	if blocked && !m.blocked {
+		m.blocks++
 	}
-	a.blocked = blocked
-	return g.haveEnded(a, now)
+	m.blocked = blocked
+	return t.haveEnded(m, now)
 }
 
-func (g *termLeases) heartbeats() []Heartbeat {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (t *termLeases) heartbeats() []Heartbeat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	var all []Heartbeat
-	for _, a := range g.members {
-		if a.heard {
-			all = append(all, a.heartbeat)
+	for _, m := range t.members {
+		if m.heard {
+			all = append(all, m.heartbeat)
 		}
 	}
 	slices.SortFunc(all, func(a, b Heartbeat) int { return cmp.Compare(a.Member, b.Member) })
 	return all
 }
 
-func (g *termLeases) lastGrant(id mail.MemberID) (time.Duration, bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if a := g.members[id]; a != nil {
-		return a.granted, a.leased
+func (t *termLeases) lastGrant(id mail.MemberID) (time.Duration, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.members[id]; m != nil {
+		return m.granted, m.leased
 	}
 	return 0, false
 }

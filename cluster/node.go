@@ -112,15 +112,15 @@ type Node struct {
 	transport *guardedTransport
 	lease     *Lease
 
-	ctx       context.Context // ends when Shutdown begins
-	cancel    context.CancelFunc
-	work      sync.WaitGroup // goroutines of the node
-	futures   pendingFutures // requests that Raft has not answered yet
-	proposals chan *proposal
-	lead      atomic.Pointer[leadership] // nil unless Raft says that this member leads
-	epoch     atomic.Pointer[epoch]      // the known leader
-	verify    confirmations
-	transfer  transferGuard
+	ctx           context.Context // ends when Shutdown begins
+	cancel        context.CancelFunc
+	work          sync.WaitGroup // goroutines of the node
+	futures       pendingFutures // requests that Raft has not answered yet
+	proposals     chan *proposal
+	lead          atomic.Pointer[leadership] // nil unless Raft says that this member leads
+	epoch         atomic.Pointer[epoch]      // the known leader
+	confirmations confirmations
+	transfer      transferGuard
 
 	mu       sync.Mutex
 	lastLead *leadership                  // for OnLeader
@@ -135,13 +135,13 @@ func Start(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("start raft node: %w", err)
 	}
 	n := &Node{
-		cfg:       cfg,
-		log:       cfg.Logger,
-		clock:     cfg.Clock,
-		proposals: make(chan *proposal),
-		leadCh:    make(chan struct{}),
-		chosen:    map[mail.MemberID]succession{},
-		verify:    confirmations{kick: make(chan struct{}, 1)},
+		cfg:           cfg,
+		log:           cfg.Logger,
+		clock:         cfg.Clock,
+		proposals:     make(chan *proposal),
+		leadCh:        make(chan struct{}),
+		chosen:        map[mail.MemberID]succession{},
+		confirmations: confirmations{kick: make(chan struct{}, 1)},
 	}
 	n.lease = newLease(cfg.Clock, func() uint64 {
 		index, _ := cfg.Machine.Applied()

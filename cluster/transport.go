@@ -26,11 +26,11 @@ import (
 //   - A follower that was away gets entries as soon as it is back.
 type guardedTransport struct {
 	raft.Transport
-	prevote  raft.WithPreVote
-	clock    Clock
-	serves   func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
-	written  func(index uint64) uint64 // limits an index to what this disk has
-	abstains func(mail.MemberID) bool  // nil if all members vote
+	prevote    raft.WithPreVote
+	clock      Clock
+	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
+	written    func(index uint64) uint64 // limits an index to what this disk has
+	abstains   func(mail.MemberID) bool  // nil if all members vote
 
 	mu    sync.Mutex
 	term  uint64                          // the highest term in which a peer has answered
@@ -39,26 +39,26 @@ type guardedTransport struct {
 }
 
 func newGuardedTransport(
-	t raft.Transport, clock Clock, serves func(raft.ServerID) bool, written func(uint64) uint64,
+	t raft.Transport, clock Clock, isFollower func(raft.ServerID) bool, written func(uint64) uint64,
 ) *guardedTransport {
 	return &guardedTransport{
-		Transport: t,
-		serves:    serves,
-		prevote:   t.(raft.WithPreVote),
-		clock:     clock,
-		written:   written,
-		sent:      map[raft.ServerID]time.Duration{},
-		moved:     make(chan struct{}),
+		Transport:  t,
+		isFollower: isFollower,
+		prevote:    t.(raft.WithPreVote),
+		clock:      clock,
+		written:    written,
+		sent:       map[raft.ServerID]time.Duration{},
+		moved:      make(chan struct{}),
 	}
 }
 
 // AppendEntries implements raft.Transport. It corrects or refuses requests whose fields do not
 // belong together. That can happen because Raft reads the fields one after the other, while a
 // new leader may already be changing this member's log.
-func (w *guardedTransport) AppendEntries(
+func (g *guardedTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	term, sent := req.Term, w.clock.Boot()
+	term, sent := req.Term, g.clock.Boot()
 	n := len(req.Entries)
 	hasLaterEntry := n > 0 && req.Entries[n-1].Term > term
 	if req.PrevLogTerm > term || hasLaterEntry {
@@ -67,18 +67,18 @@ func (w *guardedTransport) AppendEntries(
 	// Heartbeats have no commit index. They must not be changed, because Raft sends the
 	// same request again while another goroutine may read it.
 	if req.LeaderCommitIndex > 0 {
-		req.LeaderCommitIndex = min(w.written(req.LeaderCommitIndex), lastSent(req))
+		req.LeaderCommitIndex = min(g.written(req.LeaderCommitIndex), lastSent(req))
 	}
-	if err := w.Transport.AppendEntries(id, to, req, resp); err != nil {
+	if err := g.Transport.AppendEntries(id, to, req, resp); err != nil {
 		if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; !heartbeat {
-			w.waitForPeer(id, term, sent)
+			g.waitForPeer(id, term, sent)
 		}
 		return err
 	}
 	// An answer in our term proves that the peer has not voted in a later one, even if it
 	// has rejected the entries.
 	if resp.Term == term {
-		w.noteAnswer(term, id, sent)
+		g.noteAnswer(term, id, sent)
 	}
 	return nil
 }
@@ -96,18 +96,18 @@ func lastSent(req *raft.AppendEntriesRequest) uint64 {
 //
 // After each failed request, Raft waits longer before the next one, up to ten seconds, even
 // if the peer is back. So a failure is reported only when the next request can succeed.
-func (w *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
-	for w.serves(id) && !w.hasAnswered(id, term, since) {
+func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
+	for g.isFollower(id) && !g.hasAnswered(id, term, since) {
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
 // hasAnswered reports whether a peer has answered a request that was sent after since, or
 // the term is over.
-func (w *guardedTransport) hasAnswered(id raft.ServerID, term uint64, since time.Duration) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.term > term || w.term == term && w.sent[id] > since
+func (g *guardedTransport) hasAnswered(id raft.ServerID, term uint64, since time.Duration) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.term > term || g.term == term && g.sent[id] > since
 }
 
 var errLaterTerm = errors.New("not sent: it is from a later term, in which this member does not lead")
@@ -116,78 +116,78 @@ var errLaterTerm = errors.New("not sent: it is from a later term, in which this 
 // another leader was elected meanwhile, the state may have a later term than the request.
 // The receiver would then have a state with a later term than its log, and could not start
 // again.
-func (w *guardedTransport) InstallSnapshot(
+func (g *guardedTransport) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
 	if req.LastLogTerm > req.Term {
 		return errLaterTerm
 	}
-	return w.Transport.InstallSnapshot(id, to, req, resp, data)
+	return g.Transport.InstallSnapshot(id, to, req, resp, data)
 }
 
 // SetHeartbeatHandler implements raft.Transport. It does nothing, so that heartbeats are
 // handled by the main loop.
-func (w *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {}
+func (g *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntriesPipeline implements raft.Transport. Its error makes Raft use AppendEntries.
-func (w *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (g *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
 // RequestPreVote implements raft.WithPreVote. It ignores the pre-vote of a member that would
 // refuse the real vote.
-func (w *guardedTransport) RequestPreVote(
+func (g *guardedTransport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
-	err := w.prevote.RequestPreVote(id, to, req, resp)
+	err := g.prevote.RequestPreVote(id, to, req, resp)
 	member, _ := mail.ParseMemberID(string(id))
-	if resp.Granted && w.abstains != nil && w.abstains(member) {
+	if resp.Granted && g.abstains != nil && g.abstains(member) {
 		resp.Granted = false // otherwise this member would begin a term that it cannot win
 	}
 	return err
 }
 
 // Close implements raft.WithClose.
-func (w *guardedTransport) Close() error {
-	if c, ok := w.Transport.(io.Closer); ok {
+func (g *guardedTransport) Close() error {
+	if c, ok := g.Transport.(io.Closer); ok {
 		return c.Close()
 	}
 	return nil
 }
 
 // noteAnswer records that a peer has answered in term to a request sent at sent.
-func (w *guardedTransport) noteAnswer(term uint64, id raft.ServerID, sent time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if term < w.term {
+func (g *guardedTransport) noteAnswer(term uint64, id raft.ServerID, sent time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if term < g.term {
 		return
 	}
-	if term > w.term {
-		w.term = term
-		clear(w.sent)
+	if term > g.term {
+		g.term = term
+		clear(g.sent)
 	}
-	if last, ok := w.sent[id]; !ok || sent > last {
-		w.sent[id] = sent
-		close(w.moved)
-		w.moved = make(chan struct{})
+	if last, ok := g.sent[id]; !ok || sent > last {
+		g.sent[id] = sent
+		close(g.moved)
+		g.moved = make(chan struct{})
 	}
 }
 
 // isConfirmed reports whether a majority of the voters has answered in term to requests
 // that were sent at since or later. If self is a voter, it counts. The channel is closed
 // when that may have changed.
-func (w *guardedTransport) isConfirmed(
+func (g *guardedTransport) isConfirmed(
 	term uint64, since time.Duration, self mail.MemberID, voters []mail.MemberID,
 ) (confirmed bool, changed <-chan struct{}) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	n := 0
 	for _, id := range voters {
-		sent, ok := w.sent[raft.ServerID(id.String())]
-		answered := w.term == term && ok && sent >= since
+		sent, ok := g.sent[raft.ServerID(id.String())]
+		answered := g.term == term && ok && sent >= since
 		if id == self || answered {
 			n++
 		}
 	}
-	return n > len(voters)/2, w.moved
+	return n > len(voters)/2, g.moved
 }

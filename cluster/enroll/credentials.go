@@ -25,7 +25,8 @@ const (
 )
 
 // Credentials are the key, the certificate and the trusted CAs of a member, a front end or a client of
-// the API. They are stored in a directory. A change is used from the next handshake on.
+// the API, with which it connects to the cluster port. They are stored in a directory. A renewed
+// certificate or a new CA is used from the next handshake on, without a restart.
 type Credentials struct {
 	dir     string
 	current atomic.Pointer[port.Credentials]
@@ -39,18 +40,18 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 		return Response{}, err
 	}
 	r.CSR = csr
-	a, err := Ask(ctx, addr, token, r)
+	response, err := Ask(ctx, addr, token, r)
 	if err != nil {
-		return a, err
+		return response, err
 	}
 	if err := files.WriteFile(filepath.Join(dir, FileKey), key); err != nil {
-		return a, err
+		return response, err
 	}
-	issued := Renewal{Cert: a.Cert, CAs: [][]byte{a.CA}}
-	if a.OtherCA != nil {
-		issued.CAs = append(issued.CAs, a.OtherCA)
+	issued := Renewal{Cert: response.Cert, CAs: [][]byte{response.CA}}
+	if response.OtherCA != nil {
+		issued.CAs = append(issued.CAs, response.OtherCA)
 	}
-	return a, writeRenewal(dir, issued)
+	return response, writeRenewal(dir, issued)
 }
 
 // Open reads the credentials in a directory.
@@ -121,7 +122,8 @@ func Read(dir string) (port.Credentials, error) {
 		return port.Credentials{}, fmt.Errorf("read CA certificate: %w", err)
 	}
 	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) { // two certificates while the CA is replaced
+	// The file has two certificates while the CA is replaced. CADER is the one that signed cert.
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		ca, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
 			return port.Credentials{}, fmt.Errorf("read CA certificate: %w", err)
@@ -138,15 +140,19 @@ func Read(dir string) (port.Credentials, error) {
 	return creds, nil
 }
 
-// CheckOwner returns an error if the key in a directory belongs to another user, or if
-// others can read it. Then a renewed key, readable only for this user, would lock them out.
+// CheckOwner returns an error if the key in a directory belongs to another user, or if other users
+// have access to it. A renewal must not run then: it writes files that only this user can read,
+// which would lock the other users out.
 func CheckOwner(dir string) error {
 	path := filepath.Join(dir, FileKey)
 	info, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
-	if s, ok := info.Sys().(*syscall.Stat_t); ok && int(s.Uid) != os.Geteuid() || info.Mode().Perm()&0o077 != 0 {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	hasOtherOwner := ok && int(stat.Uid) != os.Geteuid()
+	isShared := info.Mode().Perm()&0o077 != 0
+	if hasOtherOwner || isShared {
 		return fmt.Errorf("%s can be read by other users, or belongs to one", path)
 	}
 	return nil

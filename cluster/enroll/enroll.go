@@ -1,8 +1,9 @@
-// Package enroll gets a certificate of a boundary for a host, and stores it on disk.
-// Members, front ends and clients of the API join with a token.
+// Package enroll gets a host its certificate for a boundary, which is one cluster of members, and
+// stores it on disk. Members, front ends and clients of the API join with a token from an operator.
 //
-// The new host verifies the other side by the pin in the token, before it sends the token.
-// Its key never leaves the host. Another package decides whether a token is valid.
+// The token contains the pin of the boundary's CA, which is the hash of its key. The new host
+// verifies the other side by the pin before it sends the token. The host's key never leaves the
+// host. Another package decides whether a token is valid.
 package enroll
 
 import (
@@ -31,8 +32,8 @@ const sizeMax = 64 << 10
 // Request is sent by a host that wants to join.
 type Request struct {
 	Token    string        `cbor:"1,keyasint"`
-	Member   tables.Member `cbor:"2,keyasint"`
-	CSR      []byte        `cbor:"3,keyasint"`
+	Member   tables.Member `cbor:"2,keyasint"`           // describes a new member
+	CSR      []byte        `cbor:"3,keyasint"`           // certificate request in DER
 	Frontend string        `cbor:"4,keyasint,omitempty"` // the name of a front end; Member is not used then
 	Site     string        `cbor:"5,keyasint,omitempty"` // of the front end
 	Client   string        `cbor:"6,keyasint,omitempty"` // the name of a client of the API
@@ -46,7 +47,8 @@ type Response struct {
 	Cert     []byte `cbor:"3,keyasint"`
 	CA       []byte `cbor:"4,keyasint"`
 	Secret   []byte `cbor:"5,keyasint"` // only for members; it decrypts the CA key
-	// Generation is that of the boundary in the state of the member that answers.
+	// Generation counts the recoveries of the boundary after it had lost its majority, as the
+	// member that answers knows them.
 	Generation uint64 `cbor:"6,keyasint,omitempty"`
 	// OtherCA is also trusted while the CA is replaced.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
@@ -55,26 +57,26 @@ type Response struct {
 
 // Ask joins with the help of the member at addr. It sends the token only after the member
 // has proved that it has the CA of the token.
-func Ask(ctx context.Context, addr string, token pki.Token, r Request) (a Response, err error) {
+func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response Response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, Time)
 	defer cancel()
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
 	if err != nil {
-		return a, fmt.Errorf("join at %s: %w", addr, err)
+		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	r.Token = token.String()
-	if err := errors.Join(writeMessage(conn, r), readMessage(conn, &a)); err != nil {
-		return a, fmt.Errorf("join at %s: %w", addr, err)
+	if err := errors.Join(writeMessage(conn, r), readMessage(conn, &response)); err != nil {
+		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
-	if a.Error != "" {
-		return a, fmt.Errorf("join at %s: %s", addr, a.Error)
+	if response.Error != "" {
+		return response, fmt.Errorf("join at %s: %s", addr, response.Error)
 	}
-	if pki.Pin(a.CA) != token.Pin() {
-		return a, fmt.Errorf("join at %s: the answer contains another CA than the one that was verified", addr)
+	if pki.Pin(response.CA) != token.Pin() {
+		return response, fmt.Errorf("join at %s: the answer contains another CA than the one that was verified", addr)
 	}
-	return a, nil
+	return response, nil
 }
 
 // Serve answers the request of a host that joins.

@@ -9,13 +9,18 @@ import (
 	"mailraft/cluster/port"
 )
 
+// Certificates expire, and the certificate authority (CA) of the cluster can be replaced. This file
+// has the messages with which a host that has already joined gets a new certificate and the
+// current CAs.
+
 // RenewRequest requests a new certificate for the same key.
 type RenewRequest struct {
 	CSR []byte `json:"csr"` // DER
 }
 
-// Trust names the CAs on the disk of a front end by their pins. The boundary needs it to
-// complete a CA rotation, because a CA that it has only sent may not have been stored.
+// Trust names the CAs on the disk of a front end by their pins, the hashes of their keys. The
+// cluster switches to a new CA only when each front end reports it here. Having sent the CA is
+// not enough, because the front end may not have stored it.
 type Trust struct {
 	SigningCA  string   `json:"signing_ca"`  // signed the certificate
 	TrustedCAs []string `json:"trusted_cas"` // all that are trusted

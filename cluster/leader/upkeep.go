@@ -58,8 +58,7 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 
 // protect finds members for messages that lack a primary server that is up (the member that
 // delivers the message), a shadow server (the member that takes over if the primary fails), or
-// enough copies of their content.
-// If no member can be chosen now, the next call tries again.
+// enough copies of their content. If no member can be chosen now, the next call tries again.
 func (d *Duties) protect(ctx context.Context, term uint64) error {
 	now := d.node.Boot()
 	v := d.state.View()

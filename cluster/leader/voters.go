@@ -142,27 +142,27 @@ func (d *Duties) proposeChange(ctx context.Context, term uint64, k command.Kind,
 // copies the content of delivered mail later, as a voter. The new voters also need a majority
 // with all content, because changeVoters waits for such a majority.
 func (d *Duties) canVote(id mail.MemberID, voters []mail.MemberID) bool {
-	reports := d.node.Heartbeats()
-	i := slices.IndexFunc(reports, func(r cluster.Heartbeat) bool { return r.Member == id })
+	beats := d.node.Heartbeats()
+	i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == id })
 	if i < 0 {
 		return false
 	}
-	r := reports[i]
+	beat := beats[i]
 	if _, ok := d.joinedAt[id]; !ok {
-		d.joinedAt[id] = r.Applied + r.Lag
+		d.joinedAt[id] = beat.Applied + beat.Lag
 	}
-	if r.Stalled || d.node.Boot()-r.At > freshTime || r.Active < d.joinedAt[id] {
+	if beat.Stalled || d.node.Boot()-beat.At > freshTime || beat.Active < d.joinedAt[id] {
 		return false
 	}
-	return majorityComplete(reports, voters, d.joinedAt[id])
+	return majorityComplete(beats, voters, d.joinedAt[id])
 }
 
 // majorityComplete reports whether a majority of the voters has all content that
 // was accepted up to a log index.
-func majorityComplete(reports []cluster.Heartbeat, voters []mail.MemberID, index uint64) bool {
+func majorityComplete(beats []cluster.Heartbeat, voters []mail.MemberID, index uint64) bool {
 	n := 0
-	for _, r := range reports {
-		if slices.Contains(voters, r.Member) && !r.Stalled && r.Complete >= index {
+	for _, beat := range beats {
+		if slices.Contains(voters, beat.Member) && !beat.Stalled && beat.Complete >= index {
 			n++
 		}
 	}

@@ -12,10 +12,13 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// clientConn is the calling side of one connection.
+// clientConn is the calling side of one connection to another member. It sends many requests at
+// once, and matches the answers to them by the number of the call. If the connection ends, it tells
+// each caller whether the request may have reached the peer (ErrUnknownOutcome) or certainly has
+// not (ErrUnreachable), because only then is it always safe to send the request again.
 type clientConn struct {
 	*frameConn
-	slots *semaphore.Weighted // of slotsMax; a call holds its slots until it is answered
+	slots *semaphore.Weighted // limit the pending calls and their bytes to what the peer accepts; see slotsMax
 	onEnd func()              // called when the connection has ended, before its calls fail
 
 	callMu  sync.Mutex
@@ -24,22 +27,28 @@ type clientConn struct {
 	closed  bool
 }
 
+// pendingCall is a request that waits for its answer.
 type pendingCall struct {
-	slots  int64
-	write  uint64        // with which its request was sent
+	slots  int64         // held until the call is answered
+	write  uint64        // number of the write to the connection that carries the request
 	done   chan struct{} // closed when answer or err is set
 	answer frame
 	err    error
 }
 
 func newClientConn(conn net.Conn, onEnd func()) *clientConn {
-	return &clientConn{frameConn: newFrameConn(conn), slots: semaphore.NewWeighted(slotsMax), onEnd: onEnd, pending: map[uint64]*pendingCall{}}
+	return &clientConn{
+		frameConn: newFrameConn(conn),
+		slots:     semaphore.NewWeighted(slotsMax),
+		onEnd:     onEnd,
+		pending:   map[uint64]*pendingCall{},
+	}
 }
 
 // run serves the connection until it ends. Then it fails all pending calls, and returns
 // the reason.
 func (c *clientConn) run() error {
-	err := c.frameConn.run(true, c.handle)
+	err := c.frameConn.run(callingSide, c.handle)
 	c.onEnd()
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
@@ -92,7 +101,7 @@ func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, 
 	select {
 	case <-p.done:
 	case <-ctx.Done():
-		c.send(true, func(b []byte) []byte { return appendFrame(b, frameCancel, id) })
+		c.send(neverWait, func(b []byte) []byte { return appendFrame(b, frameCancel, id) })
 		return nil, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
 	switch {
@@ -142,7 +151,7 @@ func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte,
 	var head [requestHeadSize]byte
 	binary.BigEndian.PutUint32(head[:], remainingTime(ctx))
 	head[4] = kind
-	write, err := c.send(true, func(b []byte) []byte { return appendFrame(b, frameRequest, id, head[:], body) })
+	write, err := c.send(neverWait, func(b []byte) []byte { return appendFrame(b, frameRequest, id, head[:], body) })
 	if err != nil {
 		c.slots.Release(p.slots)
 		return 0, fmt.Errorf("%w: %w", ErrUnreachable, err)
@@ -160,5 +169,6 @@ func remainingTime(ctx context.Context) uint32 {
 	if !ok {
 		return 0
 	}
-	return uint32(min(max(time.Until(deadline).Milliseconds(), 1), math.MaxUint32))
+	ms := time.Until(deadline).Milliseconds()
+	return uint32(min(max(ms, 1), math.MaxUint32))
 }

@@ -22,7 +22,9 @@ var errClosed = errors.New("link client closed")
 // Dialer connects to the member at an address.
 type Dialer func(ctx context.Context, addr string) (net.Conn, error)
 
-// Client calls other members. It keeps one connection per address.
+// Client sends requests to other members. It keeps one connection per address, which all calls
+// share, and dials it when the first call needs it. After a failed dial it pauses, so that calls
+// to a member that is down fail at once instead of each waiting for a dial of its own.
 type Client struct {
 	dial   Dialer
 	logger hclog.Logger
@@ -40,8 +42,8 @@ type peer struct {
 	conn    *clientConn   // nil if not connected
 	dialled chan struct{} // closed when the dial has ended; nil if there is none
 	err     error         // of the last connection
-	pausing bool
-	pause   time.Duration // the last one, which doubles with each failure
+	pausing bool          // calls fail with err, without a dial
+	pause   time.Duration // length of the last pause; it doubles with each failure
 }
 
 // NewClient returns a Client.
@@ -163,8 +165,8 @@ func (c *Client) pauseAfter(err error, addr string, p *peer, dialled chan struct
 	c.updatePeer(p, dialled, func() { p.pausing = false })
 }
 
-// updatePeer changes the state of a peer, and wakes the callers that wait for this dial. Another
-// one may have begun since, because the previous connection has ended.
+// updatePeer changes the state of a peer, and wakes the callers that wait for the dial of the
+// channel dialled, unless that was done before. A later dial that has begun since is not affected.
 func (c *Client) updatePeer(p *peer, dialled chan struct{}, change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -20,9 +20,27 @@ const (
 
 var errSilent = errors.New("no data received for too long")
 
-// frameConn sends and receives frames on one connection. All frames that are sent during
-// a write go out together in the next one. Under load, many frames therefore share one
-// system call and one TLS record.
+// side is one of the two ends of a connection.
+type side bool
+
+const (
+	callingSide   side = true  // sends pings
+	answeringSide side = false // answers them
+)
+
+// sendMode says what send does while more than queueMax bytes are queued.
+type sendMode bool
+
+const (
+	neverWait   sendMode = true
+	waitForRoom sendMode = false
+)
+
+// frameConn is what both ends of a connection between members have in common: it sends and
+// receives the frames of many concurrent calls, and closes the connection if the peer is silent.
+//
+// All frames that are sent during a write go out together in the next write. Under load, many
+// frames therefore share one system call and one TLS record.
 type frameConn struct {
 	conn        net.Conn
 	silentTicks atomic.Int32 // since the last received byte
@@ -46,12 +64,11 @@ func newFrameConn(conn net.Conn) *frameConn {
 	return c
 }
 
-// run reads frames until the connection ends, and returns the reason. Only one side sends
-// pings. The other one answers them.
-func (c *frameConn) run(sendPings bool, handle func(frame) error) error {
+// run passes received frames to handle until the connection ends, and returns the reason.
+func (c *frameConn) run(own side, handle func(frame) error) error {
 	var wg sync.WaitGroup
 	wg.Go(c.writeQueue)
-	wg.Go(func() { c.watchSilence(sendPings) })
+	wg.Go(func() { c.watchSilence(own) })
 	r := bufio.NewReaderSize(activityReader{c}, readBufferSize)
 	for {
 		f, err := readFrame(r)
@@ -80,13 +97,12 @@ func (r activityReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// send queues the frames that add appends. Unless they are urgent, it waits while the
-// queue is too long. It returns the number of the write that the frames will be part of;
-// see wasWritten.
-func (c *frameConn) send(urgent bool, add func([]byte) []byte) (write uint64, err error) {
+// send queues the frames that add appends. It returns the number of the write that the frames
+// will be part of; see wasWritten.
+func (c *frameConn) send(mode sendMode, add func([]byte) []byte) (write uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for !urgent && len(c.queue) > queueMax && c.endErr == nil {
+	for mode == waitForRoom && len(c.queue) > queueMax && c.endErr == nil {
 		c.queueShrunk.Wait()
 	}
 	if c.endErr != nil {
@@ -153,7 +169,7 @@ func (c *frameConn) keepSpare(b []byte) {
 // watchSilence closes the connection when the peer is silent. It counts ticks instead of
 // reading a clock. Otherwise, a process that was stopped for a minute would conclude that
 // its peer has been silent.
-func (c *frameConn) watchSilence(sendPings bool) {
+func (c *frameConn) watchSilence(own side) {
 	t := time.NewTicker(tickInterval)
 	defer t.Stop()
 	for {
@@ -166,8 +182,8 @@ func (c *frameConn) watchSilence(sendPings bool) {
 			c.close(errSilent)
 			return
 		}
-		if sendPings {
-			c.send(true, func(b []byte) []byte { return appendFrame(b, framePing, 0) })
+		if own == callingSide {
+			c.send(neverWait, func(b []byte) []byte { return appendFrame(b, framePing, 0) })
 		}
 	}
 }

@@ -2,7 +2,9 @@ package link
 
 import "errors"
 
-// Errors of Call. In addition, it returns the *mail.Reply or the Error of the handler.
+// Errors of Client.Call, which sends a request to another member. They tell the caller whether that
+// member may have acted on the request, and so whether a retry could repeat its effect. If the
+// handler on that member has failed, Call returns its *mail.Reply or an Error instead.
 var (
 	// ErrUnreachable reports that there is no connection. The request was not sent.
 	ErrUnreachable = errors.New("member unreachable")

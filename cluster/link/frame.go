@@ -10,6 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the wire format of calls between members. Many calls share one connection, so each
+// frame has the number of its call, and answers can come in any order. An error of the handler is a
+// "reply" if it has an SMTP code that the caller can pass on, and a "failure" otherwise.
+
 // Types of frames. A frame has the length of the rest (4 bytes), the type (1 byte), the
 // number of the call (8 bytes), and a body. Integers are big endian. The bodies are:
 //
@@ -35,13 +39,14 @@ const (
 	textMax         = 2 << 10 // bytes of an error's text
 	headSize        = 4 + 1 + 8
 	requestHeadSize = 4 + 1
+	replyHeadSize   = 2 + 1
 
 	// Limits of the length field.
 	lengthMin = 1 + 8
 	lengthMax = lengthMin + requestHeadSize + bodyMax
 
-	// The pending calls of a connection share its slots. A call needs one slot, and
-	// another one for every full slotBytes of its request.
+	// Slots limit the goroutines and the memory that one connection can use on the answering
+	// side. A pending call needs one slot, and another for every full slotBytes of its request.
 	slotsMax  = 1024
 	slotBytes = 32 << 10
 )
@@ -101,7 +106,7 @@ func appendError(b []byte, call uint64, err error) []byte {
 	if !errors.As(err, &r) {
 		return appendFrame(b, frameFailure, call, []byte(truncate(err.Error(), textMax)))
 	}
-	enhanced := truncate(r.Enhanced, 255)
+	enhanced := truncate(r.Enhanced, 255) // its length must fit into a byte
 	head := binary.BigEndian.AppendUint16(nil, uint16(r.Code))
 	head = append(head, byte(len(enhanced)))
 	return appendFrame(b, frameReply, call, head, []byte(enhanced), []byte(truncate(r.Text, textMax)))
@@ -112,14 +117,14 @@ func decodeError(f frame) error {
 	if f.kind == frameFailure {
 		return Error(strings.ToValidUTF8(string(f.body), "\uFFFD"))
 	}
-	if len(f.body) < 3 || len(f.body) < 3+int(f.body[2]) {
+	if len(f.body) < replyHeadSize || len(f.body) < replyHeadSize+int(f.body[2]) {
 		return fmt.Errorf("%w: reply of %d bytes", errFrame, len(f.body))
 	}
-	n := 3 + int(f.body[2])
+	textStart := replyHeadSize + int(f.body[2])
 	return &mail.Reply{
 		Code:     int(binary.BigEndian.Uint16(f.body)),
-		Enhanced: string(f.body[3:n]),
-		Text:     string(f.body[n:]),
+		Enhanced: string(f.body[replyHeadSize:textStart]),
+		Text:     string(f.body[textStart:]),
 	}
 }
 

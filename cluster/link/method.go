@@ -10,6 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Many packages send requests to other members over the same connections. This file keeps their
+// requests apart and gives them types: a package declares a Method, calls it on one member, and
+// registers its handler in the Mux of the other member.
+
 // Caller sends a request to a member and returns the answer. It is a *Client, except in simulations.
 type Caller interface {
 	Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error)

@@ -12,14 +12,14 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// Handler answers one request. Its context ends at the deadline of the caller, and when
-// the caller gives up, the connection ends or the server stops. If the returned error is
-// a *mail.Reply, the caller receives it as such. Of other errors it receives the text.
+// Handler answers one request of another member. Its context ends at the deadline of the caller,
+// and when the caller gives up, the connection ends or the server stops. If the handler returns a
+// *mail.Reply as its error, the caller receives that reply. Of other errors the caller receives the text.
 type Handler func(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error)
 
-// Serve answers the requests on all connections that l accepts. It calls the handler in
-// one goroutine per request. It returns when ctx or the listener has ended and all
-// handlers have returned.
+// Serve answers the requests on all connections that l accepts. All requests of a member share one
+// connection, so Serve calls the handler in one goroutine per request, and a slow request delays no
+// other. It returns when ctx or the listener has ended and all handlers have returned.
 func Serve(ctx context.Context, l net.Listener, h Handler) error {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(ctx, func() { l.Close() })
@@ -52,7 +52,7 @@ type serverConn struct {
 
 	callMu    sync.Mutex
 	running   map[uint64]context.CancelFunc // by call
-	slotsUsed int
+	slotsUsed int                           // by running calls; slotsMax limits their number and their bytes
 }
 
 func serveConn(ctx context.Context, conn net.Conn, h Handler) {
@@ -62,7 +62,7 @@ func serveConn(ctx context.Context, conn net.Conn, h Handler) {
 		s.peer = p.Peer()
 	}
 	stop := context.AfterFunc(ctx, func() { s.close(net.ErrClosed) })
-	s.run(false, s.handle)
+	s.run(answeringSide, s.handle)
 	stop()
 	cancel()
 	s.wg.Wait()
@@ -71,7 +71,7 @@ func serveConn(ctx context.Context, conn net.Conn, h Handler) {
 func (s *serverConn) handle(f frame) error {
 	switch f.kind {
 	case framePing:
-		_, err := s.send(true, func(b []byte) []byte { return appendFrame(b, framePong, 0) })
+		_, err := s.send(neverWait, func(b []byte) []byte { return appendFrame(b, framePong, 0) })
 		return err
 	case frameCancel:
 		s.callMu.Lock()
@@ -130,7 +130,7 @@ func (s *serverConn) sendAnswer(call uint64, answer []byte, err error) {
 		err = fmt.Errorf("answer of %d bytes is too large", len(answer))
 	}
 	// If this fails, the connection has ended, which the caller notices.
-	s.send(false, func(b []byte) []byte {
+	s.send(waitForRoom, func(b []byte) []byte {
 		if err != nil {
 			return appendError(b, call, err)
 		}

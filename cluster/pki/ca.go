@@ -40,11 +40,13 @@ var (
 	ErrRequest = errors.New("invalid certificate request or key")
 )
 
-// CA signs the certificates of one boundary.
+// CA is the certificate authority of one boundary, which is one cluster of members. The boundary
+// has its own CA, so that it can admit hosts and renew their certificates without outside help.
+// Any member must be able to sign, so the key is in the replicated state, encrypted by Seal.
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
-	id   string // boundary
+	id   string // of the boundary
 }
 
 // NewCA creates the CA of a boundary. It is valid for CALife.

@@ -32,11 +32,12 @@ const (
 // ErrIdentity means that a certificate or text contains no valid identity.
 var ErrIdentity = errors.New("invalid mailraft identity")
 
-// Identity identifies the owner of a certificate. The certificate contains it as a URI name
-// (RFC 5280 §4.2.1.6): mailraft://boundary/role/member id/name. It contains no host name or
-// address, so a member can move to another host.
+// Identity says who the owner of a certificate is. All access to the cluster port is decided by
+// it. The certificate contains it as a URI name (RFC 5280 §4.2.1.6):
+// mailraft://boundary/role/member id/name. It contains no host name or address, so a member can
+// move to another host.
 type Identity struct {
-	Boundary string
+	Boundary string        // the cluster that the owner belongs to
 	Role     Role          // RoleMember, RoleFrontend or RoleClient
 	Member   mail.MemberID // 0 unless the role is RoleMember
 	Name     string
@@ -74,8 +75,10 @@ func isValidBoundary(s string) bool {
 	return strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
 }
 
+// isValidName allows printable text that can be one segment of the path of a URI.
 func isValidName(s string) bool {
-	if s == "" || len(s) > nameMax || !utf8.ValidString(s) || s == "." || s == ".." {
+	isDotSegment := s == "." || s == ".."
+	if s == "" || len(s) > nameMax || !utf8.ValidString(s) || isDotSegment {
 		return false
 	}
 	return strings.IndexFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) < 0
@@ -89,19 +92,20 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	if u.Scheme != scheme || len(parts) != 4 || parts[0] != "" {
 		return Identity{}, invalid
 	}
+	role, memberText, escapedName := parts[1], parts[2], parts[3]
 	var member mail.MemberID
-	if parts[2] != mail.MemberID(0).String() {
-		m, err := mail.ParseMemberID(parts[2])
+	if memberText != mail.MemberID(0).String() { // only members have an id
+		m, err := mail.ParseMemberID(memberText)
 		if err != nil {
 			return Identity{}, invalid
 		}
 		member = m
 	}
-	name, err := url.PathUnescape(parts[3])
+	name, err := url.PathUnescape(escapedName)
 	if err != nil {
 		return Identity{}, invalid
 	}
-	id := Identity{Boundary: u.Host, Role: Role(parts[1]), Member: member, Name: name}
+	id := Identity{Boundary: u.Host, Role: Role(role), Member: member, Name: name}
 	if err := id.check(); err != nil {
 		return Identity{}, err
 	}

@@ -12,6 +12,10 @@ import (
 	"io"
 )
 
+// A host gets its certificate without giving away its private key: it sends the certificate
+// authority (CA) a certificate request, which has the public key and is signed with the private
+// one. This file makes and checks such requests, and computes the pin by which a host knows the CA.
+
 // requestMax limits the size of a certificate request in bytes. Ours have about 250.
 const requestMax = 4 << 10
 

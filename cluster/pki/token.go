@@ -27,9 +27,10 @@ var (
 	ErrTokenTypo = errors.New("the join token has a typing error: its checksum is wrong")
 )
 
-// Token allows a new member, front end or client to join. It contains the pin of the CA,
-// which the host checks before it sends anything, and a secret. Its text is
-// mailraft1.PIN.SECRET.CHECKSUM.
+// Token allows a new member, front end or client to join. An operator copies it to the new host,
+// and it lets both sides trust each other at their first contact. The host recognizes the cluster
+// by the pin, the hash of the CA's key. The cluster recognizes the host by the secret. The
+// token's text is mailraft1.PIN.SECRET.CHECKSUM; the checksum detects typing errors.
 type Token struct {
 	pin    string
 	secret [secretSize]byte
@@ -57,14 +58,16 @@ func ParseToken(s string) (Token, error) {
 	if len(parts) != 4 || parts[0] != tokenVersion {
 		return Token{}, ErrToken
 	}
-	if parts[3] != checksum(strings.TrimSuffix(s, "."+parts[3])) {
+	pin, secretText, sum := parts[1], parts[2], parts[3]
+	if sum != checksum(strings.TrimSuffix(s, "."+sum)) {
 		return Token{}, ErrTokenTypo
 	}
-	secret, err := text.DecodeString(parts[2])
-	if err != nil || len(secret) != secretSize || text.EncodeToString(secret) != parts[2] || !isValidPin(parts[1]) {
+	secret, err := text.DecodeString(secretText)
+	isValidSecret := err == nil && len(secret) == secretSize && text.EncodeToString(secret) == secretText
+	if !isValidSecret || !isValidPin(pin) {
 		return Token{}, ErrToken
 	}
-	return Token{pin: parts[1], secret: [secretSize]byte(secret)}, nil
+	return Token{pin: pin, secret: [secretSize]byte(secret)}, nil
 }
 
 // isValidPin reports whether a pin has 52 characters and its unused bits are zero.

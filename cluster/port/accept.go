@@ -12,6 +12,11 @@ import (
 	"mailraft/internal/limit"
 )
 
+// This file takes an incoming connection from TCP to the listener of its protocol: the TLS
+// handshake, the check of the peer, and the answer that accepts or refuses it. Any host can connect
+// before it has shown a certificate, so handshakes are limited in number and time. Each takes a
+// "place", and some places are reserved for known peers, so that a flood cannot lock members out.
+
 // acceptConnections accepts connections until the port closes. After an error, it waits and
 // tries again, because the port is needed again as soon as there are free file descriptors.
 func (p *Port) acceptConnections() {
@@ -56,7 +61,8 @@ func (p *Port) handshake(raw net.Conn, place *limit.Place) {
 		return
 	}
 	if err := p.assign(c); err != nil {
-		p.cfg.Logger.Warn("refused a connection on the cluster port", "remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
+		p.cfg.Logger.Warn("refused a connection on the cluster port",
+			"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
 		c.Close()
 	}
 }
@@ -85,7 +91,7 @@ func (p *Port) assign(c *Conn) error {
 		q.release()
 		return err
 	}
-	end := time.Time{}
+	var end time.Time // no deadline
 	if c.proto == Join {
 		end = time.Now().Add(joinTime)
 	}
@@ -124,7 +130,8 @@ func (p *Port) isFromPeer(raw net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.conns {
-		if peer, ok := c.raw.RemoteAddr().(*net.TCPAddr); ok && c.proto != Join && peer.IP.Equal(from.IP) {
+		peer, ok := c.raw.RemoteAddr().(*net.TCPAddr)
+		if ok && c.proto != Join && peer.IP.Equal(from.IP) {
 			return true
 		}
 	}

@@ -17,16 +17,20 @@ import (
 // error contains its reason.
 var ErrRefused = errors.New("refused by the other side")
 
-// Conn is a connection of a cluster port.
+// Conn is a TLS connection of the cluster port, with the identity of the peer.
+//
+// A TLS alert cannot say why a peer is refused. So after the handshake the listening side sends
+// a welcome: one byte that is 0 if it accepts the connection, and otherwise the length of the
+// reason that follows. The protocol API is plain HTTP, and has no welcome.
 type Conn struct {
-	net.Conn // the TLS connection
-	raw      net.Conn
+	net.Conn          // the TLS connection
+	raw      net.Conn // the TCP connection below it
 	peer     pki.Identity
 	chain    []*x509.Certificate
 	proto    string
-	port     *Port // nil for DialJoin
-	once     sync.Once
-	place    *limit.Place // of a host that joins; otherwise nil
+	port     *Port        // nil for DialJoin
+	once     sync.Once    // for removeFromPort
+	place    *limit.Place // its share of the limited connections for hosts that join; otherwise nil
 }
 
 func newConn(p *Port, raw net.Conn, t *tls.Conn, cs tls.ConnectionState) (*Conn, error) {
@@ -46,8 +50,8 @@ func (c *Conn) Peer() pki.Identity { return c.peer }
 // DialJoin, the CA is among them.
 func (c *Conn) PeerCertificates() []*x509.Certificate { return c.chain }
 
-// Read implements net.Conn. While it waits, a host that joins can lose its place to another
-// one, so that silent connections do not prevent hosts from joining.
+// Read implements net.Conn. While Read waits for a host that joins, the connection may be closed
+// to make room for another such host, so that silent connections do not prevent hosts from joining.
 func (c *Conn) Read(b []byte) (int, error) {
 	c.place.SetServing(false)
 	n, err := c.Conn.Read(b)
@@ -92,7 +96,8 @@ func (c *Conn) sendRefusal(reason error) error {
 	if c.proto != API {
 		text := reason.Error()
 		text = text[:min(len(text), 255)]
-		c.Write(append([]byte{byte(len(text))}, text...)) // an error does not matter, because the connection is closed next
+		// An error does not matter, because the connection is closed next.
+		c.Write(append([]byte{byte(len(text))}, text...))
 	}
 	return reason
 }

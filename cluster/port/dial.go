@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// This file opens connections to the cluster port of a member. Dial is for hosts that have a
+// certificate. DialJoin is for a new host, which has none and knows only the hash (pin) of the CA
+// from its join token.
+
 // dialTime limits a call of Dial, in addition to its context.
 const dialTime = 10 * time.Second
 
@@ -43,6 +47,8 @@ func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
 	return c, nil
 }
 
+// dialTLS connects, lets allow check the member, and waits until the member has accepted or
+// refused the connection. p is nil for a host that joins.
 func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow func(*Conn) error) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()

@@ -18,9 +18,9 @@ import (
 // The protocols of the port, as used in ALPN.
 const (
 	Raft    = "mailraft-raft/2"
-	Link    = "mailraft-link/1"
-	Content = "mailraft-content/1"
-	Join    = "mailraft-join/1"
+	Link    = "mailraft-link/1"     // requests between members
+	Content = "mailraft-content/1"  // the bytes of messages
+	Join    = "mailraft-join/1"     // new hosts get a certificate
 	Front   = "mailraft-frontend/1" // requests from front ends
 	SMTP    = "mailraft-smtp/1"     // SMTP sessions that front ends hand over
 	// API is HTTP/1.1 only: HTTP/2 has far more state that a client can attack, and
@@ -40,7 +40,7 @@ type Credentials struct {
 	Cert tls.Certificate
 	// CA contains two certificates while the CA is rotated.
 	CA *x509.CertPool
-	// CADER is the CA that signed Cert. It is sent to new hosts, which know its pin.
+	// CADER is the CA that signed Cert. It is sent to new hosts, which know only its hash (pin).
 	CADER []byte
 	// CAs are the certificates in CA, in DER.
 	CAs [][]byte
@@ -63,18 +63,20 @@ type Config struct {
 	HandshakesMax int
 }
 
-// Port listens and dials, and knows all its open connections.
+// Port is the one TCP port over which a member talks to other members, front ends and API
+// clients. Several protocols share it, so that certificates are checked in one place. The Port
+// knows all its open connections, so that it can close those of a peer that has lost its access.
 type Port struct {
 	cfg        Config
 	ln         net.Listener   // nil if it only dials
-	handshakes *limit.Places  // in progress; only used if the port listens
-	joins      *limit.Places  // connections without an identity
-	failures   *limit.Limiter // failed handshakes that are logged
+	handshakes *limit.Places  // limits handshakes in progress; only used if the port listens
+	joins      *limit.Places  // limits connections of hosts that join, which have no certificate yet
+	failures   *limit.Limiter // limits how many failed handshakes are logged
 	work       sync.WaitGroup // goroutines for Accept and handshakes
 	quit       chan struct{}
 
 	mu     sync.Mutex
-	queues map[string]*queue
+	queues map[string]*queue // the listener of each protocol
 	conns  map[*Conn]struct{}
 	closed bool
 }
@@ -115,10 +117,13 @@ func newPort(cfg Config) (*Port, error) {
 		cfg.HandshakesMax = handshakesMax
 	}
 	return &Port{
-		cfg: cfg, quit: make(chan struct{}),
-		handshakes: limit.NewPlaces(cfg.HandshakesMax, cfg.HandshakesMax/4), joins: limit.NewPlaces(joinsMax, 0),
-		failures: limit.New(limit.Rate{Count: 60, Per: time.Minute}),
-		queues:   map[string]*queue{}, conns: map[*Conn]struct{}{},
+		cfg:        cfg,
+		quit:       make(chan struct{}),
+		handshakes: limit.NewPlaces(cfg.HandshakesMax, cfg.HandshakesMax/4),
+		joins:      limit.NewPlaces(joinsMax, 0),
+		failures:   limit.New(limit.Rate{Count: 60, Per: time.Minute}),
+		queues:     map[string]*queue{},
+		conns:      map[*Conn]struct{}{},
 	}, nil
 }
 
@@ -155,15 +160,15 @@ func (p *Port) Close() error {
 	return nil
 }
 
-// Shortages returns the present shortages of handshakes, and of connections to join. They are
-// zero if there are none.
+// Shortages reports whether the limits for handshakes, and for connections to join, were
+// reached recently. A result is zero if its limit was not.
 func (p *Port) Shortages() (handshakes, joins limit.Shortage) {
 	return p.handshakes.Shortage(), p.joins.Shortage()
 }
 
 // Drop closes all connections with identities for which match returns true. Call it after
-// Config.Allow has begun to refuse them. Then a handshake in progress is closed by one of
-// the two.
+// Config.Allow has begun to refuse them. Then no handshake in progress can slip through: its
+// connection is either registered already and closed here, or Config.Allow refuses it.
 func (p *Port) Drop(match func(pki.Identity) bool) {
 	p.closeConns(func(c *Conn) bool { return c.proto != Join && match(c.peer) })
 }
@@ -195,11 +200,12 @@ func (p *Port) closeConns(match func(*Conn) bool) {
 	}
 }
 
-// addConn registers a connection. This must happen before Config.Allow is called, because
-// of Drop.
+// addConn registers a connection. This must happen before Config.Allow is called. Otherwise
+// Drop could run in between and miss the connection.
 func (p *Port) addConn(c *Conn) error {
 	if c.proto == Join {
-		if c.place = p.joins.Enter(false, c.abort); c.place == nil {
+		c.place = p.joins.Enter(false, c.abort)
+		if c.place == nil {
 			return errors.New("too many hosts are joining at the same time; try again later")
 		}
 	}

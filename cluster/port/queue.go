@@ -9,7 +9,9 @@ import (
 // waitingMax limits the connections of one protocol that wait for Accept.
 const waitingMax = 64
 
-// queue is the listener of one protocol.
+// queue is the net.Listener of one protocol. Several protocols share the cluster port, but Raft,
+// the HTTP server and the others each expect a listener of their own. The port puts each
+// connection into the queue of its protocol after the handshake.
 type queue struct {
 	p     *Port
 	proto string
@@ -85,7 +87,8 @@ func (q *queue) Close() error {
 // Addr implements net.Listener.
 func (q *queue) Addr() net.Addr { return q.p.Addr() }
 
-// reserve reserves room for a connection, so that it is not refused after sendWelcome.
+// reserve reserves room for a connection. The port calls it before it tells the peer that the
+// connection is accepted, so that a full queue is reported to the peer as a refusal.
 func (q *queue) reserve() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -12,12 +12,20 @@ import (
 	"mailraft/cluster/pki"
 )
 
+// This file decides who may connect to the cluster port, and whom a host trusts when it dials.
+// A peer needs a certificate from the CA of this boundary (the cluster), with a role that allows
+// the protocol. Host names are not checked, so that a member can move to another address. That is
+// why the standard verification of package tls is replaced by verifyPeer.
+
 // roles lists, for each protocol, the roles that a client certificate may have. Join is not
 // listed, because it needs no certificate.
 var roles = map[string][]pki.Role{
-	Raft: {pki.RoleMember}, Link: {pki.RoleMember}, Content: {pki.RoleMember},
-	Front: {pki.RoleFrontend}, SMTP: {pki.RoleFrontend},
-	API: {pki.RoleMember, pki.RoleClient},
+	Raft:    {pki.RoleMember},
+	Link:    {pki.RoleMember},
+	Content: {pki.RoleMember},
+	Front:   {pki.RoleFrontend},
+	SMTP:    {pki.RoleFrontend},
+	API:     {pki.RoleMember, pki.RoleClient},
 }
 
 // protocols are the protocols that need a client certificate.
@@ -66,6 +74,8 @@ func (p *Port) serverConfig() *tls.Config {
 	return base
 }
 
+// clientConfig returns the configuration for dialling. Whatever the protocol, the other side
+// must be a member.
 func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 	creds := p.cfg.Credentials()
 	if len(creds.Cert.Certificate) == 0 {
@@ -117,8 +127,9 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 	return id, nil
 }
 
-// verifyChain accepts certificates that are not valid yet. The CA signs only for the
-// present, so one of the clocks must be wrong, and that should not disconnect a member.
+// verifyChain checks that one of the roots has signed the peer's certificate, and returns its
+// identity. It accepts a certificate that is not valid yet: the CA signs only for the present,
+// so one of the clocks must be wrong, and that should not disconnect a member.
 func verifyChain(cs tls.ConnectionState, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (pki.Identity, error) {
 	if len(cs.PeerCertificates) == 0 {
 		return pki.Identity{}, errors.New("the peer has sent no certificate")
@@ -136,15 +147,17 @@ func verifyChain(cs tls.ConnectionState, roots *x509.CertPool, now time.Time, us
 	return pki.IdentityOf(leaf)
 }
 
-// pinConfig trusts members whose CA has the given pin. TLS calls VerifyConnection before
-// the client sends anything except its hello.
+// pinConfig is for a host that joins. It trusts members whose CA has the given pin, the hash of
+// its key. TLS calls VerifyConnection before the client sends anything except its hello.
 func pinConfig(pin string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{Join},
 		InsecureSkipVerify: true, // VerifyConnection checks the pin
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			i := slices.IndexFunc(cs.PeerCertificates, func(c *x509.Certificate) bool { return c.IsCA && pki.PinMatches(c, pin) })
+			i := slices.IndexFunc(cs.PeerCertificates, func(c *x509.Certificate) bool {
+				return c.IsCA && pki.PinMatches(c, pin)
+			})
 			if i < 0 {
 				return ErrPin
 			}

@@ -10,17 +10,22 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file fetches content (the bytes of messages) that this member lacks from other members, so
+// that each member can take over any message. Content of undelivered messages comes first and at
+// full speed. Content of delivered messages is fetched at a limited rate, so that new mail does
+// not suffer. A fetch that fails is repeated after a growing pause.
+
 // missingContent is a content that this member should have, but does not.
 type missingContent struct {
 	content  mail.Content
-	row      mail.ID // the first message that refers to it; zero if unknown
-	active   bool    // one of its messages is still to be delivered
-	damaged  bool    // this member had a copy, but it is damaged
-	lost     bool    // its messages are marked as lost, so it does not count as missing
-	copies   int     // members that had it when its message was accepted
-	since    time.Time
-	tries    int
-	notFound int // consecutive tries in which all other members answered that they lack it
+	message  mail.ID   // the first message that refers to it; zero if unknown
+	active   bool      // one of its messages is still to be delivered
+	damaged  bool      // this member had a copy, but it is damaged
+	lost     bool      // its messages are marked as lost, so it does not count as missing
+	copies   int       // members that had it when its message was accepted
+	since    time.Time // when the pause before the next try began; zero if there is no pause
+	tries    int       // that have failed
+	notFound int       // consecutive tries in which all other members answered that they lack it
 }
 
 const (
@@ -52,12 +57,12 @@ func (r *Repairer) fetchDamaged(id mail.ContentID) {
 }
 
 // enqueue adds a content to those that are fetched. The caller holds mu.
-func (r *Repairer) enqueue(a *missingContent) {
-	r.missing[a.content.ID] = a
-	if a.active {
-		r.activeQueue = append(r.activeQueue, a)
+func (r *Repairer) enqueue(item *missingContent) {
+	r.missing[item.content.ID] = item
+	if item.active {
+		r.activeQueue = append(r.activeQueue, item)
 	} else {
-		r.finishedQueue = append(r.finishedQueue, a)
+		r.finishedQueue = append(r.finishedQueue, item)
 	}
 }
 
@@ -74,82 +79,89 @@ func (r *Repairer) isFull(limit int) bool {
 func (r *Repairer) next() *missingContent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, q := range []*[]*missingContent{&r.activeQueue, &r.finishedQueue} {
-		for i, a := range *q {
-			wait := min(uploadGrace<<min(a.tries, 8), retryWaitMax)
-			if time.Since(a.since) < wait {
+	for _, queue := range []*[]*missingContent{&r.activeQueue, &r.finishedQueue} {
+		for i, item := range *queue {
+			wait := min(uploadGrace<<min(item.tries, 8), retryWaitMax) // doubles with each try
+			if time.Since(item.since) < wait {
 				continue
 			}
-			*q = slices.Delete(*q, i, i+1)
-			return a
+			*queue = slices.Delete(*queue, i, i+1)
+			return item
 		}
 	}
 	return nil
 }
 
-func (r *Repairer) isActive(a *missingContent) bool {
+func (r *Repairer) isActive(item *missingContent) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return a.active
+	return item.active
 }
 
 // fetchQueued fetches one content after the other until the member stops.
 func (r *Repairer) fetchQueued() {
 	for r.ctx.Err() == nil {
-		var a *missingContent
+		var item *missingContent
 		if r.isInState() { // otherwise the other members are unknown, and each try would fail
-			a = r.next()
+			item = r.next()
 		}
-		if a == nil {
+		if item == nil {
 			r.sleep(idleTime)
 			continue
 		}
-		if r.isActive(a) || r.limiter.wait(r.ctx, a.content.Size) {
-			r.fetchOne(a)
+		if r.isActive(item) || r.limiter.wait(r.ctx, item.content.Size) {
+			r.fetchOne(item)
 		}
 	}
 }
 
 // fetchOne tries to fetch a content. If that fails, the content goes back into its
 // queue.
-func (r *Repairer) fetchOne(a *missingContent) {
-	id := a.content.ID
-	_, came := r.Content.Stat(id)          // its upload ended meanwhile
-	if !came && a.damaged && a.tries > 0 { // no other member has it, and the read error may have been temporary
-		came = r.Content.Reconsider(id)
+func (r *Repairer) fetchOne(item *missingContent) {
+	id := item.content.ID
+	_, isHere := r.Content.Stat(id) // its upload may have ended meanwhile
+	if !isHere && item.damaged && item.tries > 0 {
+		// No other member could replace the damaged copy. The read error may have been temporary.
+		isHere = r.Content.Reconsider(id)
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 	defer cancel()
-	err := r.peers.Pull(ctx, a.content)
+	err := r.peers.Pull(ctx, item.content)
 	v := r.State.View()
 	_, wanted := v.HasContent(id)
 	v.Close()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if err == nil && !came {
+	if err == nil && !isHere {
 		r.counts.Fetched++
-		r.counts.FetchedBytes += a.content.Size
-		r.survey.fetched(a.content.Size)
+		r.counts.FetchedBytes += item.content.Size
+		r.survey.fetched(item.content.Size)
+		if item.damaged {
+			r.counts.Repaired++
+			r.Logger.Info("replaced damaged content with a copy from another member",
+				"content", id.String(), "bytes", item.content.Size)
+		}
 	}
-	if err == nil && a.damaged && !came {
-		r.counts.Repaired++
-		r.Logger.Info("replaced damaged content with a copy from another member", "content", id.String(), "bytes", a.content.Size)
-	}
-	if err == nil || !wanted || a.lost { // fetchLost adds a lost one again when a member has found it
-		if delete(r.missing, id); a.tries > 0 {
+	// A lost content is not tried again until a member has found it; see fetchLost.
+	if err == nil || !wanted || item.lost {
+		delete(r.missing, id)
+		if item.tries > 0 {
 			r.unavailable--
 		}
 		return
 	}
-	if a.tries++; a.tries == 1 {
+	item.tries++
+	if item.tries == 1 {
 		r.unavailable++
 	}
-	if a.notFound++; !errors.Is(err, replica.ErrNotFound) {
-		a.notFound = 0
+	item.notFound++
+	if !errors.Is(err, replica.ErrNotFound) {
+		item.notFound = 0
 	}
-	a.since = time.Now()
-	r.enqueue(a)
+	item.since = time.Now()
+	r.enqueue(item)
 	if r.ctx.Err() == nil {
-		r.Logger.Warn("cannot fetch missing content, will retry", "content", id.String(), "id", a.row.String(), "tries", a.tries, "error", err)
+		r.Logger.Warn("cannot fetch missing content, will retry",
+			"content", id.String(), "id", item.message.String(), "tries", item.tries, "error", err)
 	}
 }

@@ -40,7 +40,7 @@ func TestOrderOfFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &Repairer{missing: map[mail.ContentID]*missingContent{}}
 		lack := func(n byte, active bool, copies int) *missingContent {
-			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, row: rowID(n), active: active, copies: copies}
+			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, copies: copies}
 		}
 		r.addMissing([]*missingContent{lack(1, false, 3), lack(2, false, 2), lack(3, false, 3), lack(4, true, 3), lack(5, false, 2), lack(6, true, 3)})
 		r.addMissing([]*missingContent{lack(7, false, 3), lack(4, true, 3)})

@@ -8,6 +8,9 @@ import (
 	"mailraft/cluster"
 )
 
+// Repair shares the disk, the network and the processors with the mail that is being accepted and
+// delivered. This file has its two brakes: one for bytes, and one for processor time.
+
 // rateLimiter limits background work to a number of bytes per second.
 type rateLimiter struct {
 	rate int64 // bytes per second
@@ -19,15 +22,15 @@ type rateLimiter struct {
 // wait returns true when the next n bytes may be processed, and false if ctx ends
 // first. The pause for these n bytes is taken by the next call, so that a single
 // large content is not delayed.
-func (p *rateLimiter) wait(ctx context.Context, n int64) bool {
-	p.mu.Lock()
+func (l *rateLimiter) wait(ctx context.Context, n int64) bool {
+	l.mu.Lock()
 	now := time.Now()
-	if p.free.Before(now) {
-		p.free = now
+	if l.free.Before(now) {
+		l.free = now
 	}
-	pause := p.free.Sub(now)
-	p.free = p.free.Add(time.Duration(float64(n) / float64(p.rate) * float64(time.Second)))
-	p.mu.Unlock()
+	pause := l.free.Sub(now)
+	l.free = l.free.Add(time.Duration(float64(n) / float64(l.rate) * float64(time.Second)))
+	l.mu.Unlock()
 	if pause <= 0 {
 		return ctx.Err() == nil
 	}
@@ -38,7 +41,7 @@ func (p *rateLimiter) wait(ctx context.Context, n int64) bool {
 // work it pauses for twice as long. It must be used by one goroutine only.
 type throttle struct {
 	ctx   context.Context // ends all pauses
-	begun time.Time
+	begun time.Time       // end of the last pause
 }
 
 func newThrottle(ctx context.Context) *throttle { return &throttle{ctx: ctx, begun: time.Now()} }
@@ -48,13 +51,13 @@ const (
 	throttleMax   = 50 * time.Millisecond // of work that one pause makes up for; more was probably idle time
 )
 
-// pause pauses if it is time. Callers call it at least every few hundred microseconds
-// if they can.
-func (r *throttle) pause() {
-	worked := time.Since(r.begun)
+// pause sleeps if throttleAfter has passed since the last pause. Callers should call it
+// every few hundred microseconds.
+func (t *throttle) pause() {
+	worked := time.Since(t.begun)
 	if worked < throttleAfter {
 		return
 	}
-	cluster.Sleep(r.ctx, 2*min(worked, throttleMax))
-	r.begun = time.Now()
+	cluster.Sleep(t.ctx, 2*min(worked, throttleMax))
+	t.begun = time.Now()
 }

@@ -6,8 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// survey counts all missing content, for the progress in status. It runs beside the
-// scan, because the queues contain only the next few thousand contents.
+// survey counts all content that this member lacks, so that the status can tell an operator how
+// long a new or returning member needs to catch up. The scan that finds content to fetch cannot
+// give this number, because it pauses when a few thousand contents are queued.
 type survey struct {
 	round    int // number of this survey; older ones that still run are ignored
 	done     bool
@@ -18,8 +19,11 @@ type survey struct {
 	got      int64 // bytes fetched since began
 }
 
+// fetched records that a content of the given size is no longer missing.
 func (s *survey) fetched(size int64) {
-	s.contents, s.bytes, s.got = s.contents-1, s.bytes-size, s.got+size
+	s.contents--
+	s.bytes -= size
+	s.got += size
 }
 
 // startSurvey counts missing content in ranges of messages, in the background.
@@ -47,8 +51,11 @@ func (r *Repairer) startSurvey(ranges []idRange) {
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
 	defer v.Close()
-	n, contents, bytes := 0, int64(0), int64(0)
-	next, lookup, throttle := high, r.Content.Lookup(), newThrottle(r.ctx)
+	n := 0
+	var contents, bytes int64
+	next := high
+	lookup := r.Content.Lookup()
+	throttle := newThrottle(r.ctx)
 	for id, c := range v.MessageContents(low) {
 		if n++; n > scanMax {
 			next = id
@@ -61,7 +68,8 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 			throttle.pause()
 		}
 		if r.findMissing(v, lookup, id, c) != nil {
-			contents, bytes = contents+1, bytes+c.Size
+			contents++
+			bytes += c.Size
 		}
 	}
 	r.mu.Lock()
@@ -93,18 +101,21 @@ type Progress struct {
 func (r *Repairer) Progress() Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	known := int64(0)
-	for _, a := range r.missing {
-		known += a.content.Size
-	}
 	s := r.counts
-	s.Missing, s.MissingBytes, s.Unavailable = int64(len(r.missing)), known, int64(r.unavailable)
+	s.Missing = int64(len(r.missing))
+	s.Unavailable = int64(r.unavailable)
+	for _, item := range r.missing {
+		s.MissingBytes += item.content.Size
+	}
 	if r.survey.exact {
 		return s
 	}
-	s.Missing, s.MissingBytes = max(s.Missing, r.survey.contents), max(s.MissingBytes, r.survey.bytes)
+	s.Missing = max(s.Missing, r.survey.contents)
+	s.MissingBytes = max(s.MissingBytes, r.survey.bytes)
 	s.Counting = !r.survey.done
-	if took := time.Since(r.survey.began); r.survey.got > 0 && s.MissingBytes > 0 && !s.Counting {
+	canEstimate := r.survey.got > 0 && s.MissingBytes > 0 && !s.Counting
+	if canEstimate {
+		took := time.Since(r.survey.began)
 		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))
 	}
 	return s

@@ -1,6 +1,8 @@
-// Package repair keeps the content on one member complete and intact.
+// Package repair keeps the content on one member complete and intact. A content is the
+// bytes of a message. It is not in the Raft log, and mail is accepted as soon as a majority
+// has it, so a member that was slow or away lacks some.
 //
-// It finds content that the member should have but does not, and fetches it from other
+// The package finds content that the member should have but does not, and fetches it from other
 // members. It regularly checks all stored content, and replaces damaged copies. If
 // no member has a content, it has the messages marked as lost. It deletes content that
 // no message needs any more.
@@ -90,7 +92,7 @@ type Repairer struct {
 	spawn    func(func())
 
 	completeTo       atomic.Uint64 // the content of all messages is here up to this index
-	activeCompleteTo atomic.Uint64 // the content of active messages is here up to this index
+	activeCompleteTo atomic.Uint64 // the same for active messages, which are still to be delivered
 	rescan           atomic.Bool   // the next scan must begin again with all messages
 	checked          atomic.Int64  // messages checked since the start
 	limiter          rateLimiter   // of fetches
@@ -103,7 +105,7 @@ type Repairer struct {
 	// All below are guarded by mu.
 	missing       map[mail.ContentID]*missingContent // including those that are being fetched
 	activeQueue   []*missingContent                  // of messages that are still to be delivered
-	finishedQueue []*missingContent                  // of messages in the Safety Net
+	finishedQueue []*missingContent                  // of messages that are only kept in the Safety Net, to be sent again if needed
 	unavailable   int                                // how many in missing could not be fetched at the first try
 	survey        survey
 	counts        Progress // only the work that was done
@@ -111,7 +113,12 @@ type Repairer struct {
 
 // New returns a Repairer. ctx ends when the member stops.
 func New(ctx context.Context, c Config) *Repairer {
-	r := &Repairer{Config: c, ctx: ctx, missing: map[mail.ContentID]*missingContent{}, limiter: rateLimiter{rate: c.FetchRate}}
+	r := &Repairer{
+		Config:  c,
+		ctx:     ctx,
+		missing: map[mail.ContentID]*missingContent{},
+		limiter: rateLimiter{rate: c.FetchRate},
+	}
 	r.scrub = newScrub(r)
 	return r
 }

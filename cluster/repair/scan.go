@@ -13,6 +13,11 @@ import (
 	"mailraft/store/content"
 )
 
+// This file finds the content (the bytes of messages) that this member lacks, by comparing the
+// messages in the state with the disk. What it finds is queued for fetching. It also yields the
+// log index up to which nothing is missing. The leader relies on that index before it gives this
+// member messages or a vote, so the index must never pass a message that was not checked.
+
 // scan records which messages were already checked for missing content.
 //
 // Message IDs are ordered by the time of acceptance, so new messages always have
@@ -20,11 +25,11 @@ import (
 // replaced, older messages are checked as well. This backlog is a list of ID ranges,
 // and is checked from the newest message to the oldest.
 type scan struct {
-	next      mail.ID   // messages with lower IDs were checked, or are in backlog
-	seenIndex uint64    // log index at which there were no messages from next on
-	backlog   []idRange // in ascending order
-	active    activeScan
-	damages   int64 // damaged places that the content store had found at the last scan
+	next      mail.ID    // messages with lower IDs were checked, or are in backlog
+	seenIndex uint64     // log index at which there were no messages from next on
+	backlog   []idRange  // in ascending order
+	active    activeScan // checks undelivered messages before the backlog
+	damages   int64      // damaged places that the content store had found at the last scan
 
 	saved   string // progress as it was last saved
 	savedAt time.Time
@@ -98,14 +103,16 @@ func (r *Repairer) addBacklog() {
 	defer v.Close()
 	for m := range v.MessagesBack(r.scan.next, mail.ID{}) {
 		end := nextID(m.ID)
-		r.scan.backlog = append(r.scan.backlog, idRange{r.scan.next, end})
+		r.scan.backlog = append(r.scan.backlog, idRange{Low: r.scan.next, High: end})
 		r.scan.next = end
 		break
 	}
-	if backlog := r.scan.backlog; len(backlog) > 0 && backlog[0].Low.IsZero() && r.hasAllContent(v) {
+	fromFirstMessage := len(r.scan.backlog) > 0 && r.scan.backlog[0].Low.IsZero()
+	if fromFirstMessage && r.hasAllContent(v) {
 		r.scan.backlog = nil
 	}
-	if r.scan.active.done = len(r.scan.backlog) == 0; !r.scan.active.done {
+	r.scan.active.done = len(r.scan.backlog) == 0
+	if !r.scan.active.done {
 		r.startSurvey(slices.Clone(r.scan.backlog))
 	}
 }
@@ -113,7 +120,9 @@ func (r *Repairer) addBacklog() {
 // hasAllContent reports whether this member has all content that the state refers to,
 // as after most restarts. This takes a tenth of the time of checking each message.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
-	n, contents, throttle := 0, r.Content.Lookup(), newThrottle(r.ctx)
+	n := 0
+	contents := r.Content.Lookup()
+	throttle := newThrottle(r.ctx)
 	for c := range v.Contents(mail.ContentID{}) {
 		r.checked.Add(1)
 		if _, ok := contents.Stat(c.ID); !ok || r.ctx.Err() != nil {
@@ -151,7 +160,7 @@ func (r *Repairer) scanSome() (more bool) {
 		r.scan = scan{damages: r.scan.damages, saved: r.scan.saved, savedAt: r.scan.savedAt}
 		r.addBacklog()
 	}
-	if r.isFull(2 * queuedMax) {
+	if r.isFull(2 * queuedMax) { // new messages get more room in the queues than the backlog
 		return false
 	}
 	if r.scanNew() {
@@ -176,15 +185,16 @@ func (r *Repairer) scanNew() (more bool) {
 	if at == r.scan.seenIndex {
 		return false
 	}
-	n, contents := 0, r.Content.Lookup()
+	n := 0
+	contents := r.Content.Lookup()
 	for id, c := range v.MessageContents(r.scan.next) {
 		if n++; n > scanMax {
 			return true
 		}
 		r.scan.next = nextID(id)
-		if a := r.findMissing(v, contents, id, c); a != nil {
-			a.since = time.Now()
-			r.addMissing([]*missingContent{a})
+		if item := r.findMissing(v, contents, id, c); item != nil {
+			item.since = time.Now()
+			r.addMissing([]*missingContent{item})
 		}
 	}
 	r.scan.seenIndex = at
@@ -201,9 +211,12 @@ func (r *Repairer) scanBacklog() (more bool) {
 	v := r.State.View()
 	defer v.Close()
 	var found []*missingContent
-	n, contents, throttle := 0, r.Content.Lookup(), newThrottle(r.ctx)
+	n := 0
+	contents := r.Content.Lookup()
+	throttle := newThrottle(r.ctx)
 	for id, c := range v.MessageContentsBack(last.Low, last.High) {
-		if n++; n > scanMax || len(found) >= queuedMax {
+		n++
+		if n > scanMax || len(found) >= queuedMax {
 			r.addMissing(found)
 			return !r.isFull(queuedMax)
 		}
@@ -211,8 +224,8 @@ func (r *Repairer) scanBacklog() (more bool) {
 			throttle.pause()
 		}
 		last.High = id
-		if a := r.findMissing(v, contents, id, c); a != nil {
-			found = append(found, a)
+		if item := r.findMissing(v, contents, id, c); item != nil {
+			found = append(found, item)
 		}
 	}
 	r.scan.backlog = r.scan.backlog[:len(r.scan.backlog)-1]
@@ -231,7 +244,7 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	if !ok || m.ContentLost {
 		return nil
 	}
-	return &missingContent{content: c, row: id, active: m.Active(), copies: len(m.Holders)}
+	return &missingContent{content: c, message: id, active: m.Active(), copies: len(m.Holders)}
 }
 
 // addMissing adds contents to the queues, and sorts the queue of finished messages:
@@ -242,23 +255,25 @@ func (r *Repairer) addMissing(found []*missingContent) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, a := range found {
-		switch old := r.missing[a.content.ID]; {
-		case old == nil:
-			r.enqueue(a)
-		default: // another message has the same content
-			if a.row.Index() < old.row.Index() {
-				old.row = a.row
-			}
-			old.active = old.active || a.active
-			if i := slices.Index(r.finishedQueue, old); i >= 0 && old.active { // if it is not in the queue, it is being fetched
-				r.finishedQueue = slices.Delete(r.finishedQueue, i, i+1)
-				r.activeQueue = append(r.activeQueue, old)
-			}
+	for _, item := range found {
+		old := r.missing[item.content.ID]
+		if old == nil {
+			r.enqueue(item)
+			continue
+		}
+		// Another message has the same content.
+		if item.message.Index() < old.message.Index() {
+			old.message = item.message
+		}
+		old.active = old.active || item.active
+		i := slices.Index(r.finishedQueue, old) // not found while the content is being fetched
+		if i >= 0 && old.active {
+			r.finishedQueue = slices.Delete(r.finishedQueue, i, i+1)
+			r.activeQueue = append(r.activeQueue, old)
 		}
 	}
 	slices.SortStableFunc(r.finishedQueue, func(a, b *missingContent) int {
-		return cmp.Or(cmp.Compare(a.copies, b.copies), -slices.Compare(a.row[:], b.row[:]))
+		return cmp.Or(cmp.Compare(a.copies, b.copies), -slices.Compare(a.message[:], b.message[:]))
 	})
 }
 
@@ -273,13 +288,13 @@ func (r *Repairer) updateProgress() {
 		activeCompleteTo = 0
 	}
 	r.mu.Lock()
-	for _, a := range r.missing {
-		if a.lost {
+	for _, item := range r.missing {
+		if item.lost {
 			continue
 		}
-		completeTo = min(completeTo, indexBefore(a.row))
-		if a.active {
-			activeCompleteTo = min(activeCompleteTo, indexBefore(a.row))
+		completeTo = min(completeTo, indexBefore(item.message))
+		if item.active {
+			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
 	r.survey.exact = len(r.scan.backlog) == 0
@@ -299,11 +314,11 @@ func indexBefore(id mail.ID) uint64 { return max(id.Index(), 1) - 1 }
 func (r *Repairer) saveProgress() {
 	row := savedProgress{Next: r.scan.next, Todo: slices.Clone(r.scan.backlog), Volume: r.Volume}
 	r.mu.Lock()
-	for _, a := range r.missing {
-		if a.row.IsZero() {
-			row.Damaged = append(row.Damaged, a.content.ID)
+	for _, item := range r.missing {
+		if item.message.IsZero() {
+			row.Damaged = append(row.Damaged, item.content.ID)
 		} else {
-			row.Todo = append(row.Todo, idRange{a.row, nextID(a.row)})
+			row.Todo = append(row.Todo, idRange{Low: item.message, High: nextID(item.message)})
 		}
 	}
 	r.mu.Unlock()
@@ -324,11 +339,15 @@ func mergeRanges(ranges []idRange) []idRange {
 	slices.SortFunc(ranges, func(a, b idRange) int { return slices.Compare(a.Low[:], b.Low[:]) })
 	var out []idRange
 	for _, s := range ranges {
-		if n := len(out); n > 0 && (slices.Compare(s.Low[:], out[n-1].High[:]) <= 0 || n == rangesMax) {
-			if slices.Compare(s.High[:], out[n-1].High[:]) > 0 {
-				out[n-1].High = s.High
+		if len(out) > 0 {
+			last := &out[len(out)-1]
+			touches := slices.Compare(s.Low[:], last.High[:]) <= 0
+			if touches || len(out) == rangesMax {
+				if slices.Compare(s.High[:], last.High[:]) > 0 {
+					last.High = s.High
+				}
+				continue
 			}
-			continue
 		}
 		out = append(out, s)
 	}

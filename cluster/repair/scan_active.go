@@ -7,14 +7,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// activeScan checks all active messages after a start, in several steps. It runs
-// before older messages are scanned, because active messages matter most.
+// activeScan looks for missing content in the active messages: those that are still to be
+// delivered. After a start it runs before the scan of all messages, which can take long, because
+// this member cannot take over or deliver a message without its content.
 //
-// The messages are listed by their primary server, which can change between two
-// steps. The scan must not miss a message that moves from a server not yet checked to
-// one already checked. Messages move away from servers that are down, so these are
-// checked first. If another server goes down or hands over its messages, the scan
-// starts again.
+// The state lists active messages by their primary server, the member that delivers them. The
+// scan takes several steps, and must not miss a message that moves in between from a server not
+// yet checked to a server already checked. Messages move away from servers that are down, so
+// those servers are checked first. If another server goes down or hands over its messages, the
+// scan starts again.
 type activeScan struct {
 	done    bool
 	servers []serverState   // when the scan started
@@ -27,13 +28,13 @@ type activeScan struct {
 type serverState struct {
 	id     mail.MemberID
 	up     bool
-	since  mail.Time
-	handed uint64
+	since  mail.Time // when up last changed
+	handed uint64    // grows each time that the member hands over messages
 }
 
 func serverStates(v *tables.View) (all []serverState) {
 	for m := range v.Members() {
-		all = append(all, serverState{m.ID, m.Up, m.Since, m.HandOverNumber})
+		all = append(all, serverState{id: m.ID, up: m.Up, since: m.Since, handed: m.HandOverNumber})
 	}
 	return all
 }
@@ -67,7 +68,8 @@ func (r *Repairer) scanActive() {
 	contents := r.Content.Lookup()
 	for n := 0; len(a.left) > 0; {
 		for m := range v.ActiveFrom(a.left[0], a.next) {
-			if n++; n > scanMax || len(found) >= queuedMax {
+			n++
+			if n > scanMax || len(found) >= queuedMax {
 				r.addMissing(found)
 				return
 			}

@@ -23,8 +23,8 @@ type scrub struct {
 	unpaid  int64 // bytes read since the last pause; owned by run
 
 	mu  sync.Mutex
-	at  scrubRow // guarded by mu
-	out ScrubProgress
+	at  savedScrub    // how far the pass is; guarded by mu
+	out ScrubProgress // the damage that was found; guarded by mu
 }
 
 // ScrubProgress is the progress of a member's check of its stored content.
@@ -41,8 +41,8 @@ type ScrubProgress struct {
 // ScrubProgress returns the progress of the check for damage.
 func (r *Repairer) ScrubProgress() ScrubProgress { return r.scrub.progress() }
 
-// scrubRow is the saved progress. After a restart, the pass continues from there.
-type scrubRow struct {
+// savedScrub is the saved progress. After a restart, the pass continues from there.
+type savedScrub struct {
 	Pass    int64     `json:"pass"`
 	Segment uint32    `json:"segment"` // next segment to read
 	Last    uint32    `json:"last"`    // newest segment when the pass began; newer ones belong to the next pass
@@ -90,7 +90,7 @@ func (s *scrub) endedRecently() bool {
 	return row.Done != 0 && age >= 0 && age < s.r.ScrubEvery
 }
 
-func (s *scrub) row() scrubRow {
+func (s *scrub) row() savedScrub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.at
@@ -99,9 +99,9 @@ func (s *scrub) row() scrubRow {
 // readAll continues the current pass, or begins a new one. It returns when the pass
 // has ended or the member stops.
 func (s *scrub) readAll() error {
-	s.updateRow(func(r *scrubRow) {
+	s.updateRow(func(r *savedScrub) {
 		if r.Done != 0 || r.Last == 0 {
-			*r = scrubRow{Pass: r.Pass + 1, Last: s.r.Content.Newest()}
+			*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest()}
 		}
 	})
 	for at := s.row(); at.Segment <= at.Last; at = s.row() {
@@ -110,14 +110,14 @@ func (s *scrub) readAll() error {
 			return err
 		}
 		if next == 0 {
-			break
+			break // there is no further segment
 		}
-		s.updateRow(func(r *scrubRow) { r.Segment = next })
+		s.updateRow(func(r *savedScrub) { r.Segment = next })
 	}
 	if !s.readLog() || !s.readState() {
 		return nil // the member is stopping
 	}
-	s.updateRow(func(r *scrubRow) { r.Done = mail.At(cluster.WallTime()) })
+	s.updateRow(func(r *savedScrub) { r.Done = mail.At(cluster.WallTime()) })
 	s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
 	return nil
 }
@@ -128,7 +128,8 @@ func (s *scrub) limitRead(size int64) bool {
 	s.mu.Lock()
 	s.at.Bytes += size
 	s.mu.Unlock()
-	if s.unpaid += size; s.unpaid < scrubPiece {
+	s.unpaid += size
+	if s.unpaid < scrubPiece {
 		return s.r.ctx.Err() == nil
 	}
 	size, s.unpaid = s.unpaid, 0
@@ -153,9 +154,10 @@ func (s *scrub) recordDamage(err error) {
 // readLog reads the entries that are in the log when it is called. The store stops
 // the process if an entry is damaged. It returns false if the member is stopping.
 func (s *scrub) readLog() bool {
-	i, err := s.r.Log.FirstIndex()
-	last, err2 := s.r.Log.LastIndex()
-	for n := 1; err == nil && err2 == nil && 0 < i && i <= last; n++ {
+	i, firstErr := s.r.Log.FirstIndex() // 0 if the log is empty
+	last, lastErr := s.r.Log.LastIndex()
+	hasEntries := firstErr == nil && lastErr == nil && i > 0
+	for n := 1; hasEntries && i <= last; n++ {
 		var l raft.Log
 		if err := s.r.Log.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {
 			first, _ := s.r.Log.FirstIndex()
@@ -167,7 +169,8 @@ func (s *scrub) readLog() bool {
 		} else if err != nil {
 			break // the store has reported the damage, and the process stops
 		}
-		if i++; n%scrubBatch == 0 && !s.limitRead(scrubBatch*entryBytes) {
+		i++
+		if n%scrubBatch == 0 && !s.limitRead(scrubBatch*entryBytes) {
 			return false
 		}
 	}
@@ -198,7 +201,7 @@ func (s *scrub) readState() bool {
 }
 
 // updateRow changes the progress and saves it.
-func (s *scrub) updateRow(f func(*scrubRow)) {
+func (s *scrub) updateRow(f func(*savedScrub)) {
 	s.mu.Lock()
 	f(&s.at)
 	b, _ := json.Marshal(s.at) // cannot fail for this type

@@ -18,7 +18,7 @@ func TestScrubPassEnds(t *testing.T) {
 		r, stop := d.open()
 		defer stop()
 		for last, next := range map[uint32]uint32{1: 2, 3: 4, 9: 5} {
-			r.scrub.updateRow(func(r *scrubRow) { *r = scrubRow{Pass: 1, Last: last} })
+			r.scrub.updateRow(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
 			if err := r.scrub.readAll(); err != nil {
 				t.Fatal(err)
 			}

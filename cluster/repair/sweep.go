@@ -9,8 +9,9 @@ import (
 	"mailraft/store/content"
 )
 
-// runSweeps deletes content that no message refers to, and that no command can refer
-// to any more.
+// runSweeps frees disk space. When a message is removed from the state, its content (its bytes)
+// stays on the disk. A sweep deletes content that no message refers to, and that no command can
+// refer to any more.
 //
 // A sweep looks up most of the stored content in the state, which takes ten seconds
 // for a million messages. So it runs only if messages have released content since the
@@ -25,18 +26,22 @@ func (r *Repairer) runSweeps() {
 		sweepIdle  = time.Hour
 		sweepShare = 16 // the pause after a sweep is this many times as long as the sweep
 	)
-	more, freed := true, int64(0)
+	mayHaveMore := true   // the last sweep may have left something to delete
+	var freedBefore int64 // State.Freed before the last sweep
 	ended := time.Now()
 	var took time.Duration
 	for r.sleep(checkEvery) {
-		now := r.State.Freed() // before the sweep, so that content released meanwhile is swept next time
-		idle, pause := time.Since(ended), max(sweepEvery, sweepShare*took)
-		if free := r.Content.Stats().Free; free >= 0 && free < r.SpaceMedium { // mail will be rejected soon
+		freed := r.State.Freed() // before the sweep, so that content released meanwhile is swept next time
+		idle := time.Since(ended)
+		pause := max(sweepEvery, sweepShare*took)
+		free := r.Content.Stats().Free         // negative if unknown
+		if free >= 0 && free < r.SpaceMedium { // mail will be rejected soon
 			pause = took
 		}
 		tooSoon := idle < pause
-		nothingToDelete := !more && now == freed && idle < sweepIdle
-		if tooSoon || nothingToDelete || !r.isInState() { // the state must be recent enough to know which content is needed
+		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < sweepIdle
+		// A state from before this member joined is too old to know which content is needed.
+		if tooSoon || nothingToDelete || !r.isInState() {
 			continue
 		}
 		began := time.Now()
@@ -44,8 +49,10 @@ func (r *Repairer) runSweeps() {
 		if err != nil && r.ctx.Err() == nil {
 			r.Logger.Error("cannot delete old content, will retry", "error", err)
 		}
-		ended, freed = time.Now(), now
-		took, more = ended.Sub(began), err != nil || stats.Removed > 0 || stats.Ended
+		ended = time.Now()
+		took = ended.Sub(began)
+		freedBefore = freed
+		mayHaveMore = err != nil || stats.Removed > 0 || stats.Ended
 	}
 }
 
@@ -62,16 +69,23 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 	defer r.pins.mu.RUnlock()
 	throttle := newThrottle(r.ctx)
 	live := func(c mail.Content) bool {
-		if throttle.pause(); r.ctx.Err() != nil {
+		throttle.pause()
+		if r.ctx.Err() != nil {
 			return true // the member is stopping, so keep everything
 		}
 		if _, ok := v.HasContent(c.ID); ok || r.pins.contains(c.ID) {
 			return true
 		}
-		_, answered := v.Submitted(c.ID) // then no later command can refer to it
+		// A content is uploaded before its message is proposed. The state machine accepts the
+		// message only until NotAfter, and answers each submission only once.
+		_, answered := v.Submitted(c.ID)
 		return !answered && now < c.NotAfter
 	}
-	stats, err := r.Content.Sweep(live, func() error { r.Rows.Sync(); return nil })
+	syncState := func() error { // so that a crash does not bring back messages whose content is deleted
+		r.Rows.Sync()
+		return nil
+	}
+	stats, err := r.Content.Sweep(live, syncState)
 	for _, c := range stats.Damaged {
 		r.Refetch(c)
 	}

@@ -1,15 +1,19 @@
 package replica
 
 import (
+	"io"
 	"sync"
 	"sync/atomic"
 )
+
+// Every byte of every message passes through these buffers on its way to the other members. They
+// are pooled and shared, so that the bytes are copied once, however many peers there are.
 
 // Sizes of buffers, including the header. An upload begins with a small buffer,
 // because most mail fits into one and many sessions have sent little so far. A
 // large buffer is four TLS records.
 const (
-	tinySize  = 64
+	tinySize  = 64 // for frames without a payload
 	smallSize = 16 << 10
 	largeSize = 64 << 10
 )
@@ -19,8 +23,8 @@ const (
 // so the queues of all peers share it. The last release returns it to its pool.
 type buffer struct {
 	b     []byte
-	start int // of the sealed frame in b
-	refs  atomic.Int32
+	start int          // of the sealed frame in b
+	refs  atomic.Int32 // 1 for the creator, and 1 for each retain
 	pool  *sync.Pool
 }
 
@@ -45,6 +49,13 @@ func (b *buffer) fill(p []byte) int {
 	n := copy(b.b[len(b.b):cap(b.b)], p)
 	b.b = b.b[:len(b.b)+n]
 	return n
+}
+
+// readFrom replaces the payload by as many bytes of src as fit. Its results are those of io.ReadFull.
+func (b *buffer) readFrom(src io.Reader) (int, error) {
+	n, err := io.ReadFull(src, b.b[headMax:cap(b.b)])
+	b.b = b.b[:headMax+n]
+	return n, err
 }
 
 func (b *buffer) isFull() bool      { return len(b.b) == cap(b.b) }

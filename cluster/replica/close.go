@@ -11,6 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file ends an upload, and decides whether the message is safe enough to be accepted: a
+// majority of the voters must be holders, which means that they have synced the whole content.
+
 // ErrNoMajority reports that too few voters have a content.
 var ErrNoMajority = errors.New("no majority of the voters has the content")
 
@@ -18,8 +21,8 @@ var errRefused = errors.New("too many voters have refused the content")
 
 // NoMajority is the error of an upload that too few voters have confirmed. It
 // wraps ErrNoMajority and the cause. The content may stay on the disks of the
-// holders. It is removed there after its not-after, unless a log entry refers to
-// it.
+// holders. It is removed there after the time that was passed to Close, unless a log
+// entry refers to it.
 type NoMajority struct {
 	Holders []mail.MemberID
 	Missing []Missing
@@ -54,7 +57,7 @@ func (u *Upload) noMajority(cause error) error {
 	defer u.mu.Unlock()
 	e := &NoMajority{Holders: u.holdersLocked(), Cause: cause}
 	if u.sealed && !u.stored {
-		e.Missing = append(e.Missing, Missing{"this member", errNoAnswer})
+		e.Missing = append(e.Missing, Missing{Name: "this member", Why: errNoAnswer})
 	}
 	for _, t := range u.targets {
 		if !t.peer.Voter || t.state == confirmed {
@@ -64,14 +67,15 @@ func (u *Upload) noMajority(cause error) error {
 		if t.state == streaming {
 			reason = errNoAnswer
 		}
-		e.Missing = append(e.Missing, Missing{t.peer.Name, reason})
+		e.Missing = append(e.Missing, Missing{Name: t.peer.Name, Why: reason})
 	}
 	return e
 }
 
 // Close ends the content. It returns the holders as soon as a majority of the
 // current voters, including this member, has synced the content and confirmed its
-// size and checksum. notAfter is stored with every copy.
+// size and checksum. notAfter is stored with every copy: after that time, the copy
+// may be deleted if no message refers to it.
 //
 // If a voter that is needed has missed a part, Close sends it the whole content
 // again. Close returns a *NoMajority when ctx ends or too many voters have refused,
@@ -106,7 +110,8 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 		return nil
 	}
 	b := u.buf
-	if u.buf = nil; b == nil {
+	u.buf = nil
+	if b == nil {
 		b = newTinyBuffer()
 	}
 	defer b.release()
@@ -119,6 +124,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	return u.offer(ctx, b, u.r.WriteWait)
 }
 
+// seal records size and checksum of the complete content, which the peers must confirm.
 func (u *Upload) seal(notAfter mail.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -138,7 +144,7 @@ func (u *Upload) recordOwnCommit(err error) {
 }
 
 // recheckTime is how often a complete majority is checked again while its holders do
-// not satisfy Enough. That also depends on the state of the boundary, whose changes
+// not satisfy Config.Enough. That also depends on the replicated state, whose changes
 // do not wake the upload.
 const recheckTime = time.Second
 
@@ -153,12 +159,14 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	for {
 		v := u.countVotes()
 		need := u.r.Need(v.voters)
+		hasMajority := v.confirmed >= need
 		var recheck <-chan time.Time
 		switch {
 		case v.ownErr != nil:
 			return nil, fmt.Errorf("commit on own disk: %w", v.ownErr)
-		case !v.stored:
-		case v.confirmed >= need && u.r.Enough(u.Holders()):
+		case !v.stored: // wait for the own disk
+		case hasMajority && u.r.Enough(u.Holders()):
+			// The content is safe. Wait a little longer only if a peer may still fulfil Extra.
 			holders := u.Holders()
 			if u.r.Extra == nil || v.unanswered == 0 || u.r.Extra(holders) {
 				return holders, nil
@@ -168,12 +176,14 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 				defer extraTimer.Stop()
 				extraTimeout = extraTimer.C
 			}
-		case v.confirmed+v.possible < need, v.confirmed >= need && v.possible+v.unanswered == 0:
+		case v.confirmed+v.possible < need, // a majority is out of reach
+			hasMajority && v.possible+v.unanswered == 0: // no peer is left that could satisfy Enough
 			return u.Holders(), u.noMajority(errRefused)
-		case v.confirmed+v.streaming < need, v.confirmed >= need && v.streaming == 0:
+		case v.confirmed+v.streaming < need, // a majority needs voters that were left out
+			hasMajority && v.streaming == 0: // Enough needs them
 			again.start(ctx, u)
 		}
-		if v.stored && v.confirmed >= need {
+		if v.stored && hasMajority {
 			recheck = time.After(recheckTime)
 		}
 		select {
@@ -203,7 +213,14 @@ func (u *Upload) updateVoters(peers []Peer) {
 			u.targets[i].peer.Voter = p.Voter
 			continue
 		}
-		u.targets = append(u.targets, &target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake, state: leftOut, err: errNotConnected})
+		u.targets = append(u.targets, &target{
+			upload: u,
+			peer:   p,
+			link:   u.r.linkTo(p),
+			wake:   u.wake,
+			state:  leftOut,
+			err:    errNotConnected,
+		})
 	}
 }
 
@@ -211,9 +228,9 @@ func (u *Upload) updateVoters(peers []Peer) {
 type votes struct {
 	voters    int
 	confirmed int
-	streaming int // they have not answered yet
-	possible  int // they have not confirmed, but may still do so
-	stored    bool
+	streaming int  // voters that got every frame and have not answered yet
+	possible  int  // voters that may still confirm: those streaming and those left out
+	stored    bool // the own disk has synced the content
 	ownErr    error
 
 	unanswered int // peers that have not answered yet, including those that do not vote

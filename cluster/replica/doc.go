@@ -1,5 +1,6 @@
-// Package replica copies message content to the other members of the boundary,
-// and fetches content that is missing here.
+// Package replica copies content, the bytes of a message, to the other members of the
+// cluster, and fetches content that is missing here. Content is too large for the Raft log,
+// so it needs this way of its own to reach a majority before the message is accepted.
 //
 // An Upload writes to the own disk and sends to all peers while the client is
 // still sending. It succeeds when a majority of the voters, including this

@@ -10,9 +10,15 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the wire format in which members send each other content, the bytes of messages.
+// A small content is one PUT. A larger one is BEGIN, DATA frames and END, so that it can be sent
+// while it still arrives, and many contents can share a connection. The receiver answers with ACK
+// or NACK. PULL asks a peer to send a content. "sum" is the checksum of the content, and
+// "not-after" the time after which a copy may be deleted if no message refers to it.
+
 // Kinds of frames. A frame has four bytes for the length of the rest, one byte for
-// the kind, and the body. Integers are big endian. The numbers are part of the
-// protocol and must not change.
+// the kind, and the body. The comments list the fields of the body with their sizes in
+// bytes. Integers are big endian. The numbers are part of the protocol and must not change.
 const (
 	kindHello = 1  // magic 4, version 2, role 1, from 8, to 8
 	kindBegin = 2  // id
@@ -27,13 +33,14 @@ const (
 )
 
 const (
-	version  = 1
-	magic    = 0x4d524354 // "MRCT"
-	dataMax  = 256 << 10
-	idSize   = 16
-	headSize = 5
-	headMax  = headSize + idSize + 16 // of a PUT, which has the longest header
-	frameMax = headMax + dataMax
+	version    = 1
+	magic      = 0x4d524354 // "MRCT"
+	dataMax    = 256 << 10
+	idSize     = 16
+	lengthSize = 4
+	headSize   = lengthSize + 1         // length and kind
+	headMax    = headSize + idSize + 16 // of a PUT, which has the longest header
+	frameMax   = headMax + dataMax
 )
 
 // Reasons of a NACK. The numbers are part of the protocol.
@@ -64,8 +71,8 @@ type frame struct {
 // frame that may arrive and never grows, whatever length a peer announces.
 type decoder struct {
 	br   *bufio.Reader
-	max  int
-	used int
+	max  int // size of the longest frame
+	used int // size of the frame that next has returned last; it is still in br
 }
 
 func newDecoder(r io.Reader, frameSizeMax int) *decoder {
@@ -86,12 +93,15 @@ func (d *decoder) next() (frame, error) {
 		}
 		return frame{}, err
 	}
-	n, kind := int64(binary.BigEndian.Uint32(head)), head[4]
+	length := int64(binary.BigEndian.Uint32(head))
+	kind := head[lengthSize]
+	bodySize := length - 1
+	frameSize := length + lengthSize
 	least, most := bodySizes(kind)
-	if n-1 < least || n-1 > most || n+4 > int64(d.max) {
-		return frame{}, fmt.Errorf("%w: frame of kind %d with length %d", ErrProtocol, kind, n)
+	if bodySize < least || bodySize > most || frameSize > int64(d.max) {
+		return frame{}, fmt.Errorf("%w: frame of kind %d with length %d", ErrProtocol, kind, length)
 	}
-	b, err := d.br.Peek(int(n) + 4)
+	b, err := d.br.Peek(int(frameSize))
 	if err != nil {
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
@@ -139,12 +149,17 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 	case kindData:
 		f.data = b
 	case kindEnd:
-		f.size, f.sum, f.notAfter = int64(u64(b)), u64(b[8:]), mail.Time(u64(b[16:]))
+		f.size = int64(u64(b))
+		f.sum = u64(b[8:])
+		f.notAfter = mail.Time(u64(b[16:]))
 	case kindPut:
-		f.sum, f.notAfter, f.data = u64(b), mail.Time(u64(b[8:])), b[16:]
+		f.sum = u64(b)
+		f.notAfter = mail.Time(u64(b[8:]))
+		f.data = b[16:]
 		f.size = int64(len(f.data))
 	case kindAck, kindPull:
-		f.size, f.sum = int64(u64(b)), u64(b[8:])
+		f.size = int64(u64(b))
+		f.sum = u64(b[8:])
 	case kindNack:
 		f.reason = b[0]
 	}
@@ -158,23 +173,27 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 // payload: buffer.seal avoids the copy.
 func (f frame) append(b []byte) []byte {
 	start := len(b)
-	b = append(b, 0, 0, 0, 0, f.kind)
+	b = append(b, 0, 0, 0, 0, f.kind) // the length is set at the end
 	if f.kind != kindHello && f.kind != kindPing {
 		b = append(b, f.id[:]...)
 	}
 	u64 := binary.BigEndian.AppendUint64
 	switch f.kind {
 	case kindEnd:
-		b = u64(u64(u64(b, uint64(f.size)), f.sum), uint64(f.notAfter))
+		b = u64(b, uint64(f.size))
+		b = u64(b, f.sum)
+		b = u64(b, uint64(f.notAfter))
 	case kindPut:
-		b = u64(u64(b, f.sum), uint64(f.notAfter))
+		b = u64(b, f.sum)
+		b = u64(b, uint64(f.notAfter))
 	case kindAck, kindPull:
-		b = u64(u64(b, uint64(f.size)), f.sum)
+		b = u64(b, uint64(f.size))
+		b = u64(b, f.sum)
 	case kindNack:
 		b = append(b, f.reason)
 	}
 	b = append(b, f.data...)
-	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-4))
+	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-lengthSize))
 	return b
 }
 
@@ -187,7 +206,7 @@ func (b *buffer) seal(f frame) {
 	}
 	var head [headMax]byte
 	h := f.append(head[:0])
-	binary.BigEndian.PutUint32(h, uint32(len(h)-4+len(b.payload())))
+	binary.BigEndian.PutUint32(h, uint32(len(h)-lengthSize+len(b.payload())))
 	b.start = headMax - len(h)
 	copy(b.b[b.start:], h)
 }

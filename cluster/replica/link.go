@@ -13,8 +13,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// link has the connections to one peer: one for uploads, which is dialled again
-// whenever it ends, and idle ones for pulls.
+// link has the connections over which this member exchanges message content with one peer.
+// One connection carries all uploads of new mail. It is kept open, and dialled again whenever it
+// ends, so that no message waits for a handshake. Pulls of missing content use other connections,
+// so that they do not delay new mail.
 type link struct {
 	r    *Replica
 	id   mail.MemberID
@@ -26,7 +28,7 @@ type link struct {
 	sess    *session      // nil while there is no connection for uploads
 	lostAt  time.Time     // when the last session ended, or the link was created
 	changed chan struct{} // closed when sess changes
-	idle    []pullConn
+	idle    []pullConn    // kept for the next pulls
 }
 
 func newLink(r *Replica, id mail.MemberID) *link {
@@ -56,7 +58,7 @@ func (l *link) away() time.Duration {
 	if l.sess != nil {
 		return 0
 	}
-	return max(time.Since(l.lostAt), 1)
+	return max(time.Since(l.lostAt), time.Nanosecond) // never 0
 }
 
 // waitSession returns the current session, and waits for one if there is none.
@@ -102,7 +104,7 @@ func (l *link) run() {
 			begun := time.Now()
 			err = s.run(l.ctx)
 			l.setSession(nil)
-			if time.Since(begun) > l.r.Silence {
+			if time.Since(begun) > l.r.Silence { // the connection has worked, so the pauses begin again
 				pause = l.r.BackoffLeast
 			}
 		}
@@ -157,7 +159,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 		err = fmt.Errorf("%w: member %s answers at %s, expected %s", ErrProtocol, h.from, addr, l.id)
 	case !l.r.matchesCertificate(raw, l.id):
 		err = fmt.Errorf("%w: the certificate at %s does not belong to member %s", ErrProtocol, addr, l.id)
-	case !stop():
+	case !stop(): // ctx has ended and closed the connection
 		err = ctx.Err()
 	}
 	if err != nil {

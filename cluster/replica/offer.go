@@ -7,7 +7,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// offer queues a sealed frame for every peer that takes part. A peer without room
+// This file decides how fast an upload goes. A message needs only a majority of the voters, so one
+// slow peer must not slow down all mail. But a peer that is left out must fetch the content later,
+// so an upload waits a short time even for a peer that it does not need: its grace (Config.Grace).
+
+// offer queues a complete frame for every peer that takes part. A peer without room
 // in its queue is handled as follows:
 //
 //   - If the peer is needed, offer waits for it. It is needed unless there are
@@ -20,7 +24,7 @@ import (
 //
 // If too few voters take part, but enough are connected, the upload continues,
 // because Close can send them the whole content again. If too few are connected,
-// offer waits for connections. Only after the last frame it leaves that to Close.
+// offer waits for connections, except for the last frame, after which Close waits.
 //
 // offer returns a *NoMajority if it waited longer than the timeout, if too many
 // voters have refused, or if ctx ends.
@@ -78,9 +82,12 @@ const (
 )
 
 // queueForAll queues a frame for every peer that has room and does not have the
-// frame yet.
+// frame yet. It returns whether the upload can go on, or what it must wait for.
 func (u *Upload) queueForAll(b *buffer) nextStep {
-	voters, reachable, blocked, refusals := 1, 1, 0, 0 // the first two include this member
+	voters := 1    // including this member
+	reachable := 1 // voters that got the frame or can get the content again, including this member
+	blocked := 0   // peers without room for the frame
+	refusals := 0  // voters that will never take the content
 	keepingUp := append(make([]mail.MemberID, 0, 8), u.r.Self)
 	for _, t := range u.targets {
 		if t.peer.Voter {
@@ -125,7 +132,8 @@ func (u *Upload) leaveOutSlowPeers() nextStep {
 		if t.hasFrame || u.stateOf(t) != streaming {
 			continue
 		}
-		if !t.sess.hasNoGrace(u.graceUsed >= u.r.Grace) {
+		usedUp := u.graceUsed >= u.r.Grace
+		if !t.sess.hasNoGrace(usedUp) {
 			next = waitSlowPeer
 			continue
 		}

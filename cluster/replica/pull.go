@@ -12,6 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file fetches ("pulls") the content of a message that this member lacks, because it missed
+// the upload or its copy is damaged. It asks one peer after the other, and stores only bytes with
+// the expected size and checksum.
+
 // sharedPull is the transfer of one content, for all callers that wait for it. It
 // is cancelled when no caller is left.
 type sharedPull struct {
@@ -48,7 +52,8 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if p.waiters--; p.waiters == 0 {
+	p.waiters--
+	if p.waiters == 0 {
 		p.cancel()
 		if r.pulls[want.ID] == p { // the next caller starts a new transfer
 			delete(r.pulls, want.ID)
@@ -72,8 +77,8 @@ func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content)
 	close(p.done)
 }
 
-// fetchAndCommit waits for a free pull slot and for the claim of the content, fetches the
-// content from a peer, and commits it.
+// fetchAndCommit waits for a free pull slot and for the exclusive right to write the content (its
+// claim), fetches the content from a peer, and commits it.
 func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	select {
 	case r.pullSlots <- struct{}{}:
@@ -137,7 +142,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 		if err == nil {
 			return sink, nil
 		}
-		var own ownError
+		var own diskError
 		if errors.As(err, &own) {
 			return nil, err
 		}
@@ -154,10 +159,11 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 	return nil, errors.Join(errs...)
 }
 
-// ownError is a failure of the own disk. Trying another peer does not help.
-type ownError struct{ error }
+// diskError is a failure of the own disk, as opposed to a failure of the peer or the connection.
+// Trying another peer does not help.
+type diskError struct{ error }
 
-func (e ownError) Unwrap() error { return e.error }
+func (e diskError) Unwrap() error { return e.error }
 
 // pullConn is a connection for pulls.
 type pullConn struct {
@@ -179,13 +185,14 @@ func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, erro
 			return nil, err
 		}
 		stop := context.AfterFunc(ctx, func() { c.conn.Close() })
-		sink, reusable, answered, err := l.r.receiveContent(c, want)
-		if stop() && reusable {
+		sink, state, err := l.r.receiveContent(c, want)
+		if stop() && state == connReusable {
 			l.keepIdle(c)
 		} else {
 			c.conn.Close()
 		}
-		if err == nil || isNew || answered || ctx.Err() != nil {
+		diedWhileIdle := !isNew && state == connSilent // implies an error
+		if !diedWhileIdle || ctx.Err() != nil {
 			return sink, err
 		}
 	}
@@ -234,13 +241,20 @@ func (l *link) closeIdleConns() {
 	}
 }
 
+// connState is the state of a connection after a pull.
+type connState byte
+
+const (
+	connSilent   connState = iota // it failed before the peer had sent a frame
+	connBroken                    // it failed later, or unread frames may follow
+	connReusable                  // it can be used for another pull
+)
+
 // receiveContent requests one content and writes it to a Sink of the own disk.
-// reusable reports whether the connection can be used for another pull. answered
-// reports whether the peer has sent at least one frame.
-func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, reusable, answered bool, err error) {
+func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, state connState, err error) {
 	request := frame{kind: kindPull, id: want.ID, size: want.Size, sum: want.Sum}
 	if _, err := c.conn.Write(request.append(nil)); err != nil {
-		return nil, false, false, fmt.Errorf("request content: %w", err)
+		return nil, connSilent, fmt.Errorf("request content: %w", err)
 	}
 	defer func() {
 		if err != nil && sink != nil {
@@ -251,18 +265,18 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, reu
 	for {
 		f, err := c.dec.next()
 		if err != nil {
-			return sink, false, answered, fmt.Errorf("read from peer: %w", err)
+			return sink, state, fmt.Errorf("read from peer: %w", err)
 		}
-		answered = true
+		state = connBroken // until the answer is complete
 		r.count.received.Add(int64(c.dec.used))
 		if f.kind == kindNack && f.id == want.ID {
-			return sink, true, true, pullError(f.reason)
+			return sink, connReusable, pullError(f.reason)
 		}
 		if sink, err = r.writeFrame(sink, f, want); err != nil {
-			return sink, false, true, err
+			return sink, connBroken, err
 		}
 		if f.kind == kindEnd || f.kind == kindPut {
-			return sink, true, true, verifyContent(sink, f, want)
+			return sink, connReusable, verifyContent(sink, f, want)
 		}
 	}
 }
@@ -280,7 +294,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 	if sink == nil {
 		s, err := r.Disk.Create(want.ID)
 		if err != nil {
-			return nil, ownError{fmt.Errorf("create content on own disk: %w", err)}
+			return nil, diskError{fmt.Errorf("create content on own disk: %w", err)}
 		}
 		sink = s
 	}
@@ -288,7 +302,7 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 		return sink, errMismatch
 	}
 	if _, err := sink.Write(f.data); err != nil {
-		return sink, ownError{fmt.Errorf("write to own disk: %w", err)}
+		return sink, diskError{fmt.Errorf("write to own disk: %w", err)}
 	}
 	return sink, nil
 }
@@ -296,7 +310,9 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 // verifyContent compares the received bytes and the last frame with the expected
 // content.
 func verifyContent(sink Sink, last frame, want *mail.Content) error {
-	if sink.Size() != want.Size || sink.Sum() != want.Sum || last.size != want.Size || last.sum != want.Sum {
+	bytesMatch := sink.Size() == want.Size && sink.Sum() == want.Sum
+	frameMatches := last.size == want.Size && last.sum == want.Sum
+	if !bytesMatch || !frameMatches {
 		return errMismatch
 	}
 	if want.NotAfter.IsZero() {

@@ -12,8 +12,13 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the receiving side of uploads: it stores the content (the bytes) of messages that
+// other members are accepting. The sender acknowledges a message to its SMTP client on the strength
+// of our ACK. So an ACK is sent only when the whole content is synced and its size and checksum
+// match. Anything else is answered with a NACK, or dropped when the connection ends.
+
 // Serve accepts connections from peers, receives their uploads, and answers their
-// pulls. It returns when l or the Replica is closed.
+// pulls (requests for content that they lack). It returns when l or the Replica is closed.
 func (r *Replica) Serve(l net.Listener) {
 	stop := context.AfterFunc(r.ctx, func() { l.Close() })
 	defer stop()
@@ -130,8 +135,14 @@ type openUpload struct {
 }
 
 func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID) error {
-	rc := &receiver{r: r, conn: conn, from: from, open: map[mail.ContentID]*openUpload{},
-		commits: make(chan struct{}, r.CommitsMax), queued: make(chan struct{}, 1)}
+	rc := &receiver{
+		r:       r,
+		conn:    conn,
+		from:    from,
+		open:    map[mail.ContentID]*openUpload{},
+		commits: make(chan struct{}, r.CommitsMax),
+		queued:  make(chan struct{}, 1),
+	}
 	done := make(chan struct{})
 	written := make(chan struct{})
 	go func() {
@@ -184,10 +195,11 @@ func (rc *receiver) handleFrame(f frame) error {
 		if !rc.makeRoom() {
 			rc.sendNack(f.id, reasonBusy)
 		} else if sink, ok := rc.beginUpload(f.id); ok {
-			rc.open[f.id] = &openUpload{sink, rc.dataFrames}
+			rc.open[f.id] = &openUpload{sink: sink, lastData: rc.dataFrames}
 		}
 	case kindPut:
-		if sink, ok := rc.beginUpload(f.id); ok && rc.writeData(f.id, sink, f.data) {
+		sink, ok := rc.beginUpload(f.id)
+		if ok && rc.writeData(f.id, sink, f.data) {
 			rc.endUpload(f, sink)
 		}
 	case kindData:
@@ -195,7 +207,8 @@ func (rc *receiver) handleFrame(f frame) error {
 			break
 		}
 		rc.dataFrames++
-		if u.lastData = rc.dataFrames; !rc.writeData(f.id, u.sink, f.data) {
+		u.lastData = rc.dataFrames
+		if !rc.writeData(f.id, u.sink, f.data) {
 			delete(rc.open, f.id)
 		}
 	case kindEnd:
@@ -240,7 +253,8 @@ func (rc *receiver) makeRoom() bool {
 }
 
 // beginUpload creates a content on the own disk. The Sink is nil if the content
-// exists already. If beginUpload returns false, it has sent a NACK.
+// exists already. If beginUpload returns false, it has sent a NACK. It claims the content first, so
+// that a content that Stat finds is not in the middle of a commit, and can be confirmed.
 func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 	rc.r.countOpened()
 	if _, ok := rc.r.claimContent(id); !ok {
@@ -303,9 +317,10 @@ func (rc *receiver) dropUpload(id mail.ContentID, sink Sink) {
 // endUpload compares the received content with the last frame, and commits it. It
 // sends the ACK only when the content is synced.
 func (rc *receiver) endUpload(last frame, sink Sink) {
-	if sink == nil {
+	if sink == nil { // the content was here before
 		rc.r.countEnded()
-		if c, ok := rc.r.Disk.Stat(last.id); ok && c.Size == last.size && c.Sum == last.sum {
+		c, ok := rc.r.Disk.Stat(last.id)
+		if ok && c.Size == last.size && c.Sum == last.sum {
 			rc.sendAck(c)
 			return
 		}
@@ -380,16 +395,15 @@ func (rc *receiver) writeAnswers(done <-chan struct{}) {
 	defer ping.Stop()
 	var spare []byte
 	for {
-		var b []byte
 		rc.mu.Lock()
-		b, rc.answers = rc.answers, spare[:0]
+		b := rc.answers
+		rc.answers = spare[:0]
 		rc.mu.Unlock()
+		spare = b
 		if len(b) > 0 {
 			if _, err := rc.conn.Write(b); err != nil {
 				return
 			}
-		}
-		if spare = b; len(b) > 0 {
 			continue
 		}
 		select {

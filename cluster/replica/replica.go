@@ -23,7 +23,8 @@ type Peer struct {
 }
 
 // Config configures a Replica. Sizes and times that are zero get the default
-// that is given in their comment.
+// that is given in their comment. A holder is a member that has synced a content
+// (the bytes of a message) to its disk.
 type Config struct {
 	Self   mail.MemberID
 	Disk   Disk
@@ -40,10 +41,10 @@ type Config struct {
 	// only if the operator has turned redundancy off.
 	Need func(voters int) int
 
-	// Enough is a further condition for the holders, for example that one of them can
-	// be the shadow server. While the voters are being changed, Peer.Voter is set for
-	// the old and the new ones, so Enough must also require a majority of each set.
-	// The default is no condition.
+	// Enough is a further condition for the holders, for example that one of them can be the
+	// shadow server, which takes the message over if this member fails. While the voters are
+	// being changed, Peer.Voter is set for the old and the new ones, so Enough must also
+	// require a majority of each set. The default is no condition.
 	Enough func(holders []mail.MemberID) bool
 
 	// Extra is a wish for the holders, for example that one is at another site.
@@ -97,7 +98,9 @@ func (c *Config) setDefaults() {
 // ErrClosed reports that the Replica was closed.
 var ErrClosed = errors.New("replication closed")
 
-// Replica replicates content between this member and its peers.
+// Replica copies content between this member and its peers, so that a message survives the
+// loss of a member. It keeps a link to each peer. Begin sends new content, Serve receives the
+// content of peers, and Pull fetches content that is missing here.
 type Replica struct {
 	Config
 	log   hclog.Logger
@@ -121,7 +124,9 @@ type Replica struct {
 // Serve is called.
 func New(c Config) *Replica {
 	c.setDefaults()
-	r := &Replica{Config: c, log: c.Logger,
+	r := &Replica{
+		Config:    c,
+		log:       c.Logger,
 		links:     map[mail.MemberID]*link{},
 		claims:    map[mail.ContentID]*claim{},
 		pulls:     map[mail.ContentID]*sharedPull{},
@@ -213,9 +218,10 @@ func (r *Replica) linkToLocked(p Peer) *link {
 	return l
 }
 
-// claim is the exclusive right to write one content to the own disk. It is held
-// until the commit has ended. Therefore the holder of a claim can rely on Stat:
-// no commit of that content is running.
+// claim is the exclusive right to write one content to the own disk, because an upload and a
+// pull can bring the same content at once. A claim lasts until the commit has ended. Disk.Stat
+// can report a content before it is synced, but not to the owner of the claim, because then no
+// commit of that content is running.
 type claim struct {
 	released chan struct{} // created by the first waiter
 }

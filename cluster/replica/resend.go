@@ -8,9 +8,11 @@ import (
 	"time"
 )
 
-// resends sends the whole content again, from the own disk, to voters that are
-// needed and have missed a part. So a short interruption of a connection does not
-// make an upload fail. Since this is rare, each voter gets a goroutine.
+// resends keeps a short interruption of a connection from making a message fail. If an upload
+// cannot reach a majority without voters that have missed a part of it, resends sends them the
+// whole content again, from the own disk. Since this is rare, each voter gets a goroutine.
+//
+// The zero value is ready, and costs nothing until start is called.
 type resends struct {
 	u    *Upload
 	ctx  context.Context
@@ -21,41 +23,42 @@ type resends struct {
 
 // start begins to send to every voter that was left out, unless that is running
 // already. It is called again after every change.
-func (a *resends) start(ctx context.Context, u *Upload) {
-	if a.u == nil {
-		a.u, a.running = u, map[int]bool{}
-		a.ctx, a.stop = context.WithCancel(ctx)
+func (rs *resends) start(ctx context.Context, u *Upload) {
+	if rs.u == nil {
+		rs.u, rs.running = u, map[int]bool{}
+		rs.ctx, rs.stop = context.WithCancel(ctx)
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for i, t := range u.targets {
-		if t.peer.Voter && t.state == leftOut && !a.running[i] {
-			a.running[i] = u.r.startTask(func() { a.run(i) })
+		if t.peer.Voter && t.state == leftOut && !rs.running[i] {
+			rs.running[i] = u.r.startTask(func() { rs.run(i) })
 		}
 	}
 }
 
-func (a *resends) stopAll() {
-	if a.u != nil {
-		a.stop()
+func (rs *resends) stopAll() {
+	if rs.u != nil {
+		rs.stop()
 	}
 }
 
-func (a *resends) run(i int) {
-	ctx, cancel := context.WithCancel(a.ctx)
+// run makes one attempt for the i-th target, and wakes the upload, which may start another.
+func (rs *resends) run(i int) {
+	ctx, cancel := context.WithCancel(rs.ctx)
 	defer cancel()
-	defer context.AfterFunc(a.u.r.ctx, cancel)()
-	if err := a.u.resend(ctx, i); err != nil {
-		a.u.r.log.Debug("cannot send content again", "content", a.u.id, "error", err)
+	defer context.AfterFunc(rs.u.r.ctx, cancel)()
+	if err := rs.u.resend(ctx, i); err != nil {
+		rs.u.r.log.Debug("cannot send content again", "content", rs.u.id, "error", err)
 		select { // the peer is probably still busy with an earlier attempt
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
 		}
 	}
-	a.u.mu.Lock()
-	delete(a.running, i)
-	a.u.mu.Unlock()
-	wake(a.u.wake)
+	rs.u.mu.Lock()
+	delete(rs.running, i)
+	rs.u.mu.Unlock()
+	wake(rs.u.wake)
 }
 
 // resend replaces the i-th target by a new one that uses the current session, and
@@ -100,8 +103,7 @@ func (u *Upload) sendCopy(ctx context.Context, t *target, src io.Reader) error {
 	sendControl(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {
 		b := newLargeBuffer()
-		n, err := io.ReadFull(src, b.b[headMax:cap(b.b)])
-		b.b = b.b[:headMax+n]
+		n, err := b.readFrom(src)
 		if n > 0 {
 			b.seal(frame{kind: kindData, id: u.id})
 			if err := u.waitAndQueue(ctx, t, b); err != nil {

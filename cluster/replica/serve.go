@@ -9,8 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// servePulls answers the pulls of one connection, one after the other. A peer
-// opens several connections to pull several contents at once.
+// servePulls sends stored message content to a peer that lacks it and asks for it (a pull). It
+// answers the pulls of one connection one after the other; a peer opens several connections to pull
+// several contents at once. A failure of the own disk is answered with a NACK, so that the peer can
+// ask another member and keep the connection.
 func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 	for {
 		f, err := dec.next()
@@ -40,14 +42,8 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 	}
 }
 
-// diskError is a failure of the own disk. It is answered with a NACK, and the
-// connection stays open.
-type diskError struct{ error }
-
-func (e diskError) Unwrap() error { return e.error }
-
-// sendContent sends one content. If it fails after some frames, the peer discards
-// them when it receives the NACK.
+// sendContent sends one content: as a single PUT if it fits into a buffer, otherwise as BEGIN,
+// DATA and END. If it fails after some frames, the peer discards them when it receives the NACK.
 func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	src, err := r.Disk.Open(want.ID)
 	if err != nil {
@@ -62,12 +58,11 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	defer b.release()
 	begun := false
 	for {
-		n, err := io.ReadFull(src, b.b[headMax:cap(b.b)])
+		n, err := b.readFrom(src)
 		isLast := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 		if err != nil && !isLast {
 			return diskError{err}
 		}
-		b.b = b.b[:headMax+n]
 		if isLast && !begun {
 			b.seal(frame{kind: kindPut, id: c.ID, sum: c.Sum, notAfter: c.NotAfter})
 			return r.writeCounted(conn, b.frame())
@@ -85,7 +80,8 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 			}
 		}
 		if isLast {
-			return r.writeCounted(conn, frame{kind: kindEnd, id: c.ID, size: c.Size, sum: c.Sum, notAfter: c.NotAfter}.append(nil))
+			end := frame{kind: kindEnd, id: c.ID, size: c.Size, sum: c.Sum, notAfter: c.NotAfter}
+			return r.writeCounted(conn, end.append(nil))
 		}
 	}
 }

@@ -10,9 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// session is one connection to a peer for uploads. It has a queue of frames,
-// which one goroutine writes, and the uploads that wait for an answer of the
-// peer. It ends once: a new connection is a new session.
+// session is one connection to a peer, which carries all uploads of message content to that
+// peer. Uploads put their frames into a queue, and one goroutine writes the queue, so that a slow
+// peer blocks no upload by itself. The queue is limited in total and for each upload (its share),
+// so that one large message cannot hold up the small ones. A second goroutine passes the peer's
+// answers to the uploads. A session ends once: a new connection is a new session.
 type session struct {
 	link   *link
 	conn   net.Conn
@@ -23,10 +25,10 @@ type session struct {
 	mu         sync.Mutex
 	err        error // why the session has ended; nil while it runs
 	queue      []item
-	bytes      int64 // memory of frames that are queued or being written
-	unanswered map[mail.ContentID]*target
-	slow       bool      // an upload has used up its grace here; reset when the queue is half empty
-	blocked    []*target // to wake when bytes were written
+	bytes      int64                      // memory of frames that are queued or being written
+	unanswered map[mail.ContentID]*target // uploads that wait for the peer's answer
+	slow       bool                       // see hasNoGrace
+	blocked    []*target                  // to wake when bytes were written
 }
 
 // item is a queued frame. The data of a target that was left out is skipped.
@@ -35,17 +37,24 @@ type item struct {
 	to *target // nil for control frames, which are never skipped
 }
 
-// Results of queueData.
+// queueResult is the result of queueData.
+type queueResult int
+
 const (
-	frameQueued = iota
+	frameQueued queueResult = iota
 	queueFull
 	sessionDead
 )
 
 func newSession(l *link, conn net.Conn, dec *decoder) *session {
-	return &session{link: l, conn: conn, dec: dec,
-		queued: make(chan struct{}, 1), done: make(chan struct{}),
-		unanswered: map[mail.ContentID]*target{}}
+	return &session{
+		link:       l,
+		conn:       conn,
+		dec:        dec,
+		queued:     make(chan struct{}, 1),
+		done:       make(chan struct{}),
+		unanswered: map[mail.ContentID]*target{},
+	}
 }
 
 // wake signals a channel that has room for one element. It never blocks.
@@ -82,7 +91,8 @@ func (s *session) end(err error) {
 	}
 	s.err = err
 	queue, unanswered, blocked := s.queue, s.unanswered, s.blocked
-	s.queue, s.unanswered, s.blocked, s.bytes = nil, nil, nil, 0
+	s.queue, s.unanswered, s.blocked = nil, nil, nil
+	s.bytes = 0
 	close(s.done)
 	s.mu.Unlock()
 	for _, it := range queue {
@@ -121,13 +131,14 @@ func (s *session) leave(t *target) {
 // queueData queues a data frame and shares b. If the queue of the peer or the
 // share of the upload is full, it returns queueFull, and wakes the target when
 // bytes were written. An empty queue accepts any frame.
-func (s *session) queueData(t *target, b *buffer) int {
+func (s *session) queueData(t *target, b *buffer) queueResult {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err != nil {
 		return sessionDead
 	}
-	r, size := s.link.r, b.memorySize()
+	r := s.link.r
+	size := b.memorySize()
 	peerFull := s.bytes > 0 && s.bytes+size > r.QueueSize
 	shareFull := t.queued > 0 && t.queued+size > r.ShareSize
 	if peerFull || shareFull {
@@ -135,7 +146,7 @@ func (s *session) queueData(t *target, b *buffer) int {
 		return queueFull
 	}
 	t.queued += size
-	s.enqueue(item{b, t})
+	s.enqueue(item{b: b, to: t})
 	return frameQueued
 }
 
@@ -144,7 +155,7 @@ func (s *session) queueControl(b *buffer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err == nil {
-		s.enqueue(item{b, nil})
+		s.enqueue(item{b: b})
 	}
 }
 
@@ -160,7 +171,8 @@ func (s *session) enqueue(it item) {
 func (s *session) keepsUp(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.err == nil && t.queued <= s.link.r.ShareSize/2 && s.bytes <= s.link.r.QueueSize/2 {
+	hasRoom := t.queued <= s.link.r.ShareSize/2 && s.bytes <= s.link.r.QueueSize/2
+	if s.err == nil && hasRoom {
 		return true
 	}
 	s.wakeAfterWrite(t)
@@ -176,9 +188,10 @@ func (s *session) wakeAfterWrite(t *target) {
 	}
 }
 
-// hasNoGrace reports whether uploads that do not need this peer leave it out
-// without waiting. That is so from the moment when one upload has used up its
-// grace until the queue is half empty.
+// hasNoGrace reports whether uploads that do not need this peer leave it out without
+// waiting. usedUp says that the calling upload has waited as long as it may (Config.Grace).
+// From then until the queue is half empty, no other upload waits either, so that a frozen
+// peer does not delay every message.
 func (s *session) hasNoGrace(usedUp bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -260,6 +273,8 @@ type batchWriter struct {
 	buf []byte
 }
 
+// writeBatch writes the frames in order. It releases each item as soon as it is written, so
+// that waiting uploads get room, and releases the rest if a write fails.
 func (w *batchWriter) writeBatch(batch []item) error {
 	written := 0 // number of items
 	defer func() {
@@ -267,7 +282,7 @@ func (w *batchWriter) writeBatch(batch []item) error {
 			it.b.release()
 		}
 	}()
-	flush := func(end int) error {
+	flush := func(end int) error { // writes buf, and releases the items before end
 		err := w.write(w.buf)
 		w.buf = w.buf[:0]
 		if err == nil {

@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// counters has counts since New.
+// counters count what a Replica has done since New, for Stats and for tests.
 type counters struct {
 	sent, received          atomic.Int64
 	leftOut, waits, resends atomic.Int64
@@ -17,11 +17,12 @@ type counters struct {
 	pulls, pullsFailed      atomic.Int64
 }
 
-// Stats has counts since New, and the current state of the connections.
+// Stats shows operators how well content reaches the other members. It has counts since New,
+// and the current state of the connections.
 type Stats struct {
 	SentBytes, ReceivedBytes int64 // frames with content, on all connections
 	LeftOut                  int64 // peers that were left out of an upload
-	Pulls                    int64
+	Pulls                    int64 // attempts to fetch a missing content
 	Peers                    []PeerStats
 }
 
@@ -36,7 +37,12 @@ type PeerStats struct {
 // Stats returns the current statistics.
 func (r *Replica) Stats() Stats {
 	c := &r.count
-	s := Stats{SentBytes: c.sent.Load(), ReceivedBytes: c.received.Load(), LeftOut: c.leftOut.Load(), Pulls: c.pulls.Load()}
+	s := Stats{
+		SentBytes:     c.sent.Load(),
+		ReceivedBytes: c.received.Load(),
+		LeftOut:       c.leftOut.Load(),
+		Pulls:         c.pulls.Load(),
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, l := range r.links {

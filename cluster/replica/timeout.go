@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// idleTimeoutConn renews its deadlines with every read and write. A transfer may
-// take any time while data flows, but fails when the peer sends or accepts
-// nothing for the given time.
+// idleTimeoutConn detects a peer that has frozen or is cut off. A fixed deadline cannot do
+// that, because a large message on a slow line may take any time. So each read and write gets
+// a new deadline, and a transfer fails only if the peer sends or accepts nothing for that long.
 type idleTimeoutConn struct {
 	net.Conn
 	read, write time.Duration

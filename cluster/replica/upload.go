@@ -11,25 +11,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Upload writes one content to the own disk and sends it to all peers. Write,
-// Close and Abort are for one goroutine. Holders may be called by any.
+// Upload stores the content (the bytes) of one new message on a majority of the members. It
+// writes to the own disk and sends to all peers while the SMTP client is still sending, so that
+// little is left to wait for at the end. A peer that is slow or away is left out, and fetches
+// the content later.
+//
+// Write, Close and Abort are for one goroutine. Holders may be called by any.
 type Upload struct {
 	r         *Replica
 	id        mail.ContentID
 	own       Sink
-	buf       *buffer // bytes that were neither written nor sent yet
-	err       error   // why Write or Close failed
-	finished  bool    // Close or Abort was called
-	begun     bool    // BEGIN was sent, so the content cannot go as one PUT
-	wake      chan struct{}
+	buf       *buffer       // bytes that were neither written nor sent yet
+	err       error         // why Write or Close failed
+	finished  bool          // Close or Abort was called
+	begun     bool          // the frame BEGIN was sent, so the content cannot go as a single frame PUT
+	wake      chan struct{} // signalled when a peer or the own disk has made progress
 	graceUsed time.Duration // spent waiting for peers that were not needed
 
 	mu      sync.Mutex
 	targets []*target
 	content mail.Content
-	sealed  bool // content is set, because the last byte is known
-	stored  bool // the own disk has synced the content
-	ownErr  error
+	sealed  bool  // content is set, because the last byte is known
+	stored  bool  // the own disk has synced the content
+	ownErr  error // why the own disk could not sync it
 }
 
 // target is one peer that an upload is sent to.
@@ -37,7 +41,7 @@ type target struct {
 	upload *Upload
 	peer   Peer
 	link   *link
-	sess   *session
+	sess   *session      // the connection to the peer; nil until the first frame, or if there was none
 	wake   chan struct{} // signalled when something has changed for this target
 
 	hasFrame bool        // the frame that is being offered is queued; for Write only
@@ -101,8 +105,9 @@ func (r *Replica) createOwn(id mail.ContentID) (Sink, error) {
 func (u *Upload) addTargets(peers []Peer) {
 	all := make([]target, len(peers)) // one allocation for all
 	for i, p := range peers {
-		all[i].upload, all[i].peer, all[i].link, all[i].wake = u, p, u.r.linkTo(p), u.wake
-		u.targets = append(u.targets, &all[i])
+		t := &all[i]
+		*t = target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake}
+		u.targets = append(u.targets, t)
 	}
 }
 
@@ -115,15 +120,14 @@ func (u *Upload) Write(p []byte) (int, error) {
 		if err := u.checkOpen(); err != nil {
 			return done, err
 		}
-		switch {
-		case u.buf != nil:
-		case u.begun:
+		if u.buf == nil && u.begun {
 			u.buf = newLargeBuffer()
-		default:
+		} else if u.buf == nil {
 			u.buf = newSmallBuffer()
 		}
 		n := u.buf.fill(p)
-		p, done = p[n:], done+n
+		p = p[n:]
+		done += n
 		if u.buf.isFull() {
 			if err := u.sendBuffer(u.r.ctx, u.r.WriteWait); err != nil {
 				return done, u.fail(err)
@@ -256,8 +260,9 @@ func (u *Upload) recordAnswer(t *target, f frame) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if t.state == streaming {
+		matches := u.sealed && f.size == u.content.Size && f.sum == u.content.Sum
 		switch {
-		case f.kind == kindAck && u.sealed && f.size == u.content.Size && f.sum == u.content.Sum:
+		case f.kind == kindAck && matches:
 			t.state = confirmed
 		case f.kind == kindAck:
 			t.state, t.err = refused, errMismatch

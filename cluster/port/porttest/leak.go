@@ -10,7 +10,8 @@ import (
 )
 
 // Main runs the tests of a package. It fails if goroutines of Raft or of the cluster
-// packages are still running a few seconds later.
+// packages are still running a few seconds later, because then a Close or Shutdown has
+// leaked them. Call it from TestMain.
 func Main(m *testing.M) {
 	code := m.Run()
 	if left := findRunning(); code == 0 && left != "" {
@@ -20,6 +21,7 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
+// findRunning returns the stacks of such goroutines, or "" if all end within five seconds.
 func findRunning() string {
 	var left []string
 	for range 500 {

@@ -1,6 +1,6 @@
-// Package porttest creates boundaries for tests: a CA in memory, and credentials and open
-// ports for its members. It also detects goroutines that do not end. Everything listens on
-// 127.0.0.1:0. The package knows nothing of Raft.
+// Package porttest gives tests real TLS connections between members without starting a cluster
+// (a "boundary"). It creates a CA in memory, and credentials and open ports for members. It also
+// detects goroutines that do not end. Everything listens on 127.0.0.1:0.
 package porttest
 
 import (
