@@ -147,7 +147,8 @@ func (w *world) proposeUnwritten(leader, has, lacks *host) (release func()) {
 	})
 	time.Sleep(5 * time.Second) // several leases are requested meanwhile
 	if has.disk.last() <= before || leader.node.raft.CommitIndex() <= before || leader.disk.last() != before {
-		w.t.Fatalf("the last entry on the leader's disk is %d, and on the follower's %d; Raft has committed %d", leader.disk.last(), has.disk.last(), leader.node.raft.CommitIndex())
+		w.t.Fatalf("the last entry on the leader's disk is %d, and on the follower's %d; Raft has committed %d",
+			leader.disk.last(), has.disk.last(), leader.node.raft.CommitIndex())
 	}
 	if len(heard) > 0 {
 		w.t.Error("the proposer got an answer")

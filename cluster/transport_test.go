@@ -157,7 +157,12 @@ func TestEntriesOfALaterTermAreNotSent(t *testing.T) {
 		{"another leader changes the log meanwhile", 4, 4, 5, false},
 	} {
 		w := newGuardedTransport(&answering{InmemTransport: inmem, term: c.term}, &handClock{}, serving, allWritten)
-		req := &raft.AppendEntriesRequest{Term: c.term, PrevLogEntry: 6, PrevLogTerm: c.before, Entries: []*raft.Log{{Index: 7, Term: c.before}, {Index: 8, Term: c.entries}}}
+		req := &raft.AppendEntriesRequest{
+			Term:         c.term,
+			PrevLogEntry: 6,
+			PrevLogTerm:  c.before,
+			Entries:      []*raft.Log{{Index: 7, Term: c.before}, {Index: 8, Term: c.entries}},
+		}
 		if err := w.AppendEntries("b", "b", req, &raft.AppendEntriesResponse{}); (err == nil) != c.goes {
 			t.Errorf("%s: %v", c.name, err)
 		}
@@ -203,7 +208,8 @@ func TestCommitIndexIsLimitedToSentEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s.last.LeaderCommitIndex != c.want {
-			t.Errorf("%[2]d entries after %[1]d with commit index %[3]d: commit index %[4]d was sent, want %[5]d", c.prev, c.entries, c.commit, s.last.LeaderCommitIndex, c.want)
+			t.Errorf("%[2]d entries after %[1]d with commit index %[3]d: commit index %[4]d was sent, want %[5]d",
+				c.prev, c.entries, c.commit, s.last.LeaderCommitIndex, c.want)
 		}
 	}
 }
