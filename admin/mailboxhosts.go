@@ -136,7 +136,7 @@ func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op op
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
 	start := missing.At
-	if missing.Lacks {
+	if missing.BeyondSafetyNet {
 		p.warnings = append(p.warnings,
 			fmt.Sprintf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text))
 	}

@@ -49,17 +49,17 @@ type Status struct {
 
 // MemberStatus describes a member, as known to the front end.
 type MemberStatus struct {
-	Name         string    `json:"name"`
-	Address      string    `json:"address"` // of its cluster port
-	Site         string    `json:"site"`
-	Ready        bool      `json:"ready"`            // it accepts mail
-	Reason       string    `json:"reason,omitempty"` // otherwise the reason
-	Heard        mail.Time `json:"heard,omitzero"`   // last answer to a poll
-	Transactions int       `json:"transactions"`     // open ones of this front end
-	Others       int       `json:"others"`           // open ones of other clients
-	Streams      int       `json:"streams"`          // idle connections
-	Handed       int64     `json:"handed"`           // transactions handed over since the start
-	Version      string    `json:"version,omitempty"`
+	Name              string    `json:"name"`
+	Address           string    `json:"address"` // of its cluster port
+	Site              string    `json:"site"`
+	Ready             bool      `json:"ready"`                // it accepts mail
+	Reason            string    `json:"reason,omitempty"`     // otherwise the reason
+	LastAnswer        mail.Time `json:"last_answer,omitzero"` // last answer to a poll
+	Transactions      int       `json:"transactions"`         // open ones of this front end
+	OtherTransactions int       `json:"other_transactions"`   // open ones of other clients
+	Streams           int       `json:"streams"`              // idle connections
+	HandedOver        int64     `json:"handed_over"`          // transactions handed over since the start
+	Version           string    `json:"version,omitempty"`
 }
 
 // socketHandler returns the handler for the command line.
@@ -122,9 +122,9 @@ func (m *member) status() MemberStatus {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s.Transactions, s.Others, s.Streams, s.Handed, s.Version = len(m.busy), m.foreignLoad, len(m.idle), m.transactions, m.state.Version
+	s.Transactions, s.OtherTransactions, s.Streams, s.HandedOver, s.Version = len(m.busy), m.foreignLoad, len(m.idle), m.transactions, m.state.Version
 	if !m.lastAnswer.IsZero() {
-		s.Heard = mail.At(m.lastAnswer)
+		s.LastAnswer = mail.At(m.lastAnswer)
 	}
 	return s
 }

@@ -27,6 +27,6 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 		s := m.status()
 		w.Gauge("frontend_member_ready", "1 if a member accepts transactions.", metric.Bool(s.Ready), "member", s.Name)
 		w.Gauge("frontend_streams", "Idle connections to a member.", float64(s.Streams), "member", s.Name)
-		w.Counter("frontend_handed_over_total", "Transactions handed over to a member.", float64(s.Handed), "member", s.Name)
+		w.Counter("frontend_handed_over_total", "Transactions handed over to a member.", float64(s.HandedOver), "member", s.Name)
 	}
 }

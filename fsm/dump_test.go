@@ -215,7 +215,7 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 
 func (s *script) dumpFormers(v *tables.View, _ args) (out string) {
 	for f := range v.Formers() {
-		out += strings.Join(strings.Fields(fmt.Sprintf("%s %s %s at=%s heir=%s %s %s", name(f.ID), f.Name, f.Cause, clock(f.At), name(f.Successor), f.Serial, f.Reason)), " ") + "\n"
+		out += strings.Join(strings.Fields(fmt.Sprintf("%s %s %s at=%s successor=%s %s %s", name(f.ID), f.Name, f.Cause, clock(f.At), name(f.Successor), f.Serial, f.Reason)), " ") + "\n"
 	}
 	return out
 }

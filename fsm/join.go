@@ -160,7 +160,7 @@ func isLostName(t tables.Tables, name string) bool {
 	return false
 }
 
-// inheritLostName makes a new member the heir of the lost members with its name, so
+// inheritLostName makes a new member the successor of the lost members with its name, so
 // that the gap in their Primary Safety Net is shown as its own.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	var lost []tables.FormerMember

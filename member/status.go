@@ -185,11 +185,11 @@ func pressureView(p resubmit.Pressure) api.Pressure {
 }
 
 func stuckView(x resubmit.Stuck) api.StuckDatabase {
-	why := x.Why
+	why := x.Reason
 	if x.Text != "" {
 		why += ": " + x.Text
 	}
-	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.Waits}
+	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.ActivationPending}
 }
 
 func roleOf(raftState string) api.RaftRole {

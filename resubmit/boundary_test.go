@@ -237,5 +237,5 @@ func (b *testBoundary) stuck() string {
 	if len(list) == 0 {
 		return ""
 	}
-	return strings.TrimSpace(list[0].Why + " " + list[0].Text)
+	return strings.TrimSpace(list[0].Reason + " " + list[0].Text)
 }

@@ -44,13 +44,13 @@ type copyKey struct{ database, copy string }
 
 // Stuck is a database whose active copy is dead, while no other copy is activated.
 type Stuck struct {
-	Database   string    `json:"database"`
-	Activation uint64    `json:"activation"`
-	Why        string    `json:"why"`
-	Text       string    `json:"text,omitempty"` // details
-	Since      time.Time `json:"since"`
-	Waits      bool      `json:"waits,omitempty"` // another copy will be activated automatically
-	retryAt    time.Time // after a refusal
+	Database          string    `json:"database"`
+	Activation        uint64    `json:"activation"`
+	Reason            string    `json:"reason"`
+	Text              string    `json:"text,omitempty"` // details
+	Since             time.Time `json:"since"`
+	ActivationPending bool      `json:"activation_pending,omitempty"` // another copy will be activated automatically
+	retryAt           time.Time // after a refusal
 }
 
 // whyRecent is the only reason that ends without any event.
@@ -250,8 +250,8 @@ func (m *Manager) recordStuck(d *Database, why, text string) {
 		delete(m.stuck, d.Name)
 		return
 	}
-	s := Stuck{Database: d.Name, Activation: d.Activation, Why: why, Text: text, Since: time.Now(), Waits: why == whyRecent}
-	if known && last.Why == why {
+	s := Stuck{Database: d.Name, Activation: d.Activation, Reason: why, Text: text, Since: time.Now(), ActivationPending: why == whyRecent}
+	if known && last.Reason == why {
 		s.Since = last.Since
 	} else {
 		m.log.Warn("active copy is dead, but no other copy is activated", "database", d.Name, "copy", d.Active, "why", why, "text", text)

@@ -67,7 +67,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	} else if n := len(record.Progress); n > 0 {
 		since = record.Progress[n-1].At
 	}
-	if missing.Lacks { // the hold time may have been shorter
+	if missing.BeyondSafetyNet { // the hold time may have been shorter
 		r.LossFrom, limit = min(r.LossFrom, now), 0
 	}
 	if c.Live {

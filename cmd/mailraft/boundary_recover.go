@@ -92,7 +92,7 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 			note = "A PROGRAM ANSWERS at this address: is the member really lost?"
 		}
 		t.addRow(l.Name, voter, l.Address, fmt.Sprintf("%s (%s)", english.Plural(l.Active, "message", ""), formatSize(l.ActiveBytes)),
-			fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.Complete), l.ID.String(), note)
+			fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.CompleteIndex), l.ID.String(), note)
 	}
 	t.Flush()
 	printMissingContent(w, r)

@@ -161,8 +161,8 @@ func printFrontend(s *session, st frontend.Status) error {
 			if !m.Ready {
 				accepts = "no"
 			}
-			t.addRow(m.Name, orDash(m.Site), accepts, fmt.Sprint(m.Transactions), fmt.Sprint(m.Others),
-				fmt.Sprint(m.Streams), fmt.Sprint(m.Handed), m.Address, m.Reason)
+			t.addRow(m.Name, orDash(m.Site), accepts, fmt.Sprint(m.Transactions), fmt.Sprint(m.OtherTransactions),
+				fmt.Sprint(m.Streams), fmt.Sprint(m.HandedOver), m.Address, m.Reason)
 		}
 		t.Flush()
 	})

@@ -124,8 +124,8 @@ func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 			note = "content is missing here"
 		case m.Refused != "":
 			note = m.Refused
-		case !m.As.IsZero():
-			note = "sent as " + m.As.String()
+		case !m.NewID.IsZero():
+			note = "sent as " + m.NewID.String()
 		}
 		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), 3)], ", ")
 		if n := len(m.Recipients) - 3; n > 0 {

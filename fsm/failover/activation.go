@@ -92,10 +92,10 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 
 // Start is the delivery time from which on a copy may lack mail.
 type Start struct {
-	At      mail.Time `json:"start"`
-	Through mail.Time `json:"data_through,omitzero"` // the copy is known to be complete up to this time; zero: nothing is known
-	Lacks   bool      `json:"lacks,omitempty"`       // the Safety Net does not go back to At, so some mail cannot be sent again
-	Text    string    `json:"text"`                  // how At was computed, for the operator
+	At              mail.Time `json:"start"`
+	Through         mail.Time `json:"data_through,omitzero"`       // the copy is known to be complete up to this time; zero: nothing is known
+	BeyondSafetyNet bool      `json:"beyond_safety_net,omitempty"` // the Safety Net does not go back to At, so some mail cannot be sent again
+	Text            string    `json:"text"`                        // how At was computed, for the operator
 }
 
 // MissingSince returns from when on mail must be sent again if a copy of the database is
@@ -122,7 +122,7 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 	s.Through = min(s.Through, now)                                   // the clock of the reporting system may be ahead
 	s.At = max(s.Through.Add(-c.Lag.Std()-safetynet.Slack(p, *c)), 1) // zero means that no time is set
 	s.Text = fmt.Sprintf("%s %s − lag %s − slack %s", word, s.Through, mail.FormatDuration(c.Lag.Std()), mail.FormatDuration(safetynet.Slack(p, *c)))
-	if s.Lacks = max(s.At, t.Settings().Boundary.Created) < held; s.Lacks {
+	if s.BeyondSafetyNet = max(s.At, t.Settings().Boundary.Created) < held; s.BeyondSafetyNet {
 		s.Text += fmt.Sprintf(", but the Safety Net only holds mail delivered since %s", held)
 	}
 	return s

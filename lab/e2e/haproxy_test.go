@@ -109,7 +109,7 @@ func countTransactions(b *boundary, ends []*loopback.FrontEnd) (n []int64) {
 		if err != nil {
 			b.t.Fatal(err)
 		}
-		n = append(n, s.Members[0].Handed)
+		n = append(n, s.Members[0].HandedOver)
 	}
 	return n
 }

@@ -207,7 +207,7 @@ func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost 
 		if f.ID == self || f.Retired != 0 {
 			continue
 		}
-		l := LostMember{Name: f.Name, ID: f.ID, Address: f.Addr, Voter: slices.Contains(b.Voters, f.ID), Up: f.Up, CommitIndex: f.Commit, Complete: f.Complete}
+		l := LostMember{Name: f.Name, ID: f.ID, Address: f.Addr, Voter: slices.Contains(b.Voters, f.ID), Up: f.Up, CommitIndex: f.Commit, CompleteIndex: f.Complete}
 		for e := range p.state.Active(f.ID) {
 			l.Active++
 			l.ActiveBytes += e.Content.Size

@@ -47,16 +47,16 @@ type Recovery struct {
 
 // LostMember is a member that is given up by a recovery.
 type LostMember struct {
-	Name        string        `json:"name"`
-	ID          mail.MemberID `json:"queue_database_id"`
-	Address     string        `json:"address"`
-	Voter       bool          `json:"voter"`
-	Up          bool          `json:"up"`           // according to the state
-	Answers     bool          `json:"answers"`      // something answers at its address
-	CommitIndex uint64        `json:"commit_index"` // as last reported
-	Complete    uint64        `json:"complete"`     // it had all content up to this log index
-	Active      int           `json:"active"`       // messages that it had to deliver
-	ActiveBytes int64         `json:"active_bytes"`
+	Name          string        `json:"name"`
+	ID            mail.MemberID `json:"queue_database_id"`
+	Address       string        `json:"address"`
+	Voter         bool          `json:"voter"`
+	Up            bool          `json:"up"`             // according to the state
+	Answers       bool          `json:"answers"`        // something answers at its address
+	CommitIndex   uint64        `json:"commit_index"`   // as last reported
+	CompleteIndex uint64        `json:"complete_index"` // it had all content up to this log index
+	Active        int           `json:"active"`         // messages that it had to deliver
+	ActiveBytes   int64         `json:"active_bytes"`
 }
 
 // fillReport fills the report from the state as it will be after the recovery.

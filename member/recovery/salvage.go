@@ -37,7 +37,7 @@ type SalvagedMessage struct {
 	Recipients []string  `json:"recipients"` // pending ones
 	Size       int64     `json:"size"`
 	Missing    bool      `json:"missing"`           // its content is not in the data directory
-	As         mail.ID   `json:"as,omitzero"`       // its new queue ID, when it was sent
+	NewID      mail.ID   `json:"new_id,omitzero"`   // its new queue ID, when it was sent
 	Refused    string    `json:"refused,omitempty"` // why the boundary did not accept it
 
 	stranded api.StrandedMessage
@@ -177,6 +177,6 @@ func (d *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) e
 		m.Refused = p.Text
 		return nil
 	}
-	m.As = reply.ID
+	m.NewID = reply.ID
 	return err
 }
