@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"slices"
-
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail/ops"
@@ -52,7 +50,7 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known
 		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
-	case !c.Client && k.Role != tables.RoleFrontend || c.Client && !slices.Contains(tables.ClientRoles, k.Role):
+	case !c.Client && k.Role != tables.RoleFrontend || c.Client && !k.Role.IsClient():
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", k.Role, c.What())
 	case known:
 		return command.Refuse(550, "5.5.0", "%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s", old.Name, commandNoun(old.IsClient()), old.Name)

@@ -96,10 +96,19 @@ type Leader struct {
 	DryRun bool   `json:"dry_run,omitempty"`
 }
 
+// TokenRole is what a host may do after it has joined with a token.
+type TokenRole = tables.Role
+
+// The roles of tokens that need other instructions than those for a member.
+const (
+	TokenFrontend = tables.RoleFrontend
+	TokenMailbox  = tables.RoleMailbox
+)
+
 // TokenOrder is the body of POST /v1/tokens.
 type TokenOrder struct {
 	Order
-	Role     tables.Role   `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
+	Role     TokenRole     `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
 	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
 	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
@@ -109,7 +118,7 @@ type TokenOrder struct {
 // again.
 type Token struct {
 	Token    string        `json:"token"`
-	Role     tables.Role   `json:"role"`
+	Role     TokenRole     `json:"role"`
 	Uses     int           `json:"uses"`
 	Lifetime mail.Duration `json:"lifetime"`
 	// cluster address of the member that replies, where the new host can join

@@ -6,7 +6,6 @@ import (
 	"io"
 
 	"mailraft/admin/api"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
@@ -59,7 +58,7 @@ func createToken(s *session) error {
 	if err != nil {
 		return usageError("--life: %w", err)
 	}
-	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: tables.Role(s.String("role")),
+	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: api.TokenRole(s.String("role")),
 		Replace: s.String("replace"), Uses: s.Int("uses"), Lifetime: mail.Duration(life.Milliseconds())})
 	if err != nil {
 		return err
@@ -75,10 +74,10 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 		return
 	}
 	life, command := mail.FormatDuration(t.Lifetime.Std()), "boundary join"
-	switch t.Role {
-	case tables.RoleFrontend:
+	switch {
+	case t.Role == api.TokenFrontend:
 		command = "frontend join --config FILE"
-	case tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleMailbox:
+	case t.Role.IsClient():
 		command = "boundary enroll"
 	}
 	if replaced != "" {
@@ -88,7 +87,7 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", t.Token, countTimes(t.Uses), life)
 	}
 	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n", command, cmp.Or(t.Address, "HOST:PORT"))
-	if t.Role == tables.RoleMailbox {
+	if t.Role == api.TokenMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
 }

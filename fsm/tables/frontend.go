@@ -2,6 +2,7 @@ package tables
 
 import (
 	"iter"
+	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -41,6 +42,9 @@ const (
 
 // ClientRoles are the roles of API clients.
 var ClientRoles = []Role{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
+
+// IsClient reports whether the role is for an API client.
+func (r Role) IsClient() bool { return slices.Contains(ClientRoles, r) }
 
 // IsClient reports whether the peer is an API client, and not a front end.
 func (f *Peer) IsClient() bool { return f.Role != "" }
