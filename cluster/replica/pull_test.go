@@ -101,7 +101,7 @@ func TestPullTriesTheNextPeer(t *testing.T) {
 				c := tc.store(2, b)
 				test.prepare(tc, c)
 				own := tc.disks[0]
-				for range 8 { // because the order of the peers is random
+				for range 24 { // because the order of the peers is random
 					if err := tc.replicas[0].Pull(t.Context(), c); err != nil {
 						t.Fatal(err)
 					}
