@@ -8,6 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A mailbox database has copies on several servers, and mail goes to the active copy. The Manager
+// runs on the Raft leader and activates another copy when the active one is dead. This file declares
+// what the Manager reads from the replicated state and what it proposes, so that it needs to know
+// neither Raft nor the tables.
+
 // State is the part of the replicated state that a Manager needs, at one moment.
 type State struct {
 	Now           mail.Time     // state machine time
@@ -35,14 +40,14 @@ type Copy struct {
 	Name      string
 	Addr      string
 	Suspended bool // it is not activated automatically
-	Judged    bool // a verdict was declared
+	Judged    bool // a Verdict was declared
 	Healthy   bool // according to that verdict
 
 	StoresNothing bool // according to that verdict
 }
 
-// Boundary is the boundary as a Manager sees it during one term. Both proposals
-// are refused when the term is over.
+// Boundary is the cluster of members as a Manager sees it during one Raft term. Both
+// proposals are refused when the term is over, so a former leader can do no harm.
 type Boundary interface {
 	State() State
 	// Declare records verdicts in the replicated state.
@@ -62,16 +67,17 @@ type Verdict struct {
 	StoresNothing  bool   // it answers, but does not store a test message
 }
 
-// Activation replaces the active copy of a database by another one. It is refused
-// unless From is the active copy and Activation its number.
+// Activation replaces the active copy of a database by another one. It is refused if
+// the database has had another activation since the Manager decided.
 type Activation struct {
 	Database   string
-	From       string
-	Activation uint64
-	Copy       string
+	From       string // the copy that must still be active
+	Activation uint64 // the number that the current activation must still have
+	Copy       string // the copy to activate
 	Reason     string
 }
 
+// copy returns the copy with a name, or nil.
 func (d *Database) copy(name string) *Copy {
 	if i := slices.IndexFunc(d.Copies, func(c Copy) bool { return c.Name == name }); i >= 0 {
 		return &d.Copies[i]

@@ -13,19 +13,25 @@ import (
 	"mailraft/internal/mail"
 )
 
+// After a failover or a restore, a mailbox database lacks recent mail, and a resubmit request sends
+// that mail again. The state machine does this in small pieces, one for each Advance command in the
+// Raft log. The Driver runs on the leader and decides when the next piece is proposed and how large
+// it is, so that the missing mail arrives soon, but new mail is not delayed.
+
 const (
 	pieceRows    = 32 // most deliveries of one piece; applying them delays new mail by some milliseconds
 	idleInterval = 200 * time.Millisecond
-	windowPause  = 10 * time.Millisecond // while the window of a request is full
-	errorMin     = 100 * time.Millisecond
+	windowPause  = 10 * time.Millisecond  // while the window of a request is full
+	errorMin     = 100 * time.Millisecond // first pause after an error; it doubles up to errorMax
 	errorMax     = 5 * time.Second
 	reportTime   = 2 * intervalMax // after which a new leader has received the pressure of all members
 )
 
-// Request is an open resubmit request, including its shadow requests.
+// Request is an open resubmit request. Its numbers include the mail that other members send in place
+// of the one that first delivered it (shadow requests).
 type Request struct {
 	ID            uint64
-	Activation    bool // created by an activation
+	Activation    bool // created when another copy of the database was activated, as in a failover
 	Rate          int  // most messages per second; 0 means no limit of its own
 	Suspended     bool
 	BackPressure  bool // suspended by a Driver because of back pressure
@@ -37,7 +43,7 @@ type Request struct {
 }
 
 // settled returns the number of recipients with an outcome.
-func (q *Request) settled() int { return q.Sent - q.Pending }
+func (r *Request) settled() int { return r.Sent - r.Pending }
 
 // Piece is the result of one Advance.
 type Piece struct {
@@ -89,8 +95,16 @@ type termDriver struct {
 
 // Run advances the requests until ctx ends, which must be when the term is over.
 func (d *Driver) Run(ctx context.Context, r Requests) {
-	t := termDriver{Driver: d, requests: r, began: time.Now(), window: window{size: windowMin},
-		limiters: map[uint64]*rateLimiter{}, stalls: map[uint64]stall{}, foundNone: map[uint64]bool{}, pausedUntil: map[uint64]time.Time{}}
+	t := termDriver{
+		Driver:      d,
+		requests:    r,
+		began:       time.Now(),
+		window:      window{size: windowMin},
+		limiters:    map[uint64]*rateLimiter{},
+		stalls:      map[uint64]stall{},
+		foundNone:   map[uint64]bool{},
+		pausedUntil: map[uint64]time.Time{},
+	}
 	for ctx.Err() == nil {
 		pause, err := t.doNextPiece(ctx)
 		if err != nil && ctx.Err() == nil {
@@ -147,7 +161,9 @@ func (t *termDriver) applyBackPressure(ctx context.Context, list []Request, leve
 		return nil
 	}
 	for _, q := range list {
-		if suspend && (q.Suspended || q.RetriesQueued) || !suspend && !q.BackPressure {
+		mustSuspend := suspend && !q.Suspended && !q.RetriesQueued
+		mustResume := !suspend && q.BackPressure
+		if !mustSuspend && !mustResume {
 			continue
 		}
 		err := t.requests.Suspend(ctx, q.ID, suspend, reason)
@@ -163,6 +179,7 @@ func (t *termDriver) applyBackPressure(ctx context.Context, list []Request, leve
 	return nil
 }
 
+// isRefusal reports whether the state machine has refused a proposal.
 func isRefusal(err error) bool {
 	r := (*mail.Reply)(nil)
 	return errors.As(err, &r)
@@ -177,7 +194,9 @@ func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, tim
 		}
 		return 1
 	}
-	slices.SortStableFunc(list, func(a, b Request) int { return cmp.Or(cmp.Compare(class(a), class(b)), cmp.Compare(a.ID, b.ID)) })
+	slices.SortStableFunc(list, func(a, b Request) int {
+		return cmp.Or(cmp.Compare(class(a), class(b)), cmp.Compare(a.ID, b.ID))
+	})
 	pause := idleInterval
 	for i := range list {
 		q := &list[i]
@@ -206,10 +225,11 @@ func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, tim
 // true also after a long stall, until the request has twice the usual maximum in
 // flight.
 func (t *termDriver) hasRoom(q *Request, now time.Time) bool {
-	hasRoom, settled := t.window.room(q) > 0, q.settled()
+	hasRoom := t.window.room(q) > 0
+	settled := q.settled()
 	s, stalled := t.stalls[q.ID]
 	if hasRoom || !stalled || s.settled != settled {
-		t.stalls[q.ID] = stall{settled, now}
+		t.stalls[q.ID] = stall{settled: settled, since: now}
 		return hasRoom
 	}
 	return now.Sub(s.since) >= stallMax && q.Pending-min(q.Deferred, settled) < 2*windowMax

@@ -23,10 +23,12 @@ const (
 	refusedPause    = 5 * time.Second // before a refused activation is proposed again
 )
 
-// Manager runs on the leader. It declares verdicts about the copies from the votes of
-// the members, and activates another copy of a database when the active one is dead.
+// Manager decides about the failover of mailbox databases. A database has copies on several
+// servers, and mail goes to the active copy. All members probe the copies and send their findings,
+// the votes, to the Manager of the leader. It records in the replicated state which copies a
+// majority finds healthy or dead (the verdicts), and activates another copy if the active one is dead.
 //
-// It forgets everything at the end of a term, so a new leader counts from the
+// It forgets everything at the end of a Raft term, so a new leader counts from the
 // beginning.
 type Manager struct {
 	log hclog.Logger
@@ -35,9 +37,9 @@ type Manager struct {
 	began     time.Time // of the term; zero if this member does not lead
 	votes     map[copyKey]map[mail.MemberID]vote
 	pressures map[mail.MemberID]receivedPressure
-	stuck     map[string]Stuck // by database
-	refreshed map[copyKey]time.Time
-	inquiries map[string]*inquiry // by database
+	stuck     map[string]Stuck      // by database
+	refreshed map[copyKey]time.Time // when a copy was last declared healthy
+	inquiries map[string]*inquiry   // by database
 }
 
 type copyKey struct{ database, copy string }
@@ -52,9 +54,6 @@ type Stuck struct {
 	ActivationPending bool      `json:"activation_pending,omitempty"` // another copy will be activated automatically
 	retryAt           time.Time // after a refusal
 }
-
-// whyRecent is the only reason that ends without any event.
-const whyRecent = "the last activation was a short time ago"
 
 // NewManager returns a Manager that does nothing until Run.
 func NewManager(log hclog.Logger) *Manager { return &Manager{log: log} }
@@ -80,8 +79,10 @@ func (m *Manager) reset(began time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.began = began
-	m.votes, m.pressures = map[copyKey]map[mail.MemberID]vote{}, map[mail.MemberID]receivedPressure{}
-	m.stuck, m.refreshed = map[string]Stuck{}, map[copyKey]time.Time{}
+	m.votes = map[copyKey]map[mail.MemberID]vote{}
+	m.pressures = map[mail.MemberID]receivedPressure{}
+	m.stuck = map[string]Stuck{}
+	m.refreshed = map[copyKey]time.Time{}
 	m.inquiries = map[string]*inquiry{}
 }
 
@@ -90,10 +91,7 @@ func (m *Manager) reset(began time.Time) {
 func (m *Manager) Stuck() []Stuck {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	list := []Stuck{}
-	for _, s := range m.stuck {
-		list = append(list, s)
-	}
+	list := slices.AppendSeq([]Stuck{}, maps.Values(m.stuck))
 	slices.SortFunc(list, func(a, b Stuck) int { return strings.Compare(a.Database, b.Database) })
 	return list
 }
@@ -123,8 +121,8 @@ func (m *Manager) runRound(ctx context.Context, b Boundary) error {
 	return failed
 }
 
-// newVerdicts returns the verdicts that differ from the state, and those that copies
-// are still healthy, once per refreshInterval.
+// newVerdicts returns the verdicts that differ from the state. Once per refreshInterval it also
+// repeats that a copy is healthy, so that the state knows until when the copy has received all mail.
 func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -132,7 +130,8 @@ func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 	for i := range s.Databases {
 		d := &s.Databases[i]
 		for _, c := range d.Copies {
-			k, found := copyKey{d.Name, c.Name}, m.countVotes(s, d.Name, &c, now)
+			k := copyKey{database: d.Name, copy: c.Name}
+			found := m.countVotes(s, d.Name, &c, now)
 			v := Verdict{Database: d.Name, Copy: c.Name, Addr: c.Addr, Healthy: found.healthy}
 			switch {
 			case found.dead && (c.Healthy || !c.Judged || c.StoresNothing != found.storesNothing):
@@ -153,7 +152,7 @@ func (m *Manager) recordDeclared(list []Verdict) {
 	defer m.mu.Unlock()
 	for _, v := range list {
 		if v.Healthy {
-			m.refreshed[copyKey{v.Database, v.Copy}] = time.Now()
+			m.refreshed[copyKey{database: v.Database, copy: v.Copy}] = time.Now()
 			continue
 		}
 		m.log.Warn("copy is dead according to a majority of the members", "database", v.Database, "copy", v.Copy, "reason", v.Text)
@@ -162,9 +161,9 @@ func (m *Manager) recordDeclared(list []Verdict) {
 
 // replaceDeadCopy activates another copy of the database if the active one is dead.
 func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *Database) error {
-	a, why, text := m.chooseActivation(s, d)
+	a, stuck := m.chooseActivation(s, d)
 	if a == nil {
-		m.recordStuck(d, why, text)
+		m.recordStuck(d, stuck)
 		return nil
 	}
 	if m.isPostponed(d) {
@@ -173,32 +172,32 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 	err := b.Activate(ctx, *a)
 	if r := (*mail.Reply)(nil); errors.As(err, &r) {
 		// The state has changed since it was read, or it knows another reason.
-		m.recordStuck(d, "the activation was refused", r.String())
+		m.recordStuck(d, Stuck{Reason: "the activation was refused", Text: r.String()})
 		m.postpone(d)
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("activate copy %s of %s: %w", a.Copy, d.Name, err)
 	}
-	m.recordStuck(d, "", "")
+	m.recordStuck(d, Stuck{})
 	m.log.Warn("activated another copy", "database", d.Name, "copy", a.Copy, "instead_of", a.From, "reason", a.Reason)
 	return nil
 }
 
 // chooseActivation returns the activation that replaces a dead active copy. If that is
-// not possible, it returns the reason and details. It returns nothing if the active copy
-// is not dead.
-func (m *Manager) chooseActivation(s *State, d *Database) (a *Activation, why, text string) {
+// not possible, it returns nil and the reason. It returns neither if the active copy is
+// not dead.
+func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
 	active := d.copy(d.Active)
 	if active == nil {
-		return nil, "", ""
+		return nil, Stuck{}
 	}
 	activeVotes := m.countVotes(s, d.Name, active, now)
 	if !activeVotes.dead {
-		return nil, "", ""
+		return nil, Stuck{}
 	}
 	var best *Copy
 	var obstacles []string
@@ -220,41 +219,53 @@ func (m *Manager) chooseActivation(s *State, d *Database) (a *Activation, why, t
 	next := d.nextActivation(s.FailoverAfter)
 	switch {
 	case d.Suspended:
-		return nil, "automatic activation is suspended", ""
+		return nil, Stuck{Reason: "automatic activation is suspended"}
 	case best == nil && len(obstacles) == 0:
-		return nil, "it has no other copy", ""
+		return nil, Stuck{Reason: "it has no other copy"}
 	case best == nil:
-		return nil, "no other copy can be activated", strings.Join(obstacles, "; ")
+		return nil, Stuck{Reason: "no other copy can be activated", Text: strings.Join(obstacles, "; ")}
 	case s.Now < next:
-		return nil, whyRecent, fmt.Sprintf("waits until %s", next)
+		return nil, Stuck{
+			Reason:            "the last activation was a short time ago",
+			Text:              fmt.Sprintf("waits until %s", next),
+			ActivationPending: true,
+		}
 	}
 	fault := "does not answer"
 	if activeVotes.storesNothing {
 		fault = "answers, but stores nothing"
 	}
-	return &Activation{Database: d.Name, From: d.Active, Activation: d.Activation, Copy: best.Name,
-		Reason: fmt.Sprintf("copy %s %s: %s", d.Active, fault, activeVotes.text)}, "", ""
+	return &Activation{
+		Database:   d.Name,
+		From:       d.Active,
+		Activation: d.Activation,
+		Copy:       best.Name,
+		Reason:     fmt.Sprintf("copy %s %s: %s", d.Active, fault, activeVotes.text),
+	}, Stuck{}
 }
 
-// recordStuck records why the dead active copy of a database is not replaced. An empty
-// reason means that there is no such problem. Only changes are logged.
-func (m *Manager) recordStuck(d *Database, why, text string) {
+// recordStuck records why the dead active copy of a database is not replaced. The zero
+// Stuck means that there is no such problem. Only changes are logged.
+func (m *Manager) recordStuck(d *Database, s Stuck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	last, known := m.stuck[d.Name]
 	known = known && last.Activation == d.Activation
-	if why == "" {
+	if s == (Stuck{}) {
 		if known {
 			m.log.Info("active copy is no longer dead, or was replaced", "database", d.Name, "copy", d.Active)
 		}
 		delete(m.stuck, d.Name)
 		return
 	}
-	s := Stuck{Database: d.Name, Activation: d.Activation, Reason: why, Text: text, Since: time.Now(), ActivationPending: why == whyRecent}
-	if known && last.Reason == why {
+	s.Database = d.Name
+	s.Activation = d.Activation
+	s.Since = time.Now()
+	if known && last.Reason == s.Reason {
 		s.Since = last.Since
 	} else {
-		m.log.Warn("active copy is dead, but no other copy is activated", "database", d.Name, "copy", d.Active, "why", why, "text", text)
+		m.log.Warn("active copy is dead, but no other copy is activated",
+			"database", d.Name, "copy", d.Active, "why", s.Reason, "text", s.Text)
 	}
 	m.stuck[d.Name] = s
 }
@@ -283,14 +294,10 @@ func (m *Manager) forgetRemoved(s *State) {
 	for _, d := range s.Databases {
 		databases[d.Name] = true
 		for _, c := range d.Copies {
-			copies[copyKey{d.Name, c.Name}] = true
+			copies[copyKey{database: d.Name, copy: c.Name}] = true
 		}
 	}
-	for name := range m.stuck {
-		if !databases[name] {
-			delete(m.stuck, name)
-		}
-	}
+	maps.DeleteFunc(m.stuck, func(name string, _ Stuck) bool { return !databases[name] })
 	maps.DeleteFunc(m.inquiries, func(name string, _ *inquiry) bool { return !databases[name] })
 	for k := range m.votes {
 		if !copies[k] {

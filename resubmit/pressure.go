@@ -5,6 +5,10 @@ import (
 	"slices"
 )
 
+// Back pressure slows a member down before it runs out of disk space or memory, or its queue
+// grows without limit. This file turns measured values into levels. The least urgent work stops
+// first: resubmission, which sends delivered mail again after a failover.
+
 // Level is a level of back pressure.
 type Level int
 
@@ -34,11 +38,18 @@ func (l *Level) UnmarshalText(b []byte) error {
 	return nil
 }
 
+// The resources that are measured.
+const (
+	Disk   = "disk"
+	Memory = "memory"
+	Queue  = "queue"
+)
+
 // Meter determines the pressure level of one resource. A level begins when the
 // value reaches its limit. It ends when the value has moved back by a tenth of the
 // limit, so that small changes do not switch it on and off.
 type Meter struct {
-	Name         string // disk, memory or queue
+	Name         string // Disk, Memory or Queue
 	Medium, High int64  // limits
 	Falling      bool   // low values mean pressure, as for free disk space
 
@@ -134,9 +145,9 @@ func (p Pressure) Reason() string {
 		limit = r.High
 	}
 	switch r.Name {
-	case "disk":
+	case Disk:
 		return fmt.Sprintf("disk: %d bytes are free, %s begins below %d", r.Value, r.Level, limit)
-	case "memory":
+	case Memory:
 		return fmt.Sprintf("memory: %d bytes are in use, %s begins at %d", r.Value, r.Level, limit)
 	}
 	return fmt.Sprintf("%s: %d, %s begins at %d", r.Name, r.Value, r.Level, limit)

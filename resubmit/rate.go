@@ -2,22 +2,27 @@ package resubmit
 
 import "time"
 
-// rateLimiter is a token bucket for messages. It holds at most the messages of one
-// idleInterval. The last piece may overdraw it, because the number of messages of a
-// piece is known only afterwards.
+// rateLimiter limits how many messages per second are sent again after a failover, so that the
+// mailbox server is not flooded. The Driver sends them in pieces, each of which is one entry in the
+// Raft log.
+//
+// It is a token bucket that holds at most the messages of one idleInterval. A piece may overdraw
+// it, because the number of messages of a piece is known only afterwards.
 type rateLimiter struct {
-	tokens float64
-	rate   int // messages per second
+	tokens float64 // one for each message that may be sent
+	rate   int     // messages per second
 	filled time.Time
 }
 
+// fill adds the tokens for the time since the last call. The bucket begins full.
 func (l *rateLimiter) fill(now time.Time, rate int) {
 	most := max(1, float64(rate)*idleInterval.Seconds())
 	if l.filled.IsZero() {
 		l.tokens = most
 	}
 	l.tokens = min(most, l.tokens+now.Sub(l.filled).Seconds()*float64(rate))
-	l.rate, l.filled = rate, now
+	l.rate = rate
+	l.filled = now
 }
 
 // delay returns the time until a piece is worth its log entry: until there are tokens
@@ -27,7 +32,8 @@ func (l *rateLimiter) delay() time.Duration {
 	if l.tokens >= need || l.rate <= 0 {
 		return 0
 	}
-	return max(time.Duration((need-l.tokens)/float64(l.rate)*float64(time.Second)), time.Millisecond)
+	seconds := (need - l.tokens) / float64(l.rate)
+	return max(time.Duration(seconds*float64(time.Second)), time.Millisecond)
 }
 
 // available returns the number of messages that may be sent now, at least 1.

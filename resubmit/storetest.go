@@ -6,6 +6,11 @@ import (
 	"time"
 )
 
+// A mailbox server can answer every probe and still store no mail, for example when its disk is
+// full. If the leader suspects that of the active copy of a database, each member sends test
+// messages to it. While the active copy refuses them, the other copies are tested too, because a
+// failover helps only if one of them does better. The results become part of the member's findings.
+
 const (
 	testTimeout = 15 * time.Second
 	testWaitMax = time.Minute // between two test messages to a copy that does not store them
@@ -32,7 +37,9 @@ type storeTest struct {
 
 type testKey struct{ database, addr, mailbox string }
 
-func (t Target) testKey() testKey { return testKey{t.Database, t.Addr, t.TestMailbox} }
+func (t Target) testKey() testKey {
+	return testKey{database: t.Database, addr: t.Addr, mailbox: t.TestMailbox}
+}
 
 // SetSuspects sets the databases whose active copy the leader wants to have tested.
 func (w *Watch) SetSuspects(databases []string) {
@@ -48,7 +55,8 @@ func (w *Watch) SetSuspects(databases []string) {
 func (w *Watch) refusingTests() map[string]*storeTest {
 	refusing := map[string]*storeTest{}
 	for _, t := range w.targets {
-		if test := w.tests[t.testKey()]; t.Active && test != nil && test.result == TestRefused {
+		test := w.tests[t.testKey()]
+		if t.Active && test != nil && test.result == TestRefused {
 			refusing[t.Database] = test
 		}
 	}
@@ -57,7 +65,8 @@ func (w *Watch) refusingTests() map[string]*storeTest {
 
 // updateTests starts the tests that are needed, and forgets all others. The caller holds mu.
 func (w *Watch) updateTests(ctx context.Context) {
-	wanted, refusing := map[testKey]bool{}, w.refusingTests()
+	wanted := map[testKey]bool{}
+	refusing := w.refusingTests()
 	for _, t := range w.targets {
 		isSuspect := t.Active && slices.Contains(w.suspects, t.Database)
 		isCandidate := !t.Active && refusing[t.Database] != nil
@@ -85,7 +94,8 @@ func (w *Watch) updateTests(ctx context.Context) {
 func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) {
 	for begun := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
-		p, wait := w.probers[t.Addr], Interval(w.failoverAfter)
+		p := w.probers[t.Addr]
+		wait := Interval(w.failoverAfter)
 		answers := p != nil && p.healthy
 		w.mu.Unlock()
 		if answers {
@@ -116,7 +126,9 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestRes
 		test.since = time.Now()
 		w.requestSend()
 	}
-	test.result, test.text, test.lastSent = result, text, sent
+	test.result = result
+	test.text = text
+	test.lastSent = sent
 	return result
 }
 
@@ -136,7 +148,9 @@ func (w *Watch) addTestResult(f *Finding, t Target, refusal *storeTest) {
 	hasFailed := t.Active && test.result == TestRefused
 	hasNotRecovered := t.NeedsTest && test.result != TestStored
 	if hasFailed || hasNotRecovered {
-		f.Healthy, f.StoresNothing, f.For = false, true, durationSince(test.since)
+		f.Healthy = false
+		f.StoresNothing = true
+		f.For = durationSince(test.since)
 		f.Text = shorten("test message not stored: " + test.text)
 	}
 }

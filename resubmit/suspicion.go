@@ -9,6 +9,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Here the leader notices that the active copy of a mailbox database may have stopped storing mail.
+// Members report signs: when the copy last stored a delivery, and which ones it has refused since.
+// Refusals prove nothing, because one broken mailbox or a stranger can cause them. So they only make
+// the leader ask all members to send a test message (storetest.go), and that decides.
+
 // The pause between two tests of an active copy doubles, so that strangers cannot cause many test messages.
 const (
 	testPauseMin   = 15 * time.Second
@@ -30,7 +35,8 @@ type inquiry struct {
 	activation uint64
 	storedAt   mail.Time // when the copy last stored a message, or was activated
 	testing    bool      // the members are asked to send a test message
-	// One broken mailbox must not delay the test after a failure of the whole server, so each has its own pause.
+	// Refusals for one mailbox and for several have separate pauses, so that one broken mailbox does
+	// not delay the test after a failure of the whole server.
 	forOne, forSeveral testPause
 }
 
@@ -45,7 +51,8 @@ func (p *testPause) tryTest() bool {
 	if waited < p.length {
 		return false
 	}
-	p.last, p.length = time.Now(), min(2*p.length, testPauseMax)
+	p.last = time.Now()
+	p.length = min(2*p.length, testPauseMax)
 	if waited >= testPauseReset {
 		p.length = testPauseMin
 	}
@@ -57,17 +64,18 @@ func (p *testPause) tryTest() bool {
 func (m *Manager) updateInquiry(s *State, d *Database) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	active, now := d.copy(d.Active), time.Now()
+	active := d.copy(d.Active)
+	now := time.Now()
 	if active == nil {
 		return
 	}
-	q := m.inquiries[d.Name]
-	if q == nil || q.activation != d.Activation {
-		q = &inquiry{activation: d.Activation, storedAt: d.Since}
-		m.inquiries[d.Name] = q
+	inq := m.inquiries[d.Name]
+	if inq == nil || inq.activation != d.Activation {
+		inq = &inquiry{activation: d.Activation, storedAt: d.Since}
+		m.inquiries[d.Name] = inq
 	}
 	var signs []mail.StorageSign
-	for _, v := range m.votes[copyKey{d.Name, d.Active}] {
+	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
 			continue
 		}
@@ -76,32 +84,34 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 			signs = append(signs, mail.StorageSign{At: s.Now, Stored: true})
 		}
 		if v.test == TestStored || v.test == TestUnclear {
-			q.testing = false
+			inq.testing = false
 		}
 	}
 	found := m.countVotes(s, d.Name, active, now)
-	q.TestRefused = found.storesNothing
-	hasRefusals := q.weighSigns(signs, s.Now)
-	q.Text = cmp.Or(q.Text, found.text)
-	pause := &q.forOne
-	if q.SeveralMailboxes {
-		pause = &q.forSeveral
+	inq.TestRefused = found.storesNothing
+	hasRefusals := inq.weighSigns(signs, s.Now)
+	inq.Text = cmp.Or(inq.Text, found.text)
+	pause := &inq.forOne
+	if inq.SeveralMailboxes {
+		pause = &inq.forSeveral
 	}
-	if hasRefusals && !q.testing {
-		q.testing = pause.tryTest()
+	if hasRefusals && !inq.testing {
+		inq.testing = pause.tryTest()
 	}
 }
 
 // weighSigns updates the suspicion. It reports whether the copy has refused mail since it last stored some.
-func (q *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusals bool) {
+func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusals bool) {
 	for _, sign := range signs {
-		if sign.Stored && sign.At > q.storedAt {
-			q.storedAt, q.Since = sign.At, 0
+		if sign.Stored && sign.At > inq.storedAt {
+			inq.storedAt = sign.At
+			inq.Since = 0
 		}
 	}
-	deferred, latest := map[string]bool{}, mail.StorageSign{}
+	deferred := map[string]bool{} // by mailbox
+	var latest mail.StorageSign
 	for _, sign := range signs {
-		if sign.Stored || sign.At < q.storedAt {
+		if sign.Stored || sign.At < inq.storedAt {
 			continue
 		}
 		hasRefusals = true
@@ -113,11 +123,12 @@ func (q *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusa
 			latest = sign
 		}
 	}
-	q.Text, q.SeveralMailboxes = shorten(latest.Text), len(deferred) > 1
-	if len(deferred) == 0 && !q.TestRefused {
-		q.Since = 0
-	} else if q.Since == 0 {
-		q.Since = now
+	inq.Text = shorten(latest.Text)
+	inq.SeveralMailboxes = len(deferred) > 1
+	if len(deferred) == 0 && !inq.TestRefused {
+		inq.Since = 0
+	} else if inq.Since == 0 {
+		inq.Since = now
 	}
 	return hasRefusals
 }

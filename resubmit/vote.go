@@ -8,6 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Every member probes every copy of a mailbox database, and reports its findings to the leader.
+// Here the leader counts them as votes. A copy is dead only if a majority has found it failing for
+// the time failover-after, so that the broken network of one member cannot cause a failover.
+
 // vote is the finding of one member about one copy. Its times are those of the
 // leader's clock.
 type vote struct {
@@ -45,14 +49,24 @@ func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressur
 		return
 	}
 	now := time.Now()
-	m.pressures[from] = receivedPressure{p, now}
+	m.pressures[from] = receivedPressure{Pressure: p, received: now}
 	reported := map[copyKey]bool{}
 	for _, f := range findings {
-		k := copyKey{f.Database, f.Copy}
+		k := copyKey{database: f.Database, copy: f.Copy}
 		reported[k] = true
-		v := vote{addr: f.Addr, healthy: f.Healthy, since: later(m.began, now.Add(-max(f.For.Std(), 0))), received: now, text: shorten(f.Text)}
-		v.storesNothing, v.test, v.signs = f.StoresNothing, f.Test, f.Signs
-		if last, ok := m.votes[k][from]; ok && (last.addr != v.addr || last.healthy != v.healthy) {
+		claimedSince := now.Add(-max(f.For.Std(), 0))
+		v := vote{
+			addr:          f.Addr,
+			healthy:       f.Healthy,
+			since:         later(m.began, claimedSince),
+			received:      now,
+			text:          shorten(f.Text),
+			storesNothing: f.StoresNothing,
+			test:          f.Test,
+			signs:         f.Signs,
+		}
+		last, ok := m.votes[k][from]
+		if ok && (last.addr != v.addr || last.healthy != v.healthy) {
 			v.since = later(v.since, last.received)
 		} else if ok {
 			v.since = later(v.since, last.since)
@@ -96,10 +110,13 @@ type majority struct {
 
 // countVotes counts the current votes on a copy. The caller holds mu.
 func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) majority {
-	votes := m.votes[copyKey{database, c.Name}]
+	votes := m.votes[copyKey{database: database, copy: c.Name}]
 	isCurrent := func(v vote) bool { return v.isCurrent(s, c, now) }
 	hasMajority := func(matches func(vote) bool) bool {
-		return s.Quorum(func(id mail.MemberID) bool { v, ok := votes[id]; return ok && isCurrent(v) && matches(v) })
+		return s.Quorum(func(id mail.MemberID) bool {
+			v, ok := votes[id]
+			return ok && isCurrent(v) && matches(v)
+		})
 	}
 	// The time since the last report does not count: the copy may have changed.
 	isLong := func(v vote) bool { return v.received.Sub(v.since) >= s.FailoverAfter }
@@ -131,18 +148,18 @@ func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) 
 }
 
 // obstacle describes for an operator why the copy cannot be activated.
-func (f majority) obstacle() string {
+func (m majority) obstacle() string {
 	switch {
-	case f.votes == 0:
+	case m.votes == 0:
 		return "no member has checked it yet"
-	case f.steady:
+	case m.steady:
 		return "it was not declared healthy yet"
-	case f.healthy:
+	case m.healthy:
 		return "it has not been healthy for long enough"
-	case f.storesNothing:
-		return "it stores nothing: " + f.text
-	case f.text != "":
-		return "it does not answer: " + f.text
+	case m.storesNothing:
+		return "it stores nothing: " + m.text
+	case m.text != "":
+		return "it does not answer: " + m.text
 	}
 	return "no majority finds it healthy"
 }
@@ -160,7 +177,8 @@ func (m *Manager) Pressure(name func(mail.MemberID) string) (Level, string) {
 		if time.Since(p.received) > pressureLifetime {
 			continue
 		}
-		if p.Level > level || p.Level == level && p.Level > Normal && id < worst {
+		winsTie := p.Level == level && p.Level > Normal && id < worst // so that each call names the same member
+		if p.Level > level || winsTie {
 			level, worst = p.Level, id
 		}
 	}

@@ -14,6 +14,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A mailbox database has copies on several servers. To notice a dead one, every member probes all
+// copies and reports its findings to the leader, which decides about a failover by majority. This
+// file is the member's part. It also says for how long each result has lasted, because a copy counts
+// as dead only after it has failed without interruption for the time failover-after.
+
 const (
 	intervalMin = time.Second
 	intervalMax = 5 * time.Second
@@ -94,7 +99,9 @@ type prober struct {
 // Run probes and reports until ctx ends.
 func (w *Watch) Run(ctx context.Context) {
 	w.mu.Lock()
-	w.probers, w.slots, w.sendNow = map[string]*prober{}, make(chan struct{}, probesMax), make(chan struct{}, 1)
+	w.probers = map[string]*prober{}
+	w.slots = make(chan struct{}, probesMax)
+	w.sendNow = make(chan struct{}, 1)
 	w.tests = map[testKey]*storeTest{}
 	w.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
@@ -166,7 +173,8 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		case <-ctx.Done():
 			return
 		}
-		begun, timeout := time.Now(), Timeout(failoverAfter)
+		begun := time.Now()
+		timeout := Timeout(failoverAfter)
 		err := w.probeOnce(ctx, p.addr, timeout)
 		<-w.slots
 		if ctx.Err() != nil {
@@ -204,6 +212,7 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
+	// After a long gap, as when this process was stopped, we do not know what the copy did meanwhile.
 	interrupted := now.Sub(p.lastTime) > 2*(Interval(failoverAfter)+Timeout(failoverAfter))
 	if !p.known || interrupted || p.healthy != (err == nil) {
 		p.since = now
@@ -217,7 +226,10 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 		}
 		w.requestSend()
 	}
-	p.known, p.healthy, p.lastTime, p.text = true, err == nil, now, ""
+	p.known = true
+	p.healthy = err == nil
+	p.lastTime = now
+	p.text = ""
 	if err != nil {
 		p.text = shorten(err.Error())
 	}
@@ -253,14 +265,22 @@ func shorten(s string) string {
 func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	refusing, texts := w.refusingTests(), 0
+	refusing := w.refusingTests()
+	texts := 0
 	found := []Finding{}
 	for _, t := range w.targets {
 		p := w.probers[t.Addr]
 		if p == nil || !p.known {
 			continue
 		}
-		f := Finding{Database: t.Database, Copy: t.Copy, Addr: t.Addr, Healthy: p.healthy, For: durationSince(p.since), Text: p.text}
+		f := Finding{
+			Database: t.Database,
+			Copy:     t.Copy,
+			Addr:     t.Addr,
+			Healthy:  p.healthy,
+			For:      durationSince(p.since),
+			Text:     p.text,
+		}
 		if p.healthy {
 			f.Signs = t.Signs
 			w.addTestResult(&f, t, refusing[t.Database])

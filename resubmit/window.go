@@ -2,8 +2,11 @@ package resubmit
 
 import "time"
 
-// The window of a request is the number of its recipients in flight: a message was
-// made for them, and it has no outcome yet.
+// After a failover, a resubmit request may send a great many messages again, and that must not
+// delay new mail. The request advances in small pieces, each of which is one entry in the Raft log.
+// The window limits how many of its recipients are in flight: a message was made for them, and it
+// has no outcome yet. Like the window of TCP, it grows until there are signs of overload.
+
 const (
 	windowMin  = pieceRows / 2
 	windowMax  = 2000
@@ -35,7 +38,8 @@ type window struct {
 // recordPiece adapts the window to the time that a piece took.
 func (w *window) recordPiece(took time.Duration, now time.Time) {
 	if now.Sub(w.periodBegun) >= quickestPeriod {
-		w.previous, w.quickest, w.periodBegun = w.quickest, took, now
+		w.previous, w.quickest = w.quickest, took
+		w.periodBegun = now
 	}
 	w.quickest = min(w.quickest, took)
 	quickest := w.quickest
@@ -46,7 +50,8 @@ func (w *window) recordPiece(took time.Duration, now time.Time) {
 	case took <= quickest+quickest/4+delayMax:
 		w.size = min(w.size+windowStep, windowMax)
 	case now.Sub(w.shrunkAt) >= took: // a piece that began before the last reduction does not count again
-		w.size, w.shrunkAt = max(w.size-w.size/4, windowMin), now
+		w.size = max(w.size-w.size/4, windowMin)
+		w.shrunkAt = now
 	}
 }
 
@@ -55,11 +60,12 @@ func (w *window) recordPiece(took time.Duration, now time.Time) {
 //
 // Deferred recipients do not count as in flight, because a full mailbox may stay full
 // for days. But if nearly all recipients are deferred, the mailbox server itself
-// accepts no mail. So at most windowMax of them are left out, or as many as have an
-// outcome.
+// accepts no mail, and more messages would only fill the queue. So at most windowMax
+// deferred recipients are left out, or as many as have an outcome if that is more.
 func (w *window) room(q *Request) int {
 	ignored := min(q.Deferred, max(windowMax, q.settled()))
-	if n := w.size - (q.Pending - ignored); n >= min(w.size, pieceRows)/2 {
+	inFlight := q.Pending - ignored
+	if n := w.size - inFlight; n >= min(w.size, pieceRows)/2 {
 		return n
 	}
 	return 0

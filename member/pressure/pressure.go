@@ -55,9 +55,9 @@ func New(c Config) *Gauge {
 	}
 	g := &Gauge{
 		Config: c,
-		disk:   resubmit.Meter{Name: "disk", Medium: c.Disk.Medium(), High: c.Disk.Min(), Falling: true},
-		memory: resubmit.Meter{Name: "memory", Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
-		queue:  resubmit.Meter{Name: "queue", Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
+		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.Medium(), High: c.Disk.Min(), Falling: true},
+		memory: resubmit.Meter{Name: resubmit.Memory, Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
+		queue:  resubmit.Meter{Name: resubmit.Queue, Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
 		// The heap in use at the last garbage collection, because the whole heap
 		// grows and shrinks with the collector.
 		heap: []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}},

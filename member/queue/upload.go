@@ -47,7 +47,7 @@ func (q *Queue) checkPressure() error {
 // shortageReply returns the SMTP reply for a resource that is short: "disk", "memory"
 // or "queue".
 func (q *Queue) shortageReply(resource string) *mail.Reply {
-	what := map[string]*reply.Entry{"disk": reply.DiskFull, "memory": reply.MemoryLow, "queue": reply.QueueFull}
+	what := map[string]*reply.Entry{resubmit.Disk: reply.DiskFull, resubmit.Memory: reply.MemoryLow, resubmit.Queue: reply.QueueFull}
 	return what[resource].Reply(q.Hostname)
 }
 
@@ -59,7 +59,7 @@ func (q *Queue) beginUpload() (*upload, error) {
 	}
 	u, err := q.Replica.Begin(id)
 	if errors.Is(err, replica.ErrFull) {
-		return nil, q.shortageReply("disk")
+		return nil, q.shortageReply(resubmit.Disk)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("begin upload: %w", err)
@@ -139,7 +139,7 @@ func (q *Queue) uploadError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, replica.ErrFull):
-		return q.shortageReply("disk")
+		return q.shortageReply(resubmit.Disk)
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
 	case errors.As(err, &few) && isMajority(q.State.Settings(), few.Holders):

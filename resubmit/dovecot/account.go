@@ -13,6 +13,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Two Dovecot servers, a pair, have the same mailboxes, so that one can replace the other. This file
+// has the doveadm commands that read and change one user's mail on either server. The code that
+// synchronizes the pair (sync.go) and removes duplicates (twins.go) is built on them.
+
 // side is one of the two servers of a pair.
 type side int
 
@@ -55,8 +59,8 @@ type message struct {
 	Stamps     string   `json:"hdr.x-mailraft-id"`      // one in each line
 
 	side       side
-	stamp      mail.Stamp // the topmost one; zero if there is none
-	isExpunged bool       // it is in mail.ExpungedFolder
+	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none
+	isExpunged bool       // it is in the folder for deleted mail, mail.ExpungedFolder
 }
 
 const messageFields = "mailbox mailbox-guid uid guid flags date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
@@ -120,7 +124,8 @@ func (a *account) fetchMessages(ctx context.Context, f folders, args ...string) 
 			}
 			topmost, _, _ := strings.Cut(m.Stamps, "\n")
 			m.stamp, _ = mail.ParseStamp(topmost)
-			m.side, m.isExpunged = s, m.Folder == a.pair.expunged
+			m.side = s
+			m.isExpunged = m.Folder == a.pair.expunged
 			messages = append(messages, m)
 		}
 	}

@@ -5,9 +5,12 @@ import (
 	"slices"
 )
 
-// putDoubleMovesAway handles messages that the user has moved or copied to the same folder on both servers. Such a
-// message has another UID on each. "doveadm sync" must renumber it, and sometimes leaves it twice or not at all.
-// If only one server has it, the synchronization simply copies it.
+// putDoubleMovesAway works around a weakness of "doveadm sync", which synchronizes two Dovecot servers. If the user
+// has moved or copied a message to the same folder on both servers, it has a different UID on each. "doveadm sync"
+// must renumber such a message, and sometimes leaves it twice or not at all.
+//
+// So before the synchronization, one server's copy (the loser) is moved to the folder for deleted mail. Then only
+// the other server has the message in that folder, and the synchronization simply copies it.
 func (a *account) putDoubleMovesAway(ctx context.Context, stored []message) error {
 	for batch := range slices.Chunk(findDoubleMoves(stored), uidsMax) {
 		if err := a.takeSteps(ctx, batch); err != nil {
@@ -27,14 +30,14 @@ func findDoubleMoves(stored []message) (steps []step) {
 		p := place{guid: m.GUID, folder: m.Folder}
 		byPlace[p] = append(byPlace[p], m)
 	}
-	for _, c := range byPlace {
-		if len(c) != 2 || c[0].side == c[1].side || c[0].UID == c[1].UID {
+	for _, pair := range byPlace {
+		if len(pair) != 2 || pair[0].side == pair[1].side || pair[0].UID == pair[1].UID {
 			continue
 		}
-		if toInt(c[0].UID) > toInt(c[1].UID) {
-			slices.Reverse(c)
+		if toInt(pair[0].UID) > toInt(pair[1].UID) {
+			slices.Reverse(pair)
 		}
-		steps = append(steps, step{loser: c[:1], keeper: c[1:]})
+		steps = append(steps, step{loser: pair[:1], keeper: pair[1:]})
 	}
 	return steps
 }

@@ -13,7 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Server is a Dovecot server. The zero value is the server of this host with its usual settings.
+// Server runs doveadm, the administration tool of Dovecot. This package reads and changes mail only
+// through that tool, so it works with every mail format. The zero value is the server of this host
+// with its usual settings.
 type Server struct {
 	Config string // main configuration file of the Dovecot on this host; empty: Dovecot's default
 }
@@ -39,7 +41,8 @@ func (s Server) Doveadm(ctx context.Context, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// findExpungedFolder returns mail.ExpungedFolder with the prefix of the namespace that has INBOX.
+// findExpungedFolder returns the full name of the folder in which deleted mail is kept for some days:
+// mail.ExpungedFolder with the prefix of the namespace that has INBOX.
 func (s Server) findExpungedFolder(ctx context.Context) (string, error) {
 	_, config, err := s.findInstallation(ctx)
 	if err != nil {

@@ -17,6 +17,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// This file keeps two Dovecot servers synchronized, in rounds over all mailboxes, so that one server
+// can replace the other. It tells up to which time all mail is on both, because after a failover
+// only later mail is missing. One mailbox that hangs or fails must not hold up the other mailboxes.
+
 const (
 	parallelJobs = 4
 	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
@@ -67,12 +71,13 @@ type Failure struct {
 	Err     error
 }
 
-// Synchronize puts twins away and synchronizes all mailboxes in both directions.
+// Synchronize synchronizes all mailboxes in both directions. It also puts twins away, see PutTwinsAway.
 func (p *Pair) Synchronize(ctx context.Context) Result {
 	return p.runRound(ctx, (*account).synchronize)
 }
 
-// PutTwinsAway only puts twins away.
+// PutTwinsAway only removes duplicates. Twins are two deliveries of one message, before and after a
+// failover. One of them is moved to the folder for deleted mail.
 func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 	return p.runRound(ctx, func(a *account, ctx context.Context) error {
 		f, err := a.readFolders(ctx)
@@ -86,6 +91,7 @@ func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 // Wait waits for the work that continues in the background. It ends with the context of its round.
 func (p *Pair) Wait() { p.running.Wait() }
 
+// task is the work that a round does on each mailbox.
 type task func(*account, context.Context) error
 
 func (p *Pair) runRound(ctx context.Context, work task) Result {
@@ -141,11 +147,16 @@ func (p *Pair) runJobs(ctx context.Context, jobs []*job, began time.Time, work t
 		slow    int
 		err     error
 	)
-	for pending > 0 || len(jobs) > 0 && err == nil {
-		if len(jobs) > 0 && err == nil && pending < parallelJobs {
+	for {
+		mayStart := len(jobs) > 0 && err == nil
+		if mayStart && pending < parallelJobs {
 			p.startJob(ctx, jobs[0], began, work, ended)
-			jobs, pending = jobs[1:], pending+1
+			jobs = jobs[1:]
+			pending++
 			continue
+		}
+		if pending == 0 {
+			return err
 		}
 		failure := <-ended
 		pending--
@@ -160,7 +171,6 @@ func (p *Pair) runJobs(ctx context.Context, jobs []*job, began time.Time, work t
 			err = cmp.Or(err, tooSlow)
 		}
 	}
-	return err
 }
 
 var errSlow = errors.New("it takes long or hangs")
@@ -168,7 +178,8 @@ var errSlow = errors.New("it takes long or hangs")
 // startJob starts the work on a mailbox. It sends the result to ended, or errSlow if the patience ends first.
 func (p *Pair) startJob(ctx context.Context, j *job, began time.Time, work task, ended chan<- error) {
 	p.mu.Lock()
-	j.isRunning, j.startedAt = true, time.Now()
+	j.isRunning = true
+	j.startedAt = time.Now()
 	p.mu.Unlock()
 	var once sync.Once
 	end := func(err error) { once.Do(func() { ended <- err }) }
@@ -181,7 +192,8 @@ func (p *Pair) startJob(ctx context.Context, j *job, began time.Time, work task,
 		err := work(&j.account, ctx)
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		j.isRunning, j.err = false, err
+		j.isRunning = false
+		j.err = err
 		if err == nil {
 			j.through = began
 		}

@@ -16,14 +16,16 @@ import (
 	"time"
 )
 
-// Plan lists the files that a setup changes.
+// Plan lists the files of Dovecot's configuration that "mailraft dovecot setup" is going to change, so
+// that the administrator can see the changes first. Apply makes them, and undoes them if Dovecot does
+// not accept the result, because a broken configuration would stop the mail server.
 type Plan struct {
 	Files []File
 	Notes []string // for the administrator, about settings that are kept
 
 	setup           *Setup
-	folder          string
-	startsExpunging bool
+	folder          string // full name of the folder for deleted mail
+	startsExpunging bool   // with this plan, Dovecot begins to remove old mail from that folder
 }
 
 // File is the change of a file.
@@ -37,7 +39,13 @@ type File struct {
 func (p *Plan) addFile(path, text string, mode fs.FileMode) {
 	old, err := os.ReadFile(path)
 	if string(old) != text {
-		p.Files = append(p.Files, File{Path: path, Old: string(old), New: text, Mode: mode, exists: !errors.Is(err, fs.ErrNotExist)})
+		p.Files = append(p.Files, File{
+			Path:   path,
+			Old:    string(old),
+			New:    text,
+			Mode:   mode,
+			exists: !errors.Is(err, fs.ErrNotExist),
+		})
 	}
 }
 
@@ -97,10 +105,12 @@ func (p *Plan) writeAndCheck(ctx context.Context) error {
 // write replaces the file in one step. An existing file keeps its owner and its mode.
 func (f File) write(text string) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // mail users must be able to read the files
-	path, mode, uid, gid := f.Path, f.Mode, os.Getuid(), os.Getgid()
+	path, mode := f.Path, f.Mode
+	uid, gid := os.Getuid(), os.Getgid()
 	if info, err := os.Stat(path); err == nil {
 		owner := info.Sys().(*syscall.Stat_t)
-		mode, uid, gid = info.Mode(), int(owner.Uid), int(owner.Gid)
+		mode = info.Mode()
+		uid, gid = int(owner.Uid), int(owner.Gid)
 		if path, err = filepath.EvalSymlinks(path); err != nil {
 			return err
 		}
@@ -114,22 +124,23 @@ func (f File) write(text string) error {
 	}
 	defer os.Remove(temporary.Name())
 	_, err = temporary.WriteString(text)
-	if err := errors.Join(err, temporary.Chown(uid, gid), temporary.Chmod(mode), temporary.Sync(), temporary.Close()); err != nil {
+	err = errors.Join(err, temporary.Chown(uid, gid), temporary.Chmod(mode), temporary.Sync(), temporary.Close())
+	if err != nil {
 		return err
 	}
 	return os.Rename(temporary.Name(), path)
 }
 
 // Reload lets Dovecot use the new settings. It returns false if Dovecot is not running.
-func (u *Setup) Reload(ctx context.Context) (isRunning bool, err error) {
-	dir, err := readDirectory(ctx, u.Config, "base_dir")
+func (s *Setup) Reload(ctx context.Context) (isRunning bool, err error) {
+	dir, err := readDirectory(ctx, s.Config, "base_dir")
 	if err != nil {
 		return false, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, "master.pid")); errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	_, err = Server{Config: u.Config}.Doveadm(ctx, "reload")
+	_, err = Server{Config: s.Config}.Doveadm(ctx, "reload")
 	return true, err
 }
 
@@ -165,7 +176,8 @@ func CheckSecret(ctx context.Context, peer, secret string) error {
 		case "+":
 			return nil
 		case "-":
-			if refusals++; refusals == 2 {
+			refusals++
+			if refusals == 2 {
 				return ErrSecret
 			}
 		}

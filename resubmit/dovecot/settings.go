@@ -12,6 +12,10 @@ import (
 	"strings"
 )
 
+// This file reads the configuration of Dovecot, so that the setup adds only what is missing and keeps
+// the administrator's choices. It parses the output of doveconf instead of the files, because doveconf
+// has already resolved includes and defaults.
+
 // settings is the output of doveconf, in its order.
 type settings []setting
 
@@ -121,12 +125,14 @@ func (s Server) findInstallation(ctx context.Context) (version, config string, e
 	if err != nil {
 		return "", "", fmt.Errorf("read the settings of Dovecot: %w", err)
 	}
-	m := doveconfHeading.FindStringSubmatch(out)
-	if m == nil || m[1] != "2.3" && m[1] != "2.4" {
-		heading, _, _ := strings.Cut(out, "\n")
+	heading, _, _ := strings.Cut(out, "\n")
+	if m := doveconfHeading.FindStringSubmatch(out); m != nil {
+		version, config = m[1], m[2]
+	}
+	if version != "2.3" && version != "2.4" {
 		return "", "", fmt.Errorf("mailraft has settings only for Dovecot 2.3 and 2.4, but doveconf prints %q", heading)
 	}
-	return m[1], m[2], nil
+	return version, config, nil
 }
 
 // runProgram runs a program from PATH, and returns its standard output. An error contains the program's messages.

@@ -18,6 +18,13 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file works out what "mailraft dovecot setup" must add to the configuration of Dovecot: ports for
+// delivery and synchronization, a folder that keeps deleted mail for some days, and a Sieve script that
+// drops a message which the mailbox already has. The last two keep mail that is sent again after a
+// failover from appearing twice, or from coming back after the user has deleted it.
+//
+// The additions go into files of our own, and the administrator's settings are kept.
+
 //go:embed files
 var templates embed.FS
 
@@ -45,9 +52,9 @@ type Setup struct {
 	HasOwnSecret bool
 
 	isFirstRun bool
-	ownText    string   // Config without includeLine
-	own        settings // as they are without our files
-	current    settings
+	ownText    string   // the administrator's text of Config, without includeLine
+	own        settings // the administrator's settings, as they are without our files
+	current    settings // with the files of an earlier setup
 }
 
 // NewSetup reads the settings of Dovecot, and the options of an earlier setup.
@@ -59,47 +66,47 @@ func (s Server) NewSetup(ctx context.Context) (*Setup, error) {
 	if config, err = filepath.Abs(config); err != nil {
 		return nil, err
 	}
-	u := &Setup{Version: version, Config: config, Dir: filepath.Join(filepath.Dir(config), "mailraft")}
-	u.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
-	options, err := os.ReadFile(filepath.Join(u.Dir, "options.json"))
-	u.isFirstRun = errors.Is(err, fs.ErrNotExist)
-	if !u.isFirstRun {
-		if err := cmp.Or(err, json.Unmarshal(options, &u.Options)); err != nil {
-			return nil, fmt.Errorf("read the options of the last setup in %s: %w", u.Dir, err)
+	setup := &Setup{Version: version, Config: config, Dir: filepath.Join(filepath.Dir(config), "mailraft")}
+	setup.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
+	options, err := os.ReadFile(filepath.Join(setup.Dir, "options.json"))
+	setup.isFirstRun = errors.Is(err, fs.ErrNotExist)
+	if !setup.isFirstRun {
+		if err := cmp.Or(err, json.Unmarshal(options, &setup.Options)); err != nil {
+			return nil, fmt.Errorf("read the options of the last setup in %s: %w", setup.Dir, err)
 		}
 	}
-	if u.current, err = readSettings(ctx, config); err != nil {
+	if setup.current, err = readSettings(ctx, config); err != nil {
 		return nil, err
 	}
-	if err := u.readOwnSettings(ctx); err != nil {
+	if err := setup.readOwnSettings(ctx); err != nil {
 		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
 	}
-	secret, _ := os.ReadFile(filepath.Join(u.Dir, "secret.conf")) // a single server has none
-	u.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
-	if own := u.own.get("doveadm", "doveadm_password"); own != "" {
-		u.Secret, u.HasOwnSecret = own, true
+	secret, _ := os.ReadFile(filepath.Join(setup.Dir, "secret.conf")) // a single server has none
+	setup.Secret = parseSettings(string(secret)).get("doveadm", "doveadm_password")
+	if own := setup.own.get("doveadm", "doveadm_password"); own != "" {
+		setup.Secret, setup.HasOwnSecret = own, true
 	}
-	return u, nil
+	return setup, nil
 }
 
 // readOwnSettings reads the settings without includeLine. The temporary file is beside the main one,
 // because includes are relative.
-func (u *Setup) readOwnSettings(ctx context.Context) error {
-	text, err := os.ReadFile(u.Config)
+func (s *Setup) readOwnSettings(ctx context.Context) error {
+	text, err := os.ReadFile(s.Config)
 	if err != nil {
 		return err
 	}
-	u.ownText = strings.TrimSuffix(strings.ReplaceAll(string(text), includeLine, ""), "\n") + "\n"
-	f, err := os.CreateTemp(filepath.Dir(u.Config), ".mailraft")
+	s.ownText = strings.TrimSuffix(strings.ReplaceAll(string(text), includeLine, ""), "\n") + "\n"
+	f, err := os.CreateTemp(filepath.Dir(s.Config), ".mailraft")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
-	_, err = f.WriteString(u.ownText)
+	_, err = f.WriteString(s.ownText)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	u.own, err = readSettings(ctx, f.Name())
+	s.own, err = readSettings(ctx, f.Name())
 	return err
 }
 
@@ -132,30 +139,31 @@ type reader struct {
 }
 
 // Plan returns the changes that the options need. It changes nothing.
-func (u *Setup) Plan(ctx context.Context) (*Plan, error) {
-	a := &additions{Setup: u}
+func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
+	a := &additions{Setup: s}
 	if err := errors.Join(a.findPrograms(ctx), a.addListeners(), a.addExpunged()); err != nil {
 		return nil, err
 	}
 	a.addSieve()
-	options, _ := json.Marshal(u.Options) // numbers and strings cannot fail
-	p := &Plan{Notes: a.notes, setup: u, folder: a.Folder, startsExpunging: u.isFirstRun && a.SetAutoexpunge}
-	p.addFile(filepath.Join(u.Dir, "options.json"), string(options)+"\n", 0o644)
-	p.addFile(filepath.Join(u.Dir, "mailraft.conf"), a.render(u.Version+".conf"), 0o644)
-	p.addFile(filepath.Join(u.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
+	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
+	p := &Plan{Notes: a.notes, setup: s, folder: a.Folder, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
+	p.addFile(filepath.Join(s.Dir, "options.json"), string(options)+"\n", 0o644)
+	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf"), 0o644)
+	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	p.addFile(filepath.Join(a.ProgramDir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
 	secret := ""
-	if u.Secret != "" && !u.HasOwnSecret {
-		secret = "doveadm_password = " + strconv.Quote(u.Secret) + "\n"
+	if s.Secret != "" && !s.HasOwnSecret {
+		secret = "doveadm_password = " + strconv.Quote(s.Secret) + "\n"
 	}
-	p.addFile(filepath.Join(u.Dir, "secret.conf"), secret, 0o600)
-	p.addFile(u.Config, u.ownText+includeLine, 0o644) // last, so that Dovecot never includes half of the files
+	p.addFile(filepath.Join(s.Dir, "secret.conf"), secret, 0o600)
+	p.addFile(s.Config, s.ownText+includeLine, 0o644) // last, so that Dovecot never includes half of the files
 	return p, nil
 }
 
 func (a *additions) render(name string) string {
 	var text strings.Builder
-	t := template.Must(template.New(name).Funcs(template.FuncMap{"quote": strconv.Quote}).ParseFS(templates, "files/"+name))
+	functions := template.FuncMap{"quote": strconv.Quote}
+	t := template.Must(template.New(name).Funcs(functions).ParseFS(templates, "files/"+name))
 	if err := t.Execute(&text, a); err != nil {
 		panic(err) // the embedded template is wrong
 	}
@@ -182,7 +190,8 @@ func (a *additions) addListeners() error {
 		if l.Port == 0 {
 			continue
 		}
-		ports, port := "service "+l.Service+"/inet_listener*/port", strconv.Itoa(l.Port)
+		ports := "service " + l.Service + "/inet_listener*/port"
+		port := strconv.Itoa(l.Port)
 		if _, exists := a.own.findWith(ports, port); exists {
 			a.addNote("Your %s listener on port %d is kept. Check that it does not listen on loopback only.", l.Service, l.Port)
 			continue
@@ -197,6 +206,8 @@ func (a *additions) addListeners() error {
 	return nil
 }
 
+// addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
+// removes it after some days, and it does not count for the quota.
 func (a *additions) addExpunged() error {
 	section := "namespace inbox"
 	if inbox, exists := a.own.findWith("namespace*/inbox", "yes"); exists {
@@ -222,11 +233,13 @@ func (a *additions) addExpunged() error {
 		a.Readers = append(a.Readers, reader{Protocol: protocol, LoadPlugin: !isLoaded, SetFolder: folder == ""})
 	}
 	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
-		a.QuotaRules = append(a.QuotaRules, a.own.findUnused(root.name+"_rule")) // the first rule is the limit, often from the userdb
+		// The first rule is the limit, often from the userdb, so ours needs a further name.
+		a.QuotaRules = append(a.QuotaRules, a.own.findUnused(root.name+"_rule"))
 	}
 	return nil
 }
 
+// addSieve adds the script that checks for duplicates before the rules of the user run.
 func (a *additions) addSieve() {
 	a.ProgramDir = cmp.Or(a.own.get("lmtp", "plugin/sieve_execute_bin_dir"), a.own.get("lmtp", "sieve_execute_bin_dir"), a.Dir)
 	a.LoadSieve = !hasWord(a.own.get("lmtp", "mail_plugins"), "sieve")

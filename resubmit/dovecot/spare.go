@@ -10,7 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// prepareSync keeps the next synchronization from losing or doubling mail. recent are the recent messages of both servers.
+// "doveadm sync" keeps two Dovecot servers equal: what has vanished on one server, it deletes on the other. It cannot
+// tell a deletion from a file that a damaged disk has lost, so it could destroy the last copy of a message. This file
+// first saves a spare copy of such messages in the folder for deleted mail, mail.ExpungedFolder.
+
+// prepareSync keeps the next synchronization from losing or doubling mail. recent are the recent messages of both
+// servers. All messages are listed only if a folder has lost one, because that is costly.
 func (a *account) prepareSync(ctx context.Context, f folders, recent []message) error {
 	if f.hasOnlyGrown(a.settled) {
 		return a.putDoubleMovesAway(ctx, recent)
@@ -25,10 +30,8 @@ func (a *account) prepareSync(ctx context.Context, f folders, recent []message) 
 	return a.putDoubleMovesAway(ctx, all)
 }
 
-// keepSpares copies each message to mail.ExpungedFolder whose last copy the next synchronization may delete.
-//
-// "doveadm sync" repeats on one server what has vanished on the other, and cannot tell a deletion from a file that
-// a damaged disk has lost. A user's deletion leaves a copy in the folder for deleted mail, so it needs no spare.
+// keepSpares copies to mail.ExpungedFolder the messages whose last copy the next synchronization may delete.
+// A user's deletion leaves a copy in that folder by itself, so it needs no spare.
 func (a *account) keepSpares(ctx context.Context, f folders, endangered []message) error {
 	for batch := range slices.Chunk(endangered, uidsMax) {
 		a.pair.Logger.Info("keeping spare copies of messages that only one server has", "mailbox", a.user, "messages", len(batch))
@@ -41,7 +44,8 @@ func (a *account) keepSpares(ctx context.Context, f folders, endangered []messag
 	return nil
 }
 
-// copyToExpunged makes spare copies. They get the keyword of twins, so that they do not look like mail that the user has deleted.
+// copyToExpunged makes spare copies. They get mail.TwinKeyword, which marks mail that we have put into that folder,
+// so that they do not look like mail that the user has deleted.
 func (a *account) copyToExpunged(ctx context.Context, f folders, q query) error {
 	if err := a.transfer(ctx, "copy", q, a.pair.expunged); err != nil {
 		return err
@@ -70,29 +74,30 @@ func findEndangered(f folders, all, recent []message) (endangered []message) {
 		side side
 		guid string
 	}
-	isSafe, isRecent := map[place]bool{}, map[string]bool{}
+	isSafe := map[place]bool{} // by the GUID of a message: the other server has it too, or it has a spare
+	isRecent := map[string]bool{}
 	for _, m := range all {
-		isSafe[place{m.side.other(), m.GUID}] = true
+		isSafe[place{side: m.side.other(), guid: m.GUID}] = true
 		if m.isExpunged {
-			isSafe[place{m.side, m.GUID}] = true
+			isSafe[place{side: m.side, guid: m.GUID}] = true
 		}
 	}
 	for _, m := range recent {
 		isRecent[m.GUID] = true
 	}
-	nextUID := map[place]int64{}
+	nextUID := map[place]int64{} // by the GUID of a folder
 	for s := range f {
-		for _, x := range f[s] {
-			nextUID[place{side(s), x.GUID}] = toInt(x.UIDNext)
+		for _, folder := range f[s] {
+			nextUID[place{side: side(s), guid: folder.GUID}] = toInt(folder.UIDNext)
 		}
 	}
 	wereSynchronized := f[local]["INBOX"].GUID == f[peer]["INBOX"].GUID
 	for _, m := range all {
-		next, hasFolder := nextUID[place{m.side.other(), m.FolderGUID}]
-		mayHaveVanished := toInt(m.UID) < next
+		next, hasFolder := nextUID[place{side: m.side.other(), guid: m.FolderGUID}]
+		mayHaveVanished := toInt(m.UID) < next // the other server has used this UID
 		// If the user has deleted the folder there, only mail that had not arrived yet lacks a copy.
 		folderMayBeDeleted := !hasFolder && wereSynchronized && isRecent[m.GUID]
-		if !isSafe[place{m.side, m.GUID}] && (mayHaveVanished || folderMayBeDeleted) {
+		if !isSafe[place{side: m.side, guid: m.GUID}] && (mayHaveVanished || folderMayBeDeleted) {
 			endangered = append(endangered, m)
 		}
 	}

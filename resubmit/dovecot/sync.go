@@ -9,6 +9,12 @@ import (
 	"time"
 )
 
+// This file synchronizes one mailbox between two Dovecot servers. "doveadm sync" does the copying, but
+// it can report success without having copied everything. So the mailboxes are compared afterwards.
+//
+// After a failover, each server may have its own delivery of the same message. These twins would
+// become duplicates, so one of them is first moved to the folder for deleted mail (twins.go).
+
 const (
 	// lookBack is how much older than the last synchronization a twin can be. firstLookBack applies
 	// if that time is unknown, and limits how long a server can have been away.
@@ -40,8 +46,10 @@ func (a *account) synchronize(ctx context.Context) error {
 	a.synced = folders{}
 	for attempt := 1; ; attempt++ {
 		before, twinErr := a.putTwinsAway(ctx, f, since)
-		// A synchronization destroys the evidence about twins. But in the end a second copy of the mail matters more.
-		if err = twinErr; err == nil || attempt == syncAttempts {
+		// A synchronization hides which server had which twin, so it waits until the twins are handled. The last
+		// attempt runs it anyway, because having the mail on both servers matters more than a duplicate.
+		err = twinErr
+		if err == nil || attempt == syncAttempts {
 			err = errors.Join(twinErr, a.runSync(ctx, f, before))
 		}
 		if err == nil {
@@ -67,7 +75,8 @@ func (a *account) runSync(ctx context.Context, f folders, recent []message) erro
 	if err := a.prepareSync(ctx, f, recent); err != nil {
 		return err
 	}
-	args := []string{"-l", "30", "-s", a.state, "tcp:" + a.pair.Peer}
+	const lockSeconds = "30" // how long doveadm waits for another synchronization of this user
+	args := []string{"-l", lockSeconds, "-s", a.state, "tcp:" + a.pair.Peer}
 	if a.state == "" {
 		// Without -f or a state, doveadm compares only the counters of a folder. They are equal if
 		// each server has got one message, and doveadm then reports success without copying it.
@@ -112,7 +121,8 @@ func findOneSided(wanted, stored []message) (message, bool) {
 	const anyFolder = ""
 	count := [2]map[place]int{{}, {}}
 	for _, m := range stored {
-		if p := (place{guid: m.GUID, folder: m.Folder}); m.isExpunged {
+		p := place{guid: m.GUID, folder: m.Folder}
+		if m.isExpunged {
 			count[m.side][p] = 1 // further copies there do not matter
 		} else {
 			count[m.side][p]++
@@ -121,7 +131,8 @@ func findOneSided(wanted, stored []message) (message, bool) {
 	}
 	for _, m := range wanted {
 		for _, folder := range []string{m.Folder, anyFolder} {
-			if p := (place{guid: m.GUID, folder: folder}); count[local][p] != count[peer][p] {
+			p := place{guid: m.GUID, folder: folder}
+			if count[local][p] != count[peer][p] {
 				return m, true
 			}
 		}

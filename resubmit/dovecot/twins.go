@@ -11,6 +11,15 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file removes the duplicates that a failover causes. Mail that the new server lacks is delivered
+// to it again. When the old server returns, the user has two deliveries of such a message: twins. Their
+// stamps (a header field) have the same queue id, and the newer twin has a higher activation number.
+//
+// One twin is "put away": it gets mail.TwinKeyword and moves to the folder for deleted mail. The user
+// may have filed, flagged or deleted either twin, and that must survive. Above all, the last visible
+// copy may go only if the user has deleted its twin before both could be seen, because a user who sees
+// both deletes one as a duplicate. In doubt, both stay.
+
 // step puts away a twin in one folder, and keeps what the user has done to it.
 type step struct {
 	loser  copies // go to mail.ExpungedFolder
@@ -72,23 +81,24 @@ func chooseWhileApart(older, newer copies) step {
 	// The newer twin stays, because it is on the server that the users work on. Copies in different
 	// folders are paired first, because a twin that was put away no longer shows where it was.
 	shared := losers.with(keepers.hasFolderOf)
-	onlyOld, onlyNew := losers.without(keepers.hasFolderOf).pickOne(), keepers.without(losers.hasFolderOf).pickOne()
+	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
+	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
 	if len(onlyOld) > 0 && len(onlyNew) > 0 && !older.has(message.isPutAway) {
-		o, n := onlyOld[0], onlyNew[0]
+		oldCopy, newCopy := onlyOld[0], onlyNew[0]
 		// A move by IMAP leaves a copy in Expunged. This shows that the user has fetched a twin
 		// into INBOX from a folder such as Junk, where a rule has put the other twin.
-		isOldRescued := o.isInInbox() && older.has(message.isDeleted) && !newer.has(message.isDeleted)
-		isNewRescued := n.isInInbox() && newer.has(message.isDeleted) && !older.has(message.isDeleted)
+		isOldRescued := oldCopy.isInInbox() && older.has(message.isDeleted) && !newer.has(message.isDeleted)
+		isNewRescued := newCopy.isInInbox() && newer.has(message.isDeleted) && !older.has(message.isDeleted)
 		switch {
 		case isNewRescued:
 			return step{loser: onlyOld, keeper: onlyNew}
-		case n.isInInbox() || isOldRescued:
-			return step{loser: onlyOld, keeper: onlyNew, folder: o.Folder}
-		case o.isInInbox():
+		case newCopy.isInInbox() || isOldRescued:
+			return step{loser: onlyOld, keeper: onlyNew, folder: oldCopy.Folder}
+		case oldCopy.isInInbox():
 			return step{loser: onlyOld, keeper: onlyNew}
 		case len(shared) > 0: // both are additional copies
-		case o.isMoved() && !n.isMoved():
-			return step{loser: onlyOld, keeper: onlyNew, folder: o.Folder}
+		case oldCopy.isMoved() && !newCopy.isMoved():
+			return step{loser: onlyOld, keeper: onlyNew, folder: oldCopy.Folder}
 		default:
 			return step{loser: onlyOld, keeper: onlyNew}
 		}
@@ -129,9 +139,13 @@ func chooseInSameFolder(losers, keepers copies) step {
 func chooseByTime(older, newer copies) step {
 	isEarly := func(m message) bool {
 		// Dovecot's date of saving can be too late, but not too early, so one server's word is enough.
-		return older.has(func(o message) bool { return o.sharesFolder(m) && o.UID == m.UID && o.Saved < newer[0].Received })
+		return older.has(func(o message) bool {
+			return o.sharesFolder(m) && o.UID == m.UID && o.Saved < newer[0].Received
+		})
 	}
-	hasUndatedChange := older.has(func(m message) bool { return m.isPutAway() || m.hasFlag(`\Deleted`) && !m.isExpunged })
+	hasUndatedChange := older.has(func(m message) bool {
+		return m.isPutAway() || m.hasFlag(`\Deleted`) && !m.isExpunged
+	})
 	isKnownEverywhere := len(newer.without(older.hasSideOf)) == 0
 	if len(older.without(isEarly)) > 0 || hasUndatedChange || !isKnownEverywhere {
 		return step{}
@@ -177,7 +191,8 @@ func (c copies) hasSideOf(m message) bool {
 	return c.has(func(o message) bool { return o.side == m.side })
 }
 
-// putTwinsAway puts away the twins among the messages since a day, and returns the messages as they are then.
+// putTwinsAway puts away the twins among the messages from the date since on, and returns the messages as
+// they are afterwards.
 func (a *account) putTwinsAway(ctx context.Context, f folders, since time.Time) ([]message, error) {
 	const (
 		maxSteps  = 10 // for one message; the next synchronization continues
