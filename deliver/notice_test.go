@@ -264,7 +264,8 @@ func TestNoticeNamesGroupInsteadOfMembers(t *testing.T) {
 	}}
 	var outcomes []mail.Outcome
 	for i, r := range j.Recipients {
-		outcomes = append(outcomes, mail.Outcome{Recipient: i, Result: mail.Failed, Remote: "mbox.secret.test", Reply: *mail.Replyf(550, "5.1.1", "no user %s", r.Address)})
+		outcomes = append(outcomes, mail.Outcome{Recipient: i, Result: mail.Failed, Remote: "mbox.secret.test",
+			Reply: *mail.Replyf(550, "5.1.1", "no user %s", r.Address)})
 	}
 	n := dsn.Notice{Host: "m1.example.test", To: "sender@example.org", Recipients: failedRecipients(j, outcomes, now())}
 	var text strings.Builder

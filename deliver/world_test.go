@@ -45,7 +45,8 @@ type world struct {
 
 func newWorld() *world {
 	w := &world{
-		rows: make(map[string][]*Job), next: make(map[*Job]mail.Time), changed: make(chan struct{}), attempts: make(map[string]int), moved: make(map[Destination]bool),
+		rows: make(map[string][]*Job), next: make(map[*Job]mail.Time), changed: make(chan struct{}),
+		attempts: make(map[string]int), moved: make(map[Destination]bool),
 		lease: true, deliver: func(_ context.Context, a *Attempt) []RecipientResult { return reply(a, 250, "2.0.0") },
 	}
 	w.runs.Store(1)

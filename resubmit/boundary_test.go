@@ -44,9 +44,11 @@ const probeError = "connection refused"
 // newTestBoundary returns a boundary with three voters and the database DB1, which has
 // the active copy a and the given others. All copies are healthy.
 func newTestBoundary(t *testing.T, others ...Copy) *testBoundary {
-	b := &testBoundary{t: t, log: hclog.NewNullLogger(), start: time.Now(), voters: []mail.MemberID{1, 2, 3}, views: map[mail.MemberID]map[string]*copyView{}, silent: map[mail.MemberID]bool{}}
+	b := &testBoundary{t: t, log: hclog.NewNullLogger(), start: time.Now(), voters: []mail.MemberID{1, 2, 3},
+		views: map[mail.MemberID]map[string]*copyView{}, silent: map[mail.MemberID]bool{}}
 	b.needsTest = map[string]bool{}
-	b.state = State{FailoverAfter: failoverAfter, Databases: []Database{{Name: "DB1", Active: "a", Activation: 1, Copies: append([]Copy{{Name: "a"}}, others...)}}}
+	b.state = State{FailoverAfter: failoverAfter,
+		Databases: []Database{{Name: "DB1", Active: "a", Activation: 1, Copies: append([]Copy{{Name: "a"}}, others...)}}}
 	b.state.Quorum = func(has func(mail.MemberID) bool) bool {
 		n := 0
 		for _, v := range b.voters {

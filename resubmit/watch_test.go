@@ -115,7 +115,8 @@ func sleep(d time.Duration) {
 
 func TestWatchReportsChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, n := startWatch(t, Target{Database: "DB2", Copy: "b", Addr: "lmtp://b"}, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
+		_, n := startWatch(t, Target{Database: "DB2", Copy: "b", Addr: "lmtp://b"}, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"},
+			Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
 		for _, step := range []struct {
 			name   string
 			change func()
@@ -142,7 +143,8 @@ func TestWatchReportsChanges(t *testing.T) {
 
 func TestWatchProbesEachAddressOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"}, Target{Database: "DB2", Copy: "b", Addr: "lmtp://b"})
+		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"},
+			Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"}, Target{Database: "DB2", Copy: "b", Addr: "lmtp://b"})
 		sleep(time.Minute)
 		if got := n.probes("lmtp://a"); got != 13 {
 			t.Errorf("the address of one copy was probed %d times", got)

@@ -175,7 +175,8 @@ func TestQuotedQueueIDIsNoDuplicate(t *testing.T) {
 
 func TestDuplicateInLinkedMaildir(t *testing.T) {
 	s, disk := newStore(t.TempDir()), t.TempDir()
-	if err := errors.Join(makeMaildir(disk, alice), os.Mkdir(filepath.Join(s.dir, "example.test"), 0o700), os.Symlink(disk, filepath.Join(s.dir, "example.test", "alice"))); err != nil {
+	if err := errors.Join(makeMaildir(disk, alice), os.Mkdir(filepath.Join(s.dir, "example.test"), 0o700),
+		os.Symlink(disk, filepath.Join(s.dir, "example.test", "alice"))); err != nil {
 		t.Fatal(err)
 	}
 	deliverMessage(t, s, message(alice, hello))

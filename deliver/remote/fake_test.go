@@ -311,7 +311,8 @@ func (readSeekNopCloser) Close() error { return nil }
 func newAttempt(addr string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
 		Job: deliver.Job{
-			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Trace: mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
+			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org",
+			Trace:   mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
 			Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), All: to,
 			Destination: deliver.Destination{Key: "db/DB1", Addr: addr},
 		},
@@ -379,7 +380,8 @@ func serverTLS(t *testing.T) *tls.Config {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}
+	c := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
