@@ -17,6 +17,10 @@ import (
 	"mailraft/smtpd/wire"
 )
 
+// This file lets clients log in with SMTP AUTH (RFC 4954), which gives them the right to
+// send mail to domains that are not ours. Package wire conducts the dialogue. Here the
+// password is checked, and clients that guess passwords are slowed down.
+
 // Users checks passwords. Authenticate returns users.ErrDenied if the name or the
 // password is wrong. Any other error means that the password could not be checked.
 type Users interface {
@@ -60,7 +64,8 @@ const (
 // PLAIN.
 var mechanisms = []string{sasl.Plain, sasl.Login}
 
-// newExchange starts an authentication.
+// newExchange starts an authentication. A client that succeeds counts as one of our own in
+// the limit on open connections (Place), so strangers cannot push it out.
 func (s *Server) newExchange(c *wire.Conn, mechanism string) wire.Exchange {
 	cl := clientOf(c)
 	cl.method = mechanism
@@ -75,7 +80,8 @@ func (s *Server) newExchange(c *wire.Conn, mechanism string) wire.Exchange {
 		return &loginExchange{login: login}
 	}
 	return sasl.NewPlainServer(func(identity, name, password string) error {
-		if identity != "" && identity != name { // acting for another user is not supported, and fails as a wrong password does
+		// Acting for another user is not supported, and fails as a wrong password does.
+		if identity != "" && identity != name {
 			password, name = "", ""
 		}
 		return login(name, password)
@@ -86,7 +92,7 @@ func (s *Server) newExchange(c *wire.Conn, mechanism string) wire.Exchange {
 // (draft-murchison-sasl-login): the server asks for the name, and then for the password.
 type loginExchange struct {
 	login func(name, password string) error
-	name  *string
+	name  *string // nil until the client has sent the name
 }
 
 // Next implements wire.Exchange.
@@ -115,13 +121,19 @@ func (s *Server) authenticate(remote net.Addr, cl *client, name, password string
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, authTime)
 	defer cancel()
-	u, err := s.cfg.Users.Authenticate(ctx, users.Login{Name: name, Password: password, Client: addr, Network: network, Known: attempt.known})
+	user, err := s.cfg.Users.Authenticate(ctx, users.Login{
+		Name:     name,
+		Password: password,
+		Client:   addr,
+		Network:  network,
+		Known:    attempt.known,
+	})
 	switch {
 	case err == nil:
 		s.guesses.recordSuccess(attempt, time.Now())
 		s.stats.countAuth(authOk)
-		cl.user = &u
-		s.log.Info("authenticated", "session", cl.session, "remote", cl.address, "user", u.Name)
+		cl.user = &user
+		s.log.Info("authenticated", "session", cl.session, "remote", cl.address, "user", user.Name)
 		return nil
 	case !errors.Is(err, users.ErrDenied):
 		s.guesses.withdrawAttempt(attempt)
@@ -132,7 +144,8 @@ func (s *Server) authenticate(remote net.Addr, cl *client, name, password string
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", sanitize(name, heloMax))
 	s.waitFor(time.Duration(attempt.delays) * s.cfg.GuessDelay)
-	if cl.denied++; cl.denied >= deniedMax {
+	cl.denied++
+	if cl.denied >= deniedMax {
 		return reply.AuthDeniedRepeatedly.Reply()
 	}
 	return reply.AuthDenied.Reply()
@@ -148,9 +161,9 @@ func (s *Server) waitFor(d time.Duration) {
 	}
 }
 
-// maySendAs reports whether the user may use address as the reverse-path. The user's own
-// address is its name, with domain appended if the name contains no domain. Case does not
-// matter.
+// maySendAs reports whether the user may use address as the reverse-path. Allowed are the
+// user's name, with domain appended if the name contains no domain, and the entries of
+// u.Senders: an address, "@domain" or "*". Case does not matter.
 func maySendAs(u *users.User, address, domain string) bool {
 	own := u.Name
 	if !strings.Contains(own, "@") {
@@ -159,6 +172,7 @@ func maySendAs(u *users.User, address, domain string) bool {
 	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
 	at := strings.LastIndexByte(address, '@') // a quoted local part may contain another "@"
 	return isSame(own) || slices.ContainsFunc(u.Senders, func(s string) bool {
-		return s == "*" || isSame(s) || strings.HasPrefix(s, "@") && at >= 0 && strings.EqualFold(s, address[at:])
+		isSameDomain := strings.HasPrefix(s, "@") && at >= 0 && strings.EqualFold(s, address[at:])
+		return s == "*" || isSame(s) || isSameDomain
 	})
 }

@@ -14,7 +14,9 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// client is the state of a connection that is not part of a transaction.
+// client is what the server knows about the other end of a connection, across all its
+// messages. It is stored in wire.Conn.Owner. This file has the callbacks with which package
+// wire reports the life of a connection: the greeting, each rejection, and the end.
 type client struct {
 	listener *Listener
 	session  string         // session ID in logs and Received fields
@@ -33,17 +35,21 @@ type client struct {
 	counted  bool         // included in Server.perClient
 	messages int          // number of transactions
 
-	frontEnd  bool            // the connection is from a front end
-	origin    handover.Client // client of the front end, as described by XCLIENT
-	handovers int             // number of XCLIENT commands
-	forwarded bool            // the next reply is a Forwarded one
+	// A front end is a proxy that passes the transactions of many clients to this member
+	// (one server of the cluster). It introduces each client with the command XCLIENT.
+
+	frontEnd  bool            // at a member: the connection is from a front end
+	origin    handover.Client // at a member: the client that the last XCLIENT has described
+	handovers int             // at a member: number of XCLIENT commands
+	forwarded bool            // at a front end: the next reply is a rejection that the member has already recorded
 }
 
 // greetClient returns nil if the client can get the greeting 220, or the reply that it
 // gets instead.
 func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	cl := clientOf(c)
-	s.log.Debug("connected", "session", cl.session, "remote", cl.address, "role", cl.listener.Role.String(), "tls", c.TLS() != nil)
+	s.log.Debug("connected", "session", cl.session, "remote", cl.address,
+		"role", cl.listener.Role.String(), "tls", c.TLS() != nil)
 	if err := s.checkReady(); err != nil {
 		return s.replyFor("connect", cl, err)
 	}
@@ -54,10 +60,12 @@ func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	return nil
 }
 
-// refusedClient is the Owner of a connection that has not got the greeting 220.
+// refusedClient is the Owner of a connection until it gets the greeting 220. Such a
+// connection is not counted in Server.clients, so Drain does not wait for it.
 type refusedClient struct{ *client }
 
-// connectionClosed is called once for each accepted connection.
+// connectionClosed removes a connection from all counts. It is called once for each
+// accepted connection.
 func (s *Server) connectionClosed(c *wire.Conn) {
 	cl := clientOf(c)
 	if cl != nil {
@@ -67,7 +75,8 @@ func (s *Server) connectionClosed(c *wire.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if cl != nil && cl.counted {
-		if s.perClient[cl.network]--; s.perClient[cl.network] <= 0 {
+		s.perClient[cl.network]--
+		if s.perClient[cl.network] <= 0 {
 			delete(s.perClient, cl.network)
 		}
 	}
@@ -77,7 +86,7 @@ func (s *Server) connectionClosed(c *wire.Conn) {
 	}
 }
 
-// clientOf returns nil if the client is not known yet.
+// clientOf returns the client of a connection, or nil if it is not known yet.
 func clientOf(c *wire.Conn) *client {
 	switch cl := c.Owner.(type) {
 	case *client:
@@ -120,33 +129,34 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	s.log.Info("rejected", args...)
 }
 
-// reportRejection calls Config.Rejected with the client, and with the known parts of its envelope.
+// reportRejection calls Config.Rejected with the client and the known parts of its envelope,
+// so that an administrator can search for rejected mail.
 func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	forwarded := cl.forwarded
 	cl.forwarded = false
 	if s.cfg.Rejected == nil || forwarded {
 		return
 	}
-	var e mail.Envelope
+	var env mail.Envelope
 	if cl.envelope != nil {
-		e.ReversePath, e.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients
+		env.ReversePath, env.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients
 	}
 	path, _, ok := wire.SplitCommand(command)
-	path = sanitize(path, pathMax) // it may be rejected because it is not an address
-	if ok && stage == "mail" {
-		e.ReversePath = path
-	} else if ok && stage == "rcpt" {
-		e.Recipients = []string{path}
+	path = sanitize(path, pathMax) // the path may have been rejected because it is not an address
+	if ok && stage == wire.StageMail {
+		env.ReversePath = path
+	} else if ok && stage == wire.StageRcpt {
+		env.Recipients = []string{path}
 	}
-	s.cfg.Rejected(mail.Trace{Address: cl.address, Session: cl.session, User: cl.userName()}, e, line)
+	s.cfg.Rejected(mail.Trace{Address: cl.address, Session: cl.session, User: cl.userName()}, env, line)
 }
 
 // sender returns the reverse-path of the present transaction.
-func (c *client) sender() string {
-	if c.envelope == nil {
+func (cl *client) sender() string {
+	if cl.envelope == nil {
 		return ""
 	}
-	return c.envelope.ReversePath
+	return cl.envelope.ReversePath
 }
 
 func (s *Server) newSessionID() string {

@@ -9,8 +9,12 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// go-smtp has already decoded the parameters of RFC 3461, and has checked the values of
-// NOTIFY. The length of the others was checked by wire.
+// A sender can say which delivery status notifications (DSN, RFC 3461) it wants, with
+// parameters of MAIL and RCPT. This file copies these parameters into the envelope, because
+// they are needed later, when the message is delivered or bounces.
+//
+// go-smtp has already decoded the parameters, and has checked the values of NOTIFY. Package
+// wire has checked the length of ENVID and ORCPT.
 
 // readMailDSN stores the parameters RET and ENVID of a MAIL command (RFC 3461 §4.3 and
 // §4.4).
@@ -26,9 +30,9 @@ func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 
 // readRecipientDSN returns the parameters NOTIFY and ORCPT of a RCPT command (RFC 3461
 // §4.1 and §4.2).
-func readRecipientDSN(opts *smtp.RcptOptions) (a mail.DSNParams, err error) {
+func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error) {
 	if opts == nil {
-		return a, nil
+		return params, nil
 	}
 	words := make([]string, len(opts.Notify))
 	for i, w := range opts.Notify {
@@ -36,25 +40,26 @@ func readRecipientDSN(opts *smtp.RcptOptions) (a mail.DSNParams, err error) {
 	}
 	if len(words) > 0 {
 		var ok bool
-		if a.Notify, ok = mail.ParseNotify(words); !ok {
-			return a, reply.NotifySyntax.Reply()
+		if params.Notify, ok = mail.ParseNotify(words); !ok {
+			return params, reply.NotifySyntax.Reply()
 		}
 	}
 	if opts.OriginalRecipient != "" {
-		a.Original = strings.ToLower(string(opts.OriginalRecipientType)) + ";" + opts.OriginalRecipient
+		params.Original = strings.ToLower(string(opts.OriginalRecipientType)) + ";" + opts.OriginalRecipient
 	}
-	return a, nil
+	return params, nil
 }
 
-// addRecipient adds a recipient and its DSN parameters. env.DSNParams stays empty until a
-// recipient has parameters. From then on it has one element for each recipient.
-func (tx *transaction) addRecipient(text string, a mail.DSNParams) {
-	tx.env.Recipients = append(tx.env.Recipients, text)
-	if a.IsZero() && len(tx.env.DSNParams) == 0 {
+// addRecipient adds a recipient and its DSN parameters. To keep the envelope small,
+// env.DSNParams stays empty until a recipient has parameters. From then on it has one
+// element for each recipient.
+func addRecipient(env *mail.Envelope, address string, params mail.DSNParams) {
+	env.Recipients = append(env.Recipients, address)
+	if params.IsZero() && len(env.DSNParams) == 0 {
 		return
 	}
-	for len(tx.env.DSNParams) < len(tx.env.Recipients)-1 {
-		tx.env.DSNParams = append(tx.env.DSNParams, mail.DSNParams{})
+	for len(env.DSNParams) < len(env.Recipients)-1 {
+		env.DSNParams = append(env.DSNParams, mail.DSNParams{})
 	}
-	tx.env.DSNParams = append(tx.env.DSNParams, a)
+	env.DSNParams = append(env.DSNParams, params)
 }

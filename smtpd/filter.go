@@ -16,8 +16,12 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// startFilters starts a session with the milters of the listener, on behalf of the
-// client.
+// Milters are external mail filters, such as a spam scanner or a DKIM signer. This file
+// connects an SMTP session with package milter: it describes the client and the sender to
+// the milters, and applies their changes of the envelope before the message is accepted.
+
+// startFilters starts a session with the milters of the listener. If the connection is from
+// a front end (a proxy), the milters are told the address of the front end's client.
 func (s *Server) startFilters(c *wire.Conn, cl *client) *milter.Session {
 	info := milter.Client{Session: cl.session, Hostname: s.cfg.Hostname}
 	if cl.frontEnd {
@@ -38,24 +42,33 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 		helo = s.client.origin.Helo
 		if s.filteredClient != s.client.handovers {
 			s.filter.Close()
-			s.filter, s.filteredClient = s.srv.startFilters(s.conn, s.client), s.client.handovers
+			s.filter = s.srv.startFilters(s.conn, s.client)
+			s.filteredClient = s.client.handovers
 		}
 	}
 	if s.filter == nil {
 		return nil
 	}
 	return s.filter.Mail(milter.Sender{
-		Helo: sanitize(helo, heloMax), TLS: s.conn.TLS(), Path: tx.env.ReversePath, Params: esmtpParameters(s.conn.Command()), Size: opts.Size,
-		User: s.client.userName(), Method: s.client.method, Omit: omittedFields(&tx.env),
+		Helo:   sanitize(helo, heloMax),
+		TLS:    s.conn.TLS(),
+		Path:   tx.env.ReversePath,
+		Params: esmtpParameters(s.conn.Command()),
+		Size:   opts.Size,
+		User:   s.client.userName(),
+		Method: s.client.method,
+		Omit:   omittedFields(&tx.env),
 	})
 }
 
-// esmtpParameters returns the parameters after the address of a MAIL or RCPT command, but
-// not more than 20.
+// parametersMax limits the parameters of a command that are passed to the milters.
+const parametersMax = 20
+
+// esmtpParameters returns the parameters after the address of a MAIL or RCPT command.
 func esmtpParameters(line string) []string {
 	_, parameters, _ := wire.SplitCommand(line)
 	list := strings.Fields(parameters)
-	return list[:min(len(list), 20)]
+	return list[:min(len(list), parametersMax)]
 }
 
 // changeEnvelope applies the envelope changes that the milters have requested. It returns
@@ -82,13 +95,16 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 // client could have named it, too.
 //
 // A milter redirects a message by removing its recipients and adding others. If none of
-// the new recipients is acceptable, changeRecipients returns an error. Otherwise the
-// message would be lost.
+// the new recipients is acceptable, changeRecipients returns an error, because the message
+// would otherwise be lost.
 func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes []milter.RecipientChange) error {
 	index := func(c milter.RecipientChange) int {
-		return slices.IndexFunc(env.Recipients, func(other string) bool { return strings.EqualFold(other, c.Addr.String()) })
+		return slices.IndexFunc(env.Recipients, func(other string) bool {
+			return strings.EqualFold(other, c.Addr.String())
+		})
 	}
-	removed, added, refused := false, false, error(nil)
+	var removed, added bool
+	var refused error // why the last new recipient was not added
 	for _, c := range changes {
 		if i := index(c); c.Remove && i >= 0 {
 			removed = true
@@ -104,20 +120,23 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			continue
 		}
 		if err := s.checkAddedRecipient(ctx, env, c.Addr); err != nil {
-			if refusal := (*mail.Reply)(nil); !errors.Is(err, errTooManyRecipients) && (!errors.As(err, &refusal) || !refusal.Permanent()) {
-				return err
+			var refusal *mail.Reply
+			isPermanent := errors.As(err, &refusal) && refusal.Permanent()
+			if !isPermanent && !errors.Is(err, errTooManyRecipients) {
+				return err // the client will try again, and the recipient may be acceptable then
 			}
-			s.srv.log.Warn("did not add a recipient that a milter has requested", "milter", c.Filter, "session", s.client.session, "message", s.filter.ID(),
+			s.srv.log.Warn("did not add a recipient that a milter has requested",
+				"milter", c.Filter, "session", s.client.session, "message", s.filter.ID(),
 				"recipient", c.Addr.String(), "reason", err.Error())
 			refused = err
 			continue
 		}
-		tx := transaction{env: *env}
-		tx.addRecipient(c.Addr.String(), mail.DSNParams{})
-		*env, added = tx.env, true
+		addRecipient(env, c.Addr.String(), mail.DSNParams{})
+		added = true
 	}
 	if removed && refused != nil && !added {
-		return fmt.Errorf("milter %s has replaced the recipients, but no new recipient is acceptable: %v", changes[0].Filter, refused)
+		return fmt.Errorf("milter %s has replaced the recipients, but no new recipient is acceptable: %v",
+			changes[0].Filter, refused)
 	}
 	return nil
 }
@@ -137,10 +156,12 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 
 // discardMessage counts and logs a message that is not stored because of a milter. It
 // returns a positive reply, because the client must not notice.
-func (s *session) discardMessage(env mail.Envelope, f mail.Fields, by string, size int64) *mail.Reply {
+func (s *session) discardMessage(env mail.Envelope, fields mail.Fields, by string, size int64) *mail.Reply {
 	s.srv.stats.discarded.Add(1)
-	s.srv.log.Info("discarded", "milter", by, "session", s.client.session, "message", s.filter.ID(), "message_id", f.MessageID,
-		"sender", env.ReversePath, "recipients", strings.Join(env.Recipients, " "), "size", size, "remote", s.client.address)
+	s.srv.log.Info("discarded", "milter", by, "session", s.client.session,
+		"message", s.filter.ID(), "message_id", fields.MessageID,
+		"sender", env.ReversePath, "recipients", strings.Join(env.Recipients, " "),
+		"size", size, "remote", s.client.address)
 	return reply.Discarded.Reply(s.filter.ID())
 }
 

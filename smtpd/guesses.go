@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// This file protects SMTP AUTH against clients that guess passwords. Each failure delays the
+// next reply more, and after too many failures passwords are no longer checked.
+
 const (
 	// guessWindow is the time for which a failed attempt is counted. The count is reset for
 	// a whole window at a time, so an attempt can count for up to twice this time.
@@ -13,8 +16,8 @@ const (
 	// guessesMax is the number of failed attempts from an address after which passwords are not
 	// checked.
 	guessesMax = 20
-	// networkGuessesMax is the same for the network of a customer, which may have any number of
-	// addresses.
+	// networkGuessesMax limits the failed attempts from a whole network (IPv4 /24 or IPv6
+	// /48), because one attacker may have all its addresses.
 	networkGuessesMax = 200
 	// guessesKept limits the memory: a window with more keys ends early.
 	guessesKept = 1 << 16
@@ -28,17 +31,18 @@ const (
 // user name: otherwise anybody could lock out a user.
 //
 // Several users may share an address. So if a user has recently logged in from an address,
-// attempts by that user from there have a count of their own.
+// attempts by that user from there have a count of their own, and the failures of other
+// users do not block them.
 type guesses struct {
 	mu    sync.Mutex
-	fails tally
+	fails tally // failed attempts by address, by network, or by pair of address and name
 	known tally // pairs of address and name with a successful attempt
 }
 
 // attempt is an authentication in progress. It counts as failed until the result is known.
 // Otherwise, a client could exceed the limit with simultaneous attempts.
 type attempt struct {
-	keys   []string // keys in guesses.fails that count it
+	keys   []string // keys in guesses.fails that count the attempt
 	pair   string   // key for the address together with the name
 	known  bool     // the user has recently logged in from the address
 	delays int      // delay of the reply if it fails, as a multiple of Config.GuessDelay
@@ -56,12 +60,15 @@ func (g *guesses) startAttempt(address, network, name string, now time.Time) (a 
 	defer g.mu.Unlock()
 	g.fails.rotate(now, guessWindow)
 	g.known.rotate(now, knownWindow)
-	a.keys = []string{"address " + address, "network " + network}
-	if a.known = g.known.count(a.pair) > 0; a.known {
+	networkKey := "network " + network
+	a.keys = []string{"address " + address, networkKey}
+	a.known = g.known.count(a.pair) > 0
+	if a.known {
 		a.keys = []string{a.pair}
 	}
-	failed := g.fails.count(a.keys[0])
-	if failed >= guessesMax || !a.known && g.fails.count(a.keys[1]) >= networkGuessesMax {
+	failed := g.fails.count(a.keys[0]) // from the address, or by the known user from there
+	isNetworkBlocked := !a.known && g.fails.count(networkKey) >= networkGuessesMax
+	if failed >= guessesMax || isNetworkBlocked {
 		return a, false
 	}
 	for _, key := range a.keys {
@@ -71,6 +78,7 @@ func (g *guesses) startAttempt(address, network, name string, now time.Time) (a 
 	return a, true
 }
 
+// recordSuccess remembers that the user has logged in from the address.
 func (g *guesses) recordSuccess(a attempt, now time.Time) {
 	g.withdrawAttempt(a)
 	g.mu.Lock()
@@ -90,7 +98,8 @@ func (g *guesses) withdrawAttempt(a attempt) {
 	}
 }
 
-// tally counts keys in two time windows: the current one and the previous one.
+// tally counts keys in two time windows: the current one and the previous one. Old counts
+// expire with their window, so the keys need no timestamps.
 type tally struct {
 	current, previous map[string]int
 	since             time.Time // start of the current window
@@ -100,9 +109,9 @@ type tally struct {
 func (t *tally) rotate(now time.Time, window time.Duration) {
 	switch age := now.Sub(t.since); {
 	case t.current == nil || age >= 2*window:
-		t.current, t.previous, t.since = map[string]int{}, nil, now
+		*t = tally{current: map[string]int{}, since: now}
 	case age >= window || len(t.current) >= guessesKept:
-		t.current, t.previous, t.since = map[string]int{}, t.current, now
+		*t = tally{current: map[string]int{}, previous: t.current, since: now}
 	}
 }
 
@@ -112,7 +121,8 @@ func (t *tally) count(key string) int { return t.current[key] + t.previous[key] 
 // not become negative: if the window has changed since the key was added, it is already
 // forgotten.
 func (t *tally) add(key string, n int) {
-	if t.current[key] += n; t.current[key] <= 0 {
+	t.current[key] += n
+	if t.current[key] <= 0 {
 		delete(t.current, key)
 	}
 }

@@ -14,24 +14,37 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// ServeHandedOver accepts connections from front ends until Close is called. A front end
-// hands over the transactions of its clients, and describes each client with XCLIENT. It
-// is trusted, because the cluster port has checked its certificate. The front end applies
-// the limits on connections and errors, so they do not apply here.
+// ServeHandedOver accepts connections from front ends until Close is called. A front end is
+// a proxy that gives clients one address for all members (servers) of the cluster. It hands
+// over the transactions of its clients, and describes each client with XCLIENT, so that the
+// member can treat the mail as if that client had connected directly.
+//
+// A front end is trusted, because the cluster port has checked its certificate. The front
+// end applies the limits on connections and errors, so they do not apply here.
 //
 // filters returns the milters for mail that came to a listener of the given role at the
 // front end.
 func (s *Server) ServeHandedOver(l net.Listener, filters func(Role) []*milter.Filter) error {
 	cfg := s.wire
-	cfg.ErrorsMax, cfg.CommandsMax, cfg.EarlyTalkers = math.MaxInt, math.MaxInt, true
-	cfg.Identify, cfg.Closed = s.identifyFrontEnd, s.frontEndClosed
+	cfg.ErrorsMax, cfg.CommandsMax = math.MaxInt, math.MaxInt
+	cfg.EarlyTalkers = true
+	cfg.Identify = s.identifyFrontEnd
+	cfg.Closed = s.frontEndClosed
 	cfg.Greet = s.greetFrontEnd
 	cfg.Handover = func(c *wire.Conn, attributes string) *mail.Reply { return s.changeClient(c, attributes, filters) }
 	return s.acceptFrom(l, cfg.Listen(l, false))
 }
 
+// identifyFrontEnd registers a new connection of a front end. It never rejects one.
 func (s *Server) identifyFrontEnd(c *wire.Conn) *mail.Reply {
-	c.Owner = &client{listener: &Listener{}, session: s.newSessionID(), address: traceAddress(c.RemoteAddr()), since: time.Now(), frontEnd: true, exempt: true}
+	c.Owner = &client{
+		listener: &Listener{},
+		session:  s.newSessionID(),
+		address:  traceAddress(c.RemoteAddr()),
+		since:    time.Now(),
+		frontEnd: true,
+		exempt:   true,
+	}
 	s.stats.frontEnds.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,25 +71,32 @@ func (s *Server) frontEndClosed(c *wire.Conn) {
 // describes.
 func (s *Server) changeClient(c *wire.Conn, attributes string, filters func(Role) []*milter.Filter) *mail.Reply {
 	cl := clientOf(c)
-	// If the attributes are invalid, the previous client must not stay in place.
-	cl.origin, cl.user, cl.method, cl.certificate = handover.Client{}, nil, "", ""
-	h, err := handover.Parse(attributes)
-	if err != nil || h.Session == "" {
+	// Forget the previous client first, so that its rights do not remain if the attributes
+	// are invalid.
+	cl.origin = handover.Client{}
+	cl.user = nil
+	cl.method, cl.certificate = "", ""
+	origin, err := handover.Parse(attributes)
+	if err != nil || origin.Session == "" {
 		return reply.ClientSyntax.Reply()
 	}
-	d := &Listener{}
-	if h.Role != "" && d.Role.UnmarshalText([]byte(h.Role)) != nil {
+	listener := &Listener{} // stands for the listener at the front end
+	if origin.Role != "" && listener.Role.UnmarshalText([]byte(origin.Role)) != nil {
 		return reply.ClientSyntax.Reply()
 	}
 	if filters != nil {
-		d.Milters = filters(d.Role)
+		listener.Milters = filters(listener.Role)
 	}
 	cl.handovers++
-	h.Address = h.Address.Unmap()
-	cl.origin, cl.listener, cl.session, cl.address = h, d, sanitize(h.Session, sessionMax), traceIP(h.Address)
-	cl.method, cl.certificate = h.Method, h.Certificate
-	if h.Login != "" {
-		cl.user = &users.User{Name: h.Login}
+	origin.Address = origin.Address.Unmap()
+	cl.origin = origin
+	cl.listener = listener
+	cl.session = sanitize(origin.Session, sessionMax)
+	cl.address = traceIP(origin.Address)
+	cl.method = origin.Method
+	cl.certificate = origin.Certificate
+	if origin.Login != "" {
+		cl.user = &users.User{Name: origin.Login}
 	}
 	return reply.ClientOk.Reply()
 }
@@ -86,9 +106,17 @@ const (
 	xclientMax = 2000 // longest XCLIENT command
 )
 
-// describe returns the client as a front end describes it to a member.
+// describe returns the attributes for XCLIENT. It runs at the front end, and is the
+// counterpart of changeClient.
 func (cl *client) describe(c *wire.Conn, helo string) handover.Client {
-	h := handover.Client{Session: cl.session, Helo: sanitize(helo, heloMax), Proto: "SMTP", TLS: c.TLS() != nil, Role: cl.listener.Role.String(), Relay: cl.mayRelay(c)}
+	h := handover.Client{
+		Session: cl.session,
+		Helo:    sanitize(helo, heloMax),
+		Proto:   plainSMTP,
+		TLS:     c.TLS() != nil,
+		Role:    cl.listener.Role.String(),
+		Relay:   cl.mayRelay(c),
+	}
 	h.Address, _ = ipAddress(c.RemoteAddr())
 	if c.Extended() {
 		h.Proto = extendedSMTP
@@ -106,8 +134,9 @@ func (cl *client) describe(c *wire.Conn, helo string) handover.Client {
 // announceSubmission sends the ID of the upload to a front end. If the front end does not
 // get the reply to the message, it uses the ID to ask whether the message was accepted.
 func (s *session) announceSubmission(m *wire.Message, up Upload) {
-	if n, ok := up.(interface{ Submission() mail.ContentID }); ok && s.client.frontEnd {
-		m.SetChunkReply(reply.SubmissionID.Reply(n.Submission()))
+	identified, ok := up.(interface{ Submission() mail.ContentID })
+	if ok && s.client.frontEnd {
+		m.SetChunkReply(reply.SubmissionID.Reply(identified.Submission()))
 	}
 }
 

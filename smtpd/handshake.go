@@ -34,6 +34,7 @@ func (s *Server) handshakeFailed(c *wire.Conn, listener net.Addr, err error) {
 	s.stats.tlsErrors.Add(1)
 	cl := clientOf(c)
 	if s.handshakeLog.allow(cl.network, time.Now()) {
-		s.log.Info("TLS handshake failed", "session", cl.session, "remote", cl.address, "listener", listener.String(), "role", cl.listener.Role.String(), "error", err)
+		s.log.Info("TLS handshake failed", "session", cl.session, "remote", cl.address,
+			"listener", listener.String(), "role", cl.listener.Role.String(), "error", err)
 	}
 }

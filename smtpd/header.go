@@ -8,16 +8,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fieldMax limits the value of a field, because mail.Fields are part of the log entry.
+// fieldMax limits the value of a field, because mail.Fields are part of the Raft log entry.
 const fieldMax = 998
 
-// header reads the header of a message while the message arrives. It collects the fields
-// that views and filters need, and counts the Received fields. It buffers one field.
+// header reads the header of a message while the message arrives, because the server never
+// has the whole message in memory. It buffers one field. It has three tasks:
+//
+//   - collect Message-ID, Date and Subject, so that the queue can be listed and searched
+//     without reading the content;
+//   - count the Received fields, to detect mail loops;
+//   - find what must be corrected when the content is read (see overlay).
 type header struct {
 	fields   mail.Fields
 	hops     int                    // Received fields
-	isMember func(host string) bool // reports whether a host is a member; nil if there are none
-	ownHops  int                    // Received fields that members of this boundary wrote
+	isMember func(host string) bool // reports whether a host is a server of our cluster; may be nil
+	ownHops  int                    // Received fields that these servers wrote
 	has8Bit  bool                   // the header has bytes above 127
 
 	scan    mail.FieldScanner
@@ -54,7 +59,9 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 	case mail.PartField:
 		h.endField()
 		name, value, _ := bytes.Cut(part, []byte(":"))
-		h.name, h.text, part = strings.ToLower(string(bytes.TrimRight(name, " \t"))), h.text[:0], value
+		h.name = strings.ToLower(string(bytes.TrimRight(name, " \t")))
+		h.text = h.text[:0]
+		part = value
 	case mail.PartSeparator, mail.PartBody:
 		h.endField()
 		return
@@ -64,10 +71,11 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 	h.text = append(h.text, part[:min(len(part), fieldMax-len(h.text))]...)
 }
 
-// overlay returns the header changes of the filters, extended by what the content needs:
-// fields are left out, and an empty line is inserted between header and body if there is
-// none. Without that line, the text would become part of the header as soon as a field is
-// put on top.
+// overlay returns the changes of the header that are applied whenever the content is read.
+// The stored content itself stays as it was received. Besides the changes of the mail
+// filters, the overlay leaves out omittedFields, and inserts an empty line between header
+// and body if there is none. Without that line, the text would become part of the header as
+// soon as a field is put on top.
 func (h *header) overlay(filters *mail.Overlay) *mail.Overlay {
 	if !h.scan.Unseparated && h.omitted == 0 {
 		return filters
@@ -77,17 +85,20 @@ func (h *header) overlay(filters *mail.Overlay) *mail.Overlay {
 		o.Grown += int64(len("\r\n"))
 	}
 	if filters != nil {
-		o.Edits, o.Grown = filters.Edits, o.Grown+filters.Grown
+		o.Edits = filters.Edits
+		o.Grown += filters.Grown
 	}
 	return &o
 }
 
 // omittedFields returns the names of the header fields that are left out of a message.
-// Return-Path is written by the server that makes the final delivery (RFC 5321 §4.4). With
-// the fields of mailraft, a sender could make a message pass for another one. The
-// others are removed from mail of our own clients only, which are those that may relay:
-// many mail programs rely on the server to hide the blind recipients. Mail from outside
-// keeps them, because they may be signed.
+//
+//   - Return-Path is written by the server that makes the final delivery (RFC 5321 §4.4).
+//   - StampField and ResubmitField are written by mailraft to identify a message. With them,
+//     a sender could make a message pass for another one.
+//   - Bcc, Resent-Bcc and Content-Length are removed only from mail of our own clients, which
+//     are those that may relay. Many mail programs rely on the server to hide the blind
+//     recipients. Mail from outside keeps these fields, because they may be signed.
 func omittedFields(env *mail.Envelope) []string {
 	names := []string{"Return-Path", mail.StampField, mail.ResubmitField}
 	if env.Relay {
@@ -153,7 +164,8 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// has8Bit reports whether p contains a byte above 127.
+// has8Bit reports whether p contains a byte above 127. It tests eight bytes at a time,
+// because it runs over the content of every message.
 func has8Bit(p []byte) bool {
 	for len(p) >= 8 {
 		if binary.LittleEndian.Uint64(p)&0x8080808080808080 != 0 {

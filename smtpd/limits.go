@@ -1,6 +1,7 @@
 package smtpd
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net"
@@ -13,15 +14,18 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// Limits restrict clients. 0 means the default. A negative number means no limit, except
-// where there must be one.
+// Limits keep a few clients from using up the server's connections and memory, and from
+// probing for valid addresses. This file checks them in the order of a session: at the
+// connection, at MAIL and at RCPT.
+//
+// 0 means the default. A negative number means no limit, unless the field is required.
 type Limits struct {
 	Sessions   int // open connections; default 4096; required
 	Commands   int // commands that do not advance a message; default 100
 	Errors     int // rejected commands since the last accepted message; default 50
 	Recipients int // recipients of a message; default 1000; required
-	Hops       int // Received fields; default 50; required
-	OwnHops    int // Received fields of members of this boundary; default 5; required
+	Hops       int // Received fields, to stop mail loops; default 50; required
+	OwnHops    int // Received fields that servers of our own cluster wrote; default 5; required
 
 	// Limits for one client, which is an IPv4 address or an IPv6 /64 network.
 
@@ -49,25 +53,26 @@ type Limits struct {
 }
 
 func (l Limits) withDefaults() Limits {
-	set := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	set(&l.Recipients, 1000)
-	set(&l.Hops, 50)
-	set(&l.OwnHops, 5)
-	set(&l.Sessions, 4096)
-	set(&l.SessionsPerClient, 100)
-	set(&l.Messages, 1000)
+	l.Recipients = cmp.Or(l.Recipients, 1000)
+	l.Hops = cmp.Or(l.Hops, 50)
+	l.OwnHops = cmp.Or(l.OwnHops, 5)
+	l.Sessions = cmp.Or(l.Sessions, 4096)
+	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
+	l.Messages = cmp.Or(l.Messages, 1000)
 	return l
 }
 
-// rates limit how fast each client can connect, start messages and add recipients.
+// rates limit how fast each client can connect, start messages, add recipients, and name
+// recipients that do not exist.
 type rates struct{ connections, messages, recipients, unknown *limit.Limiter }
 
 func newRates(l Limits) rates {
-	return rates{limit.New(l.ConnectionRate), limit.New(l.MessageRate), limit.New(l.RecipientRate), limit.New(l.UnknownRate)}
+	return rates{
+		connections: limit.New(l.ConnectionRate),
+		messages:    limit.New(l.MessageRate),
+		recipients:  limit.New(l.RecipientRate),
+		unknown:     limit.New(l.UnknownRate),
+	}
 }
 
 // isExempt reports whether the limits for one client do not apply. This includes
@@ -109,27 +114,31 @@ func clientNetwork(addr net.Addr) netip.Prefix {
 }
 
 // isKnown reports whether a client can use the sessions that are reserved for our own
-// users and servers. This includes clients that have not authenticated yet, but use a port
-// on which they must: they cannot send mail before, so others can always take their place.
-func (s *Server) isKnown(addr net.Addr, d *Listener) bool {
+// users and servers. This includes every client of a port that is not the public MX port,
+// even before it has authenticated. That is safe, because a client that sends no mail can
+// always be disconnected to make room for another client.
+func (s *Server) isKnown(addr net.Addr, listener *Listener) bool {
 	a, ok := ipAddress(addr)
-	return d.Role != MX || ok && (containsAddr(s.cfg.Limits.Exempt, a) || containsAddr(d.RelayNetworks, a))
+	isOwnNetwork := ok && (containsAddr(s.cfg.Limits.Exempt, a) || containsAddr(listener.RelayNetworks, a))
+	return listener.Role != MX || isOwnNetwork
 }
 
 // admitConnection returns the reply for a connection that exceeds the total limit, or
 // nil. It is called before anything else is done for a connection. Load balancers count as
 // known until they have told the address of the client.
-func (s *Server) admitConnection(c *wire.Conn, d *Listener) *mail.Reply {
+func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
 	a, _ := ipAddress(c.RemoteAddr())
-	if !s.reservePlace(c, s.isKnown(c.RemoteAddr(), d) || containsAddr(d.ProxyFrom, a)) {
+	known := s.isKnown(c.RemoteAddr(), listener) || containsAddr(listener.ProxyFrom, a)
+	if !s.reservePlace(c, known) {
 		return s.rejectConnection(c.RemoteAddr(), reply.Busy)
 	}
 	s.stats.connections.Add(1)
 	return nil
 }
 
-// reservePlace gives the connection one of the sessions that may be open. If there is none,
-// it returns false.
+// reservePlace gives the connection a place, which is the right to be one of the
+// Limits.Sessions open connections. If no place is free, the connection that wastes the most
+// time loses its place. reservePlace returns false if no place can be taken.
 func (s *Server) reservePlace(c *wire.Conn, known bool) bool {
 	c.Place.Leave()
 	c.Place = s.places.Enter(known, c.Revoke)
@@ -141,11 +150,20 @@ func (s *Server) reservePlace(c *wire.Conn, known bool) bool {
 
 // identifyClient is called when the address of the client is known. It returns the reply
 // if the client exceeds one of its limits, or nil.
-func (s *Server) identifyClient(c *wire.Conn, d *Listener) *mail.Reply {
+func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	addr := c.RemoteAddr()
-	cl := &client{listener: d, session: s.newSessionID(), address: traceAddress(addr), since: time.Now(), network: clientNetwork(addr), exempt: s.isExempt(addr)}
+	cl := &client{
+		listener: listener,
+		session:  s.newSessionID(),
+		address:  traceAddress(addr),
+		since:    time.Now(),
+		network:  clientNetwork(addr),
+		exempt:   s.isExempt(addr),
+	}
 	c.Owner = refusedClient{cl}
-	if c.Place.IsKnown() && !s.isKnown(addr, d) && !s.reservePlace(c, false) { // it is behind a load balancer
+	// A stranger behind a load balancer was admitted as known, and now needs an ordinary place.
+	wronglyKnown := c.Place.IsKnown() && !s.isKnown(addr, listener)
+	if wronglyKnown && !s.reservePlace(c, false) {
 		return s.rejectConnection(addr, reply.Busy)
 	}
 	if cl.exempt {
@@ -155,13 +173,13 @@ func (s *Server) identifyClient(c *wire.Conn, d *Listener) *mail.Reply {
 		return s.rejectConnection(addr, reply.ConnectionRate)
 	}
 	s.mu.Lock()
-	many := s.cfg.Limits.SessionsPerClient > 0 && s.perClient[cl.network] >= s.cfg.Limits.SessionsPerClient
-	if !many {
+	tooMany := s.cfg.Limits.SessionsPerClient > 0 && s.perClient[cl.network] >= s.cfg.Limits.SessionsPerClient
+	if !tooMany {
 		cl.counted = true
 		s.perClient[cl.network]++
 	}
 	s.mu.Unlock()
-	if many {
+	if tooMany {
 		return s.rejectConnection(addr, reply.BusyClient)
 	}
 	return nil
@@ -184,7 +202,8 @@ func (s *Server) proxyFailed(from net.Addr, err error) {
 		return
 	}
 	s.stats.proxyErrors.Add(1)
-	s.log.Warn("closed a connection without a valid PROXY header; check proxy-from of the listener", "remote", from.String(), "error", err)
+	s.log.Warn("closed a connection without a valid PROXY header; check proxy-from of the listener",
+		"remote", from.String(), "error", err)
 }
 
 func (s *Server) greetDelay(c *wire.Conn) time.Duration {
@@ -219,20 +238,20 @@ func (s *Server) countTransaction(cl *client) {
 // megabyte. So their total is limited. The limit does not apply to the first 100 recipients of
 // a message, which every server must accept (RFC 5321 §4.5.3.1.8).
 const (
-	recipientsSure   = 100      // in each transaction
-	recipientsMemory = 64 << 20 // bytes, for all sessions
-	recipientCost    = 200      // bytes, without the texts
+	recipientsGuaranteed = 100      // in each transaction
+	recipientsMemory     = 64 << 20 // bytes, for all sessions
+	recipientCost        = 200      // bytes, without the texts
 )
 
 // memory is the memory used by the recipients of a transaction.
 type memory struct{ bytes int64 }
 
-// reserveMemory reserves memory for the nth RCPT command of a transaction. texts is the
+// reserveMemory reserves memory for the nth RCPT command of a transaction. textBytes is the
 // size of its strings. A repeated recipient counts again, because go-smtp stores it
 // again.
-func (s *Server) reserveMemory(m *memory, nth, texts int) error {
-	cost := int64(recipientCost + texts)
-	if nth > recipientsSure && s.recipientBytes.Load()+cost > recipientsMemory {
+func (s *Server) reserveMemory(m *memory, nth, textBytes int) error {
+	cost := int64(recipientCost + textBytes)
+	if nth > recipientsGuaranteed && s.recipientBytes.Load()+cost > recipientsMemory {
 		return reply.TooManyRecipients.Reply()
 	}
 	m.bytes += cost
@@ -260,7 +279,8 @@ const unknownWaitMax = 30 * time.Second
 
 // slowUnknown delays the reply to a recipient that does not exist if the client's network
 // has named too many, so that nobody can find out the names of a domain by trying them.
-// Recipients that exist are accepted at once.
+// Recipients that exist are accepted at once. err is the rejection of the recipient, and
+// accepted is the number of recipients that the transaction has so far.
 //
 // If the delay would be too long, slowUnknown returns a reply that closes the connection. But if
 // the transaction has an accepted recipient, it waits for the longest delay instead: the network
@@ -270,7 +290,8 @@ const unknownWaitMax = 30 * time.Second
 // send the mail of many senders.
 func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) error {
 	var r *mail.Reply
-	if !errors.As(err, &r) || r.Enhanced != reply.NoMailbox.Enhanced || cl.exempt || cl.mayRelay(c) {
+	isUnknown := errors.As(err, &r) && r.Enhanced == reply.NoMailbox.Enhanced
+	if !isUnknown || cl.exempt || cl.mayRelay(c) {
 		return err
 	}
 	network := cl.network
@@ -286,7 +307,9 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 	}
 	if wait > 0 {
 		s.stats.countLimit(reply.UnknownRate.Limit)
-		c.Place.SetServing(false) // so that clients cannot keep others out by naming unknown recipients
+		// The connection may lose its place during the delay. Otherwise clients could fill all
+		// places by naming unknown recipients.
+		c.Place.SetServing(false)
 		s.waitFor(wait)
 		c.Place.SetServing(true)
 	}

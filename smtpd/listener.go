@@ -12,7 +12,8 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// Listener configures a port: its purpose, and the rights of its clients.
+// Listener configures a port: its purpose, and the rights of its clients. One Server serves
+// several ports with different rules, such as port 25 for strangers and port 587 for our users.
 type Listener struct {
 	Role Role
 	TLS  TLSPolicy
@@ -25,7 +26,7 @@ type Listener struct {
 	Certificate func() *tls.Config
 
 	// RelayNetworks are networks whose clients may send to domains that are not ours.
-	// They must not contain other clients.
+	// A stranger in one of these networks could use the server as an open relay.
 	RelayNetworks []netip.Prefix
 
 	// RelayClient reports whether the certificate of a client allows it to relay, and the
@@ -91,25 +92,25 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// mayRelay reports whether the client may send to domains that are not ours. If its
-// certificate is the reason, mayRelay records the name in it.
+// mayRelay reports whether the client may send to domains that are not ours. If the client's
+// certificate is the reason, mayRelay stores its name in cl.certificate, and lets the
+// connection count as one of our own in the limit on open connections.
 func (cl *client) mayRelay(c *wire.Conn) bool {
-	d, state := cl.listener, c.TLS()
 	switch {
 	case cl.frontEnd:
-		return cl.origin.Relay // the front end has decided
+		return cl.origin.Relay // the proxy to which the client is connected has decided
 	case cl.user != nil:
 		return true
 	}
-	if d.RelayClient != nil && state != nil {
-		if name, ok := d.RelayClient(*state); ok {
+	if state := c.TLS(); cl.listener.RelayClient != nil && state != nil {
+		if name, ok := cl.listener.RelayClient(*state); ok {
 			cl.certificate = name
 			c.Place.SetKnown()
 			return true
 		}
 	}
 	addr, ok := ipAddress(c.RemoteAddr())
-	return ok && containsAddr(d.RelayNetworks, addr)
+	return ok && containsAddr(cl.listener.RelayNetworks, addr)
 }
 
 // containsAddr reports whether one of the networks contains a.
@@ -117,11 +118,11 @@ func containsAddr(networks []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// Serve accepts connections from l until Close is called. d configures the listener.
-func (s *Server) Serve(l net.Listener, d Listener) error {
-	cfg := s.wireConfig(d)
+// Serve accepts connections from l until Close is called, and applies the rules of port.
+func (s *Server) Serve(l net.Listener, port Listener) error {
+	cfg := s.wireConfig(port)
 	cfg.HandshakeFailed = func(c *wire.Conn, err error) { s.handshakeFailed(c, l.Addr(), err) }
-	return s.acceptFrom(l, cfg.Listen(l, d.TLS == TLSImplicit))
+	return s.acceptFrom(l, cfg.Listen(l, port.TLS == TLSImplicit))
 }
 
 // acceptFrom passes the connections of wl to go-smtp until the server is closed. wl wraps
@@ -142,22 +143,22 @@ func (s *Server) acceptFrom(l net.Listener, wl *wire.Listener) error {
 }
 
 // wireConfig returns the configuration for the connections of a listener.
-func (s *Server) wireConfig(d Listener) wire.Config {
+func (s *Server) wireConfig(port Listener) wire.Config {
 	cfg := s.wire
-	if d.TLS != TLSOff {
-		cfg.TLS = d.Certificate
+	if port.TLS != TLSOff {
+		cfg.TLS = port.Certificate
 	}
-	cfg.TLSRequired = d.TLS == TLSRequired
-	if d.Auth != AuthOff {
+	cfg.TLSRequired = port.TLS == TLSRequired
+	if port.Auth != AuthOff {
 		cfg.Mechanisms, cfg.Auth = mechanisms, s.newExchange
 	}
-	if len(d.ProxyFrom) > 0 {
+	if len(port.ProxyFrom) > 0 {
 		cfg.ProxyFrom = func(addr net.Addr) bool {
 			a, ok := ipAddress(addr)
-			return ok && containsAddr(d.ProxyFrom, a)
+			return ok && containsAddr(port.ProxyFrom, a)
 		}
 	}
-	cfg.Admit = func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &d) }
-	cfg.Identify = func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &d) }
+	cfg.Admit = func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) }
+	cfg.Identify = func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) }
 	return cfg
 }

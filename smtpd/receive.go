@@ -16,8 +16,12 @@ import (
 	"mailraft/smtpd/wire"
 )
 
+// This file takes a message from the client to the queue. The reply 250 makes this server
+// responsible for the message, so it is sent only after the queue has committed the message,
+// or if a mail filter has discarded it on purpose.
+
 // Data implements smtp.Session. It receives a message that is sent by DATA or BDAT. The
-// content comes from the connection, so the reader is not used.
+// content comes from package wire instead of go-smtp, so the reader is not used.
 func (s *session) Data(io.Reader) error {
 	done, err := s.receiveMessage(s.conn.Begin())
 	if err != nil {
@@ -57,21 +61,30 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	sub := mail.Submission{Envelope: s.tx.copyEnvelope(), Trace: s.newTrace(), Fields: head.fields,
-		Overlay: head.overlay(verdict.Overlay), Quarantine: verdict.Quarantine, Filtered: verdict.Filtered}
+	sub := mail.Submission{
+		Envelope:   s.tx.copyEnvelope(),
+		Trace:      s.newTrace(),
+		Fields:     head.fields,
+		Overlay:    head.overlay(verdict.Overlay),
+		Quarantine: verdict.Quarantine,
+		Filtered:   verdict.Filtered,
+	}
 	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &sub.Envelope, verdict)
 	if err != nil {
 		return nil, fmt.Errorf("apply the changes of mail filters to the envelope: %w", err)
 	}
-	if by := verdict.Discarded; by != "" || !hasRecipients {
-		return s.discardMessage(s.tx.copyEnvelope(), head.fields, cmp.Or(by, "all recipients removed"), m.Size()), nil
+	if verdict.Discarded != "" || !hasRecipients {
+		by := cmp.Or(verdict.Discarded, "all recipients removed")
+		return s.discardMessage(s.tx.copyEnvelope(), head.fields, by, m.Size()), nil
 	}
 	if sub.Envelope.Relay {
 		s.addMissingFields(&sub)
 	}
-	dropUnusedExtensions(&sub.Envelope, head.has8Bit || overlayHas8Bit(sub.Overlay), body8Bit)
+	header8Bit := head.has8Bit || overlayHas8Bit(sub.Overlay)
+	dropUnusedExtensions(&sub.Envelope, header8Bit, body8Bit)
 	if took := time.Since(ended); took > filterTimeMax {
-		return nil, fmt.Errorf("the mail filters took %v after the end of the message, so the client may have given up; it must send the message again", took)
+		return nil, fmt.Errorf("the mail filters took %v after the end of the message, "+
+			"so the client may have given up; it must send the message again", took)
 	}
 	aborted = false // from here on, only Commit decides on the message
 	started := time.Now()
@@ -81,7 +94,8 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
 	s.srv.stats.countReceived(m.Size())
-	s.logReceived(id, sub, "size", m.Size(), "took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(started).Milliseconds())
+	s.logReceived(id, sub, "size", m.Size(),
+		"took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(started).Milliseconds())
 	return reply.Queued.Reply(id), nil
 }
 
@@ -158,20 +172,20 @@ func (s *session) copyMessage(m *wire.Message, up io.Writer, head *header) (has8
 // dropUnusedExtensions removes the SMTPUTF8 and 8BITMIME declarations of the client if
 // the message does not need them. Many mail libraries declare both whenever a server
 // offers them. Without the declarations, the message can also be delivered to servers
-// without these extensions. header and body report whether there are bytes above 127 in
-// the header, and in the whole message.
-func dropUnusedExtensions(env *mail.Envelope, header, body bool) {
-	addresses := false
-	for _, text := range append([]string{env.ReversePath}, env.Recipients...) {
-		addresses = addresses || has8Bit([]byte(text))
+// without these extensions. header8Bit and body8Bit report whether there are bytes above 127
+// in the header, and in the whole message.
+func dropUnusedExtensions(env *mail.Envelope, header8Bit, body8Bit bool) {
+	address8Bit := has8Bit([]byte(env.ReversePath))
+	for _, recipient := range env.Recipients {
+		address8Bit = address8Bit || has8Bit([]byte(recipient))
 	}
-	env.UTF8 = env.UTF8 && (header || addresses)
-	env.EightBit = env.EightBit && body
+	env.UTF8 = env.UTF8 && (header8Bit || address8Bit)
+	env.EightBit = env.EightBit && body8Bit
 }
 
 // replyFor returns the reply for an error. No other function turns errors into replies.
 // An unexpected error is logged, and the client gets a temporary failure without details.
-func (s *Server) replyFor(stage string, c *client, err error) *mail.Reply {
+func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 	var r *mail.Reply
 	switch {
 	case errors.As(err, &r) && (r.Temporary() || r.Permanent()):
@@ -185,14 +199,18 @@ func (s *Server) replyFor(stage string, c *client, err error) *mail.Reply {
 	case errors.Is(err, wire.ErrLost), errors.Is(err, wire.ErrAborted):
 		return reply.ConnectionLost.Reply() // the client does not get it
 	}
-	s.log.Error("unexpected error, replied with a temporary failure", "stage", stage, "session", c.session, "error", err)
+	s.log.Error("unexpected error, replied with a temporary failure", "stage", stage, "session", cl.session, "error", err)
 	return reply.TemporaryFailure.Reply()
 }
 
 // smtpError converts a reply for go-smtp. The error must not be wrapped, because go-smtp
 // replies 554 to an error of any other type.
 func smtpError(r *mail.Reply) error {
-	return &smtp.SMTPError{Code: r.Code, EnhancedCode: parseEnhancedCode(r), Message: sanitize(toASCII(r.Text), replyMax)}
+	return &smtp.SMTPError{
+		Code:         r.Code,
+		EnhancedCode: parseEnhancedCode(r),
+		Message:      sanitize(toASCII(r.Text), replyMax),
+	}
 }
 
 // replyMax keeps a reply line below the limit of RFC 5321 §4.5.3.1.5.
@@ -203,9 +221,9 @@ const replyMax = 450
 func parseEnhancedCode(r *mail.Reply) smtp.EnhancedCode {
 	class, rest, _ := strings.Cut(r.Enhanced, ".")
 	subject, detail, _ := strings.Cut(rest, ".")
-	s, err := strconv.ParseUint(subject, 10, 16)
-	d, err2 := strconv.ParseUint(detail, 10, 16)
-	if err != nil || err2 != nil || class != strconv.Itoa(r.Code/100) {
+	s, subjectErr := strconv.ParseUint(subject, 10, 16)
+	d, detailErr := strconv.ParseUint(detail, 10, 16)
+	if subjectErr != nil || detailErr != nil || class != strconv.Itoa(r.Code/100) {
 		return smtp.EnhancedCode{r.Code / 100, 0, 0}
 	}
 	return smtp.EnhancedCode{r.Code / 100, int(s), int(d)}

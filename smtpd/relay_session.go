@@ -13,29 +13,30 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// relaySession handles the commands of one client whose transactions are handed over. It
-// passes the commands on unchanged, and returns the replies of the server that accepts
-// the mail.
+// relaySession handles the commands of one client at a front end, which is a proxy that
+// stores no mail. It passes the commands on unchanged to a member (a server of the cluster),
+// and returns the member's replies. So the client gets 250 only if the cluster has the message.
 //
-// It replies to MAIL itself, because the recipients may decide which server that is. If
-// the server rejects MAIL, the client gets this reply at RCPT.
+// The session replies to MAIL itself, so that the front end can still switch to another member
+// until the first recipient is answered. If the member rejects MAIL, the client gets this reply
+// at RCPT.
 type relaySession struct {
 	srv         *Server
 	conn        *wire.Conn
 	client      *client
-	helo        func() string
-	tx          Transaction
-	utf8        bool
-	rcptCount   int // RCPT commands, including rejected ones
-	accepted    int // accepted recipients
-	rateChecked int // pipelined recipients that checkRecipientRate has already counted
+	helo        func() string // returns the name that the client gave in EHLO or HELO
+	tx          Transaction   // nil outside a transaction
+	utf8        bool          // MAIL had the parameter SMTPUTF8
+	rcptCount   int           // RCPT commands, including rejected ones
+	accepted    int           // accepted recipients
+	rateChecked int           // pipelined recipients that checkRecipientRate has already counted
 	memory
 }
 
 // Mail implements smtp.Session.
 func (s *relaySession) Mail(from string, opts *smtp.MailOptions) error {
 	if err := s.beginTransaction(from, opts); err != nil {
-		return smtpError(s.srv.replyFor("mail", s.client, err))
+		return smtpError(s.srv.replyFor(wire.StageMail, s.client, err))
 	}
 	s.srv.countTransaction(s.client)
 	return nil
@@ -60,7 +61,9 @@ func (s *relaySession) beginTransaction(from string, opts *smtp.MailOptions) err
 		s.tx = nil
 		return err
 	}
-	s.client.envelope, s.utf8, s.rcptCount, s.accepted, s.rateChecked = &mail.Envelope{ReversePath: sender}, opts.UTF8, 0, 0, 0
+	s.client.envelope = &mail.Envelope{ReversePath: sender}
+	s.utf8 = opts.UTF8
+	s.rcptCount, s.accepted, s.rateChecked = 0, 0, 0
 	return nil
 }
 
@@ -69,12 +72,14 @@ func (s *relaySession) Rcpt(to string, _ *smtp.RcptOptions) error {
 	if err := s.relayRecipient(to); err != nil {
 		s.client.forwarded = errors.As(err, new(Forwarded))
 		err = s.srv.slowUnknown(s.conn, s.client, s.accepted, err)
-		return smtpError(s.srv.replyFor("rcpt", s.client, err))
+		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
 	s.accepted++
 	return nil
 }
 
+// relayRecipient applies the limits of the front end to a RCPT command, and then asks the
+// member.
 func (s *relaySession) relayRecipient(to string) error {
 	limit := s.srv.cfg.Limits.Recipients
 	s.rcptCount++
@@ -100,14 +105,16 @@ func (s *relaySession) relayRecipient(to string) error {
 		return err
 	}
 	r := Recipient{Command: s.conn.Command()}
-	if s.rateChecked == 0 {
+	if s.rateChecked == 0 { // otherwise the following commands were passed on with an earlier recipient
 		r.Behind, r.Message = s.pipelined()
 	}
 	return s.tx.Rcpt(s.srv.ctx, r)
 }
 
-// pipelined returns the commands that can be handed over together with the present
-// recipient. It stops before a recipient that this server will reject because of a limit.
+// pipelined returns the RCPT commands that the client has already sent after the present one,
+// and whether a message follows them. Passing them on together saves round trips to the member.
+// The list ends before a recipient that the front end will reject because of a limit, because
+// the member would deliver to that recipient anyway.
 func (s *relaySession) pipelined() (rcpts []string, message bool) {
 	rcpts, message = s.conn.Behind()
 	for i := range rcpts {
@@ -157,8 +164,9 @@ func (s *relaySession) relayMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("get the reply to a message that was handed over: %w", err)
 	}
 	s.srv.stats.countReceived(m.Size())
-	s.srv.log.Info("handed over", "session", s.client.session, "reply", r.String(), "sender", s.client.sender(), "recipients", s.accepted,
-		"size", m.Size(), "remote", s.client.address, "took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(ended).Milliseconds())
+	s.srv.log.Info("handed over", "session", s.client.session, "reply", r.String(),
+		"sender", s.client.sender(), "recipients", s.accepted, "size", m.Size(), "remote", s.client.address,
+		"took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(ended).Milliseconds())
 	return r, nil
 }
 

@@ -1,6 +1,7 @@
 package smtpd
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -19,6 +20,11 @@ import (
 	"mailraft/smtpd/wire"
 )
 
+// This file has the Server and the interfaces that keep it independent of Raft and storage.
+// The same Server runs in two kinds of process. A member, which is a server of the cluster,
+// stores mail through a Queue and a Directory. A front end, which is a proxy before the
+// members, passes mail on through a Relay.
+
 // Queue accepts messages. Begin is called before the client may send the content. When
 // the server closes, ctx is canceled, and Write and Commit must return.
 type Queue interface {
@@ -27,8 +33,8 @@ type Queue interface {
 
 // Upload is a message that is being received. Either Commit or Abort is called, exactly
 // once and as the last method. The result of Commit is valid even if the client has
-// disconnected. Write must not keep the slice. Content, primary and holders of the
-// submission are not set by the caller.
+// disconnected. Write must not keep the slice. The caller leaves those fields of the
+// submission empty that say where the content is stored: the Upload sets them.
 type Upload interface {
 	io.Writer
 	Commit(context.Context, mail.Submission) (mail.ID, error)
@@ -64,17 +70,17 @@ type Transaction interface {
 	End()
 }
 
-// Forwarded is the error that a Transaction returns for a negative reply of the server to which it hands the mail
-// over. That server has recorded the rejection.
+// Forwarded is the error that a Transaction returns for a negative reply of the member. The
+// member has recorded the rejection, so the front end does not record it again.
 type Forwarded struct{ *mail.Reply }
 
 // Unwrap returns the reply.
 func (f Forwarded) Unwrap() error { return f.Reply }
 
 // Recipient is a RCPT command that is handed over. A client may send further commands
-// without waiting for the reply (RFC 2920). These are added, so that they can be handed
-// over at the same time. Rcpt is still called for each of them, unless this server
-// rejects the command.
+// without waiting for the reply (RFC 2920). Behind and Message describe these commands, so
+// that the Transaction can hand them over in the same round trip. Rcpt is still called for
+// each RCPT command, unless this server rejects the command.
 type Recipient struct {
 	Command string
 	Behind  []string // RCPT commands that the client has already sent after this one
@@ -98,9 +104,12 @@ type Config struct {
 	Queue     Queue
 	Directory Directory
 	Gate      Gate
-	Relay     Relay                  // used instead of Queue and Directory, if it is set
-	Own       func(host string) bool // reports whether a host in a Received field is a member of this boundary; may be nil
-	Users     Users                  // checks passwords; may be nil if no listener offers AUTH
+	Relay     Relay // used instead of Queue and Directory, if it is set
+	Users     Users // checks passwords; may be nil if no listener offers AUTH
+
+	// Own reports whether a host in a Received field is a member of our cluster, so that mail
+	// loops are detected early. It may be nil.
+	Own func(host string) bool
 
 	// Rejected is called before each reply with a code of 400 or above, except Forwarded ones. The reply
 	// waits for it. Empty fields of the envelope are unknown. It may be nil.
@@ -111,7 +120,7 @@ type Config struct {
 	SizeMax func() int64 // largest message, in bytes; no limit if it is nil or returns 0
 
 	Limits Limits
-	Bare   wire.Bare
+	Bare   wire.Bare // what to do with NUL, and with CR or LF outside a CRLF pair
 
 	Logger hclog.Logger
 	Rand   io.Reader // source of session IDs; default crypto/rand
@@ -125,7 +134,7 @@ type Server struct {
 	smtp           *smtp.Server
 	stats          stats
 	rates          rates
-	places         *limit.Places // of all open connections, without those of front ends
+	places         *limit.Places // limits the open connections, except those of front ends
 	recipientBytes atomic.Int64  // memory used by the recipients of all open transactions
 
 	guesses      guesses
@@ -147,7 +156,16 @@ type Server struct {
 // New creates a server without listeners.
 func New(cfg Config) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{cfg: cfg, log: cfg.Logger, perClient: map[netip.Prefix]int{}, rates: newRates(cfg.Limits), places: limit.NewPlaces(cfg.Limits.Sessions, cfg.Limits.Sessions/4), handshakeLog: newHandshakeLog(), drained: make(chan struct{})}
+	reserved := cfg.Limits.Sessions / 4 // for our own users and servers
+	s := &Server{
+		cfg:          cfg,
+		log:          cfg.Logger,
+		perClient:    map[netip.Prefix]int{},
+		rates:        newRates(cfg.Limits),
+		places:       limit.NewPlaces(cfg.Limits.Sessions, reserved),
+		handshakeLog: newHandshakeLog(),
+		drained:      make(chan struct{}),
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.wire = wire.Config{
 		Domain:        cfg.Hostname,
@@ -156,13 +174,14 @@ func New(cfg Config) *Server {
 		Bare:          cfg.Bare,
 		Timeouts:      cfg.Limits.Times,
 		RateMin:       cfg.Limits.RateMin,
-		ErrorsMax:     cfg.Limits.Errors, CommandsMax: cfg.Limits.Commands,
-		EarlyTalkers: cfg.Limits.EarlyTalkers,
-		GreetDelay:   s.greetDelay,
-		ProxyFailed:  s.proxyFailed,
-		Greet:        s.greetClient,
-		Refused:      s.recordRejection,
-		Closed:       s.connectionClosed,
+		ErrorsMax:     cfg.Limits.Errors,
+		CommandsMax:   cfg.Limits.Commands,
+		EarlyTalkers:  cfg.Limits.EarlyTalkers,
+		GreetDelay:    s.greetDelay,
+		ProxyFailed:   s.proxyFailed,
+		Greet:         s.greetClient,
+		Refused:       s.recordRejection,
+		Closed:        s.connectionClosed,
 	}
 	if cfg.ASCII {
 		s.wire.Hide = []string{"SMTPUTF8"}
@@ -178,13 +197,9 @@ func New(cfg Config) *Server {
 }
 
 func (cfg Config) withDefaults() Config {
-	if cfg.GuessDelay == 0 {
-		cfg.GuessDelay = time.Second
-	}
+	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
 	cfg.Limits = cfg.Limits.withDefaults()
-	if cfg.DefaultDomain == "" {
-		cfg.DefaultDomain = cfg.Hostname
-	}
+	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}

@@ -118,9 +118,9 @@ func TestMemoryOfRecipients(t *testing.T) {
 	p := peers[0]
 	p.send("RSET\r\nMAIL FROM:<a@b.example>\r\n")
 	p.want("250", "250")
-	for i := range recipientsSure + 5 { // a repeated recipient uses memory, too
+	for i := range recipientsGuaranteed + 5 { // a repeated recipient uses memory, too
 		p.send("RCPT TO:<again@example.org>\r\n")
-		if i < recipientsSure {
+		if i < recipientsGuaranteed {
 			p.want("250")
 		} else {
 			p.want("452 4.5.3")

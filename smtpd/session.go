@@ -12,17 +12,22 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// session handles the commands of one client that stores its mail here. go-smtp creates
-// it at the first EHLO or HELO, and calls it from a single goroutine.
+// session decides which senders and recipients this server accepts from one client, and
+// collects them in the envelope. receive.go then stores the message in the queue. go-smtp
+// creates the session at the first EHLO or HELO, and calls it from a single goroutine.
+//
+// The client may be a front end: a proxy that hands over the transactions of many clients on
+// one connection. The front end itself uses a relaySession instead.
 type session struct {
 	srv    *Server
 	conn   *wire.Conn
 	client *client
-	helo   func() string
-	filter *milter.Session // nil if the listener has no milters
-	// filteredClient is the value of client.handovers when filter was started.
+	helo   func() string   // returns the name that the client gave in EHLO or HELO
+	filter *milter.Session // nil if the listener has no milters (external mail filters)
+	// filteredClient is the value of client.handovers when filter was started. If the two
+	// differ, the front end has switched to another client, which needs a new filter session.
 	filteredClient int
-	tx             *transaction
+	tx             *transaction // nil outside a transaction
 }
 
 // transaction has the data of the MAIL and RCPT commands.
@@ -55,7 +60,7 @@ func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 		err = s.filterMail(tx, opts)
 	}
 	if err != nil {
-		return smtpError(s.srv.replyFor("mail", s.client, err))
+		return smtpError(s.srv.replyFor(wire.StageMail, s.client, err))
 	}
 	s.tx, s.client.envelope = tx, &tx.env
 	s.srv.countTransaction(s.client)
@@ -116,7 +121,8 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 		return "", reply.UTF8NotRequested.Reply()
 	}
 	path := addr.String()
-	if u := cl.user; u != nil && cl.listener.SenderCheck && !maySendAs(u, path, s.cfg.DefaultDomain) {
+	isRestricted := cl.user != nil && cl.listener.SenderCheck
+	if isRestricted && !maySendAs(cl.user, path, s.cfg.DefaultDomain) {
 		return "", reply.SenderDenied.Reply()
 	}
 	return path, nil
@@ -126,14 +132,15 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
 	if err := s.acceptRecipient(to, opts); err != nil {
 		err = s.srv.slowUnknown(s.conn, s.client, len(s.tx.accepted), err)
-		return smtpError(s.srv.replyFor("rcpt", s.client, err))
+		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
 	return nil
 }
 
 // acceptRecipient checks a RCPT command, and adds the recipient to the transaction.
 func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
-	tx, limit := s.tx, s.srv.cfg.Limits.Recipients
+	tx := s.tx
+	limit := s.srv.cfg.Limits.Recipients
 	tx.rcptCount++
 	switch {
 	case tx.rcptCount > rcptFactorMax*limit:
@@ -153,7 +160,8 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 		return err
 	}
 	text := addr.String()
-	if err := s.srv.reserveMemory(&tx.memory, tx.rcptCount, 3*len(text)+len(dsn.Original)); err != nil {
+	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each keep the address
+	if err := s.srv.reserveMemory(&tx.memory, tx.rcptCount, textBytes); err != nil {
 		return err
 	}
 	if err := s.srv.checkRecipientRate(s.client); err != nil {
@@ -169,7 +177,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 		return err
 	}
 	tx.accepted[text] = true
-	tx.addRecipient(text, dsn)
+	addRecipient(&tx.env, text, dsn)
 	return nil
 }
 
@@ -180,7 +188,8 @@ func (s *session) Reset() {
 		s.srv.releaseMemory(&s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
-	if s.filter.Abort(); s.client.frontEnd { // the next transaction may be from another client
+	s.filter.Abort()
+	if s.client.frontEnd { // the next transaction may be from another client
 		s.filter.Close()
 	}
 }
@@ -194,16 +203,23 @@ func (s *session) Logout() error {
 
 // newTrace returns the values of the Received field (RFC 5321 §4.4).
 func (s *session) newTrace() mail.Trace {
-	helo, extended, tls := s.helo(), s.conn.Extended(), s.conn.TLS() != nil
-	if s.client.frontEnd {
-		h := s.client.origin
-		helo, extended, tls = h.Helo, h.Proto == extendedSMTP, h.TLS
+	helo := s.helo()
+	used := protocol{
+		extended: s.conn.Extended(),
+		tls:      s.conn.TLS() != nil,
+		auth:     s.client.user != nil,
+		utf8:     s.tx.env.UTF8,
+	}
+	if s.client.frontEnd { // describe the client's connection to the front end
+		helo = s.client.origin.Helo
+		used.extended = s.client.origin.Proto == extendedSMTP
+		used.tls = s.client.origin.TLS
 	}
 	return mail.Trace{
 		Helo:     sanitize(helo, heloMax),
 		Address:  s.client.address,
 		By:       s.srv.cfg.Hostname,
-		Protocol: protocolName(extended, tls, s.client.user != nil, s.tx.env.UTF8),
+		Protocol: used.name(),
 		Session:  s.client.session,
 		User:     s.client.userName(),
 	}
@@ -211,32 +227,35 @@ func (s *session) newTrace() mail.Trace {
 
 // userName returns the authenticated user, or the name in the certificate that allows the
 // client to relay. It is empty if there is neither.
-func (c *client) userName() string {
-	if c.user == nil {
-		return c.certificate
+func (cl *client) userName() string {
+	if cl.user == nil {
+		return cl.certificate
 	}
-	return c.user.Name
+	return cl.user.Name
 }
 
 const (
-	heloMax      = 255
+	heloMax      = 255 // bytes that are kept of a HELO name or a user name
+	plainSMTP    = "SMTP"
 	extendedSMTP = "ESMTP"
 )
 
-// protocolName returns the protocol for the "with" clause of a Received field (RFC 3848,
-// RFC 6531 §4.3).
-func protocolName(extended, tls, auth, utf8 bool) string {
-	name := "SMTP"
+// protocol has the features of SMTP with which a message was received.
+type protocol struct{ extended, tls, auth, utf8 bool }
+
+// name returns the word for the "with" clause of a Received field (RFC 3848, RFC 6531 §4.3).
+func (p protocol) name() string {
+	name := plainSMTP
 	switch {
-	case utf8:
+	case p.utf8:
 		name = "UTF8SMTP"
-	case extended:
+	case p.extended:
 		name = extendedSMTP
 	}
-	if tls && name != "SMTP" { // HELO over TLS has no name of its own
+	if p.tls && name != plainSMTP { // HELO over TLS has no name of its own
 		name += "S"
 	}
-	if auth {
+	if p.auth {
 		name += "A"
 	}
 	return name
@@ -269,7 +288,10 @@ func parseAddress(line, given string) (mail.Address, bool) {
 		return mail.Address{}, false
 	}
 	addr, err := mail.ParseAddress(text)
-	if err != nil || strings.ContainsFunc(text, mail.IsControl) || addr.Local+"@"+addr.Domain != strings.TrimSuffix(given, ".") {
+	if err != nil || strings.ContainsFunc(text, mail.IsControl) {
+		return mail.Address{}, false
+	}
+	if addr.Local+"@"+addr.Domain != strings.TrimSuffix(given, ".") {
 		return mail.Address{}, false
 	}
 	return addr, true

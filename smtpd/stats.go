@@ -9,6 +9,9 @@ import (
 	"mailraft/internal/limit"
 )
 
+// This file counts what the SMTP server does, for the metrics and the status that
+// administrators see. Sessions update stats, and Server.Counts returns a copy.
+
 // Reject is a kind of negative reply. Stage is the command in lower case, or one of
 // connect, idle, message and other.
 type Reject struct {
@@ -45,6 +48,7 @@ type Histogram struct {
 	Total  int64
 }
 
+// stats are the live counters behind Counts. mu protects the maps.
 type stats struct {
 	connections, sessions, received, discarded, bytes, proxyErrors, tlsErrors atomic.Int64
 
@@ -77,8 +81,10 @@ func (s *stats) countAuth(result string) {
 	s.auths[result]++
 }
 
+// commitBounds are the upper bounds of the buckets of Counts.Commit, in seconds.
 var commitBounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}
 
+// histogram is the form of Histogram that sessions can update without a lock.
 type histogram struct {
 	counts [len(commitBounds) + 1]atomic.Int64
 	nanos  atomic.Int64
@@ -116,7 +122,7 @@ func (s *stats) countRejection(stage string, code int) {
 	if s.rejects == nil {
 		s.rejects = map[Reject]int64{}
 	}
-	s.rejects[Reject{stage, code}]++
+	s.rejects[Reject{Stage: stage, Code: code}]++
 }
 
 func (s *stats) countLimit(name string) {
@@ -128,7 +134,8 @@ func (s *stats) countLimit(name string) {
 	s.limited[name]++
 }
 
-// Shortage returns the present shortage of sessions. It is zero if there is none.
+// Shortage describes the period in which new clients have found all sessions in use. It is
+// zero if there is no such shortage at present.
 func (s *Server) Shortage() limit.Shortage { return s.places.Shortage() }
 
 // Counts returns a snapshot of the counters.

@@ -1,5 +1,8 @@
-// Package handover defines the XCLIENT command, with which a front end describes its client
-// before it hands over a transaction of that client to a member.
+// Package handover defines the XCLIENT command. A front end is a proxy that passes the mail
+// of its clients to a member, which is a server of the cluster. The member sees only the
+// connection of the front end, but needs the real client for its access rules, mail filters
+// and Received fields. So the front end describes the client with XCLIENT before it hands
+// over a transaction.
 //
 // The package only encodes and decodes. It opens no connections and checks no rights: the
 // cluster port accepts this protocol only from a client with the certificate of a front
@@ -31,7 +34,7 @@ type Client struct {
 	Method      string // AUTH mechanism, or empty
 	Certificate string // name in the certificate that allows the client to relay, or empty
 	Role        string // role of the listener, such as mx
-	Relay       bool   // the client may send to domains outside the boundary
+	Relay       bool   // the client may send to domains that are not ours
 }
 
 // ErrClient means that the attributes of an XCLIENT command are invalid.
@@ -80,7 +83,8 @@ func Parse(args string) (c Client, err error) {
 		case "ID":
 			c.Session = value
 		case "ADDR":
-			if c.Address, err = netip.ParseAddr(value); err != nil || c.Address.Zone() != "" {
+			c.Address, err = netip.ParseAddr(value)
+			if err != nil || c.Address.Zone() != "" {
 				return Client{}, ErrClient
 			}
 		case "HELO":

@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file conducts the dialogue of SMTP AUTH (RFC 4954) instead of go-smtp, so that each
+// failure gets the reply of the standard, and no password can reach a log. The owner of the
+// listener checks the credentials, through an Exchange.
+
 // Exchange is an authentication with a SASL mechanism (RFC 4422). Next gets the response
 // of the client, or nil if there is none yet. If the error is a *mail.Reply, the client
 // gets it. Any other error means that the response is malformed.
@@ -22,7 +26,7 @@ type Exchange interface {
 // of them. The arguments after the mechanism may be a password, so they are not stored in
 // the Conn, where they could be logged.
 func (c *Conn) authenticate(arg string) error {
-	name, rest, initial := strings.Cut(arg, " ")
+	name, rest, hasResponse := strings.Cut(arg, " ")
 	name = strings.ToUpper(name)
 	known := slices.Contains(c.cfg.Mechanisms, name)
 	c.setCommand("AUTH", "AUTH")
@@ -44,7 +48,7 @@ func (c *Conn) authenticate(arg string) error {
 		c.sendReply(reply.AuthSyntax.Reply())
 	case !known:
 		c.sendReply(reply.AuthMechanism.Reply())
-	case !initial:
+	case !hasResponse:
 		return c.runExchange(c.cfg.Auth(c, name), nil)
 	default:
 		response, ok := decodeResponse(rest)
@@ -73,7 +77,8 @@ func (c *Conn) runExchange(x Exchange, response []byte) error {
 		}
 		c.sendReply(reply.Challenge.Reply(base64.StdEncoding.EncodeToString(challenge)))
 		var ok bool
-		if response, ok, err = c.readResponse(); err != nil || !ok {
+		response, ok, err = c.readResponse()
+		if err != nil || !ok {
 			return err
 		}
 	}
@@ -119,7 +124,8 @@ func decodeResponse(text string) (response []byte, ok bool) {
 }
 
 func (c *Conn) replyAuthFailed(err error) {
-	if r := (*mail.Reply)(nil); errors.As(err, &r) {
+	var r *mail.Reply
+	if errors.As(err, &r) {
 		c.sendReply(r)
 		return
 	}

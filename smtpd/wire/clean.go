@@ -2,88 +2,90 @@ package wire
 
 import "bytes"
 
-// cleaner finds NUL, and CR and LF outside a CRLF pair, and replaces them as described at
-// Normalise. The text can be split at any byte.
+// cleaner makes the content of a message safe to send to the next server. Servers disagree
+// on whether a bare CR or LF (one outside a CRLF pair) ends a line. An attacker could use
+// that to hide a second message, with a false end of the first one ("SMTP smuggling"). So a
+// bare LF becomes CRLF, and a bare CR becomes a space. The input can be split at any byte.
 //
-// NUL is not allowed in mail (RFC 5321 §2.3.8, RFC 6152 §3). If the next server removes
-// it, CRLF NUL "." CRLF becomes the end of the message there.
+// NUL becomes a space, too. It is not allowed in mail (RFC 5321 §2.3.8, RFC 6152 §3), and if
+// the next server removes it, CRLF NUL "." CRLF becomes the end of the message there.
 type cleaner struct {
-	policy       Bare
-	bare         bool // the text has such a character
-	heldCR       bool // the last byte was a CR, which is not written yet
-	unterminated bool // the text does not end in CRLF
-	tmp          []byte
+	policy       Bare   // tells Message whether to reject a text that had to be changed
+	bare         bool   // the text has NUL, or a bare CR or LF
+	heldCR       bool   // the last byte was a CR, which is held back until the next byte shows whether it is bare
+	unterminated bool   // the text does not end in CRLF
+	tmp          []byte // output for a part that had to be changed
 }
 
 // add returns the next part of the clean text. It is valid until the next call.
-func (k *cleaner) add(p []byte) []byte {
+func (c *cleaner) add(p []byte) []byte {
 	if len(p) == 0 {
 		return p
 	}
-	if !k.heldCR {
-		whole, cr := bytes.CutSuffix(p, crlf[:1])
-		if !hasBare(whole) {
-			k.heldCR = cr
-			return k.noteEnd(whole)
+	if !c.heldCR {
+		whole, endsInCR := bytes.CutSuffix(p, []byte("\r"))
+		if !hasBare(whole) { // the usual case, which needs no copy
+			c.heldCR = endsInCR
+			return c.noteEnd(whole)
 		}
 	}
-	k.tmp = k.tmp[:0]
+	c.tmp = c.tmp[:0]
 	for _, b := range p {
-		k.addByte(b)
+		c.addByte(b)
 	}
-	return k.noteEnd(k.tmp)
+	return c.noteEnd(c.tmp)
 }
 
-func (k *cleaner) addByte(b byte) {
-	if k.heldCR {
-		k.heldCR = false
+func (c *cleaner) addByte(b byte) {
+	if c.heldCR {
+		c.heldCR = false
 		if b == '\n' {
-			k.tmp = append(k.tmp, '\r', '\n')
+			c.tmp = append(c.tmp, '\r', '\n')
 			return
 		}
-		k.addLoneCR()
+		c.addLoneCR()
 	}
 	switch b {
 	case '\r':
-		k.heldCR = true
+		c.heldCR = true
 	case '\n':
-		k.bare = true
-		k.tmp = append(k.tmp, '\r', '\n')
+		c.bare = true
+		c.tmp = append(c.tmp, '\r', '\n')
 	case 0:
-		k.bare = true
-		k.tmp = append(k.tmp, ' ')
+		c.bare = true
+		c.tmp = append(c.tmp, ' ')
 	default:
-		k.tmp = append(k.tmp, b)
+		c.tmp = append(c.tmp, b)
 	}
 }
 
-func (k *cleaner) addLoneCR() {
-	k.bare = true
-	k.tmp = append(k.tmp, ' ')
+func (c *cleaner) addLoneCR() {
+	c.bare = true
+	c.tmp = append(c.tmp, ' ')
 }
 
 // noteEnd records whether the text ends in CRLF, and returns it.
-func (k *cleaner) noteEnd(p []byte) []byte {
+func (c *cleaner) noteEnd(p []byte) []byte {
 	if len(p) > 0 {
-		k.unterminated = !bytes.HasSuffix(p, crlf)
+		c.unterminated = !bytes.HasSuffix(p, crlf)
 	}
 	return p
 }
 
 // finish returns the end of the text. If the message does not end in CRLF, this adds one:
 // BDAT does not require it, but DATA cannot transmit a message without it.
-func (k *cleaner) finish() []byte {
-	k.tmp = k.tmp[:0]
-	if k.heldCR {
-		k.heldCR = false
-		k.addLoneCR()
-		k.unterminated = true
+func (c *cleaner) finish() []byte {
+	c.tmp = c.tmp[:0]
+	if c.heldCR {
+		c.heldCR = false
+		c.addLoneCR()
+		c.unterminated = true
 	}
-	if k.unterminated {
-		k.unterminated = false
-		k.tmp = append(k.tmp, '\r', '\n')
+	if c.unterminated {
+		c.unterminated = false
+		c.tmp = append(c.tmp, '\r', '\n')
 	}
-	return k.tmp
+	return c.tmp
 }
 
 // hasBare reports whether p has NUL, or CR or LF outside a CRLF pair. p must not begin or
@@ -92,7 +94,7 @@ func hasBare(p []byte) bool {
 	if bytes.IndexByte(p, 0) >= 0 {
 		return true
 	}
-	crs := bytes.Count(p, crlf[:1])
+	unpairedCRs := bytes.Count(p, []byte("\r"))
 	for len(p) > 0 {
 		i := bytes.IndexByte(p, '\n')
 		if i < 0 {
@@ -101,8 +103,8 @@ func hasBare(p []byte) bool {
 		if i == 0 || p[i-1] != '\r' {
 			return true
 		}
-		crs--
+		unpairedCRs--
 		p = p[i+1:]
 	}
-	return crs != 0
+	return unpairedCRs != 0
 }

@@ -13,6 +13,10 @@ import (
 	"mailraft/smtpd/handover"
 )
 
+// This file reads the client's commands, and decides for each one whether this package
+// replies or go-smtp does. Nothing reaches go-smtp that is badly framed or exceeds a limit,
+// and STARTTLS, AUTH and BDAT are handled here.
+
 // verbs has the known commands:
 //
 //   - afterHello: the command is rejected before EHLO or HELO.
@@ -36,6 +40,7 @@ var verbs = map[string]struct{ afterHello, noProgress, aboutMail bool }{
 	"QUIT":     {},
 }
 
+// setCommand records the command to which the next reply belongs. text may be logged.
 func (c *Conn) setCommand(verb, text string) { c.verb, c.text = verb, text }
 
 // passToLibrary makes go-smtp read a command line next.
@@ -73,8 +78,9 @@ func (c *Conn) readCommand() (string, error) {
 			waitingFor = transaction
 		}
 		line, err := c.readLine(c.commandDeadline(), waitingFor)
+		transactionExpired := c.inTransaction && !time.Now().Before(c.txDeadline)
 		switch {
-		case errors.Is(err, os.ErrDeadlineExceeded) && c.inTransaction && !time.Now().Before(c.txDeadline):
+		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
 			c.hangUp(reply.TransactionTimeout.Reply())
 			return "", c.closeGracefully()
 		case err == errLong:
@@ -123,30 +129,31 @@ func trimCRLF(line []byte) (string, bool) {
 // dispatch handles a command. It returns true if go-smtp must reply to it.
 func (c *Conn) dispatch(text string) (passed bool, err error) {
 	verb, arg := splitVerb(text)
-	known, ok := verbs[verb]
+	rules, known := verbs[verb]
 	if verb == handover.Verb && c.cfg.Handover != nil {
 		c.setCommand(verb, text)
 		c.changeClient(arg)
 		return false, nil
 	}
 	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
-	if c.maybeSecret && (!ok || verb == "AUTH") {
-		text = "" // do not log it, because it may contain a password
+	if c.maybeSecret && (!known || verb == "AUTH") {
+		text = "" // do not log the line, because it may contain a password
 	}
-	if !ok {
-		c.setCommand("OTHER", text)
+	if !known {
+		c.setCommand(verbOther, text)
 		c.sendReply(reply.CommandUnknown.Reply())
 		return false, nil
 	}
 	c.setCommand(verb, text)
-	if known.noProgress && c.countCommand() {
+	if rules.noProgress && c.countCommand() {
 		return false, nil
 	}
-	if known.afterHello && c.helloVerb == "" && verb != "BDAT" {
+	// BDAT is rejected by startChunk instead, because its chunk must be skipped.
+	if rules.afterHello && c.helloVerb == "" && verb != "BDAT" {
 		c.sendReply(reply.EHLORequired.Reply())
 		return false, nil
 	}
-	if known.aboutMail && c.cfg.TLSRequired && c.tls == nil {
+	if rules.aboutMail && c.cfg.TLSRequired && c.tls == nil {
 		c.sendReply(reply.TLSRequired.Reply())
 		return false, nil
 	}
@@ -168,8 +175,8 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	return true, nil
 }
 
-// changeClient handles XCLIENT. The errors of the previous client do not count for the
-// next one.
+// changeClient handles XCLIENT, with which a trusted proxy says for which of its clients the
+// next transactions are. The errors of the previous client do not count for the next one.
 func (c *Conn) changeClient(attributes string) {
 	if c.inTransaction {
 		c.sendReply(reply.ClientOrder.Reply())
@@ -215,7 +222,7 @@ func (c *Conn) countCommand() bool {
 }
 
 // startChunk handles the first BDAT command of a message (RFC 3030). go-smtp gets DATA
-// instead.
+// instead, because it would take a lost connection for the end of the last chunk.
 func (c *Conn) startChunk(arg string) (passed bool, err error) {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // the size is unknown, so the next command cannot be found
@@ -233,12 +240,12 @@ func (c *Conn) startChunk(arg string) (passed bool, err error) {
 
 // parseBDAT returns the arguments of a BDAT command.
 func parseBDAT(arg string) (size int64, last, ok bool) {
-	f := strings.Fields(arg)
-	last = len(f) == 2 && strings.EqualFold(f[1], "LAST")
-	if len(f) != 1 && !last {
+	words := strings.Fields(arg)
+	last = len(words) == 2 && strings.EqualFold(words[1], "LAST")
+	if len(words) != 1 && !last {
 		return 0, false, false
 	}
-	n, err := strconv.ParseUint(f[0], 10, 62)
+	n, err := strconv.ParseUint(words[0], 10, 62)
 	return int64(n), last, err == nil
 }
 

@@ -10,6 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file is the contract between package wire and its owner, the SMTP server. Package
+// wire handles the connections, but makes no policy: the owner sets limits and timeouts in
+// Config, and decides on clients in its callbacks.
+
 // Bare is the policy for a message that contains NUL, or CR or LF outside a CRLF pair.
 // With both policies, only CRLF "." CRLF ends a message (RFC 5321 §2.3.8), so that a
 // message cannot smuggle another one.
@@ -78,8 +82,9 @@ type Config struct {
 	// checks, which connect to a port with implicit TLS and send nothing.
 	HandshakeFailed func(c *Conn, reason error)
 
-	// Handover is called with the attributes of an XCLIENT command, and returns the
-	// reply. If it is nil, XCLIENT is an unknown command.
+	// Handover is called with the attributes of an XCLIENT command, with which a trusted
+	// proxy describes its client. It returns the reply. If Handover is nil, XCLIENT is an
+	// unknown command.
 	Handover func(c *Conn, attributes string) *mail.Reply
 
 	// Admit is called before anything else is done for a connection. If it returns a
@@ -100,10 +105,17 @@ type Config struct {
 	Closed func(*Conn)
 }
 
+// Stages in Config.Refused at which the command contains an address.
+const (
+	StageMail = "mail"
+	StageRcpt = "rcpt"
+)
+
 const (
 	lineMax   = 2048      // command line with CRLF; RFC 5321 requires 512 and more for extensions
 	bodyBuf   = 64 << 10  // buffer while a message is received
-	outMax    = 16 << 10  // replies are sent if there are more bytes than this
+	outMax    = 16 << 10  // buffered replies are sent if there are more bytes than this
+	outKept   = 4 << 10   // a larger buffer for replies is released after they are sent
 	lingerMax = 256 << 10 // input that is read and dropped when the server closes a connection
 
 	lingerTime = time.Second     // for reading this input
@@ -124,7 +136,7 @@ func (cfg Config) withDefaults() *Config {
 	return &cfg
 }
 
-// tls returns nil if TLS is not available.
+// tls returns the present TLS configuration, or nil if TLS is not available.
 func (cfg *Config) tls() *tls.Config {
 	if cfg.TLS == nil {
 		return nil
@@ -132,7 +144,7 @@ func (cfg *Config) tls() *tls.Config {
 	return cfg.TLS()
 }
 
-// sizeMax returns 0 if there is no limit.
+// sizeMax returns the size of the largest message, or 0 if there is no limit.
 func (cfg *Config) sizeMax() int64 {
 	if cfg.SizeMax == nil {
 		return 0

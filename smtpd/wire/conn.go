@@ -13,18 +13,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Conn is the connection of a client as go-smtp sees it. All methods except Kill and
-// Drain must be called by the goroutine that serves the connection.
+// Conn is the connection of a client as go-smtp sees it. go-smtp takes it for the network,
+// but Read returns only commands that this package has checked, and Write inspects each
+// reply. In this way everything that could lose or change mail is done here, and the
+// library needs no changes.
+//
+// All methods except Kill, Drain and Revoke must be called by the goroutine that serves the
+// connection.
 type Conn struct {
-	Owner any          // for use by the owner of the listener
-	Place *limit.Place // set by Config.Admit; nil if the number of connections is not limited
+	Owner any // for use by the owner of the listener
+	// Place is the right to be one of a limited number of open connections. Config.Admit sets
+	// it. It is nil if the number is not limited.
+	Place *limit.Place
 
 	cfg      *Config
 	raw      net.Conn // the network
 	nc       net.Conn // raw, or TLS over it
 	tls      *tls.Conn
 	implicit bool // the connection begins with TLS
-	proxied  bool // a PROXY header must come before that, and was not read yet
+	proxied  bool // the connection must begin with a PROXY header, which was not read yet
 	remote   net.Addr
 	local    net.Addr
 	refusal  *mail.Reply // replaces the greeting; may be nil
@@ -49,7 +56,7 @@ type session struct {
 	inTransaction bool      // MAIL was accepted
 	txDeadline    time.Time // end of the time for the transaction
 
-	verb           string // present command of go-smtp
+	verb           string // command to which the next reply belongs
 	text           string // its command line, as passed to go-smtp
 	pendingCommand string // command line that has ended a message by BDAT, and is handled next
 	maybeSecret    bool   // the client has sent AUTH, so an unknown command may be a password
@@ -64,8 +71,23 @@ type session struct {
 	last      bool  // it is the last chunk
 }
 
+// Values of session.verb that are not commands of the client.
+const (
+	verbConnect = "CONNECT" // the reply is the greeting
+	verbMessage = "MESSAGE" // the reply follows the content of a message
+	verbOther   = "OTHER"   // the command is unknown
+)
+
 func newConn(nc net.Conn, cfg *Config, implicit bool) *Conn {
-	c := &Conn{cfg: cfg, raw: nc, nc: nc, implicit: implicit, remote: nc.RemoteAddr(), local: nc.LocalAddr(), phase: connecting}
+	c := &Conn{
+		cfg:      cfg,
+		raw:      nc,
+		nc:       nc,
+		implicit: implicit,
+		remote:   nc.RemoteAddr(),
+		local:    nc.LocalAddr(),
+		phase:    connecting,
+	}
 	c.proxied = cfg.ProxyFrom != nil && cfg.ProxyFrom(c.remote)
 	c.small = make([]byte, lineMax)
 	c.buf = c.small
@@ -179,9 +201,9 @@ func (c *Conn) Drain() {
 	c.interruptRead()
 }
 
-// Revoke closes the connection because another one has got its place. If the client is
-// waiting for a reply, this happens afterwards. So a client that has sent a complete message
-// always gets the result. Any goroutine can call it.
+// Revoke closes the connection because the server is full and has given its Place to a new
+// client. If the client is waiting for a reply, the connection is closed after that reply. So
+// a client that has sent a complete message always gets the result. Any goroutine can call it.
 func (c *Conn) Revoke() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,6 +12,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file handles the start of a connection. It finds the real address of a client behind
+// a load balancer, and detects clients that send without waiting for the server. Such
+// clients are usually spam programs, or try to smuggle commands.
+
 // prepare does everything that comes before the greeting: it reads the PROXY header, and
 // performs the handshake of implicit TLS. It runs in the goroutine of the connection, so
 // that a slow client does not delay others.
@@ -43,7 +47,7 @@ func (c *Conn) readProxy() error {
 	}
 	c.proxied = false
 	switch {
-	case h.local:
+	case h.local: // the load balancer itself is the client, so the addresses are right
 	case h.client.IsValid():
 		c.remote, c.local = net.TCPAddrFromAddrPort(h.client), net.TCPAddrFromAddrPort(h.server)
 	default:
@@ -63,8 +67,8 @@ func (unknownAddr) Network() string { return "unknown" }
 func (unknownAddr) String() string  { return "unknown" }
 
 // talksEarly reports whether the client has sent something before the greeting. With
-// GreetDelay, it waits for that time. Otherwise it only checks whether there is unread
-// input, but not with TLS. The input is not lost: it is read as commands.
+// GreetDelay, it waits for that time. Otherwise it only checks whether the kernel has unread
+// input, and only on a connection without TLS. The input is not lost: it is read as commands.
 func (c *Conn) talksEarly() bool {
 	if c.cfg.EarlyTalkers {
 		return false

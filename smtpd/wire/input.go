@@ -11,14 +11,20 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// input buffers data from the network. It has a buffer of 2 KiB for commands. While a
-// message is received, it uses a buffer of 64 KiB from a pool.
+// This file reads the commands and messages of a client from the network. Every wait has a
+// deadline, so that a slow client cannot keep a connection for ever. Two events can end a wait
+// early: Drain, when the server stops, and Revoke, when the server is full and gives the
+// connection's place (its share of the connection limit) to a new client.
+
+// input buffers data from the network. An idle connection has only 2 KiB for commands, so
+// that thousands of connections are cheap. While a message is received, it uses a buffer of
+// 64 KiB from a pool.
 type input struct {
-	buf     []byte
-	r, w    int // buf[r:w] is unread
-	small   []byte
-	big     *[]byte
-	readErr error // error of the network; further reads return it again
+	buf     []byte  // small or *big
+	r, w    int     // buf[r:w] is unread
+	small   []byte  // for commands
+	big     *[]byte // from bodyPool; nil while it is not in use
+	readErr error   // error of the network; further reads return it again
 }
 
 var bodyPool = sync.Pool{New: func() any { b := make([]byte, bodyBuf); return &b }}
@@ -37,12 +43,15 @@ func (in *input) useLargeBuffer() {
 // releaseLargeBuffer returns to the small buffer if the unread data fits into it. If
 // forget is true, it does so in any case, and unread data can be lost.
 func (in *input) releaseLargeBuffer(forget bool) {
-	if in.big == nil || !forget && in.w-in.r >= len(in.small) {
+	fits := in.w-in.r < len(in.small)
+	if in.big == nil || !fits && !forget {
 		return
 	}
 	n := copy(in.small, in.unread())
 	bodyPool.Put(in.big)
-	in.big, in.buf, in.r, in.w = nil, in.small, 0, n
+	in.big = nil
+	in.buf = in.small
+	in.r, in.w = 0, n
 }
 
 // makeRoom makes space after the unread data.
@@ -78,7 +87,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	if c.readErr != nil {
 		return c.readErr
 	}
-	c.updatePlace(waitingFor) // before the replies are sent, so that the client can rely on it
+	c.updatePlace(waitingFor) // first, so that the place is up to date when the client gets a reply
 	if err := c.flush(c.cfg.Timeouts.Write); err != nil {
 		c.readErr = err
 		return err
@@ -103,7 +112,8 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	return err
 }
 
-// updatePlace says whether another connection can take the place of this one while it waits.
+// updatePlace tells the connection limit what the connection waits for. The limit uses this
+// to choose the connection that it closes when the server is full.
 func (c *Conn) updatePlace(waitingFor phase) {
 	if waitingFor == receiving {
 		c.Place.SetReceiving()
@@ -149,7 +159,7 @@ func (c *Conn) interruption() error {
 // interruptRead ends a read that may be interrupted. The caller holds mu.
 func (c *Conn) interruptRead() {
 	if c.interruption() != nil {
-		c.raw.SetReadDeadline(time.Unix(1, 0))
+		c.raw.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past ends the read at once
 	}
 }
 
@@ -158,7 +168,8 @@ var errLong = errors.New("line too long")
 // readLine returns a line with its LF. The line is valid until the next fill. It drops a
 // line that is too long, and returns errLong.
 func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
-	seen, long := 0, false
+	seen := 0 // unread bytes that are known to contain no LF
+	long := false
 	for {
 		if i := bytes.IndexByte(c.unread()[seen:], '\n'); i >= 0 {
 			line := c.buf[c.r : c.r+seen+i+1]
@@ -202,6 +213,7 @@ func (c *Conn) fillMessage(p *pace, waitingFor phase) error {
 	start := time.Now()
 	deadline := start.Add(c.cfg.Timeouts.Block)
 	if rate := c.cfg.RateMin; rate > 0 {
+		// The client starts with a credit of Timeouts.Block, and earns a second for each rate bytes.
 		due := c.cfg.Timeouts.Block + time.Duration(p.bytes/rate)*time.Second - p.waited
 		deadline = earlier(deadline, start.Add(due))
 	}

@@ -8,11 +8,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Listener is a net.Listener that returns a *Conn for each connection.
+// Listener is the net.Listener that go-smtp gets. It wraps each connection in a *Conn, and
+// rejects connections that exceed a limit before go-smtp starts a goroutine for them. It keeps
+// a list of the open connections, so that the server can end them when it stops.
 type Listener struct {
 	net.Listener
 	cfg      *Config
-	implicit bool
+	implicit bool // connections begin with TLS
 
 	mu       sync.Mutex
 	conns    map[*Conn]struct{}
@@ -43,7 +45,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 				l.cfg.Closed(c)
 			}
 		}
-		if !c.proxied {
+		if !c.proxied { // otherwise the client is known only after the PROXY header
 			if r := c.identify(); r != nil {
 				l.reject(nc, r)
 				c.Close()
@@ -82,7 +84,7 @@ func (l *Listener) reject(nc net.Conn, r *mail.Reply) {
 	}
 }
 
-// add returns false if the listener was killed.
+// add registers an open connection. It returns false if the listener was killed.
 func (l *Listener) add(c *Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,7 +8,9 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Message reads the content of a message that is sent by DATA or BDAT.
+// Message reads the content of a message that is sent by DATA or BDAT, in pieces, so that
+// memory does not depend on its size. It keeps two promises: a message that was cut off never
+// looks complete (see Next), and content is never run as commands (see endMessage).
 type Message struct {
 	c       *Conn
 	pace    pace
@@ -28,9 +30,9 @@ type Message struct {
 	last       bool        // the present chunk is the last one
 }
 
-// Begin returns the message of the present command. It is called in Session.Data. The
-// client may send the content of a DATA command only after the first call of Next. If
-// Session.Data fails before, its error is the reply to DATA.
+// Begin returns the message of the present command. The owner calls it when go-smtp calls
+// Session.Data. The reply 354, which lets the client send the content, is held back until the
+// first call of Next. So if Session.Data fails before, its error is the reply to DATA.
 func (c *Conn) Begin() *Message {
 	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.sizeMax(), clean: cleaner{policy: c.cfg.Bare}}
 	if c.verb == "BDAT" {
@@ -60,14 +62,15 @@ func (m *Message) Next() ([]byte, error) {
 	for m.err == nil {
 		p, err := m.readPiece()
 		if err == io.EOF {
-			p, err = m.clean.finish(), m.flushReplies()
+			p = m.clean.finish()
+			err = m.flushReplies()
 		} else if err == nil {
 			p = m.clean.add(p)
 		}
 		m.err = err
 		m.size += int64(len(p))
 		switch {
-		case err != nil && err != io.EOF:
+		case err != nil && err != io.EOF: // a read error takes precedence
 		case m.sizeMax > 0 && m.size > m.sizeMax:
 			m.err = ErrTooLarge
 		case m.clean.bare && m.clean.policy == Reject:
@@ -125,6 +128,8 @@ func (m *Message) beginChunk(size int64, last bool) {
 	m.chunkLeft, m.chunkSize, m.last = size, size, last
 }
 
+// readChunk returns the next bytes of a message sent by BDAT. When a chunk is complete, it
+// replies and waits for the next chunk.
 func (m *Message) readChunk() ([]byte, error) {
 	for m.chunkLeft == 0 || m.exceedsSizeMax() {
 		switch {
@@ -180,7 +185,8 @@ func (m *Message) awaitChunk() error {
 			m.beginChunk(size, last)
 			return nil
 		case "RSET", "EHLO", "HELO", "QUIT":
-			c.pendingCommand, c.dropReply = text, true
+			c.pendingCommand = text
+			c.dropReply = true // of go-smtp, to the DATA that it got instead of BDAT
 			return ErrAborted
 		case "NOOP":
 			c.sendReply(reply.Noop.Reply())
@@ -226,15 +232,15 @@ func (c *Conn) endMessage() error {
 		m = c.Begin()
 	}
 	c.inMessage, c.msg = false, nil
-	c.libraryInput = []byte(".\r\n")
+	c.libraryInput = endLine
 	c.inTransaction = false
 	if c.goAhead != nil { // the client has not got the 354, so it sends no content
 		c.goAhead = nil
 		return nil
 	}
-	c.verb = "MESSAGE"
+	c.verb = verbMessage
 	if m.chunked {
-		c.chunk = m.chunkLeft
+		c.chunk = m.chunkLeft // skipChunk drops these bytes before the next command
 		return nil
 	}
 	for !m.ended { // if the connection is lost, reading the next command fails

@@ -11,8 +11,9 @@ import (
 	"strings"
 )
 
-// proxyHeader is the header of the PROXY protocol, version 1 or 2. With it a load balancer
-// tells the server the address of the client.
+// proxyHeader is the header of HAProxy's PROXY protocol, version 1 or 2. With it a load
+// balancer tells the server the address of the client. The right to relay and the limits
+// depend on that address, so the parser is strict.
 type proxyHeader struct {
 	// local means that the load balancer itself is the client, for example for a health
 	// check.
@@ -86,17 +87,23 @@ func readProxyLine(r io.Reader, line []byte) (proxyHeader, error) {
 	return h, nil
 }
 
+// parseProxyLine parses a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 50000 25".
 func parseProxyLine(line string) (h proxyHeader, ok bool) {
 	if line == "PROXY UNKNOWN" || strings.HasPrefix(line, "PROXY UNKNOWN ") {
 		return h, true
 	}
-	f := strings.Split(line, " ")
-	if len(f) != 6 || f[1] != "TCP4" && f[1] != "TCP6" {
+	words := strings.Split(line, " ")
+	if len(words) != 6 {
 		return h, false
 	}
+	family := words[1]
+	if family != "TCP4" && family != "TCP6" {
+		return h, false
+	}
+	clientIP, serverIP, clientPort, serverPort := words[2], words[3], words[4], words[5]
 	var clientOK, serverOK bool
-	h.client, clientOK = parseProxyAddr(f[2], f[4], f[1] == "TCP4")
-	h.server, serverOK = parseProxyAddr(f[3], f[5], f[1] == "TCP4")
+	h.client, clientOK = parseProxyAddr(clientIP, clientPort, family == "TCP4")
+	h.server, serverOK = parseProxyAddr(serverIP, serverPort, family == "TCP4")
 	return h, clientOK && serverOK
 }
 
@@ -113,7 +120,7 @@ func parseProxyAddr(addr, port string, ipv4 bool) (netip.AddrPort, bool) {
 }
 
 // readProxyBinary reads a version 2 header after its signature. It ignores all fields
-// except the addresses.
+// except the addresses, which come in this order: client, server, client port, server port.
 func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	var head [4]byte
 	if err := readProxyBytes(r, head[:]); err != nil {
@@ -127,11 +134,12 @@ func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	if err := readProxyBytes(r, body); err != nil {
 		return h, err
 	}
-	switch family := head[1]; {
-	case head[0] == proxyLocal:
+	command, family := head[0], head[1]
+	switch {
+	case command == proxyLocal:
 		return proxyHeader{local: true}, nil
-	case head[0] != proxyProxied:
-		return h, fmt.Errorf("%w: unknown version or command %#x", errProxyHeader, head[0])
+	case command != proxyProxied:
+		return h, fmt.Errorf("%w: unknown version or command %#x", errProxyHeader, command)
 	case family == proxyTCP4 && size >= proxyTCP4Size:
 		h.client = decodeProxyAddr(body[0:4], body[8:10])
 		h.server = decodeProxyAddr(body[4:8], body[10:12])
@@ -143,7 +151,7 @@ func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	case family == proxyUnspecified || family == proxyUnix:
 		return h, nil
 	}
-	return h, fmt.Errorf("%w: address family %#x with %d bytes", errProxyHeader, head[1], size)
+	return h, fmt.Errorf("%w: address family %#x with %d bytes", errProxyHeader, family, size)
 }
 
 func decodeProxyAddr(addr, port []byte) netip.AddrPort {

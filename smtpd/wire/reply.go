@@ -15,6 +15,11 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// Every reply to a client passes through this file, whether it comes from go-smtp or from this
+// package. go-smtp does not expose the state of the dialogue, so the Conn learns it from the
+// replies: 250 after MAIL, for example, means that a transaction is open. Rejections are
+// counted here, too, so that a client with too many errors is disconnected.
+
 // replies buffers replies to the client. They are sent together before the next network
 // read (RFC 2920 §3.2).
 type replies struct {
@@ -54,7 +59,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 }
 
 // handleReplyLine handles one line of a reply of go-smtp. Some replies are replaced by
-// our own.
+// our own, because they repeat text of the client or have a code that RFC 5321 does not allow.
 func (c *Conn) handleReplyLine(line []byte) {
 	code, final := parseReplyCode(line)
 	switch {
@@ -85,7 +90,9 @@ func (c *Conn) handleReplyLine(line []byte) {
 // libraryText returns the text of a reply line, without the codes.
 func libraryText(line []byte) string {
 	text := string(bytes.TrimRight(line[min(4, len(line)):], "\r\n"))
-	if first, rest, ok := strings.Cut(text, " "); ok && strings.Count(first, ".") == 2 && first[0] >= '2' && first[0] <= '5' {
+	first, rest, ok := strings.Cut(text, " ")
+	isEnhancedCode := strings.Count(first, ".") == 2 && first[0] >= '2' && first[0] <= '5'
+	if ok && isEnhancedCode {
 		return rest
 	}
 	return text
@@ -105,7 +112,7 @@ func parseReplyCode(line []byte) (code int, final bool) {
 // rejected.
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
-	c.setCommand("CONNECT", "")
+	c.setCommand(verbConnect, "")
 	if c.refusal != nil { // already counted by Config.Identify
 		c.closing = true
 		c.out = append(c.out, c.refusal.String()+"\r\n"...)
@@ -180,10 +187,11 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	}
 	switch {
 	case c.verb == "MAIL" && code == 250:
-		c.inTransaction, c.txDeadline = true, time.Now().Add(c.cfg.Timeouts.Message)
+		c.inTransaction = true
+		c.txDeadline = time.Now().Add(c.cfg.Timeouts.Message)
 	case c.verb == "RSET":
 		c.inTransaction = false
-	case c.verb == "MESSAGE" && code == 250:
+	case c.verb == verbMessage && code == 250:
 		c.errors, c.commands = 0, 0
 		c.Place.RecordProgress()
 	}
@@ -227,7 +235,7 @@ func (c *Conn) flush(within time.Duration) error {
 	c.raw.SetWriteDeadline(time.Now().Add(within))
 	_, err := c.nc.Write(c.out)
 	c.out = c.out[:0]
-	if cap(c.out) > 4<<10 {
+	if cap(c.out) > outKept {
 		c.out = nil
 	}
 	return err

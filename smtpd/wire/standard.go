@@ -14,7 +14,8 @@ import (
 
 // standardize returns a MAIL or RCPT command in the form of the standard. Real clients also
 // send addresses and parameters that the standard does not allow, and other servers accept
-// them. If this server refused them, the client would return the message to its sender.
+// them. If this server refused them, the client would return the message to its sender. After
+// this rewriting, go-smtp and all later code need to know only the standard form.
 //
 // An address without a domain gets Config.DefaultDomain: every server must accept
 // <postmaster> (RFC 5321 §4.5.1), and devices send as <root>. If the address is invalid,
@@ -144,11 +145,13 @@ func standardizeOriginal(value string) string {
 		if strings.ContainsFunc(address, func(r rune) bool { return r != ' ' && unicode.IsSpace(r) }) {
 			return "" // the SMTP library would end the parameter there
 		}
-		isValid, encode = utf8.ValidString, strings.NewReplacer(`\`, `\x{5C}`, "+", `\x{2B}`, "=", `\x{3D}`, " ", `\x{20}`).Replace
+		isValid = utf8.ValidString
+		encode = strings.NewReplacer(`\`, `\x{5C}`, "+", `\x{2B}`, "=", `\x{3D}`, " ", `\x{20}`).Replace
 	default:
 		return ""
 	}
-	if address == "" || len(kind)+len(";")+len(address) > mail.OriginalMax || !mail.IsPrintable(address) || !isValid(address) {
+	tooLong := len(kind)+len(";")+len(address) > mail.OriginalMax
+	if address == "" || tooLong || !mail.IsPrintable(address) || !isValid(address) {
 		return ""
 	}
 	return "ORCPT=" + kind + ";" + encode(address)

@@ -12,6 +12,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file starts TLS on a connection, either at once (implicit TLS, as on port 465) or after
+// the command STARTTLS. go-smtp never sees TLS, because this package must read the commands
+// and the content in clear text.
+
 // startImplicitTLS performs the handshake if the connection begins with TLS and the
 // handshake was not done yet.
 func (c *Conn) startImplicitTLS() error {
@@ -50,12 +54,14 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	return nil
 }
 
-// reportFailedHandshake passes the reason to the owner, unless the connection was a
-// health check.
+// reportFailedHandshake passes the reason to the owner, unless the server itself has closed
+// the connection, or the connection was a health check.
 func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	disconnected := err == io.EOF || errors.Is(err, syscall.ECONNRESET)
 	silent := tc.ConnectionState().Version == 0 // no ClientHello was read
-	if c.cfg.HandshakeFailed == nil || errors.Is(err, net.ErrClosed) || err == errRevoked || disconnected && silent && c.implicit {
+	isHealthCheck := disconnected && silent && c.implicit
+	closedByServer := errors.Is(err, net.ErrClosed) || err == errRevoked
+	if c.cfg.HandshakeFailed == nil || closedByServer || isHealthCheck {
 		return
 	}
 	if disconnected {
@@ -64,9 +70,11 @@ func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	c.cfg.HandshakeFailed(c, err)
 }
 
-// startTLS handles STARTTLS (RFC 3207). Everything that was sent in clear text must be
-// forgotten. So commands that the client has sent after STARTTLS are dropped, and go-smtp
-// gets RSET to reset its session.
+// startTLS handles STARTTLS (RFC 3207). It returns true if go-smtp has input to read.
+//
+// Everything that was sent in clear text must be forgotten, because an attacker on the path
+// may have inserted it (CVE-2011-0411). So commands that the client has sent after STARTTLS are
+// dropped, and go-smtp gets RSET to reset its session.
 func (c *Conn) startTLS(arg string) (passed bool, err error) {
 	cfg := c.cfg.tls()
 	switch {
@@ -83,7 +91,7 @@ func (c *Conn) startTLS(arg string) (passed bool, err error) {
 		c.sendReply(reply.TLSArgument.Reply())
 		return false, nil
 	}
-	c.r, c.w = 0, 0
+	c.r, c.w = 0, 0 // drop the unread input
 	c.sendReply(reply.TLSReady.Reply())
 	if err := c.flush(c.cfg.Timeouts.Write); err != nil {
 		return false, err
@@ -91,7 +99,9 @@ func (c *Conn) startTLS(arg string) (passed bool, err error) {
 	if err := c.handshake(cfg); err != nil {
 		return false, err
 	}
-	c.helloVerb, c.inTransaction, c.dropReply = "", false, true
+	c.helloVerb = ""
+	c.inTransaction = false
+	c.dropReply = true // the client has not sent the RSET, so it must not get the reply
 	c.passToLibrary("RSET")
 	return true, nil
 }
