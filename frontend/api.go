@@ -17,15 +17,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
+// This file has the two HTTP interfaces of a front end. The command line uses a Unix socket to
+// show the status and to drain the front end, which makes it refuse new mail before maintenance.
+// Load balancers and monitoring use a TCP port with health checks and metrics.
+
 // State shows whether a front end accepts mail.
 type State string
 
 // The states of a front end.
 const (
 	StateReady    State = "ready"
-	StateDraining State = "draining"
-	StateDrained  State = "drained"
-	StateNotReady State = "not-ready"
+	StateDraining State = "draining"  // refuses new mail, but transactions are still open
+	StateDrained  State = "drained"   // refuses new mail, and can be stopped
+	StateNotReady State = "not-ready" // no member accepts mail
 )
 
 // Status describes the state of a front end. It is the response to GET /v1/frontend.
@@ -42,12 +46,12 @@ type Status struct {
 	Sessions     int            `json:"sessions"`
 	Transactions int            `json:"transactions"`
 	Received     int64          `json:"received"` // messages accepted since the start
-	Boundary     string         `json:"boundary"` // id of the boundary
+	Boundary     string         `json:"boundary"` // id of the cluster that gets the mail
 	CertNotAfter mail.Time      `json:"certificate_not_after"`
 	Members      []MemberStatus `json:"members"`
 }
 
-// MemberStatus describes a member, as known to the front end.
+// MemberStatus describes a member (a server of the cluster), as known to the front end.
 type MemberStatus struct {
 	Name              string    `json:"name"`
 	Address           string    `json:"address"` // of its cluster port
@@ -65,7 +69,9 @@ type MemberStatus struct {
 // socketHandler returns the handler for the command line.
 func (f *Frontend) socketHandler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /v1/frontend", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, f.Status()) })
+	mux.HandleFunc("GET /v1/frontend", func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, f.Status())
+	})
 	for op, drained := range map[string]bool{"drain": true, "undrain": false} {
 		mux.HandleFunc("POST /v1/frontend/"+op, func(w http.ResponseWriter, _ *http.Request) {
 			f.setDrained(drained)
@@ -122,7 +128,11 @@ func (m *member) status() MemberStatus {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s.Transactions, s.OtherTransactions, s.Streams, s.HandedOver, s.Version = len(m.busy), m.foreignLoad, len(m.idle), m.transactions, m.state.Version
+	s.Transactions = len(m.busy)
+	s.OtherTransactions = m.foreignLoad
+	s.Streams = len(m.idle)
+	s.HandedOver = m.transactions
+	s.Version = m.state.Version
 	if !m.lastAnswer.IsZero() {
 		s.LastAnswer = mail.At(m.lastAnswer)
 	}

@@ -32,8 +32,10 @@ const (
 // dialFunc connects to a member's cluster port, for one of the protocols there.
 type dialFunc func(ctx context.Context, addr, proto string) (net.Conn, error)
 
-// boundary is the boundary that gets the mail from this front end. It keeps the list of its
-// members and their state up to date.
+// boundary is the front end's view of the cluster that gets its mail. The project calls such a
+// cluster a boundary, and its servers members. Members join, leave, fill up and fail at any time.
+// So the front end polls each member every second, learns about further members from the
+// answers, and chooses a working member for each transaction (chooseMember).
 type boundary struct {
 	cfg      BoundaryConfig
 	hostname string // of the front end
@@ -41,10 +43,10 @@ type boundary struct {
 	log      hclog.Logger
 	identity *identity
 	dial     dialFunc
-	close    func()
-	link     *link.Client
-	problems func() []string // of the front end; nil: they are not reported
-	rejected rejections
+	close    func()          // closes the dialer
+	link     *link.Client    // for requests to members; mail uses streams instead
+	problems func() []string // returns the front end's problems, which each poll reports; may be nil
+	rejected rejections      // not reported to a member yet
 
 	mu       sync.Mutex
 	members  map[string]*member            // by address of the cluster port
@@ -85,8 +87,10 @@ func newBoundary(c *Config, id *identity, dial dialFunc, log hclog.Logger) *boun
 	return b
 }
 
+// newLink returns a client for requests to members, with connections of its own.
 func (b *boundary) newLink() *link.Client {
-	return link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) { return b.dial(ctx, addr, port.Front) }, b.log.Named("link"))
+	dial := func(ctx context.Context, addr string) (net.Conn, error) { return b.dial(ctx, addr, port.Front) }
+	return link.NewClient(dial, b.log.Named("link"))
 }
 
 // run keeps the members and the certificate up to date until ctx ends. Then it closes
@@ -102,7 +106,8 @@ func (b *boundary) run(ctx context.Context) {
 			b.updateMembers(ctx)
 			b.closeIdleStreams()
 			if err := b.updateCertificate(ctx); err != nil {
-				b.log.Warn("updating the certificate failed, will retry", "expires", b.identity.current().Cert.Leaf.NotAfter, "error", err)
+				b.log.Warn("updating the certificate failed, will retry",
+					"expires", b.identity.current().Cert.Leaf.NotAfter, "error", err)
 			}
 		case <-ctx.Done():
 		}
@@ -136,7 +141,8 @@ func (b *boundary) addMembers(ctx context.Context, addrs []string) {
 		}
 		m := newMember(b, addr)
 		pollCtx, stop := context.WithCancel(ctx)
-		b.members[addr], b.stopPoll[addr] = m, stop
+		b.members[addr] = m
+		b.stopPoll[addr] = stop
 		b.work.Go(func() { b.pollMember(pollCtx, m) })
 	}
 }
@@ -160,10 +166,12 @@ func (b *boundary) pollMember(ctx context.Context, m *member) {
 			b.messageSizeMax.Store(s.SizeMax)
 		}
 		err = m.checkReady(time.Now())
-		if ready := err == nil; !polled || ready != wasReady {
-			polled, wasReady = true, ready
+		ready := err == nil
+		if !polled || ready != wasReady {
 			b.logReadiness(m, err)
 		}
+		polled = true
+		wasReady = ready
 		select {
 		case <-time.After(max(pollInterval-time.Since(begun), pollInterval/4)):
 		case <-ctx.Done():
@@ -235,8 +243,8 @@ func (b *boundary) sortedMembers() []*member {
 // transactions: if all front ends took the least busy member, they would all take the
 // same one.
 //
-// If all these members are full, it returns one of them, because it still answers
-// requests. If there is no member, it returns the reply for the client.
+// If all these members are full, it returns one of them, because a full member still answers
+// requests. If there is no member, the error is the reply for the client.
 func (b *boundary) chooseMember(exclude []*member) (*member, error) {
 	var sameSite, otherSite, full []*member
 	var reasons []string
@@ -269,7 +277,7 @@ func (b *boundary) chooseMember(exclude []*member) (*member, error) {
 		return candidates[0], nil
 	}
 	i := rand.IntN(len(candidates))
-	j := (i + 1 + rand.IntN(len(candidates)-1)) % len(candidates)
+	j := (i + 1 + rand.IntN(len(candidates)-1)) % len(candidates) // any index except i
 	if candidates[j].load() < candidates[i].load() {
 		return candidates[j], nil
 	}
@@ -279,7 +287,8 @@ func (b *boundary) chooseMember(exclude []*member) (*member, error) {
 // reasonText returns the text of a reply without its codes, or the text of another
 // error.
 func reasonText(err error) string {
-	if r := (*mail.Reply)(nil); errors.As(err, &r) {
+	var r *mail.Reply
+	if errors.As(err, &r) {
 		return r.Text
 	}
 	return err.Error()

@@ -14,7 +14,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config is the configuration file of a front end.
+// Config is the configuration file of a front end, the SMTP proxy before a cluster. The file
+// says only how to serve clients, and how to find the cluster (the boundary) and its servers
+// (the members). Recipients, routes and mail filters are configured at the members, because
+// they decide on the mail.
 type Config struct {
 	Name     string `toml:"name"`     // name of the front end in the boundary, without spaces
 	Site     string `toml:"site"`     // members of the same site are preferred; may be empty
@@ -34,7 +37,8 @@ type Config struct {
 	Sockets *Sockets `toml:"-"` // nil: the next front end opens its SMTP listeners anew
 }
 
-// Sockets are the sockets of SMTP listeners that a front end leaves to the next one.
+// Sockets are the sockets of SMTP listeners that stay open during a restart, so that no client
+// is refused.
 type Sockets = ingress.Sockets
 
 // BoundaryConfig tells the front end how to find the members.
@@ -85,7 +89,8 @@ func (c *Config) Complete() error {
 
 func (b BoundaryConfig) check() error {
 	for _, addr := range b.Members {
-		if host, _, err := net.SplitHostPort(addr); err != nil || host == "" {
+		host, _, err := net.SplitHostPort(addr)
+		if err != nil || host == "" {
 			return fmt.Errorf("boundary.members: %q: want the host:port of a member's cluster port", addr)
 		}
 	}

@@ -18,22 +18,30 @@ const (
 	unansweredMax = 32       // chunks that can be sent without reading the replies
 )
 
-// content sends a message to the member in chunks (RFC 3030), without parsing it. The
-// member accepts the message only after the last chunk, which is marked as such.
+// content passes a message on to a member (a server of the cluster) while the client sends it.
+// It uses BDAT chunks (RFC 3030), so it need not parse or escape anything.
+//
+// The client's reply must say truly whether the cluster has the message. The member accepts the
+// message only after the chunk that is marked LAST, so after a failure before that chunk the
+// client can safely send the message again. If the connection fails after that chunk, the
+// outcome is unknown, and findOutcome asks the cluster.
 type content struct {
 	transaction *transaction
-	submission  mail.ContentID // the member's id of the message
+	submission  mail.ContentID // the member's id of the message, for findOutcome
 	buf         []byte         // not sent yet
 	unanswered  int            // chunks whose reply was not read yet
 }
 
-// setStartReply stores the reply to startMessage.
+// setStartReply stores the member's reply to startMessage. A negative reply is also the final
+// answer to the message.
 func (t *transaction) setStartReply(r *mail.Reply) {
-	t.startReply, t.inMessage = r, r.Code == 250
+	t.startReply = r
+	t.inMessage = r.Code == 250
 	t.answered = !t.inMessage
 }
 
-// Data implements smtpd.Transaction.
+// Data implements smtpd.Transaction. It asks the member whether it takes a message now. A
+// positive reply contains the submission id (reply.SubmissionID).
 func (t *transaction) Data(context.Context) (smtpd.Content, error) {
 	if t.refusal != nil {
 		return nil, t.refusal
@@ -70,7 +78,7 @@ func (c *content) Write(p []byte) (int, error) {
 	if err := c.sendChunk(p); err != nil {
 		return 0, err
 	}
-	if c.unanswered >= unansweredMax {
+	if c.unanswered >= unansweredMax { // unread replies would fill the connection and block the member
 		if err := c.readReplies(unansweredMax / 2); err != nil {
 			return 0, err
 		}
@@ -99,26 +107,27 @@ func (c *content) readReplies(unanswered int) error {
 			return c.transaction.abandon(err)
 		}
 		if r.Code != 250 {
-			return smtpd.Forwarded{Reply: r} // End closes the stream, because it still contains chunks of this message
+			// End closes the stream, because it still contains chunks of this message.
+			return smtpd.Forwarded{Reply: r}
 		}
 	}
 	return nil
 }
 
 // Commit implements smtpd.Content. If the reply of the member is lost, it asks the
-// boundary whether the message was accepted.
+// cluster whether the message was accepted.
 func (c *content) Commit(ctx context.Context) (*mail.Reply, error) {
 	r, err := c.finish()
 	if err == nil {
 		return r, nil
 	}
-	if errors.As(err, &r) {
+	if errors.As(err, &r) { // the member has rejected the message
 		return nil, err
 	}
 	t := c.transaction
 	m := t.stream.member
-	t.frontend.log.Warn("the reply to a message was lost, asking for the outcome", "member", m.name(), "session", t.client.Session,
-		"submission", c.submission.String(), "error", err)
+	t.frontend.log.Warn("the reply to a message was lost, asking for the outcome",
+		"member", m.name(), "session", t.client.Session, "submission", c.submission.String(), "error", err)
 	t.discardStream()
 	t.refusal = reply.MemberLost.Reply()
 	return t.frontend.findOutcome(ctx, m, c.submission)
@@ -158,17 +167,19 @@ func (c *content) finish() (*mail.Reply, error) {
 // default commit-timeout of the members and an election together.
 const outcomeTimeout = 40 * time.Second
 
-// findOutcome asks the boundary whether it has accepted a message whose reply was lost.
+// findOutcome asks the cluster whether it has accepted a message whose reply was lost.
 // Asking settles the outcome: either the message was accepted, and the client gets its
 // 250, or it never will be, and the client can send it again. Only if no member answers
 // within outcomeTimeout, the message may be delivered twice.
 //
-// The member that has received the message is asked only if there is no other one.
+// receiver is the member that has got the message. It has just failed, so it is asked only if
+// there is no other member.
 func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.ContentID) (*mail.Reply, error) {
 	b := f.boundary
 	ctx, cancel := context.WithTimeout(ctx, outcomeTimeout)
 	defer cancel()
-	for exclude := []*member{receiver}; ctx.Err() == nil; {
+	exclude := []*member{receiver}
+	for ctx.Err() == nil {
 		m, err := b.chooseMember(exclude)
 		if err != nil && len(exclude) > 0 {
 			exclude = nil
@@ -176,7 +187,8 @@ func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.Co
 		}
 		if err == nil {
 			var fate protocol.Fate
-			fate, err = protocol.FateMethod.Call(ctx, withTimeout(b.link, outcomeTimeout), m.addr, protocol.FateRequest{Submission: id})
+			request := protocol.FateRequest{Submission: id}
+			fate, err = protocol.FateMethod.Call(ctx, withTimeout(b.link, outcomeTimeout), m.addr, request)
 			switch {
 			case err == nil && !fate.ID.IsZero():
 				f.counters.foundAccepted.Add(1)

@@ -1,5 +1,6 @@
-// Package frontend is a stateless SMTP proxy. It gives clients one address for all
-// members of a boundary.
+// Package frontend is a stateless SMTP proxy. It gives clients one address for all members
+// (servers) of a boundary (cluster), so that members can join, leave or fail without the
+// clients noticing.
 //
 // A front end runs the SMTP sessions of its clients, and hands each transaction over
 // to a member while the client sends it. The client gets the 250 for a message only

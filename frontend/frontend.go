@@ -21,15 +21,17 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Frontend is a running front end.
+// Frontend is a running front end: an SMTP proxy that stores no mail, and passes each
+// transaction to a member (a server of the cluster). This file starts, drains and stops its
+// parts, in an order that lets clients notice a restart as little as possible.
 type Frontend struct {
 	cfg       Config
 	log       hclog.Logger
-	boundary  *boundary
+	boundary  *boundary // the cluster and its members
 	smtp      *smtpd.Server
-	ports     *ingress.Ports
+	ports     *ingress.Ports   // for SMTP
 	listeners *admin.Listeners // for HTTP
-	faults    *admin.Faults
+	faults    *admin.Faults    // retries listeners that cannot be opened, and reports them
 	counters  counters
 	started   time.Time
 	draining  atomic.Bool
@@ -72,16 +74,17 @@ func Start(c Config, log hclog.Logger) (_ *Frontend, err error) {
 	f.work.Go(func() { f.boundary.run(f.ctx) })
 	f.openHTTP()
 	f.awaitMember()
-	f.faults.Update() // opens the listeners
-	f.cfg.Sockets.Close()
+	f.faults.Update()     // opens the listeners
+	f.cfg.Sockets.Close() // the sockets of the previous front end that no listener has taken
 	f.work.Go(func() { f.faults.Run(f.ctx) })
 	return f, nil
 }
 
-// awaitMember waits until a member accepts mail, so that the first clients do not get 421. It gives up when all
-// members have had time to answer.
+// awaitMember waits until a member accepts mail, so that the first clients do not get 421. It
+// gives up when all members have had time to answer.
 func (f *Frontend) awaitMember() {
-	for begun := time.Now(); f.Ready() != nil && !f.draining.Load() && time.Since(begun) < pollTimeout; {
+	deadline := time.Now().Add(pollTimeout)
+	for f.Ready() != nil && !f.draining.Load() && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -116,7 +119,8 @@ func (f *Frontend) openBoundary() (err error) {
 	return nil
 }
 
-// findProblems describes for the members what administrators must know.
+// findProblems describes the present problems of the front end. Each poll sends them to a
+// member, so that administrators see them in the status of the cluster.
 func (f *Frontend) findProblems() []string {
 	problems := f.faults.List()
 	if text := f.smtp.Shortage().String(); text != "" {
@@ -142,9 +146,14 @@ func (f *Frontend) openSMTP() error {
 		Logger:        log,
 	})
 	f.onClose(f.closeSMTP)
-	f.ports = &ingress.Ports{Certificates: &ingress.Certificates{Log: log}, Users: users, Sockets: f.cfg.Sockets, Serve: func(l net.Listener, d smtpd.Listener) {
-		f.work.Go(func() { f.logServeError("SMTP", f.smtp.Serve(l, d)) })
-	}}
+	f.ports = &ingress.Ports{
+		Certificates: &ingress.Certificates{Log: log},
+		Users:        users,
+		Sockets:      f.cfg.Sockets,
+		Serve: func(l net.Listener, rules smtpd.Listener) {
+			f.work.Go(func() { f.logServeError("SMTP", f.smtp.Serve(l, rules)) })
+		},
+	}
 	f.ports.Use(s)
 	return nil
 }
@@ -187,8 +196,8 @@ func (f *Frontend) Ready() error {
 	return err
 }
 
-// drainedFile exists while the front end is drained, so that it stays drained after a
-// restart.
+// drainedFile exists while an administrator has drained the front end, which means that it
+// refuses new mail. So the front end stays drained after a restart.
 const drainedFile = "drained"
 
 func (f *Frontend) setDrained(drained bool) {
@@ -201,7 +210,8 @@ func (f *Frontend) setDrained(drained bool) {
 		err = nil
 	}
 	if err != nil {
-		f.log.Error("cannot save whether the front end is drained; a restart may change it", "drained", drained, "error", err)
+		f.log.Error("cannot save whether the front end is drained; a restart may change it",
+			"drained", drained, "error", err)
 	}
 }
 

@@ -20,11 +20,16 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// A front end may claim any client address and user, so the cluster (the boundary) accepts it
+// only with a certificate that the cluster itself has issued. This file obtains the first
+// certificate with a join token, and renews it before it expires or when the cluster replaces
+// its certificate authority (CA).
+
 // identity is the front end's identity in the boundary, as stored in its directory.
 type identity struct {
 	Boundary string   `json:"boundary"` // id of the boundary
 	Name     string   `json:"name"`     // of the front end
-	Members  []string `json:"members"`  // last known addresses of their cluster ports
+	Members  []string `json:"members"`  // last known addresses of the members, the servers of the boundary
 
 	dir         string
 	mu          sync.Mutex // guards Members and their file
@@ -34,7 +39,8 @@ type identity struct {
 const identityFile = "frontend.json"
 
 // ErrNoIdentity means that the front end has not joined a boundary yet.
-var ErrNoIdentity = errors.New("this front end has no certificate yet; run \"mailraft frontend join --config FILE HOST:PORT\"")
+var ErrNoIdentity = errors.New(
+	`this front end has no certificate yet; run "mailraft frontend join --config FILE HOST:PORT"`)
 
 // ErrForeign means that the directory belongs to another user.
 var ErrForeign = files.ErrForeign
@@ -93,13 +99,13 @@ func Join(ctx context.Context, c Config, addr, tokenText string) (boundaryID str
 	if err := files.MakeDir(c.Dir); err != nil {
 		return "", err
 	}
-	a, err := enroll.Join(ctx, c.Dir, addr, token, enroll.Request{Frontend: c.Name, Site: c.Site})
+	joined, err := enroll.Join(ctx, c.Dir, addr, token, enroll.Request{Frontend: c.Name, Site: c.Site})
 	if err != nil {
 		return "", err
 	}
 	// The identity is written last, because the front end ignores the directory without it.
-	id := &identity{Boundary: a.Boundary, Name: c.Name, Members: []string{addr}, dir: c.Dir}
-	return a.Boundary, id.write()
+	id := &identity{Boundary: joined.Boundary, Name: c.Name, Members: []string{addr}, dir: c.Dir}
+	return joined.Boundary, id.write()
 }
 
 const renewTimeout = 30 * time.Second
@@ -129,7 +135,8 @@ func (b *boundary) updateCertificate(ctx context.Context) error {
 	if err := b.identity.credentials.Replace(r); err != nil {
 		return err
 	}
-	b.log.Info("certificate renewed", "boundary", b.identity.Boundary, "expires", b.identity.current().Cert.Leaf.NotAfter)
+	b.log.Info("certificate renewed",
+		"boundary", b.identity.Boundary, "expires", b.identity.current().Cert.Leaf.NotAfter)
 	return nil
 }
 
@@ -142,7 +149,8 @@ func (b *boundary) hasCurrentCAs() bool {
 			continue // a member without a quorum may know only old CAs
 		}
 		m.mu.Lock()
-		pins, known := slices.Clone(m.state.CAs), m.err == nil && len(m.state.CAs) > 0
+		pins := slices.Clone(m.state.CAs) // hashes of the CAs; the first CA signs new certificates
+		known := m.err == nil && len(pins) > 0
 		m.mu.Unlock()
 		if !known {
 			continue
@@ -160,8 +168,9 @@ func (b *boundary) hasCurrentCAs() bool {
 	return true
 }
 
-// confirmCAs reports the CAs on this disk to a member, if the replacement of the CA waits
-// for that.
+// confirmCAs tells a member which CAs the front end has saved, if the boundary waits for that.
+// The boundary does not finish the replacement of its CA without this report, because a renewal
+// that it has sent may not have arrived.
 func (b *boundary) confirmCAs(ctx context.Context) error {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()

@@ -18,7 +18,10 @@ const (
 	idleTimeout = 2 * time.Minute // after which an idle stream is closed
 )
 
-// member is a member of a boundary, with its last known state and the streams to it.
+// member is the front end's record of one server of the cluster (the boundary). It has the
+// server's last answer to a poll, from which the front end decides whether to send mail there.
+// It also has a pool of streams, which are SMTP connections to the server. They are reused, so
+// that a transaction does not wait for a TLS handshake.
 type member struct {
 	boundary *boundary
 	addr     string // of its cluster port
@@ -92,20 +95,23 @@ func (m *member) isFull() bool {
 }
 
 // update stores the result of a poll. If the member has not answered for too long, it
-// aborts the open transactions.
+// aborts the open transactions, so that clients do not wait for minutes for a hung process.
 func (m *member) update(s protocol.State, err error, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
-		if m.err = err; m.isSilent(now) {
+		m.err = err
+		if m.isSilent(now) {
 			m.abortStreams()
 		}
 		return
 	}
-	m.state, m.lastAnswer, m.err = s, now, nil
+	m.state = s
+	m.lastAnswer = now
+	m.err = nil
 	m.foreignLoad = max(s.Open-len(m.busy), 0)
 	if s.Refusal != nil {
-		m.closeIdle(0)
+		m.closeIdle(anyAge)
 	}
 }
 
@@ -114,7 +120,7 @@ func (m *member) remove() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.removed = true
-	m.closeIdle(0)
+	m.closeIdle(anyAge)
 }
 
 // abortStreams aborts all transactions at the member. The caller holds mu.
@@ -122,14 +128,16 @@ func (m *member) abortStreams() {
 	for s := range m.busy {
 		s.abort()
 	}
-	m.closeIdle(0)
+	m.closeIdle(anyAge)
 }
 
-// closeIdle closes streams that have been idle for longer than the given time, or all
-// idle ones if it is 0. The caller holds mu.
-func (m *member) closeIdle(longer time.Duration) {
+// anyAge makes closeIdle close all idle streams.
+const anyAge = 0
+
+// closeIdle closes streams that have been idle for longer than age. The caller holds mu.
+func (m *member) closeIdle(age time.Duration) {
 	n := 0
-	for n < len(m.idle) && (longer == 0 || time.Since(m.idle[n].lastUsed) > longer) {
+	for n < len(m.idle) && (age == anyAge || time.Since(m.idle[n].lastUsed) > age) {
 		go m.idle[n].nc.Close() // closing a TLS connection sends an alert, which can block
 		n++
 	}
@@ -176,8 +184,10 @@ func (m *member) markBusy(s *stream) {
 func (m *member) releaseStream(s *stream, reusable bool) {
 	m.mu.Lock()
 	delete(m.busy, s)
-	keep := reusable && !m.removed && m.err == nil && len(m.idle) < idleMax
-	s.unused, s.lastUsed = false, time.Now()
+	works := !m.removed && m.err == nil
+	keep := reusable && works && len(m.idle) < idleMax
+	s.unused = false
+	s.lastUsed = time.Now()
 	if keep {
 		m.idle = append(m.idle, s)
 	}

@@ -5,7 +5,9 @@ import (
 	"mailraft/smtpd/ingress"
 )
 
-// writeMetrics writes the counters of the front end. SMTP sessions have the same metrics as at a member.
+// writeMetrics exports the counters of the front end to Prometheus. They show how often a
+// member (a server of the cluster) has failed, and what this has meant for clients: nothing, a
+// retry, or a possible duplicate. SMTP sessions have the same metrics as at a member.
 func (f *Frontend) writeMetrics(w metric.Writer) {
 	ingress.WriteMetrics(w, f.smtp, f.ports.Certificates)
 	w.Gauge("frontend_transactions", "Open transactions.", float64(f.smtp.Counts().Transactions))
@@ -14,7 +16,8 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 		float64(n.retries.Load()))
 	w.Counter("frontend_broken_total", "Transactions that ended with 451 because their member failed.",
 		float64(n.abandoned.Load()))
-	for outcome, messages := range map[string]int64{"taken": n.foundAccepted.Load(), "not-taken": n.foundNotAccepted.Load()} {
+	settled := map[string]int64{"taken": n.foundAccepted.Load(), "not-taken": n.foundNotAccepted.Load()}
+	for outcome, messages := range settled {
 		w.Counter("frontend_settled_total", "Messages whose reply was lost and whose outcome was found, by outcome.",
 			float64(messages), "outcome", outcome)
 	}
@@ -27,6 +30,7 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 		s := m.status()
 		w.Gauge("frontend_member_ready", "1 if a member accepts transactions.", metric.Bool(s.Ready), "member", s.Name)
 		w.Gauge("frontend_streams", "Idle connections to a member.", float64(s.Streams), "member", s.Name)
-		w.Counter("frontend_handed_over_total", "Transactions handed over to a member.", float64(s.HandedOver), "member", s.Name)
+		w.Counter("frontend_handed_over_total", "Transactions handed over to a member.",
+			float64(s.HandedOver), "member", s.Name)
 	}
 }

@@ -8,11 +8,16 @@ import (
 	"mailraft/smtpd"
 )
 
-// If a client sends several commands without waiting for the replies, the front end
-// sends them to the member in one write, because each round trip costs time. It reads
-// each reply when the session reaches the command.
+// If a client sends several commands without waiting for the replies (RFC 2920), the front
+// end sends them to the member, the server behind it, in one write. So a message with many
+// recipients does not cost a round trip for each recipient. The front end reads each reply when
+// the client's session reaches the command.
+//
+// The risk is that the front end rejects a command that it has already sent on. If the member
+// accepts that command, the message would go to a recipient that the client believes to be
+// rejected. So the transaction is given up in this case (errOutOfStep).
 
-// startMessage is a command that asks whether the member accepts the message, before
+// startMessage is an empty chunk. It asks whether the member takes a message now, before
 // the client may send it.
 const startMessage = "BDAT 0"
 
@@ -34,8 +39,8 @@ func recipientCommands(to smtpd.Recipient) []string {
 // unless they were already sent with an earlier one.
 func (t *transaction) exchange(timeout time.Duration, commands ...string) (*mail.Reply, error) {
 	for len(t.unanswered) > 0 && t.unanswered[0] != commands[0] {
-		// The front end has rejected this command, so the member must have rejected
-		// it, too.
+		// The session has skipped this command, because the front end has rejected it. The
+		// member must have rejected it, too.
 		r, err := t.readReply(timeout)
 		if err != nil {
 			return nil, err

@@ -11,22 +11,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Limits of the rejections that are not reported yet, so that a flood of rejected mail does not use up the memory.
+// Administrators use message tracking to find out why mail has not arrived. The members (the
+// servers of the cluster) keep these records, but never see mail that the front end rejects
+// itself, for example because of a rate limit. So this file collects such rejections, and
+// reports them to a member every second. This is best effort: they are kept only in memory.
+
+// Limits of the rejections that are not reported yet, so that a flood of rejected mail does
+// not use up the memory.
 const (
 	rejectionsMax = 500
 	recipientsMax = 30  // of a rejected message
 	reportMax     = 100 // rejections in one request; with long addresses, each needs up to 6 KB
 )
 
-// rejections has the mail that the front end has rejected itself, until a member of the boundary has recorded it for
-// message tracking. Equal attempts are counted together.
+// rejections are the rejections that no member has recorded yet. Equal attempts are counted
+// together.
 type rejections struct {
 	mu      sync.Mutex
 	waiting map[protocol.Rejection]attempts // guarded by mu; the keys have no session and no attempts
 }
 
+// attempts counts how often the same mail was rejected.
 type attempts struct {
-	session string // the last one
+	session string // ID of the last SMTP session
 	n       int
 }
 
@@ -34,35 +41,44 @@ type attempts struct {
 func (f *Frontend) recordRejection(from mail.Trace, e mail.Envelope, reply string) {
 	recipients := e.Recipients
 	if len(recipients) == 0 {
-		recipients = []string{""}
+		recipients = []string{""} // one record, without a recipient
 	}
 	for _, to := range recipients[:min(len(recipients), recipientsMax)] {
-		r := protocol.Rejection{Client: from.Address, User: from.User, Sender: e.ReversePath, Recipient: to, Reply: reply}
-		f.boundary.rejected.add(r, attempts{from.Session, 1})
+		r := protocol.Rejection{
+			Client:    from.Address,
+			User:      from.User,
+			Sender:    e.ReversePath,
+			Recipient: to,
+			Reply:     reply,
+		}
+		f.boundary.rejected.add(r, attempts{session: from.Session, n: 1})
 	}
 }
 
-// add counts attempts. If too many different rejections are pending, it counts new ones only by the code of their reply.
-func (r *rejections) add(x protocol.Rejection, a attempts) {
+// add counts attempts. If too many different rejections are pending, it counts new ones only
+// by the code of their reply.
+func (r *rejections) add(key protocol.Rejection, a attempts) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.waiting == nil {
 		r.waiting = map[protocol.Rejection]attempts{}
 	}
-	if _, known := r.waiting[x]; !known && len(r.waiting) >= rejectionsMax {
-		x, a.session = protocol.Rejection{Reply: x.Reply[:min(3, len(x.Reply))]}, "" // one for each code
+	if _, known := r.waiting[key]; !known && len(r.waiting) >= rejectionsMax {
+		code := key.Reply[:min(len("550"), len(key.Reply))]
+		key = protocol.Rejection{Reply: code}
+		a.session = ""
 	}
-	sum := r.waiting[x]
-	r.waiting[x] = attempts{cmp.Or(a.session, sum.session), sum.n + a.n}
+	sum := r.waiting[key]
+	r.waiting[key] = attempts{session: cmp.Or(a.session, sum.session), n: sum.n + a.n}
 }
 
 // removeAll removes everything that is waiting, and returns it.
 func (r *rejections) removeAll() (list []protocol.Rejection) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for x, a := range r.waiting {
-		x.Session, x.Attempts = a.session, a.n
-		list = append(list, x)
+	for item, a := range r.waiting {
+		item.Session, item.Attempts = a.session, a.n
+		list = append(list, item)
 	}
 	r.waiting = nil
 	return list
@@ -81,7 +97,8 @@ func (b *boundary) reportRejections(ctx context.Context) {
 	}
 }
 
-// sendRejections sends the pending rejections to the members. It has a short timeout, because the front end may be stopping.
+// sendRejections sends the pending rejections to the members. It has a short timeout, because
+// the front end may be stopping.
 func (b *boundary) sendRejections(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*pollTimeout)
 	defer cancel()
@@ -90,7 +107,8 @@ func (b *boundary) sendRejections(ctx context.Context) {
 	}
 }
 
-// sendReport sends a report to the first member that answers. If there is none, its rejections wait for the next one.
+// sendReport sends a report to the first member that answers. If no member does, the rejections
+// are put back for the next report.
 func (b *boundary) sendReport(ctx context.Context, report protocol.Rejections) {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()
@@ -105,9 +123,9 @@ func (b *boundary) sendReport(ctx context.Context, report protocol.Rejections) {
 		}
 		b.log.Debug("cannot report rejected mail, trying another member", "member", m.name(), "error", err)
 	}
-	for _, x := range report.Items {
-		a := attempts{x.Session, x.Attempts}
-		x.Session, x.Attempts = "", 0
-		b.rejected.add(x, a)
+	for _, item := range report.Items {
+		a := attempts{session: item.Session, n: item.Attempts}
+		item.Session, item.Attempts = "", 0
+		b.rejected.add(item, a)
 	}
 }

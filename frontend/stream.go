@@ -28,7 +28,10 @@ const (
 // errStream means that a member has closed the connection, or has not sent SMTP.
 var errStream = errors.New("the connection to the member broke")
 
-// stream is an SMTP connection to a member. It serves one transaction after the other.
+// stream is an SMTP connection from the front end to a member, the server of the cluster that
+// stores the mail. It is a minimal SMTP client that buffers its output, so that several commands
+// go out in one write. It serves one transaction after the other.
+//
 // Only abort may be called at any time from another goroutine.
 type stream struct {
 	member   *member
@@ -92,11 +95,13 @@ func (s *stream) parseReply() (*mail.Reply, error) {
 	var text []string
 	for size := 0; ; {
 		line, err := s.r.ReadSlice('\n')
-		if size += len(line); err != nil || size > replyMax {
+		size += len(line)
+		if err != nil || size > replyMax {
 			return nil, fmt.Errorf("%w: %w", errStream, errors.Join(err, io.ErrUnexpectedEOF))
 		}
 		code, more, rest, ok := parseLine(strings.TrimRight(string(line), "\r\n"))
-		if !ok || r.Code != 0 && code != r.Code {
+		codeChanged := r.Code != 0 && code != r.Code
+		if !ok || codeChanged {
 			return nil, fmt.Errorf("%w: invalid reply %q", errStream, line)
 		}
 		r.Code = code
@@ -124,8 +129,9 @@ func parseLine(line string) (code int, more bool, text string, ok bool) {
 	if len(line) == 3 {
 		return code, false, "", true
 	}
-	return code, line[3] == '-', line[4:], line[3] == '-' || line[3] == ' '
+	more = line[3] == '-'
+	return code, more, line[4:], more || line[3] == ' '
 }
 
-// abort makes all reads and writes fail, including those in progress.
+// abort makes all reads and writes fail, including those in progress, by a deadline in the past.
 func (s *stream) abort() { _ = s.nc.SetDeadline(time.Unix(1, 0)) }

@@ -15,21 +15,25 @@ const (
 	// hedgeTimeout limits the wait for the first reply if another member can be
 	// asked instead.
 	hedgeTimeout = 3 * time.Second
-	attemptsMax  = 5
+	// attemptsMax limits the attempts to connect, and those to send the first recipient.
+	attemptsMax = 5
+	// resetTimeout limits the wait for each reply while a stream is prepared for reuse.
 	resetTimeout = 2 * time.Second
 )
 
-// transaction hands a client's transaction over to a member.
+// transaction passes one mail transaction of a client (MAIL, RCPT and the message) to a
+// member, which is a server of the cluster. It hides the failure of a member as long as it can.
 //
 // The front end answers MAIL itself, and sends it to the member together with the
 // first RCPT. Until the client has the reply to that RCPT, the transaction can move to
-// another member without the client noticing.
+// another member without the client noticing. After that, a failure ends the transaction with
+// a temporary error, and the client sends the message again.
 type transaction struct {
 	frontend *Frontend
 	client   handover.Client
 	mail     string // the MAIL command
 
-	stream *stream   // nil if there is no connection to a member
+	stream *stream   // SMTP connection to the member; nil if there is none
 	failed []*member // members that have not answered
 
 	hasSender  bool        // the member has accepted MAIL
@@ -49,8 +53,8 @@ func (f *Frontend) Begin(ctx context.Context, c handover.Client, mailCommand str
 	return t, nil
 }
 
-// connect acquires a stream to a member of the boundary. If that fails, it tries other
-// members.
+// connect acquires a stream to a member. If that fails, it tries other members. If
+// newConnection is true, it does not reuse an idle stream.
 func (t *transaction) connect(ctx context.Context, newConnection bool) error {
 	for range attemptsMax {
 		m, err := t.frontend.boundary.chooseMember(t.failed)
@@ -60,7 +64,8 @@ func (t *transaction) connect(ctx context.Context, newConnection bool) error {
 		if t.stream, err = m.acquireStream(ctx, newConnection); err == nil {
 			return nil
 		}
-		t.frontend.log.Info("cannot connect to a member, trying another one", "member", m.name(), "address", m.addr, "session", t.client.Session, "error", err)
+		t.frontend.log.Info("cannot connect to a member, trying another one",
+			"member", m.name(), "address", m.addr, "session", t.client.Session, "error", err)
 		t.frontend.counters.retries.Add(1)
 		t.failed = append(t.failed, m)
 	}
@@ -101,7 +106,8 @@ func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*m
 	var last error
 	for attempt := range attemptsMax {
 		if t.stream == nil {
-			if err := t.connect(ctx, attempt > 1); err != nil {
+			newConnection := attempt > 1 // after two failures, other idle streams may be broken, too
+			if err := t.connect(ctx, newConnection); err != nil {
 				return nil, err
 			}
 		}
@@ -112,10 +118,12 @@ func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*m
 		last = err
 		m := t.stream.member
 		t.frontend.counters.retries.Add(1)
-		t.frontend.log.Info("a member did not answer, trying again", "member", m.name(), "session", t.client.Session, "error", err)
+		t.frontend.log.Info("a member did not answer, trying again",
+			"member", m.name(), "session", t.client.Session, "error", err)
+		// A reused stream does not count against the member, which may only have closed it as idle.
 		if t.stream.unused {
 			t.failed = append(t.failed, m)
-		} // else the member may only have closed an idle connection
+		}
 		t.discardStream()
 	}
 	return nil, t.abandon(last)
@@ -126,10 +134,12 @@ func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*m
 // returns an error if the member has not answered, or closes the connection.
 func (t *transaction) sendEnvelope(to smtpd.Recipient, lastAttempt bool) (*mail.Reply, error) {
 	timeout := replyTimeout
-	if !lastAttempt && t.frontend.boundary.hasOtherMember(append(slices.Clone(t.failed), t.stream.member)) {
+	tried := append(slices.Clone(t.failed), t.stream.member)
+	if !lastAttempt && t.frontend.boundary.hasOtherMember(tried) {
 		timeout = hedgeTimeout
 	}
-	clientReply, err := t.exchange(timeout, append([]string{t.client.Line(), t.mail}, recipientCommands(to)...)...)
+	commands := append([]string{t.client.Line(), t.mail}, recipientCommands(to)...)
+	clientReply, err := t.exchange(timeout, commands...)
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +156,8 @@ func (t *transaction) sendEnvelope(to smtpd.Recipient, lastAttempt bool) (*mail.
 	}
 	switch {
 	case clientReply.Code != 250:
-		t.frontend.log.Error("a member does not accept transactions from this front end", "member", t.stream.member.name(), "reply", clientReply.String())
+		t.frontend.log.Error("a member does not accept transactions from this front end",
+			"member", t.stream.member.name(), "reply", clientReply.String())
 		t.refusal = reply.MemberRefused.Reply()
 		t.discardStream() // the member may have accepted MAIL without knowing the client
 		return t.refusal, nil
@@ -185,7 +196,8 @@ func (t *transaction) abandon(err error) error {
 	if t.stream != nil {
 		name = t.stream.member.name()
 	}
-	t.frontend.log.Warn("transaction failed because of its member; the client has to send it again", "member", name, "session", t.client.Session, "error", err)
+	t.frontend.log.Warn("transaction failed because of its member; the client has to send it again",
+		"member", name, "session", t.client.Session, "error", err)
 	t.frontend.counters.abandoned.Add(1)
 	t.refusal = reply.MemberLost.Reply()
 	t.discardStream()
@@ -198,17 +210,19 @@ func (t *transaction) discardStream() {
 		t.stream.member.releaseStream(t.stream, false)
 		t.stream = nil
 	}
-	t.hasSender, t.unanswered, t.startReply, t.inMessage = false, nil, nil, false
+	t.hasSender, t.inMessage = false, false
+	t.unanswered, t.startReply = nil, nil
 }
 
 // End implements smtpd.Transaction. It keeps the stream for the next transaction if
 // possible.
 func (t *transaction) End() {
+	isOpenAtMember := t.hasSender && !t.answered
 	switch {
 	case t.stream == nil:
-	case t.inMessage && !t.answered:
+	case t.inMessage && !t.answered: // closing the connection makes the member drop the incomplete message
 		t.discardStream()
-	case t.hasSender && !t.answered || len(t.unanswered) > 0:
+	case isOpenAtMember || len(t.unanswered) > 0:
 		t.stream.member.releaseStream(t.stream, t.reset())
 	default:
 		t.stream.member.releaseStream(t.stream, true)

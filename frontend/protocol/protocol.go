@@ -1,5 +1,7 @@
-// Package protocol defines the requests that a front end sends to a member. Transactions are
-// handed over by SMTP instead (package smtpd/handover).
+// Package protocol defines the requests that a front end (an SMTP proxy that stores no mail)
+// sends to a member (a server of the cluster, which is also called the boundary). With them the
+// front end chooses a member, keeps its certificate valid, and recovers from a lost reply. The
+// mail itself is handed over by SMTP (package smtpd/handover).
 //
 // The package checks no rights, because the cluster port accepts these requests only from a client
 // with the certificate of a front end.
@@ -41,7 +43,7 @@ type State struct {
 	Open    int         `json:"open"`              // transactions in progress
 	SizeMax int64       `json:"size_max"`          // largest message, in bytes
 	Members []string    `json:"members"`           // addresses of the cluster ports of all members
-	// CAs are the pins of the trusted certificate authorities. The first one signs new
+	// CAs are the pins (hashes) of the trusted certificate authorities. The first CA signs new
 	// certificates.
 	CAs []string `json:"cas"`
 	// Behind means that the boundary is replacing its CA and waits for this front end. The
