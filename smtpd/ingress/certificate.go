@@ -13,8 +13,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Certificates are the certificates of the SMTP listeners. Listeners with the same files
-// share one.
+// Certificates are the TLS certificates of the SMTP listeners. Their files are checked before
+// each handshake, so a renewed certificate is used without a restart. If the new files are
+// invalid, the old certificate stays in use. Listeners with the same files share a certificate.
 type Certificates struct {
 	Log  hclog.Logger
 	mu   sync.Mutex
@@ -27,39 +28,40 @@ type Certificates struct {
 // If asksForCert is true, clients are asked for their certificates. These are not
 // verified in the handshake, because a client with an unknown certificate may still send
 // mail.
-func (s *Certificates) open(certFile, keyFile string, asksForCert bool) (*certificate, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	files := [2]string{certFile, keyFile}
-	for _, c := range s.list {
-		if c.files == files && c.asksForCert == asksForCert {
+func (cs *Certificates) open(certFile, keyFile string, asksForCert bool) (*certificate, error) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, c := range cs.list {
+		sameFiles := c.certFile == certFile && c.keyFile == keyFile
+		if sameFiles && c.asksForCert == asksForCert {
 			_, err := c.refresh()
 			return c, err
 		}
 	}
-	c := &certificate{files: files, asksForCert: asksForCert, log: s.Log}
+	c := &certificate{certFile: certFile, keyFile: keyFile, asksForCert: asksForCert, log: cs.Log}
 	c.err = c.load(c.statFiles())
-	s.list = append(s.list, c)
+	cs.list = append(cs.list, c)
 	return c, c.err
 }
 
-func (s *Certificates) all() []*certificate {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.list[:len(s.list):len(s.list)]
+func (cs *Certificates) all() []*certificate {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return slices.Clip(cs.list)
 }
 
 // certificate is a certificate and its key. They are read again when a file has changed.
 type certificate struct {
-	files       [2]string // certificate and key
-	asksForCert bool      // clients are asked for their certificates
+	certFile    string
+	keyFile     string
+	asksForCert bool // clients are asked for their certificates
 	log         hclog.Logger
 
 	mu        sync.Mutex
-	seen      [2]fileState // of the files in err or tlsConfig; zero if they could not be read
-	err       error        // the result of reading them
-	tlsConfig *tls.Config  // nil until a certificate was read
-	from      time.Time    // start and end of the validity
+	seen      pairState   // the files when they were last read; zero if that failed
+	err       error       // why these files cannot be used; nil if they are in use
+	tlsConfig *tls.Config // nil until a certificate was read
+	from      time.Time   // start and end of the validity
 	until     time.Time
 }
 
@@ -73,24 +75,31 @@ type fileState struct {
 	info     os.FileInfo
 }
 
-func (a fileState) same(b fileState) bool {
-	return a.modified.Equal(b.modified) && a.changed == b.changed && a.size == b.size && (a.info == b.info || os.SameFile(a.info, b.info))
+func (s fileState) same(other fileState) bool {
+	sameTimes := s.modified.Equal(other.modified) && s.changed == other.changed
+	sameInode := s.info == other.info || os.SameFile(s.info, other.info) // both are nil for a missing file
+	return sameTimes && sameInode && s.size == other.size
 }
 
-func (c *certificate) statFiles() (now [2]fileState) {
-	for i, name := range c.files {
-		now[i] = statFile(name)
-	}
-	return now
+// pairState is the state of the two files of a certificate.
+type pairState struct{ cert, key fileState }
+
+func (c *certificate) statFiles() pairState {
+	return pairState{cert: statFile(c.certFile), key: statFile(c.keyFile)}
 }
 
-// statFile returns the zero value if the file does not exist.
+// statFile returns the state of a file, or the zero value if the file does not exist.
 func statFile(name string) fileState {
 	info, err := os.Stat(name)
 	if err != nil {
 		return fileState{}
 	}
-	return fileState{info.ModTime(), info.Sys().(*syscall.Stat_t).Ctim, info.Size(), info}
+	return fileState{
+		modified: info.ModTime(),
+		changed:  info.Sys().(*syscall.Stat_t).Ctim,
+		size:     info.Size(),
+		info:     info,
+	}
 }
 
 // currentConfig returns the TLS configuration for the next handshake, or nil if no
@@ -101,17 +110,19 @@ func (c *certificate) currentConfig() *tls.Config {
 }
 
 // refresh reads the files if they have changed, or could not be read the last time. If that
-// fails, it logs the error once, and the old certificate stays in use. It returns the error until the files are correct.
+// fails, it logs the error once, and the old certificate stays in use. It returns the error
+// until the files are correct.
 func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.statFiles()
-	if now[0].same(c.seen[0]) && now[1].same(c.seen[1]) {
+	if now.cert.same(c.seen.cert) && now.key.same(c.seen.key) {
 		return c.tlsConfig, c.err
 	}
 	before := c.err
-	if c.err = c.load(now); c.err == nil {
-		c.log.Info("SMTP certificate was replaced", "file", c.files[0], "expires", c.until)
+	c.err = c.load(now)
+	if c.err == nil {
+		c.log.Info("SMTP certificate was replaced", "file", c.certFile, "expires", c.until)
 	} else if c.tlsConfig != nil && !isSameError(c.err, before) {
 		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.err, "expires", c.until)
 	}
@@ -121,17 +132,18 @@ func (c *certificate) refresh() (*tls.Config, error) {
 // isSameError reports whether a file still has the fault that was logged before.
 func isSameError(err, before error) bool { return before != nil && err.Error() == before.Error() }
 
-func (c *certificate) load(now [2]fileState) error {
-	c.seen = [2]fileState{} // an error of the disk or the system can pass without a change of the files
-	certificate, certErr := os.ReadFile(c.files[0])
-	key, keyErr := os.ReadFile(c.files[1])
+// load reads the files, whose state is now. If they are invalid, it keeps the old tlsConfig.
+func (c *certificate) load(now pairState) error {
+	c.seen = pairState{} // retry after a read error, because it can pass without a change of the files
+	certificate, certErr := os.ReadFile(c.certFile)
+	key, keyErr := os.ReadFile(c.keyFile)
 	if err := cmp.Or(certErr, keyErr); err != nil {
-		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.files[0], c.files[1], err)
+		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}
 	c.seen = now
 	pair, err := tls.X509KeyPair(certificate, key)
 	if err != nil {
-		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.files[0], c.files[1], err)
+		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}
 	c.tlsConfig = &tls.Config{
 		Certificates: []tls.Certificate{pair},
@@ -153,14 +165,15 @@ type Life struct {
 	From, Until time.Time
 }
 
-// Lives returns the validity of each certificate in use. A file is listed once, even if
-// only a part of its listeners ask for client certificates.
-func (s *Certificates) Lives() []Life {
+// Lives returns the validity of each certificate in use, for warnings before it expires. A
+// file is listed once, even if only a part of its listeners ask for client certificates.
+func (cs *Certificates) Lives() []Life {
 	var list []Life
-	for _, c := range s.all() {
+	for _, c := range cs.all() {
 		from, until := c.validity()
-		if !until.IsZero() && !slices.ContainsFunc(list, func(x Life) bool { return x.File == c.files[0] }) {
-			list = append(list, Life{File: c.files[0], From: from, Until: until})
+		isListed := slices.ContainsFunc(list, func(l Life) bool { return l.File == c.certFile })
+		if !until.IsZero() && !isListed {
+			list = append(list, Life{File: c.certFile, From: from, Until: until})
 		}
 	}
 	return list

@@ -11,15 +11,19 @@ import (
 	"mailraft/smtpd"
 )
 
-// Limits is the table "smtp.limits". For numbers, 0 means the default and -1 means no
-// limit. Rates have a form such as "600/1m", or are "none".
+// Limits is the table "smtp.limits", with which an administrator protects the server against
+// clients that flood or stall it. This file checks the values and converts them for package
+// smtpd, which applies them.
+//
+// For numbers, 0 means the default and -1 means no limit. Rates have a form such as
+// "600/1m", or are "none".
 type Limits struct {
 	SessionsMax   int `toml:"sessions-max"`   // open connections; default 4096
 	CommandsMax   int `toml:"commands-max"`   // commands that do not advance a message; default 100
 	ErrorsMax     int `toml:"errors-max"`     // rejected commands since the last accepted message; default 50
 	RecipientsMax int `toml:"recipients-max"` // recipients of a message; default and maximum 1000
 	HopsMax       int `toml:"hops-max"`       // Received fields; default 50
-	OwnHopsMax    int `toml:"own-hops-max"`   // Received fields of members of this boundary; default 5
+	OwnHopsMax    int `toml:"own-hops-max"`   // Received fields that servers of our own cluster wrote; default 5
 
 	// Limits for one client, which is an IPv4 address or an IPv6 /64 network.
 
@@ -49,28 +53,37 @@ type Limits struct {
 // Bounds returns the limits for package smtpd. Config.Complete must be called before.
 func (l *Limits) Bounds() smtpd.Limits { return l.limits }
 
-// recipientsMost is the largest number of recipients that a message can have in a
-// boundary.
+// recipientsMost is the largest number of recipients that the cluster supports for a message.
 const recipientsMost = 1000
 
-// complete checks the limits and sets the defaults. The error begins with the invalid
-// key.
+// complete checks the limits and sets the defaults. It also rewrites rates and times in their
+// normal form, so that the settings of two members can be compared. The error begins with the
+// invalid key.
 func (l *Limits) complete() error {
-	for _, q := range []struct {
-		n        *int
-		fallback int
-	}{
-		{&l.SessionsMax, 4096}, {&l.CommandsMax, 100}, {&l.ErrorsMax, 50}, {&l.RecipientsMax, recipientsMost}, {&l.HopsMax, 50}, {&l.OwnHopsMax, 5},
-		{&l.SessionsPerClient, 100}, {&l.MessagesPerSession, 1000},
-	} {
-		*q.n = cmp.Or(*q.n, q.fallback)
-	}
+	l.SessionsMax = cmp.Or(l.SessionsMax, 4096)
+	l.CommandsMax = cmp.Or(l.CommandsMax, 100)
+	l.ErrorsMax = cmp.Or(l.ErrorsMax, 50)
+	l.RecipientsMax = cmp.Or(l.RecipientsMax, recipientsMost)
+	l.HopsMax = cmp.Or(l.HopsMax, 50)
+	l.OwnHopsMax = cmp.Or(l.OwnHopsMax, 5)
+	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
+	l.MessagesPerSession = cmp.Or(l.MessagesPerSession, 1000)
 	l.RateMin = cmp.Or(l.RateMin, 100)
-	out := smtpd.Limits{Sessions: l.SessionsMax, Commands: l.CommandsMax, Errors: l.ErrorsMax, Recipients: l.RecipientsMax, Hops: l.HopsMax, OwnHops: l.OwnHopsMax,
-		SessionsPerClient: l.SessionsPerClient, Messages: l.MessagesPerSession, RateMin: l.RateMin}
+	out := smtpd.Limits{
+		Sessions:          l.SessionsMax,
+		Commands:          l.CommandsMax,
+		Errors:            l.ErrorsMax,
+		Recipients:        l.RecipientsMax,
+		Hops:              l.HopsMax,
+		OwnHops:           l.OwnHopsMax,
+		SessionsPerClient: l.SessionsPerClient,
+		Messages:          l.MessagesPerSession,
+		RateMin:           l.RateMin,
+	}
 	switch {
 	case out.Sessions < 1 || out.Hops < 1 || out.OwnHops < 1:
-		return fmt.Errorf("sessions-max, hops-max, own-hops-max: %d, %d, %d: want more than 0", out.Sessions, out.Hops, out.OwnHops)
+		return fmt.Errorf("sessions-max, hops-max, own-hops-max: %d, %d, %d: want more than 0",
+			out.Sessions, out.Hops, out.OwnHops)
 	case out.Recipients < 1 || out.Recipients > recipientsMost:
 		return fmt.Errorf("recipients-max: %d: want 1 to %d", out.Recipients, recipientsMost)
 	}
@@ -94,7 +107,7 @@ func (l *Limits) complete() error {
 }
 
 func (l *Limits) completeRates(out *smtpd.Limits) error {
-	for _, q := range []struct {
+	for _, setting := range []struct {
 		key, fallback string
 		text          *string
 		rate          *limit.Rate
@@ -104,22 +117,23 @@ func (l *Limits) completeRates(out *smtpd.Limits) error {
 		{"recipient-rate", "30000/1m", &l.RecipientRate, &out.RecipientRate},
 		{"unknown-recipient-rate", "100/1m", &l.UnknownRecipientRate, &out.UnknownRate},
 	} {
-		*q.text = cmp.Or(*q.text, q.fallback)
-		r, err := limit.ParseRate(*q.text)
+		*setting.text = cmp.Or(*setting.text, setting.fallback)
+		r, err := limit.ParseRate(*setting.text)
 		if err != nil {
-			return fmt.Errorf("%s: %w", q.key, err)
+			return fmt.Errorf("%s: %w", setting.key, err)
 		}
-		*q.text, *q.rate = r.String(), r
+		*setting.text = r.String()
+		*setting.rate = r
 	}
 	return nil
 }
 
 func (l *Limits) completeTimes(out *smtpd.Limits) error {
 	t := &out.Times
-	for _, q := range []struct {
+	for _, setting := range []struct {
 		key, fallback string
 		text          *string
-		d             *time.Duration
+		value         *time.Duration
 		least, most   time.Duration
 	}{
 		{"greet-delay", "0s", &l.GreetDelay, &out.GreetDelay, 0, time.Minute},
@@ -129,15 +143,17 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 		{"handshake-time", "30s", &l.HandshakeTime, &t.Handshake, time.Second, 5 * time.Minute},
 		{"proxy-time", "5s", &l.ProxyTime, &t.Proxy, 100 * time.Millisecond, time.Minute},
 	} {
-		*q.text = cmp.Or(*q.text, q.fallback)
-		d, err := mail.ParseDuration(*q.text)
+		*setting.text = cmp.Or(*setting.text, setting.fallback)
+		d, err := mail.ParseDuration(*setting.text)
 		if err != nil {
-			return fmt.Errorf("%s: %w", q.key, err)
+			return fmt.Errorf("%s: %w", setting.key, err)
 		}
-		if d < q.least || d > q.most {
-			return fmt.Errorf("%s: %s: want %s to %s", q.key, *q.text, mail.FormatDuration(q.least), mail.FormatDuration(q.most))
+		if d < setting.least || d > setting.most {
+			return fmt.Errorf("%s: %s: want %s to %s", setting.key, *setting.text,
+				mail.FormatDuration(setting.least), mail.FormatDuration(setting.most))
 		}
-		*q.text, *q.d = mail.FormatDuration(d), d
+		*setting.text = mail.FormatDuration(d)
+		*setting.value = d
 	}
 	return nil
 }
@@ -145,7 +161,7 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 // parseNetwork parses an address or a network.
 func parseNetwork(text string) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(text)
-	if a, bad := netip.ParseAddr(text); bad == nil {
+	if a, addrErr := netip.ParseAddr(text); addrErr == nil {
 		p, err = a.Prefix(a.BitLen())
 	}
 	switch {

@@ -14,11 +14,15 @@ import (
 	"mailraft/smtpd"
 )
 
-// Listener is a port for mail.
+// Listener is a table "smtp.listener": one SMTP port, and the rights of its clients. This file
+// sets its defaults, and rejects combinations that would be unsafe, such as an open relay or
+// passwords in clear text. So a mistake shows at the start, and not when it is exploited.
 type Listener struct {
-	Listen  string `toml:"listen"`
-	Role    string `toml:"role"`     // mx, submission or internal
-	TLS     string `toml:"tls"`      // off, may, required or implicit; default required for submission, otherwise may if there is a certificate
+	Listen string `toml:"listen"`
+	Role   string `toml:"role"` // mx, submission or internal
+	// TLS is off, may, required or implicit. The default is required for submission, and
+	// otherwise may if there is a certificate.
+	TLS     string `toml:"tls"`
 	TLSCert string `toml:"tls-cert"` // default from [smtp]
 	TLSKey  string `toml:"tls-key"`
 
@@ -39,9 +43,13 @@ type Listener struct {
 	// default, these are all filters in the order of the file. An empty list means none.
 	Milters []string `toml:"milters"`
 
-	Auth             string `toml:"auth"`               // off, may or required; default required for submission, otherwise off
-	SenderLoginCheck *bool  `toml:"sender-login-check"` // users can only use their own sender addresses; default true for submission
+	// Auth is off, may or required. The default is required for submission, and otherwise off.
+	Auth string `toml:"auth"`
+	// SenderLoginCheck restricts users to their own sender addresses. The default is true for
+	// submission.
+	SenderLoginCheck *bool `toml:"sender-login-check"`
 
+	// The parsed values, set by complete.
 	role      smtpd.Role
 	tls       smtpd.TLSPolicy
 	auth      smtpd.AuthPolicy
@@ -50,7 +58,7 @@ type Listener struct {
 }
 
 // MX returns the address of the first listener with the role mx, or of the first listener
-// if there is none. The boundary shows it as the SMTP address of this member.
+// if there is none. The cluster shows it as the SMTP address of this server.
 func (c *Config) MX() string {
 	for _, l := range c.listeners {
 		if l.role == smtpd.MX {
@@ -123,7 +131,8 @@ func (l *Listener) complete(c *Config) error {
 	case l.role == smtpd.Submission && l.tls < smtpd.TLSRequired:
 		return fmt.Errorf("tls: %s would allow passwords in clear text; want required or implicit for submission", l.TLS)
 	case l.role == smtpd.Submission && len(l.RelayNetworks)+len(l.RelayClients) > 0:
-		return errors.New("relay-networks and relay-clients: all clients of a submission listener must authenticate; use another listener with the role internal")
+		return errors.New("relay-networks and relay-clients: all clients of a submission listener must authenticate; " +
+			"use another listener with the role internal")
 	}
 	if err := l.completeAuth(c); err != nil {
 		return err
@@ -165,20 +174,23 @@ func (l *Listener) completeRelay() error {
 		}
 		l.relay = append(l.relay, p)
 	}
-	names := false
-	for _, c := range l.RelayClients {
-		fingerprint, ok := strings.CutPrefix(c, fingerprintPrefix)
-		if sum, err := hex.DecodeString(fingerprint); ok && (err != nil || len(sum) != sha256.Size) {
-			return fmt.Errorf("relay-clients: %q: want %s and 64 hexadecimal digits", c, fingerprintPrefix)
+	hasNames := false // a client is listed by name, and not by fingerprint
+	for _, client := range l.RelayClients {
+		fingerprint, isFingerprint := strings.CutPrefix(client, fingerprintPrefix)
+		if !isFingerprint {
+			hasNames = true
+			continue
 		}
-		names = names || !ok
+		if sum, err := hex.DecodeString(fingerprint); err != nil || len(sum) != sha256.Size {
+			return fmt.Errorf("relay-clients: %q: want %s and 64 hexadecimal digits", client, fingerprintPrefix)
+		}
 	}
 	switch {
 	case len(l.RelayClients) > 0 && l.tls == smtpd.TLSOff:
 		return errors.New("relay-clients: client certificates need TLS, but tls is off")
-	case names && l.ClientCA == "":
+	case hasNames && l.ClientCA == "":
 		return errors.New("relay-clients: names need client-ca, the CA that has issued the certificates")
-	case l.ClientCA != "" && !names:
+	case l.ClientCA != "" && !hasNames:
 		return errors.New("client-ca: want names of clients in relay-clients, too")
 	}
 	return l.completeProxyFrom()

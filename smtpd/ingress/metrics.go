@@ -8,8 +8,9 @@ import (
 	"mailraft/smtpd"
 )
 
-// WriteMetrics writes the counters of an SMTP server, and when the certificates of its listeners expire.
-// Members and front ends have the same metrics.
+// WriteMetrics exports the counters of an SMTP server to Prometheus, and the time until the
+// certificates of its listeners expire. Members (the servers of the cluster) and front ends
+// (the proxies before them) both call it, so that the same dashboards and alerts fit both.
 func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certificates) {
 	s := server.Counts()
 	w.Gauge("smtp_connections", "SMTP connections open now.", float64(s.Open))
@@ -25,8 +26,8 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 	}
 	for _, result := range []string{"ok", "denied", "away", "limited"} {
 		w.Counter("smtp_auth_total",
-			"Authentications by result: ok, denied, away (the password could not be checked), limited (too many failures "+
-				"before).",
+			"Authentications by result: ok, denied, away (the password could not be checked), "+
+				"limited (too many failures before).",
 			float64(s.Auth[result]), "result", result)
 	}
 	for _, cert := range certificates.Lives() {
@@ -41,10 +42,11 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 		float64(s.ProxyErrors))
 	w.Counter("smtp_tls_errors_total", "Failed TLS handshakes of SMTP clients; the log has the reasons.",
 		float64(s.TLSErrors))
-	buckets, sum := map[float64]uint64{}, uint64(0)
-	for i, b := range s.Commit.Bounds {
+	buckets := map[float64]uint64{}
+	var sum uint64 // the buckets of Prometheus are cumulative
+	for i, bound := range s.Commit.Bounds {
 		sum += uint64(s.Commit.Counts[i])
-		buckets[b] = sum
+		buckets[bound] = sum
 	}
 	w.Histogram("smtp_commit_seconds", "Time from the end of a message to the reply.",
 		uint64(s.Commit.Total), s.Commit.Sum, buckets)

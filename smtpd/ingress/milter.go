@@ -15,19 +15,20 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Milter is a mail filter that checks messages before they are accepted. Package milter
-// has the defaults.
+// Milter is a table "smtp.milter": an external mail filter, such as a spam scanner, that checks
+// messages before they are accepted. This file checks these tables, and decides which filters
+// apply to which listener. Package milter talks to the filters, and has the defaults.
 type Milter struct {
 	Name           string `toml:"name"`
 	Address        string `toml:"address"` // inet:HOST:PORT or unix:/PATH
 	ConnectTimeout string `toml:"connect-timeout"`
 	CommandTimeout string `toml:"command-timeout"`
 	ContentTimeout string `toml:"content-timeout"`
-	WhenAway       string `toml:"when-away"` // tempfail, accept or quarantine
+	WhenAway       string `toml:"when-away"` // if the filter fails: tempfail, accept or quarantine
 	SizeMax        string `toml:"size-max"`  // larger messages skip this filter; default no limit
 	ConnectionsMax int    `toml:"connections-max"`
 
-	cfg milter.Config
+	cfg milter.Config // the parsed values, set by complete
 }
 
 // completeMilters checks the filters, and selects those of each listener.
@@ -65,21 +66,25 @@ func (m *Milter) complete() error {
 	if err := m.cfg.WhenAway.UnmarshalText([]byte(cmp.Or(m.WhenAway, "tempfail"))); err != nil {
 		return fmt.Errorf("when-away: %w", err)
 	}
-	for _, q := range []struct {
+	for _, timeout := range []struct {
 		key, text string
-		d         *time.Duration
-	}{{"connect-timeout", m.ConnectTimeout, &m.cfg.Connect}, {"command-timeout", m.CommandTimeout, &m.cfg.Command}, {"content-timeout", m.ContentTimeout, &m.cfg.Content}} {
-		if q.text == "" {
+		value     *time.Duration
+	}{
+		{"connect-timeout", m.ConnectTimeout, &m.cfg.Connect},
+		{"command-timeout", m.CommandTimeout, &m.cfg.Command},
+		{"content-timeout", m.ContentTimeout, &m.cfg.Content},
+	} {
+		if timeout.text == "" {
 			continue
 		}
-		d, err := mail.ParseDuration(q.text)
-		if err == nil && (d < 100*time.Millisecond || d > 10*time.Minute) { // clients give up after ten minutes
-			err = errors.New("want 100ms to 10m")
-		}
+		d, err := mail.ParseDuration(timeout.text)
 		if err != nil {
-			return fmt.Errorf("%s: %w", q.key, err)
+			return fmt.Errorf("%s: %w", timeout.key, err)
 		}
-		*q.d = d
+		if d < 100*time.Millisecond || d > 10*time.Minute { // clients give up after ten minutes
+			return fmt.Errorf("%s: want 100ms to 10m", timeout.key)
+		}
+		*timeout.value = d
 	}
 	if m.ConnectionsMax < 0 {
 		return fmt.Errorf("connections-max: %d: want 0 or more", m.ConnectionsMax)
@@ -91,7 +96,7 @@ func (m *Milter) complete() error {
 		}
 		m.cfg.SizeMax = n
 	}
-	_, err := milter.New(m.cfg)
+	_, err := milter.New(m.cfg) // only to check the address; it does not connect
 	if err != nil {
 		return fmt.Errorf("address: %w", err)
 	}
@@ -124,9 +129,9 @@ func (l *Listener) selectFilters(all []*milter.Filter) (list []*milter.Filter) {
 	return list
 }
 
-// FiltersFor returns the filters for mail that a front end has received in the given
-// role. These are the filters of the first listener with this role, or all filters if
-// there is none.
+// FiltersFor returns the filters for mail that a front end (a proxy) has received on a listener
+// of the given role. A front end runs no filters itself. The mail gets the filters of our first
+// listener with this role, or all filters if there is no such listener.
 func (c *Config) FiltersFor(r smtpd.Role, all []*milter.Filter) []*milter.Filter {
 	for _, l := range c.listeners {
 		if l.role == r {

@@ -12,8 +12,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Ports are the SMTP ports of a server. A port opens only with the protection that its
-// configuration requires. Otherwise it stays closed, and Check tries again.
+// Ports opens the SMTP ports of a server, and reports those that do not work. A port opens only
+// with the protection that its configuration requires, such as a certificate. A missing file or
+// an address in use does not stop the server: the port stays closed, and Check tries again.
 type Ports struct {
 	Certificates *Certificates
 	Users        smtpd.Users
@@ -25,6 +26,7 @@ type Ports struct {
 	list []*port
 }
 
+// port is a configured listener with its present state.
 type port struct {
 	*Listener
 	clients *relayClients // nil if certificates allow no client to relay
@@ -44,20 +46,22 @@ func (p *Ports) Use(c *Config) {
 	}
 }
 
-// Check opens the closed ports, and checks the files of all. It returns what is wrong.
+// Check opens the closed ports, and checks the files of all ports. It returns a description
+// of each fault, for administrators. The owner calls it regularly.
 func (p *Ports) Check() (faults []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.list {
-		if l.fault = p.checkPort(l); l.fault != "" {
+		l.fault = p.checkPort(l)
+		if l.fault != "" {
 			faults = append(faults, l.fault)
 		}
 	}
 	return faults
 }
 
-// Leave leaves the open sockets for the next server, which accepts the connections that clients open from
-// now on. It does nothing if Sockets is nil.
+// Leave stops accepting connections, but keeps the sockets open for the next server, so that
+// clients are not refused during a restart. It does nothing if Sockets is nil.
 func (p *Ports) Leave() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -70,16 +74,18 @@ func (p *Ports) Leave() error {
 	return errors.Join(errs...)
 }
 
-// checkPort opens a port if it is closed, and returns what is wrong with it.
+// checkPort opens a port if it is closed. It returns the port's fault, or "" if there is none.
+// A port that is already open continues to use the files that it has read before.
 func (p *Ports) checkPort(l *port) string {
-	d, err := p.prepare(l)
-	if l.open == nil && (err == nil || l.worksWithoutTLS()) {
-		open, failed := p.Sockets.listen(l.Listen)
-		if failed != nil {
-			return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, failed)
+	rules, err := p.prepare(l)
+	mayOpen := err == nil || l.worksWithoutTLS()
+	if l.open == nil && mayOpen {
+		open, listenErr := p.Sockets.listen(l.Listen)
+		if listenErr != nil {
+			return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, listenErr)
 		}
 		l.open = open
-		p.Serve(open, d)
+		p.Serve(open, rules)
 	}
 	switch {
 	case err == nil:
@@ -88,7 +94,7 @@ func (p *Ports) checkPort(l *port) string {
 		return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, err)
 	case !l.worksWithoutTLS():
 		return fmt.Sprintf("SMTP listener %s will not open after a restart: %v", l.Listen, err)
-	case d.Certificate() == nil:
+	case rules.Certificate() == nil:
 		return fmt.Sprintf("SMTP listener %s offers no TLS: %v", l.Listen, err)
 	}
 	return fmt.Sprintf("SMTP listener %s will offer no TLS after a restart: %v", l.Listen, err)
@@ -104,14 +110,22 @@ func (l *Listener) worksWithoutTLS() bool {
 // prepare returns the configuration of a port for package smtpd. It returns an error if a file
 // of the port cannot be used now.
 func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
-	d := smtpd.Listener{Role: l.role, TLS: l.tls, RelayNetworks: l.relay, ProxyFrom: l.proxyFrom, Auth: l.auth, SenderCheck: *l.SenderLoginCheck, Milters: l.selectFilters(p.Filters)}
+	rules := smtpd.Listener{
+		Role:          l.role,
+		TLS:           l.tls,
+		RelayNetworks: l.relay,
+		ProxyFrom:     l.proxyFrom,
+		Auth:          l.auth,
+		SenderCheck:   *l.SenderLoginCheck,
+		Milters:       l.selectFilters(p.Filters),
+	}
 	if l.tls == smtpd.TLSOff {
-		return d, nil
+		return rules, nil
 	}
 	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil)
-	d.Certificate = cert.currentConfig
+	rules.Certificate = cert.currentConfig
 	if l.clients != nil {
-		d.RelayClient = l.clients.identify
+		rules.RelayClient = l.clients.identify
 		if err == nil {
 			_, err = l.clients.refresh()
 		}
@@ -119,7 +133,7 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 	if err == nil && l.auth != smtpd.AuthOff {
 		err = checkUsers(p.Users)
 	}
-	return d, err
+	return rules, err
 }
 
 // Closed returns why a port is closed, or "" if all are open. It also returns the number of
@@ -129,7 +143,8 @@ func (p *Ports) Closed() (why string, n int) {
 	defer p.mu.Unlock()
 	for _, l := range p.list {
 		if l.open == nil {
-			why, n = l.fault, n+1
+			why = l.fault
+			n++
 		}
 	}
 	return why, n

@@ -9,17 +9,21 @@ import (
 	"mailraft/smtpd/users"
 )
 
-// Shared returns the settings that should be equal on all members, with normalized values: the
-// limits, the users, and who may relay. Lists are those whose order has no meaning. u are the users
-// of the configuration. There are no secrets in the result.
+// Shared returns the settings that should be equal on all members (servers) of the cluster: the
+// limits, the users, and who may relay. Each member has its own configuration file, and a client
+// may reach any member. So the members compare these settings, and warn if they differ.
+//
+// The values are normalized, and contain no secrets. lists has the settings with several values,
+// sorted because their order has no meaning. u is the result of OpenUsers.
 func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[string][]string) {
-	values, lists = map[string]string{"smtp.auth": "off"}, map[string][]string{}
-	limits := reflect.ValueOf(&c.Limits).Elem()
+	values = map[string]string{"smtp.auth": "off"}
+	lists = map[string][]string{}
+	limits := reflect.ValueOf(&c.Limits).Elem() // by reflection, so that a new limit is not forgotten
 	for f, v := range limits.Fields() {
 		key := "smtp.limits." + f.Tag.Get("toml")
 		switch {
 		case !f.IsExported():
-		case v.Kind() == reflect.Slice:
+		case v.Kind() == reflect.Slice: // exempt-networks is the only list
 			for _, p := range c.Limits.limits.Exempt {
 				lists[key] = append(lists[key], p.String())
 			}

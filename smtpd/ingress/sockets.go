@@ -8,8 +8,10 @@ import (
 	"sync"
 )
 
-// Sockets are listening sockets that a server leaves open when it stops, for the next one on this host. The
-// kernel accepts connections meanwhile, so clients only wait for the greeting. A nil *Sockets keeps none.
+// Sockets keeps the SMTP ports open while a server restarts, so that no client is refused. A
+// server that stops leaves its listening sockets here, and the next one on this host uses them.
+// The kernel accepts connections meanwhile, so clients only wait for the greeting. A nil *Sockets
+// keeps no sockets.
 type Sockets struct {
 	mu   sync.Mutex
 	left map[string]*os.File // by address in the configuration

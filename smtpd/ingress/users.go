@@ -18,20 +18,24 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// This file loads the credentials with which a client proves that it may relay, which means
+// that it may send to domains that are not ours. There are two kinds: passwords (Auth), and TLS
+// client certificates (relayClients).
+
 // Auth is the table "smtp.auth". Users are in a file, or known to Dovecot.
 type Auth struct {
 	Users   string `toml:"users"`   // file of "mailraft user"
 	Dovecot string `toml:"dovecot"` // Unix socket of Dovecot's auth service
 }
 
-// OpenUsers returns nil if the configuration names no users. The file of users is read
-// when it is needed.
+// OpenUsers returns the checker of passwords, or nil if the configuration names no users. The
+// file of users is read when it is needed.
 func (c *Config) OpenUsers(log hclog.Logger) smtpd.Users {
-	switch c := c.Auth; {
-	case c.Users != "":
-		return users.NewFile(c.Users, log)
-	case c.Dovecot != "":
-		return users.Dovecot{Socket: c.Dovecot}
+	switch {
+	case c.Auth.Users != "":
+		return users.NewFile(c.Auth.Users, log)
+	case c.Auth.Dovecot != "":
+		return users.Dovecot{Socket: c.Auth.Dovecot}
 	}
 	return nil
 }
@@ -46,7 +50,8 @@ func checkUsers(u smtpd.Users) error {
 	return nil
 }
 
-// relayClients are the clients that may relay because of their certificates.
+// relayClients are the clients that may relay because of their certificates. A client is listed
+// by the fingerprint of its certificate, or by a name for which the CA must vouch.
 type relayClients struct {
 	names        []string
 	fingerprints []string // SHA-256 in hexadecimal, lower case
@@ -54,9 +59,9 @@ type relayClients struct {
 	log          hclog.Logger
 
 	mu   sync.Mutex
-	seen fileState // of the CA file in err or pool; zero if it could not be read
-	err  error     // the result of reading it
-	pool *x509.CertPool
+	seen fileState      // the CA file when it was last read; zero if that failed
+	err  error          // why this file cannot be used; nil if it is in use
+	pool *x509.CertPool // the last valid CA
 }
 
 const fingerprintPrefix = "sha256:"
@@ -82,14 +87,18 @@ func (c *relayClients) identify(state tls.ConnectionState) (string, bool) {
 	if len(state.PeerCertificates) == 0 {
 		return "", false
 	}
-	leaf, now := state.PeerCertificates[0], time.Now()
+	leaf := state.PeerCertificates[0]
+	now := time.Now()
 	sum := sha256.Sum256(leaf.Raw)
-	if f := hex.EncodeToString(sum[:]); slices.Contains(c.fingerprints, f) && !now.Before(leaf.NotBefore) && !now.After(leaf.NotAfter) {
-		return fingerprintPrefix + f, true
+	fingerprint := hex.EncodeToString(sum[:])
+	isValid := !now.Before(leaf.NotBefore) && !now.After(leaf.NotAfter)
+	if isValid && slices.Contains(c.fingerprints, fingerprint) {
+		return fingerprintPrefix + fingerprint, true
 	}
-	own := append([]string{leaf.Subject.CommonName}, append(leaf.DNSNames, leaf.EmailAddresses...)...)
+	leafNames := slices.Concat([]string{leaf.Subject.CommonName}, leaf.DNSNames, leaf.EmailAddresses)
 	for _, name := range c.names {
-		if slices.ContainsFunc(own, func(n string) bool { return strings.EqualFold(n, name) }) && c.isIssuedByCA(state.PeerCertificates, now) {
+		hasName := slices.ContainsFunc(leafNames, func(n string) bool { return strings.EqualFold(n, name) })
+		if hasName && c.isIssuedByCA(state.PeerCertificates, now) {
 			return name, true
 		}
 	}
@@ -103,22 +112,30 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 	for _, cert := range chain[1:] {
 		intermediates.AddCert(cert)
 	}
-	roots, _ := c.refresh() // after an error, the old CA
-	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	roots, _ := c.refresh() // after an error, the old CA is used
+	_, err := chain[0].Verify(x509.VerifyOptions{
+		Roots:         roots,
+		Intermediates: intermediates,
+		CurrentTime:   now,
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
 	if err != nil {
-		c.log.Warn("client may not relay: its certificate has a listed name, but is not valid for the client CA", "name", chain[0].Subject.String(), "error", err)
+		c.log.Warn("client may not relay: its certificate has a listed name, but is not valid for the client CA",
+			"name", chain[0].Subject.String(), "error", err)
 	}
 	return err == nil
 }
 
-// refresh returns the CA. If its file has changed, or could not be read the last time, it is read first. If that fails, the old CA
-// stays in use, and refresh returns the error until the file is correct.
+// refresh returns the CA. If its file has changed, or could not be read the last time, it is
+// read first. If that fails, the old CA stays in use, and refresh returns the error until the
+// file is correct.
 func (c *relayClients) refresh() (*x509.CertPool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := statFile(c.ca); c.ca != "" && !now.same(c.seen) {
 		before := c.err
-		if c.err = c.loadCA(now); c.err != nil && !isSameError(c.err, before) {
+		c.err = c.loadCA(now)
+		if c.err != nil && !isSameError(c.err, before) {
 			c.log.Error("cannot read the new CA of clients, still using the old one", "error", c.err)
 		}
 	}
@@ -126,7 +143,7 @@ func (c *relayClients) refresh() (*x509.CertPool, error) {
 }
 
 func (c *relayClients) loadCA(now fileState) error {
-	c.seen = fileState{}
+	c.seen = fileState{} // retry after a read error, because it can pass without a change of the file
 	text, err := os.ReadFile(c.ca)
 	if err != nil {
 		return fmt.Errorf("read client-ca: %w", err)

@@ -8,9 +8,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// change is a change that a filter requests at the end of a message.
+// At the end of a message, a mail filter can ask for changes: other recipients, another sender,
+// edits of the header, or quarantine. This file checks these requests and collects them in the
+// Result, from which the SMTP server changes the message before it stores it.
+
+// change is a packet with which a filter requests a change.
 type change struct {
-	code byte
+	code byte // such as rspAddRcpt
 	data []byte
 }
 
@@ -23,35 +27,39 @@ const textMax = 300
 // isChange reports whether a packet requests a change, supported or not.
 func isChange(code byte) bool {
 	switch code {
-	case rspAddRcpt, rspAddRcptArgs, rspDeleteRcpt, rspChangeSender, rspAddHeader, rspInsertHeader, rspChangeHeader, rspQuarantine, rspReplaceBody:
+	case rspAddRcpt, rspAddRcptArgs, rspDeleteRcpt, rspChangeSender,
+		rspAddHeader, rspInsertHeader, rspChangeHeader,
+		rspQuarantine, rspReplaceBody:
 		return true
 	}
 	return false
 }
 
-// applyChanges adds the changes of one filter to the result. If one of them is
+// applyChanges adds the changes of the filter p to the result. If one of the changes is
 // invalid, it applies none and returns an error. The filter then counts as failed,
 // because it has not approved the message with only a part of its changes.
 func (s *Session) applyChanges(p *peer, changes []change) error {
 	if len(changes) == 0 {
 		return nil
 	}
-	r, quarantine := s.result, s.quarantine
+	// Work on copies, which are dropped after an error.
+	result := s.result
+	quarantine := s.quarantine
 	edited := s.edited.clone(s.fields)
 	headerChanges := 0
-	var applied []string
+	var applied []string // descriptions for administrators
 	for _, c := range changes {
 		var err error
 		text := cutString(c.data)
 		switch c.code {
 		case rspAddRcpt, rspAddRcptArgs:
-			err = r.addRecipient(p, text)
+			err = result.addRecipient(p, text)
 			applied = append(applied, "recipient added: "+text)
 		case rspDeleteRcpt:
-			r.removeRecipient(p, text)
+			result.removeRecipient(p, text)
 			applied = append(applied, "recipient removed: "+text)
 		case rspChangeSender:
-			err = r.changeSender(text)
+			err = result.changeSender(text)
 			applied = append(applied, "sender changed to "+text)
 		case rspQuarantine:
 			if quarantine == "" {
@@ -75,8 +83,9 @@ func (s *Session) applyChanges(p *peer, changes []change) error {
 		s.edited = edited
 		applied = append(applied, fmt.Sprintf("header changes: %d", headerChanges))
 	}
-	r.Filtered = append(r.Filtered, cleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax))
-	s.result = r
+	summary := cleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
+	result.Filtered = append(result.Filtered, summary)
+	s.result = result
 	if s.quarantine != quarantine {
 		s.quarantine = quarantine
 		p.filter.countVerdict("quarantine")
@@ -115,7 +124,8 @@ func (r *Result) appendRecipient(c RecipientChange) {
 
 func (r *Result) changeSender(text string) error {
 	text = trimBrackets(text)
-	r.SenderChanged, r.Sender = true, ""
+	r.SenderChanged = true
+	r.Sender = ""
 	if text == "" {
 		return nil
 	}

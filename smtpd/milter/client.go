@@ -9,6 +9,11 @@ import (
 	"strings"
 )
 
+// A mail filter does not see the SMTP connection, but needs facts about it: a spam filter needs
+// the client's address, and a DKIM signer needs to know whether a user has logged in. This file
+// encodes these facts. Most are sent as macros, which are pairs of a name and a value. The names
+// are Sendmail's, because filters expect them: "i" identifies the message, and "j" is our host.
+
 // Client describes the SMTP client and its connection to the filters.
 type Client struct {
 	Session  string // session id, for logs and for the macro "i"
@@ -58,24 +63,24 @@ func (c *Client) connectData() []byte {
 	case a.Is6():
 		b = append(b, '6')
 	default:
-		return append(b, 'U')
+		return append(b, 'U') // unknown family, without port and address
 	}
 	b = append(b, byte(c.Addr.Port()>>8), byte(c.Addr.Port()))
 	return append(b, encodeStrings(a.String())...)
 }
 
 // helloMacros returns the macros for the EHLO command. There are none without TLS.
-func (m *Sender) helloMacros() []string {
-	if m.TLS == nil {
+func (s *Sender) helloMacros() []string {
+	if s.TLS == nil {
 		return nil
 	}
 	macros := []string{
-		"{tls_version}", strings.ReplaceAll(tls.VersionName(m.TLS.Version), "TLS ", "TLSv"),
-		"{cipher}", tls.CipherSuiteName(m.TLS.CipherSuite),
-		"{cipher_bits}", strconv.Itoa(cipherBits(m.TLS.CipherSuite)),
+		"{tls_version}", strings.ReplaceAll(tls.VersionName(s.TLS.Version), "TLS ", "TLSv"),
+		"{cipher}", tls.CipherSuiteName(s.TLS.CipherSuite),
+		"{cipher_bits}", strconv.Itoa(cipherBits(s.TLS.CipherSuite)),
 	}
-	if len(m.TLS.PeerCertificates) > 0 {
-		c := m.TLS.PeerCertificates[0]
+	if len(s.TLS.PeerCertificates) > 0 {
+		c := s.TLS.PeerCertificates[0]
 		macros = append(macros,
 			"{cert_subject}", cleanText(c.Subject.String(), 255),
 			"{cert_issuer}", cleanText(c.Issuer.String(), 255))
@@ -84,11 +89,11 @@ func (m *Sender) helloMacros() []string {
 }
 
 // mailMacros returns the macros for the MAIL command.
-func (m *Sender) mailMacros(id string) []string {
-	_, host, _ := strings.Cut(m.Path, "@")
-	macros := []string{"i", id, "{mail_addr}", m.Path, "{mail_host}", host, "{mail_mailer}", "smtp"}
-	if m.User != "" {
-		macros = append(macros, "{auth_type}", m.Method, "{auth_authen}", m.User)
+func (s *Sender) mailMacros(id string) []string {
+	_, host, _ := strings.Cut(s.Path, "@")
+	macros := []string{"i", id, "{mail_addr}", s.Path, "{mail_host}", host, "{mail_mailer}", "smtp"}
+	if s.User != "" {
+		macros = append(macros, "{auth_type}", s.Method, "{auth_authen}", s.User)
 	}
 	return macros
 }
@@ -106,8 +111,8 @@ func cipherBits(suite uint16) int {
 	return 0
 }
 
-// sameGreeting reports whether a filter that knows the greeting in known would learn
-// nothing new from this one.
-func (m *Sender) sameGreeting(known *Sender) bool {
-	return known != nil && m.Helo == known.Helo && slices.Equal(m.helloMacros(), known.helloMacros())
+// sameGreeting reports whether s has the same HELO name and TLS macros as known, so that the
+// greeting need not be sent to the filter again. known may be nil.
+func (s *Sender) sameGreeting(known *Sender) bool {
+	return known != nil && s.Helo == known.Helo && slices.Equal(s.helloMacros(), known.helloMacros())
 }

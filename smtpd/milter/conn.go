@@ -12,7 +12,12 @@ import (
 	"time"
 )
 
-// Command codes.
+// This file has the wire format of Sendmail's milter protocol, with which we talk to a mail
+// filter. Each packet has a length of four bytes, a code of one byte, and data. A connection
+// begins with a negotiation, in which the filter chooses the commands that it wants to get.
+// The numbers are those of libmilter's mfdef.h and mfapi.h.
+
+// Codes of the commands that we send.
 const (
 	cmdAbort   = 'A'
 	cmdBody    = 'B'
@@ -22,14 +27,14 @@ const (
 	cmdHelo    = 'H'
 	cmdHeader  = 'L'
 	cmdMail    = 'M'
-	cmdEOH     = 'N'
+	cmdEOH     = 'N' // end of the header
 	cmdOptions = 'O'
 	cmdQuit    = 'Q'
 	cmdRcpt    = 'R'
 	cmdData    = 'T'
 )
 
-// Response codes.
+// Codes of the responses of a filter.
 const (
 	rspAddRcpt      = '+'
 	rspDeleteRcpt   = '-'
@@ -72,14 +77,14 @@ const (
 // commandFlags has two protocol flags for each command: the filter does not want to
 // get the command, and the filter does not answer it.
 var commandFlags = map[byte]struct{ unwanted, unanswered uint32 }{
-	cmdConnect: {0x01, 0x1000},
-	cmdHelo:    {0x02, 0x2000},
-	cmdMail:    {0x04, 0x4000},
-	cmdRcpt:    {0x08, 0x8000},
-	cmdBody:    {0x10, 0x80000},
-	cmdHeader:  {0x20, 0x80},
-	cmdEOH:     {0x40, 0x40000},
-	cmdData:    {0x200, 0x10000},
+	cmdConnect: {unwanted: 0x01, unanswered: 0x1000},
+	cmdHelo:    {unwanted: 0x02, unanswered: 0x2000},
+	cmdMail:    {unwanted: 0x04, unanswered: 0x4000},
+	cmdRcpt:    {unwanted: 0x08, unanswered: 0x8000},
+	cmdBody:    {unwanted: 0x10, unanswered: 0x80000},
+	cmdHeader:  {unwanted: 0x20, unanswered: 0x80},
+	cmdEOH:     {unwanted: 0x40, unanswered: 0x40000},
+	cmdData:    {unwanted: 0x200, unanswered: 0x10000},
 }
 
 // packetMax limits the size of one packet from a filter, in bytes.
@@ -98,10 +103,11 @@ var errProtocol = errors.New("not the milter protocol")
 type conn struct {
 	nc        net.Conn
 	r         *bufio.Reader
-	out       []byte // packets to send with the next flush
-	stopWatch func() bool
-	slot      *slot // nil for a probe
+	out       []byte      // packets to send with the next flush
+	stopWatch func() bool // cancels the closing of nc at the end of the context
+	slot      *slot       // this connection's share of the connection limit; nil for Filter.Probe
 
+	// What the filter has chosen in the negotiation.
 	version uint32
 	flags   uint32
 }
@@ -123,6 +129,8 @@ func (c *conn) close() {
 	c.nc.Close()
 }
 
+// negotiate sends our offer and reads the filter's choice. Both consist of three numbers of
+// four bytes: the version, the actions and the flags.
 func (c *conn) negotiate(timeout time.Duration) error {
 	offer := binary.BigEndian.AppendUint32(nil, versionMax)
 	offer = binary.BigEndian.AppendUint32(offer, offeredActions)
@@ -133,7 +141,8 @@ func (c *conn) negotiate(timeout time.Duration) error {
 	}
 	code, data, err := c.receive(timeout)
 	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("the filter closed the connection; it may require an action that is not supported, such as replacing the body: %w", err)
+		return fmt.Errorf("the filter closed the connection; "+
+			"it may require an action that is not supported, such as replacing the body: %w", err)
 	}
 	if err != nil {
 		return err
@@ -141,14 +150,16 @@ func (c *conn) negotiate(timeout time.Duration) error {
 	if code != cmdOptions || len(data) < 12 {
 		return fmt.Errorf("answer %q of %d bytes to the options: %w", code, len(data), errProtocol)
 	}
-	c.version, c.flags = binary.BigEndian.Uint32(data), binary.BigEndian.Uint32(data[8:])
+	c.version = binary.BigEndian.Uint32(data)
+	c.flags = binary.BigEndian.Uint32(data[8:])
 	if c.version < 2 || c.version > versionMax {
 		return fmt.Errorf("version %d: %w", c.version, errProtocol)
 	}
 	return nil
 }
 
-// wantsCommand reports whether the filter wants to get a command.
+// wantsCommand reports whether the filter wants to get a command. Versions before 4 do not
+// know DATA.
 func (c *conn) wantsCommand(cmd byte) bool {
 	return c.flags&commandFlags[cmd].unwanted == 0 && (cmd != cmdData || c.version > 3)
 }
@@ -167,7 +178,8 @@ func (c *conn) flush(timeout time.Duration) error {
 		return err
 	}
 	_, err := c.nc.Write(c.out)
-	if c.out = c.out[:0]; cap(c.out) > 2*chunkMax {
+	c.out = c.out[:0]
+	if cap(c.out) > 2*chunkMax {
 		c.out = nil
 	}
 	return err
@@ -185,7 +197,8 @@ func (c *conn) receive(timeout time.Duration) (code byte, data []byte, err error
 		if err := c.nc.SetReadDeadline(deadline); err != nil {
 			return 0, nil, err
 		}
-		if code, data, err = c.readPacket(); err != nil || code != rspProgress {
+		code, data, err = c.readPacket()
+		if err != nil || code != rspProgress {
 			return code, data, err
 		}
 	}

@@ -1,6 +1,7 @@
 package milter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,12 +58,14 @@ type Config struct {
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error) // default net.Dialer.DialContext
 }
 
-// Filter is one filter program, shared by all sessions.
+// Filter is one external filter program, such as Rspamd, shared by all SMTP sessions. It opens
+// the connections to the program, and remembers whether the program works. So one session's
+// failure spares the other sessions the same timeout, and administrators see it in the status.
 type Filter struct {
 	cfg              Config
 	log              hclog.Logger
 	network, address string
-	slots            *slots
+	slots            *slots // limits the connections to Config.OpenMax
 
 	mu            sync.Mutex
 	lastAnswer    time.Time
@@ -72,6 +75,7 @@ type Filter struct {
 	counts        counts
 }
 
+// counts has the values of State.Verdicts, State.Messages and State.Took.
 type counts struct {
 	verdicts map[string]int64
 	messages int64
@@ -85,17 +89,10 @@ func New(cfg Config) (*Filter, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, timeout := range []struct {
-		value    *time.Duration
-		fallback time.Duration
-	}{{&cfg.Connect, 30 * time.Second}, {&cfg.Command, 30 * time.Second}, {&cfg.Content, 5 * time.Minute}} {
-		if *timeout.value == 0 {
-			*timeout.value = timeout.fallback
-		}
-	}
-	if cfg.OpenMax == 0 {
-		cfg.OpenMax = 200
-	}
+	cfg.Connect = cmp.Or(cfg.Connect, 30*time.Second)
+	cfg.Command = cmp.Or(cfg.Command, 30*time.Second)
+	cfg.Content = cmp.Or(cfg.Content, 5*time.Minute)
+	cfg.OpenMax = cmp.Or(cfg.OpenMax, 200)
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
@@ -115,6 +112,9 @@ func New(cfg Config) (*Filter, error) {
 // Name returns the name that the filter has in the configuration.
 func (f *Filter) Name() string { return f.cfg.Name }
 
+// isTooLarge reports whether a message of the given size skips this filter.
+func (f *Filter) isTooLarge(size int64) bool { return f.cfg.SizeMax > 0 && size > f.cfg.SizeMax }
+
 // parseAddress parses an address in the syntax that Postfix uses for milters.
 func parseAddress(s string) (network, address string, err error) {
 	kind, rest, _ := strings.Cut(s, ":")
@@ -122,7 +122,8 @@ func parseAddress(s string) (network, address string, err error) {
 	case kind == "unix" && strings.HasPrefix(rest, "/"):
 		return "unix", rest, nil
 	case kind == "inet":
-		if host, port, err := net.SplitHostPort(rest); err == nil && host != "" && port != "" {
+		host, port, err := net.SplitHostPort(rest)
+		if err == nil && host != "" && port != "" {
 			return "tcp", rest, nil
 		}
 	}
@@ -135,8 +136,8 @@ const reconnectDelay = 2 * time.Second
 
 var errRecentFailure = errors.New("connecting to it has just failed")
 
-// open waits for a free slot, and connects to the filter. The connection keeps its
-// slot until the session gives it back.
+// open waits for a free slot, which is the right to have a connection, and connects to the
+// filter. The connection keeps its slot until the session gives it back.
 func (f *Filter) open(ctx context.Context) (*conn, error) {
 	f.mu.Lock()
 	failedRecently := !f.connectFailed.IsZero() && time.Since(f.connectFailed) < reconnectDelay
@@ -197,8 +198,11 @@ func (f *Filter) Probe(ctx context.Context, within time.Duration) {
 // recordAnswer notes that the filter works.
 func (f *Filter) recordAnswer() {
 	f.mu.Lock()
-	failure, since := f.err, f.awaySince
-	f.lastAnswer, f.awaySince, f.err = time.Now(), time.Time{}, nil
+	failure := f.err
+	since := f.awaySince
+	f.lastAnswer = time.Now()
+	f.awaySince = time.Time{}
+	f.err = nil
 	f.mu.Unlock()
 	if failure != nil {
 		f.log.Info("milter works again", "downtime", time.Since(since).Round(time.Second))
@@ -210,7 +214,8 @@ func (f *Filter) recordAnswer() {
 func (f *Filter) recordFailure(err error) {
 	f.mu.Lock()
 	first := f.awaySince.IsZero()
-	if f.err = err; first {
+	f.err = err
+	if first {
 		f.awaySince = time.Now()
 	}
 	f.mu.Unlock()
@@ -252,12 +257,12 @@ type State struct {
 	Name, Address string
 	WhenAway      Policy
 	Away          bool
-	Since         time.Time // start of the failure, if Away
-	Error         string    // its cause, if Away
-	Open          int       // connections
-	Verdicts      map[string]int64
-	Messages      int64         // messages that the filter has seen, at least until it decided
-	Took          time.Duration // total time spent waiting for answers about them
+	Since         time.Time        // start of the failure, if Away
+	Error         string           // its cause, if Away
+	Open          int              // connections
+	Verdicts      map[string]int64 // decisions by kind, such as accept and reject
+	Messages      int64            // messages that the filter has seen, at least until it decided
+	Took          time.Duration    // total time spent waiting for answers about them
 }
 
 // State returns the current state of the filter.

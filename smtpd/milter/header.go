@@ -9,19 +9,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// editedHeader is the header of a message with the changes of all filters so far.
+// editedHeader merges the header changes that several mail filters request for one message.
+// The message is stored only once, as it was received. So every filter sees the original
+// header, and the merged changes become an overlay: a list of edits that is applied whenever
+// the message is read.
 //
 // Filters refer to a field by its number. Each filter counts the fields that it
 // knows: those that were received, with its own changes, but without the fields that
-// other filters have added.
+// other filters have added. A *peer identifies a filter here.
 type editedHeader struct {
 	fields   []editedField
 	received []receivedField
 }
 
+// notReceived is editedField.received for a field that a filter has added.
+const notReceived = -1
+
 // editedField is a received field, or one that a filter has added.
 type editedField struct {
-	received  int   // index of the received field; -1 if the field was added
+	received  int   // index in editedHeader.received, or notReceived
 	addedBy   *peer // nil for a received field
 	name      string
 	text      string  // the new field with its line end; empty if the received one is unchanged
@@ -44,17 +50,20 @@ func (h *editedHeader) clone(received []receivedField) *editedHeader {
 
 // isKnownTo reports whether a filter includes the field when it counts.
 func (f *editedField) isKnownTo(p *peer) bool {
-	return !slices.Contains(f.removedBy, p) && (f.received >= 0 || f.addedBy == p)
+	return !slices.Contains(f.removedBy, p) && (f.received != notReceived || f.addedBy == p)
 }
 
-// apply applies one change to the header.
+// apply applies one change to the header. Its data is an index of four bytes (except when a
+// field is appended), the name and the value. A change to an empty value removes the field.
 func (h *editedHeader) apply(p *peer, c change) error {
-	data, index := c.data, 0
+	data := c.data
+	index := 0
 	if c.code != rspAddHeader {
 		if len(data) < 4 {
 			return fmt.Errorf("change %q of %d bytes: %w", c.code, len(data), errProtocol)
 		}
-		index, data = int(min(binary.BigEndian.Uint32(data), 1<<30)), data[4:]
+		index = int(min(binary.BigEndian.Uint32(data), 1<<30)) // so that it fits every int
+		data = data[4:]
 	}
 	name, value, ok := strings.Cut(string(data), "\x00")
 	if !ok {
@@ -88,7 +97,8 @@ func (h *editedHeader) apply(p *peer, c change) error {
 func (h *editedHeader) find(p *peer, name string, number int) int {
 	for i := range h.fields {
 		if f := &h.fields[i]; strings.EqualFold(f.name, name) && f.isKnownTo(p) {
-			if number--; number <= 0 {
+			number--
+			if number <= 0 {
 				return i
 			}
 		}
@@ -104,7 +114,8 @@ func (h *editedHeader) replace(p *peer, name string, number int, text string) {
 		h.insert(len(h.fields), p, name, text)
 		return
 	}
-	h.fields[i].text, h.fields[i].removedBy = text, nil
+	h.fields[i].text = text
+	h.fields[i].removedBy = nil
 }
 
 func (h *editedHeader) remove(p *peer, name string, number int) {
@@ -123,7 +134,8 @@ func (h *editedHeader) insertPosition(p *peer, index int) int {
 	}
 	for i := range h.fields {
 		if h.fields[i].isKnownTo(p) {
-			if index--; index == 0 {
+			index--
+			if index == 0 {
 				return i
 			}
 		}
@@ -132,13 +144,14 @@ func (h *editedHeader) insertPosition(p *peer, index int) int {
 }
 
 func (h *editedHeader) insert(i int, p *peer, name, text string) {
-	h.fields = slices.Insert(h.fields, i, editedField{received: -1, addedBy: p, name: name, text: text})
+	h.fields = slices.Insert(h.fields, i, editedField{received: notReceived, addedBy: p, name: name, text: text})
 }
 
 // isSigned reports whether a filter has added a signature of the header.
 func (h *editedHeader) isSigned() bool {
 	return slices.ContainsFunc(h.fields, func(f editedField) bool {
-		return f.received < 0 && (strings.EqualFold(f.name, "DKIM-Signature") || strings.EqualFold(f.name, "ARC-Message-Signature"))
+		return f.received == notReceived &&
+			(strings.EqualFold(f.name, "DKIM-Signature") || strings.EqualFold(f.name, "ARC-Message-Signature"))
 	})
 }
 
@@ -146,8 +159,10 @@ func (h *editedHeader) isSigned() bool {
 // are none. If the header is signed, fields that were too long for the filters are
 // shortened in the message as well. Otherwise the signature would be invalid.
 func (h *editedHeader) overlay() *mail.Overlay {
-	o, signed := &mail.Overlay{}, h.isSigned()
+	o := &mail.Overlay{}
+	signed := h.isSigned()
 	var text strings.Builder // fields to insert at the next received field
+	// add records the edit at a received field: insert text, and keep, shorten or drop the field.
 	add := func(at int, drop bool) {
 		cut := 0
 		if signed && !drop && at < len(h.received) {
@@ -171,11 +186,11 @@ func (h *editedHeader) overlay() *mail.Overlay {
 		if !removed {
 			text.WriteString(f.text)
 		}
-		if f.received >= 0 {
+		if f.received != notReceived {
 			add(f.received, removed || f.text != "")
 		}
 	}
-	add(len(h.received), false)
+	add(len(h.received), false) // the fields after the last received one
 	if len(o.Edits) == 0 {
 		return nil
 	}

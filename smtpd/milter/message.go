@@ -8,6 +8,11 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file passes the content of a message to the mail filters while the client sends it. The
+// SMTP server writes arbitrary pieces, but the milter protocol wants each header field in its
+// own packet, then the end of the header, then the body in chunks. Only one field or one chunk
+// is buffered, so memory does not depend on the size of the message.
+
 // Limits of the header that filters get, in bytes. Longer fields are shortened, because
 // libmilter closes the connection after a packet above 64 KiB. Postfix shortens them, too.
 const (
@@ -17,7 +22,7 @@ const (
 
 // message is the message that the filters currently check.
 type message struct {
-	id          string
+	id          string      // see Session.ID
 	discardedBy string      // filter that wants the message to be discarded
 	quarantine  string      // reason for the quarantine; empty if there is none
 	away        *mail.Reply // reply after a filter has failed; nil if all work
@@ -29,7 +34,7 @@ type message struct {
 	headerSize  int             // without the parts of fields that were left out
 	headerEnded bool            // the filters know that the header is complete
 	body        []byte          // not sent yet
-	size        int64
+	size        int64           // bytes written so far
 
 	result Result
 	edited *editedHeader // nil if no filter has changed the header
@@ -42,7 +47,8 @@ type receivedField struct {
 	cut  int // bytes that the filters got, without the line end; 0 if they got the whole field
 }
 
-// isDone reports whether no filter gets more of the message.
+// isDone reports whether all filters have decided or were skipped, so that none needs more of
+// the message.
 func (s *Session) isDone() bool {
 	for _, p := range s.peers {
 		if !p.done {
@@ -60,7 +66,7 @@ func (s *Session) Write(data []byte) (int, error) {
 	}
 	s.size += int64(n)
 	for _, p := range s.peers {
-		if limit := p.filter.cfg.SizeMax; limit > 0 && s.size > limit && !p.done {
+		if !p.done && p.filter.isTooLarge(s.size) {
 			p.skipLarge()
 		}
 	}
@@ -103,7 +109,8 @@ func (s *Session) addToField(part []byte) error {
 	s.fieldSize += len(part)
 	part = part[:min(len(part), fieldMax-len(s.field))]
 	s.field = append(s.field, part...)
-	if s.headerSize += len(part); s.headerSize > headerMax {
+	s.headerSize += len(part)
+	if s.headerSize > headerMax {
 		return reply.FilterHeader.Reply()
 	}
 	return nil
@@ -146,7 +153,8 @@ func (s *Session) sendHeaderEnd() error {
 	if err := s.sendField(); err != nil {
 		return err
 	}
-	s.headerEnded, s.field = true, nil
+	s.headerEnded = true
+	s.field = nil
 	return s.askAll(func(p *peer) error { return p.ask(cmdEOH, nil, []string{"i", s.id}) })
 }
 
@@ -183,7 +191,7 @@ func (s *Session) sendBody() error {
 
 // Result describes what to do with a message that the filters have not refused.
 type Result struct {
-	Discarded     string // filter that wants the message to be discarded: reply 250, and do not store it
+	Discarded     string // name of a filter that wants the message dropped: reply 250, and do not store it
 	Quarantine    string // reason to put the message into quarantine; empty if there is none
 	SenderChanged bool
 	Sender        string            // new sender, if SenderChanged; empty for the null reverse-path

@@ -10,8 +10,12 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// peer is one filter from the view of one SMTP session: the connection, and what
-// the filter has decided so far.
+// peer conducts the dialogue with one mail filter for one SMTP client. It sends the commands,
+// and remembers what the filter has decided. A decision can apply to a recipient, to the
+// message or to the client, and the filter must not be asked again about what it has decided.
+//
+// Connections to a filter are limited, so another session may take the connection while this
+// client is idle. Each use of conn therefore begins with lockConn.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
@@ -22,22 +26,24 @@ type peer struct {
 	greeted *Sender // the greeting that the filter knows; nil if none
 
 	// About the current message.
-	inMessage bool // the filter has got a part of the message, and has not decided
-	done      bool // the filter gets no more of the message
-	discards  bool // the filter wants the message to be discarded
-	skipsBody bool // the filter wants no more of the body
-	answered  bool // the filter has answered a command of the message
-	took      time.Duration
+	inMessage bool          // the filter has got a part of the message, and has not decided
+	done      bool          // the filter gets no more of the message
+	discards  bool          // the filter wants the message to be discarded
+	skipsBody bool          // the filter wants no more of the body
+	answered  bool          // the filter has answered a command of the message
+	took      time.Duration // spent waiting for the filter's answers
 }
 
 // startMessage resets what belongs to the previous message.
 func (p *peer) startMessage() {
-	p.inMessage, p.done, p.discards, p.skipsBody, p.answered, p.took = false, p.trusts, false, false, false, 0
+	p.inMessage, p.discards, p.skipsBody, p.answered = false, false, false, false
+	p.done = p.trusts
+	p.took = 0
 }
 
 // introduce connects to the filter if necessary, and sends it the client and its
 // greeting, unless the filter knows them.
-func (p *peer) introduce(ctx context.Context, c *Client, m *Sender) error {
+func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
 	if p.refusal != nil || p.done {
 		return p.refusal
 	}
@@ -51,16 +57,17 @@ func (p *peer) introduce(ctx context.Context, c *Client, m *Sender) error {
 			return err
 		}
 		p.greeted = nil
-		if err := p.ask(cmdConnect, c.connectData(), c.connectMacros()); err != nil || p.done {
+		err = p.ask(cmdConnect, client.connectData(), client.connectMacros())
+		if err != nil || p.done {
 			return err
 		}
 	}
-	if m.sameGreeting(p.greeted) {
+	if sender.sameGreeting(p.greeted) {
 		return nil
 	}
-	greeting := *m
+	greeting := *sender
 	p.greeted = &greeting
-	return p.ask(cmdHelo, encodeStrings(m.Helo), m.helloMacros())
+	return p.ask(cmdHelo, encodeStrings(sender.Helo), sender.helloMacros())
 }
 
 // errDisconnected means that the connection was lost earlier in the same message.
@@ -73,7 +80,8 @@ func (p *peer) lockConn() error {
 	case p.conn == nil:
 		return errDisconnected
 	case !p.conn.slot.lock():
-		p.conn, p.inMessage = nil, false
+		p.conn = nil
+		p.inMessage = false
 		return errRevoked
 	}
 	return nil
@@ -85,9 +93,9 @@ func (p *peer) unlockConn() {
 	}
 }
 
-// ask sends a command with its macros, and handles the answer. It returns nil if the
-// session can continue, the filter's refusal as a *mail.Reply, or another error if
-// the filter failed.
+// ask sends a command with its macros (pairs of name and value that describe the session),
+// and handles the answer. It returns nil if the session can continue, the filter's refusal as
+// a *mail.Reply, or another error if the filter failed.
 func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	if err := p.lockConn(); err != nil {
 		return err
@@ -142,10 +150,11 @@ func (p *peer) askFinal(macros []string) ([]change, error) {
 			p.took += time.Since(begun)
 			return changes, p.handleAnswer(cmdEnd, code, data)
 		}
-		if size += len(data); size > changesMax {
+		size += len(data)
+		if size > changesMax {
 			return nil, fmt.Errorf("more than %d bytes of changes: %w", changesMax, errProtocol)
 		}
-		changes = append(changes, change{code, data})
+		changes = append(changes, change{code: code, data: data})
 	}
 }
 
@@ -264,7 +273,8 @@ func (p *peer) skipLarge() {
 	p.done = true
 }
 
-// fail closes the connection after an error, and notes that the filter is away.
+// fail closes the connection after an error. It records that the filter does not work, unless
+// the error is from an attempt that has not even tried to reach the filter.
 func (p *peer) fail(err error) {
 	p.filter.countVerdict("failed")
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {
@@ -276,10 +286,12 @@ func (p *peer) fail(err error) {
 // quit ends the session at the filter.
 func (p *peer) quit() { p.disconnect((*conn).quit) }
 
+// disconnect ends the connection with the given method, unless another session has taken it.
 func (p *peer) disconnect(end func(*conn)) {
 	if p.lockConn() == nil {
 		end(p.conn)
 		p.conn.slot.free()
 	}
-	p.conn, p.inMessage = nil, false
+	p.conn = nil
+	p.inMessage = false
 }

@@ -8,6 +8,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// A mail filter that rejects a message can choose the SMTP reply that the client gets. The text
+// comes from another program, and may quote the message. So this file reduces it to one safe
+// line, which can neither forge further replies nor disturb a log.
+
 // replyMax limits the text of a filter's reply, in bytes, so that it fits on one line.
 const replyMax = 400
 
@@ -23,7 +27,7 @@ func parseReply(data []byte) *mail.Reply {
 	if err != nil || code < 400 || code > 599 {
 		return nil
 	}
-	enhanced := text[:1] + ".7.1"
+	enhanced := text[:1] + ".7.1" // unless the filter names a code: refused by policy (RFC 3463)
 	var lines []string
 	for i, line := range strings.FieldsFunc(text, func(c rune) bool { return c == '\r' || c == '\n' }) {
 		if rest, ok := strings.CutPrefix(line, text[:3]); ok {
@@ -45,7 +49,7 @@ func parseReply(data []byte) *mail.Reply {
 	return reply.FilterReject.Reply()
 }
 
-// cleanText makes a foreign text safe for replies, logs and log entries: valid UTF-8
+// cleanText makes a foreign text safe for replies, logs and the queue: valid UTF-8
 // on one line, without control characters, of at most size bytes.
 func cleanText(s string, size int) string {
 	s = mail.ReplaceControls(strings.ToValidUTF8(s, "?"))

@@ -12,8 +12,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Session is one SMTP client's session at all filters of a listener. The filters are
-// asked one after the other, in the order of the configuration.
+// Session lets the SMTP server consult all mail filters of a listener as if they were one. There
+// is a Session for each SMTP client, and the server calls it at each step of a message. The
+// filters are asked one after the other, in the order of the configuration. The first refusal
+// ends the step. If a filter fails, its policy decides whether the message continues (replyTo).
 //
 // The methods Mail, Rcpt, Data, Write and End return nil if the message can
 // continue, and otherwise a *mail.Reply for the client. They return another error
@@ -24,11 +26,11 @@ import (
 type Session struct {
 	ctx      context.Context
 	client   Client
-	peers    []*peer
-	deferred bool // a message was answered with 451 because a filter was away
+	peers    []*peer // the dialogue with each filter
+	deferred bool    // a message was answered with 451 because a filter did not work
 
 	messages int // started so far
-	message
+	message      // the current one
 }
 
 // Begin returns a session for a client, or nil if there are no filters. The filters
@@ -48,31 +50,34 @@ func Begin(ctx context.Context, filters []*Filter, c Client) *Session {
 
 // Mail starts a message. Filters that do not know the client yet get its address and
 // greeting first.
-func (s *Session) Mail(m Sender) error {
+func (s *Session) Mail(sender Sender) error {
 	if s == nil {
 		return nil
 	}
 	s.Abort()
 	s.messages++
-	s.message = message{id: s.client.Session + "." + strconv.Itoa(s.messages), scanner: mail.FieldScanner{Omit: m.Omit}}
+	s.message = message{
+		id:      s.client.Session + "." + strconv.Itoa(s.messages),
+		scanner: mail.FieldScanner{Omit: sender.Omit},
+	}
 	for _, p := range s.peers {
 		p.startMessage()
-		if limit := p.filter.cfg.SizeMax; limit > 0 && m.Size > limit {
+		if p.filter.isTooLarge(sender.Size) {
 			p.skipLarge()
 		}
 	}
 	return s.askAll(func(p *peer) error {
-		if err := p.introduce(s.ctx, &s.client, &m); err != nil || p.done {
+		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.done {
 			return err
 		}
-		args := append([]string{"<" + m.Path + ">"}, m.Params...)
-		return p.ask(cmdMail, encodeStrings(args...), m.mailMacros(s.id))
+		args := append([]string{"<" + sender.Path + ">"}, sender.Params...)
+		return p.ask(cmdMail, encodeStrings(args...), sender.mailMacros(s.id))
 	})
 }
 
-// ID returns the value of the macro "i" for the current message: the session id and
-// a number. It cannot be the queue id, because that is made after the filters have
-// decided.
+// ID returns the name of the current message in the logs of the filters (the macro "i"): the
+// session id and a number. It cannot be the queue id, because that is made after the filters
+// have decided.
 func (s *Session) ID() string {
 	if s == nil {
 		return ""
@@ -88,9 +93,8 @@ func (s *Session) Rcpt(addr string, params []string) error {
 	}
 	_, host, _ := strings.Cut(addr, "@")
 	macros := []string{"i", s.id, "{rcpt_addr}", addr, "{rcpt_host}", host, "{rcpt_mailer}", "smtp"}
-	return s.askAll(func(p *peer) error {
-		return p.ask(cmdRcpt, encodeStrings(append([]string{"<" + addr + ">"}, params...)...), macros)
-	})
+	args := append([]string{"<" + addr + ">"}, params...)
+	return s.askAll(func(p *peer) error { return p.ask(cmdRcpt, encodeStrings(args...), macros) })
 }
 
 // Data asks the filters whether the client may send the content of the message.
@@ -155,14 +159,15 @@ func (s *Session) replyTo(p *peer, err error) error {
 		return refusal
 	}
 	if errors.Is(err, errDisconnected) && s.away != nil {
-		return s.away
+		return s.away // the message gets the same reply as at the first failure
 	}
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("ask milter %s: %w", p.filter.Name(), err)
 	}
 	// The policy does not apply to a busy filter. Otherwise a client could bypass
 	// the filter by using all its connections.
-	if errors.Is(err, errRevoked) || errors.Is(err, errBusy) && p.filter.awayFor() == 0 {
+	worksButBusy := errors.Is(err, errBusy) && p.filter.awayFor() == 0
+	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")
 		s.away = reply.FilterBusy.Reply()
 		return s.away
@@ -171,17 +176,20 @@ func (s *Session) replyTo(p *peer, err error) error {
 	p.fail(err)
 	switch p.filter.cfg.WhenAway {
 	case Accept:
-		p.filter.log.Info("milter skipped because it failed", "session", s.client.Session, "message", s.id, "error", err)
+		p.filter.log.Info("milter skipped because it failed",
+			"session", s.client.Session, "message", s.id, "error", err)
 		p.done = true
 		return nil
 	case Quarantine:
 		p.done = true
-		s.quarantine = cmp.Or(s.quarantine, cleanText(fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err), textMax))
+		reason := fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err)
+		s.quarantine = cmp.Or(s.quarantine, cleanText(reason, textMax))
 		return nil
 	}
-	p.filter.log.Info("message deferred because a milter failed", "session", s.client.Session, "message", s.id, "error", err)
+	p.filter.log.Info("message deferred because a milter failed",
+		"session", s.client.Session, "message", s.id, "error", err)
 	// After the second failure, or a long one, the reply closes the connection, so
-	// that the client tries another server. That one may reach its filters.
+	// that the client tries another server, whose filters may work.
 	s.away = reply.FilterUnavailable.Reply()
 	if s.deferred || p.filter.awayFor() > restartMax {
 		s.away = reply.FilterUnavailableAgain.Reply()

@@ -129,7 +129,9 @@ func (s *slot) lock() bool {
 func (s *slot) unlock(inMessage bool) {
 	s.of.mu.Lock()
 	defer s.of.mu.Unlock()
-	s.locked, s.inMessage, s.lastUsed = false, inMessage, time.Now()
+	s.locked = false
+	s.inMessage = inMessage
+	s.lastUsed = time.Now()
 	if !inMessage {
 		s.of.notify()
 	}

@@ -16,7 +16,8 @@ import (
 	"time"
 )
 
-// Dovecot checks logins with Dovecot's authentication service. It implements the client
+// Dovecot checks logins with the authentication service of the IMAP server Dovecot, so that
+// users send mail with the same password with which they read it. It implements the client
 // side of version 1 of Dovecot's authentication protocol, which consists of lines with
 // fields separated by tabs. Each login uses its own connection.
 type Dovecot struct {
@@ -41,7 +42,8 @@ func (d Dovecot) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, fmt.Errorf("ask Dovecot: %w", err)
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
+	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) }) // ends reads and writes
+	defer stop()
 	u, err := askDovecot(conn, l)
 	if err != nil && !errors.Is(err, ErrDenied) {
 		err = fmt.Errorf("ask Dovecot on %s: %w", d.Socket, err)
@@ -54,8 +56,9 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	// The id should be that of the client's process. Dovecot refuses two connections with
 	// the same id, so a random one is sent.
 	var b [4]byte
-	_, _ = rand.Read(b[:]) // never returns an error
-	if _, err := fmt.Fprintf(conn, "VERSION\t1\t1\nCPID\t%d\n", binary.BigEndian.Uint32(b[:])>>1|1); err != nil {
+	_, _ = rand.Read(b[:])                     // never returns an error
+	id := binary.BigEndian.Uint32(b[:])>>1 | 1 // 31 bits, and not 0
+	if _, err := fmt.Fprintf(conn, "VERSION\t1\t1\nCPID\t%d\n", id); err != nil {
 		return User{}, err
 	}
 	lines := bufio.NewScanner(conn)
@@ -68,7 +71,8 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 		remote = "\trip=" + l.Client.String()
 	}
 	response := base64.StdEncoding.EncodeToString([]byte("\x00" + l.Name + "\x00" + l.Password))
-	if _, err := fmt.Fprintf(conn, "AUTH\t1\tPLAIN\tservice=smtp\tnologin\tsecured%s\tresp=%s\n", remote, response); err != nil {
+	const request = "AUTH\t1\tPLAIN\tservice=smtp\tnologin\tsecured%s\tresp=%s\n" // with the request id 1
+	if _, err := fmt.Fprintf(conn, request, remote, response); err != nil {
 		return User{}, err
 	}
 	line, err := nextLine(lines)
@@ -86,14 +90,14 @@ func readHandshake(lines *bufio.Scanner) error {
 		if err != nil {
 			return err
 		}
-		f := strings.Split(line, "\t")
-		switch f[0] {
+		fields := strings.Split(line, "\t")
+		switch fields[0] {
 		case "VERSION":
-			if len(f) < 2 || f[1] != "1" {
+			if len(fields) < 2 || fields[1] != "1" {
 				return fmt.Errorf("unsupported protocol version: %q", line)
 			}
 		case "MECH":
-			plain = plain || len(f) > 1 && f[1] == "PLAIN"
+			plain = plain || len(fields) > 1 && fields[1] == "PLAIN"
 		case "DONE":
 			if !plain {
 				return errors.New("the mechanism PLAIN is missing in auth_mechanisms")
@@ -116,20 +120,20 @@ func nextLine(lines *bufio.Scanner) (string, error) {
 
 // parseResult parses the answer to the request with the given id.
 func parseResult(line string, id uint32) (User, error) {
-	f := strings.Split(line, "\t")
-	if len(f) < 2 || f[1] != strconv.FormatUint(uint64(id), 10) {
+	fields := strings.Split(line, "\t")
+	if len(fields) < 2 || fields[1] != strconv.FormatUint(uint64(id), 10) {
 		return User{}, errors.New("unexpected answer")
 	}
-	switch f[0] {
+	switch fields[0] {
 	case "OK":
-		for _, p := range f[2:] {
+		for _, p := range fields[2:] {
 			if name, ok := strings.CutPrefix(p, "user="); ok && isValidName(unescape(name)) {
 				return User{Name: unescape(name)}, nil
 			}
 		}
 		return User{}, errors.New("the answer contains no valid user")
 	case "FAIL":
-		if slices.Contains(f[2:], "temp") || slices.Contains(f[2:], "code=temp_fail") {
+		if slices.Contains(fields[2:], "temp") || slices.Contains(fields[2:], "code=temp_fail") {
 			return User{}, errors.New("temporary failure")
 		}
 		return User{}, ErrDenied
@@ -137,6 +141,7 @@ func parseResult(line string, id uint32) (User, error) {
 	return User{}, errors.New("unexpected answer")
 }
 
+// escapes decodes the characters that Dovecot writes as the byte 1 and a letter or digit.
 var escapes = strings.NewReplacer("\x011", "\x01", "\x010", "\x00", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")
 
 func unescape(s string) string { return escapes.Replace(s) }

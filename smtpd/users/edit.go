@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/files"
 )
 
+// This file edits the file of SMTP users and password hashes for the command "mailraft user".
+// A running server may read the file at any moment, and two commands may run at once. So each
+// change takes a lock, and replaces the whole file atomically.
+
 // Errors of the functions that edit the file.
 var (
 	ErrNoUser     = errors.New("no such user")
@@ -107,7 +111,8 @@ func findLine(lines []string, name string) int {
 }
 
 // editFile passes the lines of the file to change, and replaces the file atomically by the
-// result. It keeps comments. It returns an error if the file is invalid before the change.
+// result. It keeps comments. It returns an error if the file is invalid before the change, or
+// if it is missing and create is false.
 func editFile(path string, create bool, change func([]string) ([]string, error)) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

@@ -17,6 +17,10 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
+// This file checks the passwords of SMTP clients against a text file of users (type File). The
+// hashes are slow on purpose, and anybody on the internet can cause one to be computed. So the
+// code also rations them, and hides which user names exist.
+
 // entry is a line of the file: NAME:HASH or NAME:HASH:SENDER,SENDER….
 type entry struct {
 	user User
@@ -45,18 +49,19 @@ func parseFile(text string) (list []entry, err error) {
 }
 
 func parseEntry(line string) (e entry, err error) {
-	f := strings.Split(line, ":")
-	if len(f) != 2 && len(f) != 3 {
+	fields := strings.Split(line, ":")
+	if len(fields) != 2 && len(fields) != 3 {
 		return e, errors.New("want NAME:HASH or NAME:HASH:SENDERS")
 	}
-	if e.user.Name = f[0]; !isValidName(f[0]) {
-		return e, fmt.Errorf("invalid user name %q", f[0])
+	e.user.Name = fields[0]
+	if !isValidName(e.user.Name) {
+		return e, fmt.Errorf("invalid user name %q", e.user.Name)
 	}
-	if e.hash, err = ParseHash(f[1]); err != nil {
-		return e, fmt.Errorf("user %q: %w", f[0], err)
+	if e.hash, err = ParseHash(fields[1]); err != nil {
+		return e, fmt.Errorf("user %q: %w", e.user.Name, err)
 	}
-	if len(f) == 3 && f[2] != "" {
-		e.user.Senders = strings.Split(f[2], ",")
+	if len(fields) == 3 && fields[2] != "" {
+		e.user.Senders = strings.Split(fields[2], ",")
 	}
 	return e, checkSenders(e.user.Senders)
 }
@@ -64,8 +69,9 @@ func parseEntry(line string) (e entry, err error) {
 // checkSenders returns an error for the first invalid entry of User.Senders.
 func checkSenders(list []string) error {
 	for _, s := range list {
-		local, domain, ok := strings.Cut(s, "@")
-		if s != "*" && (!ok || domain == "" || strings.ContainsAny(domain, "@* ") || strings.ContainsAny(local, "*: ,")) {
+		local, domain, _ := strings.Cut(s, "@")
+		isAddress := domain != "" && !strings.ContainsAny(domain, "@* ") && !strings.ContainsAny(local, "*: ,")
+		if s != "*" && !isAddress {
 			return fmt.Errorf("invalid sender %q: want user@domain, @domain or *", s)
 		}
 	}
@@ -78,27 +84,39 @@ type File struct {
 	path string
 	log  hclog.Logger
 	// hashing limits how many hashes are computed at the same time, because each uses a
-	// processor and much memory. Known users have hashes of their own.
+	// processor and much memory. hashingKnown is a separate allowance for users who have recently
+	// logged in from the same address (Login.Known), so that guesses cannot delay them.
 	hashing, hashingKnown *semaphore.Weighted
 
 	mu      sync.Mutex
-	turns   map[netip.Prefix]*turn
-	info    os.FileInfo // of the file in err or entries; nil if it could not be read
-	err     error       // the result of reading the file
-	entries []entry     // sorted by name
+	turns   map[netip.Prefix]*turn // for each network with a login in progress
+	info    os.FileInfo            // the file when it was last read; nil if that failed
+	err     error                  // why this file cannot be used; nil if it is in use
+	entries []entry                // of the last valid file, sorted by name
 }
 
-const hashingMax, hashingKnownMax = 4, 2
+// Sizes of File.hashing and File.hashingKnown.
+const (
+	hashingMax      = 4
+	hashingKnownMax = 2
+)
 
-// turn makes the logins from a network wait for each other.
+// turn makes the logins from a network wait for each other, so that an attacker's network can
+// use only one of the hashingMax computations.
 type turn struct {
 	*semaphore.Weighted
-	logins int // that wait or are being checked
+	logins int // waiting or being checked
 }
 
 // NewFile returns the users of a file, which is read when they are needed.
 func NewFile(path string, log hclog.Logger) *File {
-	return &File{path: path, log: log, hashing: semaphore.NewWeighted(hashingMax), hashingKnown: semaphore.NewWeighted(hashingKnownMax), turns: map[netip.Prefix]*turn{}}
+	return &File{
+		path:         path,
+		log:          log,
+		hashing:      semaphore.NewWeighted(hashingMax),
+		hashingKnown: semaphore.NewWeighted(hashingKnownMax),
+		turns:        map[netip.Prefix]*turn{},
+	}
 }
 
 // OpenFile reads a file of users. The file must exist.
@@ -116,8 +134,9 @@ func (f *File) Check() error {
 	return f.err
 }
 
-// Summary returns the number of users, and a checksum of their names and senders. Passwords do not
-// count, because the same password has another hash in each file.
+// Summary returns the number of users, and a checksum of their names and senders, so that servers
+// can compare their files. Passwords do not count, because the same password has another hash in
+// each file.
 func (f *File) Summary() string {
 	entries := f.currentEntries()
 	sum := sha256.New()
@@ -162,7 +181,8 @@ func (f *File) currentEntries() []entry {
 	}
 	before := f.err
 	f.info = nil // an error of the disk or the system can pass without a change of the file
-	switch f.err = f.read(); {
+	f.err = f.read()
+	switch {
 	case f.err == nil:
 		f.log.Info("users file was read", "file", f.path, "users", len(f.entries))
 	case before == nil || before.Error() != f.err.Error():
@@ -190,7 +210,7 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, fmt.Errorf("wait for other logins: %w", err)
 	}
 	defer release()
-	if !e.hash.Matches(l.Password) || !known {
+	if !e.hash.Matches(l.Password) || !known { // in this order, so that the hash is always computed
 		return User{}, ErrDenied
 	}
 	return e.user, nil
@@ -213,7 +233,8 @@ func (f *File) awaitTurn(ctx context.Context, l Login) (release func(), err erro
 	leave := func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if t.logins--; t.logins == 0 {
+		t.logins--
+		if t.logins == 0 {
 			delete(f.turns, l.Network)
 		}
 	}
@@ -234,9 +255,12 @@ func (f *File) awaitTurn(ctx context.Context, l Login) (release func(), err erro
 }
 
 // findEntry returns the entry of a user. For an unknown name it returns the entry of another
-// user, whose hash takes the same time. It is always the same one for a name.
+// user, whose hash takes the same time. A name always gets the same entry, so that repeated
+// attempts take the same time, as they do for a real user.
 func findEntry(list []entry, name string) (e entry, known bool) {
-	i, known := slices.BinarySearchFunc(list, name, func(e entry, name string) int { return strings.Compare(e.user.Name, name) })
+	i, known := slices.BinarySearchFunc(list, name, func(e entry, name string) int {
+		return strings.Compare(e.user.Name, name)
+	})
 	switch {
 	case known:
 		return list[i], true

@@ -12,8 +12,10 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// Hash is the argon2id hash of a password (RFC 9106). Its text form is the PHC string
-// format: $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH.
+// Hash is what the users file stores instead of a password, so that a stolen file does not
+// reveal the passwords. It is an argon2id hash (RFC 9106). Its text form is the PHC string
+// format, which other tools also write: $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH. The text
+// contains the cost parameters, so old hashes stay valid if the defaults change.
 type Hash struct {
 	memory  uint32 // KiB
 	time    uint32 // passes
@@ -34,6 +36,8 @@ const (
 	timeMax    = 64
 	threadsMax = 16
 	bytesMax   = 64 // for the salt, and for the key
+	saltMin    = 8
+	keyMin     = 16
 )
 
 // ErrHash means that a text is not an argon2id hash in PHC format, or that its parameters
@@ -44,30 +48,38 @@ var ErrHash = errors.New("not an argon2id hash in PHC format")
 func NewHash(password string) Hash {
 	h := defaults
 	h.salt = make([]byte, saltSize)
-	_, _ = rand.Read(h.salt) // never returns an error
-	h.key = make([]byte, keySize)
+	_, _ = rand.Read(h.salt)      // never returns an error
+	h.key = make([]byte, keySize) // compute takes the length from it
 	h.key = h.compute(password)
 	return h
 }
 
 // ParseHash parses a hash. The error is ErrHash if it is invalid.
 func ParseHash(s string) (h Hash, err error) {
-	f := strings.Split(s, "$")
-	if len(f) != 6 || f[0] != "" || f[1] != "argon2id" || f[2] != "v="+strconv.Itoa(argon2.Version) {
+	rest, ok := strings.CutPrefix(s, "$argon2id$v="+strconv.Itoa(argon2.Version)+"$")
+	parts := strings.Split(rest, "$")
+	if !ok || len(parts) != 3 {
 		return h, ErrHash
 	}
+	parameters, salt, key := parts[0], parts[1], parts[2]
 	var threads uint32
-	if !parseParameters(f[3], map[string]*uint32{"m": &h.memory, "t": &h.time, "p": &threads}) {
+	if !parseParameters(parameters, map[string]*uint32{"m": &h.memory, "t": &h.time, "p": &threads}) {
 		return h, ErrHash
 	}
-	if threads < 1 || threads > threadsMax || h.time < 1 || h.time > timeMax || h.memory < 8*threads || h.memory > memoryMax {
-		return h, fmt.Errorf("%w: parameters exceed the limits (m=%d, t=%d, p=%d; at most m=%d, t=%d, p=%d)", ErrHash, h.memory, h.time, threads, memoryMax, timeMax, threadsMax)
+	tooSmall := threads < 1 || h.time < 1 || h.memory < 8*threads // the minimums of RFC 9106 §3.1
+	tooLarge := threads > threadsMax || h.time > timeMax || h.memory > memoryMax
+	if tooSmall || tooLarge {
+		return h, fmt.Errorf("%w: parameters exceed the limits (m=%d, t=%d, p=%d; at most m=%d, t=%d, p=%d)",
+			ErrHash, h.memory, h.time, threads, memoryMax, timeMax, threadsMax)
 	}
 	h.threads = uint8(threads)
-	if h.salt, err = base64.RawStdEncoding.Strict().DecodeString(f[4]); err != nil || len(h.salt) < 8 || len(h.salt) > bytesMax {
+	decode := base64.RawStdEncoding.Strict().DecodeString
+	h.salt, err = decode(salt)
+	if err != nil || len(h.salt) < saltMin || len(h.salt) > bytesMax {
 		return h, fmt.Errorf("%w: salt", ErrHash)
 	}
-	if h.key, err = base64.RawStdEncoding.Strict().DecodeString(f[5]); err != nil || len(h.key) < 16 || len(h.key) > bytesMax {
+	h.key, err = decode(key)
+	if err != nil || len(h.key) < keyMin || len(h.key) > bytesMax {
 		return h, fmt.Errorf("%w: hash", ErrHash)
 	}
 	return h, nil
@@ -91,7 +103,8 @@ func parseParameters(s string, into map[string]*uint32) bool {
 // String returns the hash in PHC format.
 func (h Hash) String() string {
 	b64 := base64.RawStdEncoding.EncodeToString
-	return fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s", argon2.Version, h.memory, h.time, h.threads, b64(h.salt), b64(h.key))
+	return fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s",
+		argon2.Version, h.memory, h.time, h.threads, b64(h.salt), b64(h.key))
 }
 
 // Matches reports whether the hash belongs to the password. The time it takes does not

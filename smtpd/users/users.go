@@ -9,6 +9,7 @@ import (
 	"errors"
 	"net/netip"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -17,10 +18,12 @@ type Login struct {
 	Name     string
 	Password string
 	Client   netip.Addr // address of the client; invalid if unknown
-	// Network contains the client. Its logins wait for each other, so that guesses from there
-	// do not delay the logins of others.
+	// Network is the network of the client. Logins from one network wait for each other, so that
+	// guesses from there do not delay the logins from other networks.
 	Network netip.Prefix
-	Known   bool // the user has recently logged in from there, so the login does not wait for others
+	// Known means that the user has recently logged in from the client's address. The login then
+	// does not wait behind those of strangers.
+	Known bool
 }
 
 // User is an authenticated user.
@@ -45,7 +48,10 @@ const (
 // isValidName reports whether a name can be used in the file, in logs and in Dovecot's
 // protocol.
 func isValidName(s string) bool {
-	return s != "" && len(s) <= nameMax && s[0] != '#' && utf8.ValidString(s) && strings.IndexFunc(s, func(r rune) bool {
-		return r <= ' ' || r == ':' || r >= 0x7f && r < 0xa0
-	}) < 0
+	if s == "" || len(s) > nameMax || s[0] == '#' { // "#" begins a comment in the file
+		return false
+	}
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
+		return r == ' ' || r == ':' || unicode.IsControl(r)
+	})
 }
