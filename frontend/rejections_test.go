@@ -67,7 +67,8 @@ func TestLongReportsReachTheMember(t *testing.T) {
 	tb := newTestbed(t, 1)
 	address := strings.Repeat("&", 250) // JSON needs six bytes for each character
 	for i := range rejectionsMax {
-		tb.frontend.recordRejection(mail.Trace{Address: "192.0.2.1"}, mail.Envelope{ReversePath: address, Recipients: []string{fmt.Sprint(address, i)}}, "501 5.1.3 malformed address")
+		tb.frontend.recordRejection(mail.Trace{Address: "192.0.2.1"},
+			mail.Envelope{ReversePath: address, Recipients: []string{fmt.Sprint(address, i)}}, "501 5.1.3 malformed address")
 	}
 	m, recipients := tb.members["b1m1"], map[string]bool{}
 	tb.waitUntil("the member has all rejections", func() bool { // a report that takes too long is sent again

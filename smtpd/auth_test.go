@@ -22,7 +22,8 @@ func TestSecretsAreNotLogged(t *testing.T) {
 	b64 := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	const secret = "0penSesame"
 	plain := b64("\x00anna\x00" + secret)
-	for _, d := range []Listener{{}, {TLS: TLSImplicit, Certificate: serverTLS}, {Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired}} {
+	for _, d := range []Listener{{}, {TLS: TLSImplicit, Certificate: serverTLS},
+		{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired}} {
 		q := &queue{}
 		cfg := testConfig(q)
 		var log bytes.Buffer
@@ -33,7 +34,8 @@ func TestSecretsAreNotLogged(t *testing.T) {
 			"AUTH PLAIN\r\n" + plain, "AUTH LOGIN\r\n" + b64("anna") + "\r\n" + b64(secret), "AUTH LOGIN " + b64("anna") + "\r\n" + b64(secret),
 			"AUTH PLAIN " + plain + " " + plain, "AUTH PLAIN " + secret + "!", "AUTH CRAM-MD5\r\n" + b64(secret), "AUTH PLAIN =\r\n" + plain,
 			"AUTH LOGIN\r\n" + strings.Repeat("A", 3000) + "\r\n" + b64(secret), "AUTH PLAIN " + strings.Repeat("A", 3000) + "\r\n" + b64(secret),
-			"MAIL FROM:<a@b.example>\r\nAUTH PLAIN " + plain, "MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nBDAT 1\r\nxAUTH PLAIN " + plain + "\r\n" + plain,
+			"MAIL FROM:<a@b.example>\r\nAUTH PLAIN " + plain,
+			"MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nBDAT 1\r\nxAUTH PLAIN " + plain + "\r\n" + plain,
 		} {
 			for _, greeting := range []string{"", "HELO x\r\n", "EHLO x\r\n"} {
 				p := dialRaw(t, addrs[0])

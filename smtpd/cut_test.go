@@ -55,7 +55,8 @@ func startCut(t *testing.T, q *queue, behindProxy bool) (s *Server, plain, impli
 	if behindProxy {
 		from = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	}
-	s, addrs := serve(t, cfg, Listener{TLS: TLSMay, Certificate: serverTLS, ProxyFrom: from}, Listener{TLS: TLSImplicit, Certificate: serverTLS, ProxyFrom: from})
+	s, addrs := serve(t, cfg, Listener{TLS: TLSMay, Certificate: serverTLS, ProxyFrom: from},
+		Listener{TLS: TLSImplicit, Certificate: serverTLS, ProxyFrom: from})
 	return s, addrs[0], addrs[1]
 }
 

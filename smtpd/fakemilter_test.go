@@ -33,7 +33,8 @@ type fakeMilter struct {
 // text.
 type rule struct{ stage, text, do string }
 
-var stages = map[byte]string{'C': "connect", 'H': "helo", 'M': "mail", 'R': "rcpt", 'T': "data", 'L': "header", 'N': "eoh", 'B': "body", 'E': "end", 'A': "abort", 'Q': "quit", 'D': "macro"}
+var stages = map[byte]string{'C': "connect", 'H': "helo", 'M': "mail", 'R': "rcpt", 'T': "data", 'L': "header", 'N': "eoh",
+	'B': "body", 'E': "end", 'A': "abort", 'Q': "quit", 'D': "macro"}
 
 func newFakeMilter(t testing.TB, steps uint32) *fakeMilter {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -93,7 +94,8 @@ func (m *fakeMilter) session(c net.Conn) {
 }
 
 // silent maps stages to the protocol steps that mean that the filter does not reply.
-var silent = map[string]uint32{"connect": 0x1000, "helo": 0x2000, "mail": 0x4000, "rcpt": 0x8000, "data": 0x10000, "header": 0x80, "eoh": 0x40000, "body": 0x80000}
+var silent = map[string]uint32{"connect": 0x1000, "helo": 0x2000, "mail": 0x4000, "rcpt": 0x8000, "data": 0x10000,
+	"header": 0x80, "eoh": 0x40000, "body": 0x80000}
 
 // command applies the rules to a command and replies. It returns false if the filter
 // closes the connection.
@@ -137,7 +139,8 @@ func (m *fakeMilter) command(c net.Conn, stage string, data []byte) bool {
 		return true
 	}
 	word, rest, _ := strings.Cut(final, " ")
-	code := map[string]byte{"continue": 'c', "accept": 'a', "reject": 'r', "tempfail": 't', "discard": 'd', "skip": 's', "reply": 'y', "shutdown": '4', "garbage": '?'}[word]
+	code := map[string]byte{"continue": 'c', "accept": 'a', "reject": 'r', "tempfail": 't', "discard": 'd', "skip": 's',
+		"reply": 'y', "shutdown": '4', "garbage": '?'}[word]
 	if word == "reply" {
 		unquoted, err := strconv.Unquote(rest)
 		if err != nil {
@@ -151,7 +154,8 @@ func (m *fakeMilter) command(c net.Conn, stage string, data []byte) bool {
 
 // change requests a change. word and rest are from the script.
 func (m *fakeMilter) change(c net.Conn, word, rest string) {
-	code, ok := map[string]byte{"add": 'h', "insert": 'i', "change": 'm', "from": 'e', "rcpt+": '+', "rcpt-": '-', "quarantine": 'q', "body": 'b', "progress": 'p'}[word]
+	code, ok := map[string]byte{"add": 'h', "insert": 'i', "change": 'm', "from": 'e', "rcpt+": '+', "rcpt-": '-',
+		"quarantine": 'q', "body": 'b', "progress": 'p'}[word]
 	if !ok {
 		m.t.Errorf("the script has an unknown action %q", word)
 	}

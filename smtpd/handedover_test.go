@@ -41,7 +41,8 @@ func TestHandedOver(t *testing.T) {
 	p.send(hello + "XCLIENT ID=s1 ADDR=192.0.2.7 HELO=mx.client.example PROTO=ESMTP TLS=1 ROLE=mx RELAY=1\r\n" +
 		"MAIL FROM:<a@b.example>\r\nRCPT TO:<c@far.example>\r\nXCLIENT ID=s9\r\nBDAT 0\r\nBDAT 3 LAST\r\nx\r\n" +
 		"XCLIENT ID=s2 ADDR=2001:db8::1 HELO=old PROTO=SMTP\r\nMAIL FROM:<>\r\nRCPT TO:<c@far.example>\r\nRCPT TO:<bob@example.org>\r\nDATA\r\n")
-	p.want("250", reply.ClientOk.Reply().String(), "250", "250", reply.ClientOrder.Reply().String(), reply.SubmissionID.Reply(mail.ContentID{7}).String(), "250 2.0.0 Ok: queued")
+	p.want("250", reply.ClientOk.Reply().String(), "250", "250", reply.ClientOrder.Reply().String(),
+		reply.SubmissionID.Reply(mail.ContentID{7}).String(), "250 2.0.0 Ok: queued")
 	p.want("250", "250", "550", "250", "354")
 	p.send("x\r\n.\r\n")
 	p.want("250")
@@ -49,7 +50,8 @@ func TestHandedOver(t *testing.T) {
 	if len(got) != 2 {
 		t.Fatalf("%d messages", len(got))
 	}
-	if tr := got[0].Trace; tr.Session != "s1" || tr.Address != "192.0.2.7" || tr.Helo != "mx.client.example" || tr.Protocol != "ESMTPS" || !got[0].Envelope.Relay {
+	if tr := got[0].Trace; tr.Session != "s1" || tr.Address != "192.0.2.7" || tr.Helo != "mx.client.example" ||
+		tr.Protocol != "ESMTPS" || !got[0].Envelope.Relay {
 		t.Errorf("%+v %+v", tr, got[0].Envelope)
 	}
 	if tr := got[1].Trace; tr.Session != "s2" || tr.Address != "IPv6:2001:db8::1" || tr.Helo != "old" || tr.Protocol != "SMTP" || got[1].Envelope.Relay {

@@ -31,7 +31,10 @@ func TestFailedHandshakeIsLogged(t *testing.T) {
 		reason string
 	}{
 		{"no common cipher", func(nc net.Conn) { _ = tls.Client(nc, old).Handshake() }, "tls: no cipher suite supported by both client and server"},
-		{"certificate refused", func(nc net.Conn) { _ = tls.Client(nc, &tls.Config{ServerName: "mx.example.org"}).Handshake() }, "remote error: tls: bad certificate"},
+		{"certificate refused", func(nc net.Conn) {
+			_ = tls.Client(nc,
+				&tls.Config{ServerName: "mx.example.org"}).Handshake()
+		}, "remote error: tls: bad certificate"},
 		{"no TLS", func(nc net.Conn) { _, _ = nc.Write([]byte("EHLO client.example\r\n")) }, "first record does not look like a TLS handshake"},
 		{"client gone", func(nc net.Conn) { _ = nc.(*net.TCPConn).CloseWrite() }, "the client closed the connection during the handshake"},
 	} {

@@ -66,7 +66,8 @@ func TestProtocol(t *testing.T) {
 		want                  string
 	}{
 		{false, false, false, false, "SMTP"}, {false, true, false, false, "SMTP"}, {true, false, false, false, "ESMTP"}, {true, true, false, false, "ESMTPS"},
-		{true, false, false, true, "UTF8SMTP"}, {true, true, false, true, "UTF8SMTPS"}, {true, true, true, false, "ESMTPSA"}, {true, true, true, true, "UTF8SMTPSA"},
+		{true, false, false, true, "UTF8SMTP"}, {true, true, false, true, "UTF8SMTPS"}, {true, true, true, false, "ESMTPSA"},
+		{true, true, true, true, "UTF8SMTPSA"},
 	} {
 		if got := (protocol{extended: tt.ehlo, tls: tt.tls, auth: tt.auth, utf8: tt.utf8}).name(); got != tt.want {
 			t.Errorf("%+v: %s", tt, got)

@@ -193,7 +193,8 @@ func (s *script) expectMessage(want string) error {
 	if err != nil {
 		return err
 	}
-	got := strings.TrimSpace(m.Envelope.ReversePath+" -> "+strings.Join(m.Envelope.Recipients, " ")) + parameters(m.Envelope) + " " + strconv.Quote(completed.ReplaceAllString(text, "$1: new\r\n"))
+	got := strings.TrimSpace(m.Envelope.ReversePath+" -> "+strings.Join(m.Envelope.Recipients, " ")) +
+		parameters(m.Envelope) + " " + strconv.Quote(completed.ReplaceAllString(text, "$1: new\r\n"))
 	body := want[strings.LastIndex(want, ` "`)+1:]
 	unquoted, err := strconv.Unquote(body)
 	if err != nil {

@@ -111,7 +111,8 @@ func TestMemoryOfRecipients(t *testing.T) {
 		}
 	}
 	took, counted := inUse()-before, s.recipientBytes.Load()
-	if t.Logf("%d recipients use %d bytes each, of which %d are counted", sessions*recipients, took/sessions/recipients, counted/sessions/recipients); took > 3*counted/2 {
+	if t.Logf("%d recipients use %d bytes each, of which %d are counted", sessions*recipients, took/sessions/recipients,
+		counted/sessions/recipients); took > 3*counted/2 {
 		t.Errorf("%d bytes are used, but only %d are counted", took, counted)
 	}
 	s.recipientBytes.Add(recipientsMemory)
@@ -142,7 +143,8 @@ func TestTooManyErrors(t *testing.T) {
 		want  int // replies before the 421
 		reply *reply.Entry
 	}{
-		{"FOO", 51, reply.TooManyErrors}, {"RCPT TO:<c@other.example>", 51, reply.TooManyErrors}, {"NOOP", 98, reply.TooManyCommands}, {"VRFY x", 98, reply.TooManyCommands}, {"EHLO x", 98, reply.TooManyCommands},
+		{"FOO", 51, reply.TooManyErrors}, {"RCPT TO:<c@other.example>", 51, reply.TooManyErrors},
+		{"NOOP", 98, reply.TooManyCommands}, {"VRFY x", 98, reply.TooManyCommands}, {"EHLO x", 98, reply.TooManyCommands},
 	} {
 		p := dial(t, addr)
 		p.send(hello + "MAIL FROM:<a@b.example>\r\n")
@@ -355,7 +357,8 @@ func TestTraceAndLog(t *testing.T) {
 		t.Error("the log contains text of the message")
 	}
 	n := s.Counts()
-	if n.Open != 0 || n.Connections != 1 || n.Sessions != 1 || n.Received != 1 || n.Bytes != int64(len(m.body)) || n.Commit.Total != 1 || n.Rejects[Reject{"other", 500}] != 1 {
+	if n.Open != 0 || n.Connections != 1 || n.Sessions != 1 || n.Received != 1 || n.Bytes != int64(len(m.body)) ||
+		n.Commit.Total != 1 || n.Rejects[Reject{"other", 500}] != 1 {
 		t.Errorf("%+v", n)
 	}
 }

@@ -9,7 +9,8 @@ import (
 func TestLineRoundTrip(t *testing.T) {
 	for _, c := range []Client{
 		{},
-		{Session: "1f", Address: netip.MustParseAddr("192.0.2.1"), Helo: "mx.example", Proto: "ESMTP", TLS: true, Login: "anna@example.test", Method: "PLAIN", Certificate: "app.example", Role: "mx", Relay: true},
+		{Session: "1f", Address: netip.MustParseAddr("192.0.2.1"), Helo: "mx.example", Proto: "ESMTP", TLS: true,
+			Login: "anna@example.test", Method: "PLAIN", Certificate: "app.example", Role: "mx", Relay: true},
 		{Address: netip.MustParseAddr("2001:db8::1"), Helo: "a b=c+d\x7f\xff\r\n", Login: "ü"},
 	} {
 		line := c.Line()

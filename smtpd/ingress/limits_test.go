@@ -15,11 +15,13 @@ func TestLimits(t *testing.T) {
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}
-	if d := l.limits; d.Sessions != 4096 || d.SessionsPerClient != 100 || d.Messages != 1000 || d.Recipients != 1000 || d.MessageRate != (limit.Rate{Count: 3000, Per: time.Minute}) ||
+	if d := l.limits; d.Sessions != 4096 || d.SessionsPerClient != 100 || d.Messages != 1000 || d.Recipients != 1000 ||
+		d.MessageRate != (limit.Rate{Count: 3000, Per: time.Minute}) ||
 		d.GreetDelay != 0 || d.EarlyTalkers || d.Times.Message != time.Hour || d.RateMin != 100 || d.Exempt != nil {
 		t.Errorf("defaults: %+v", d)
 	}
-	l = Limits{SessionsPerClient: -1, MessageRate: "none", ConnectionRate: "5/s", ExemptNetworks: []string{"127.0.0.1", "2001:db8::/32"}, EarlyTalkers: "allow", GreetDelay: "2s"}
+	l = Limits{SessionsPerClient: -1, MessageRate: "none", ConnectionRate: "5/s",
+		ExemptNetworks: []string{"127.0.0.1", "2001:db8::/32"}, EarlyTalkers: "allow", GreetDelay: "2s"}
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}

@@ -76,7 +76,8 @@ func TestRelayClients(t *testing.T) {
 	}
 	write(t, file, ours.pem())
 	var log bytes.Buffer
-	c := newRelayClients(file, []string{"app.example", "Printer", "sha256:" + strings.ToUpper(sum), fmt.Sprintf("sha256:%x", sha256.Sum256(late.Raw))}, hclog.New(&hclog.LoggerOptions{Output: &log}))
+	c := newRelayClients(file, []string{"app.example", "Printer", "sha256:" + strings.ToUpper(sum),
+		fmt.Sprintf("sha256:%x", sha256.Sum256(late.Raw))}, hclog.New(&hclog.LoggerOptions{Output: &log}))
 	if _, err := c.refresh(); err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +99,8 @@ func TestRelayClients(t *testing.T) {
 	check("not listed", ours.sign(&x509.Certificate{DNSNames: []string{"other.example"}, ExtKeyUsage: client}), "")
 	check("of another CA", foreign.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: client}), "")
 	check("for servers", ours.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}), "")
-	check("over", ours.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: client, NotBefore: time.Now().Add(-2 * time.Hour), NotAfter: time.Now().Add(-time.Hour)}), "")
+	check("over", ours.sign(&x509.Certificate{DNSNames: []string{"app.example"}, ExtKeyUsage: client,
+		NotBefore: time.Now().Add(-2 * time.Hour), NotAfter: time.Now().Add(-time.Hour)}), "")
 	check("by fingerprint", pinned, "sha256:"+sum)
 	check("by fingerprint, over", late, "")
 	write(t, file, foreign.pem())

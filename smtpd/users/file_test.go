@@ -58,7 +58,8 @@ func TestFileAuthenticates(t *testing.T) {
 	f, _ := openFile(t, newFile(t))
 	expectLogin(t, f, "anna", "one", nil)
 	expectLogin(t, f, "bob", "two", nil)
-	for _, wrong := range [][2]string{{"bob", "one"}, {"bob", ""}, {"Bob", "two"}, {"carol", "two"}, {"", ""}, {"#x", "one"}, {"a:b", "two"}, {"bob", strings.Repeat("x", passwordMax+1)}} {
+	for _, wrong := range [][2]string{{"bob", "one"}, {"bob", ""}, {"Bob", "two"}, {"carol", "two"}, {"", ""}, {"#x", "one"},
+		{"a:b", "two"}, {"bob", strings.Repeat("x", passwordMax+1)}} {
 		expectLogin(t, f, wrong[0], wrong[1], ErrDenied)
 	}
 }

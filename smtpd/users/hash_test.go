@@ -22,7 +22,8 @@ func TestParseHash(t *testing.T) {
 		strings.Replace(good, "m=64", "m=64,m=65", 1), strings.Replace(good, "m=64", "m=262145", 1), strings.Replace(good, "m=64", "m=4294967296", 1),
 		strings.Replace(good, "m=64", "m=7", 1), strings.Replace(good, "t=2", "t=0", 1), strings.Replace(good, "t=2", "t=65", 1),
 		strings.Replace(good, "p=1", "p=0", 1), strings.Replace(good, "p=1", "p=17", 1), strings.Replace(good, "p=1", "p=257", 1),
-		strings.Replace(good, "p=1", "p=1,x=1", 1), strings.Replace(good, "c29tZXNhbHRzb21l", "c2hvcnQ", 1), good + "=", good + "$", good[:len(good)-1] + "B", good + "!",
+		strings.Replace(good, "p=1", "p=1,x=1", 1), strings.Replace(good, "c29tZXNhbHRzb21l", "c2hvcnQ", 1), good + "=",
+		good + "$", good[:len(good)-1] + "B", good + "!",
 		strings.Replace(good, "c29tZXNhbHRzb21l", strings.Repeat("AAAA", 22), 1), good + strings.Repeat("AAAA", 20)} {
 		if _, err := ParseHash(bad); !errors.Is(err, ErrHash) {
 			t.Errorf("%q: got the error %v, want ErrHash", bad, err)

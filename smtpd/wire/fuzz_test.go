@@ -90,7 +90,8 @@ func refClean(text string) string {
 }
 
 func FuzzData(f *testing.F) {
-	for _, s := range []string{"a\r\n.\r\nNOOP\r\n", ".\r\n", "..\r\n.\r\n", "a\r\r\n.\r\n", "a\n.\n.\r\n\r\n.\r\n", ".\r.\r\n.\r\n", "a\r\n.", "\r\n\r\n.\r", strings.Repeat("x", 5000) + "\r\n.\r\n"} {
+	for _, s := range []string{"a\r\n.\r\nNOOP\r\n", ".\r\n", "..\r\n.\r\n", "a\r\r\n.\r\n", "a\n.\n.\r\n\r\n.\r\n",
+		".\r.\r\n.\r\n", "a\r\n.", "\r\n\r\n.\r", strings.Repeat("x", 5000) + "\r\n.\r\n"} {
 		for _, step := range []int{1, 2, 3, 4096} {
 			f.Add([]byte(s), step)
 		}
@@ -160,7 +161,8 @@ func refChunks(in string, size int64, last bool) (text string, whole bool) {
 }
 
 func FuzzChunks(f *testing.F) {
-	for _, s := range []string{"abcBDAT 2 LAST\r\nde", "abcBDAT 0\r\nBDAT 1 last\r\n\nNOOP\r\n", "abcNOOP\r\nBDAT 1 LAST\r\nx", "abcRSET\r\n", "abcBDAT 2 LAST\r\nd", "ab\rBDAT 1 LAST\r\n\n",
+	for _, s := range []string{"abcBDAT 2 LAST\r\nde", "abcBDAT 0\r\nBDAT 1 last\r\n\nNOOP\r\n",
+		"abcNOOP\r\nBDAT 1 LAST\r\nx", "abcRSET\r\n", "abcBDAT 2 LAST\r\nd", "ab\rBDAT 1 LAST\r\n\n",
 		"abcBDAT 99999999999999999999\r\n", "abcBDAT 1\nx", "abc" + strings.Repeat("x", 3000) + "\r\nBDAT 0 LAST\r\n"} {
 		for _, step := range []int{1, 3, 4096} {
 			f.Add([]byte(s), step, 3, false)
@@ -216,8 +218,11 @@ func refCommands(in string) (lines []string) {
 }
 
 func FuzzCommands(f *testing.F) {
-	for _, s := range []string{"NOOP\r\nRSET\r\n", "NOOP\nRSET\r\n", "noop x \r\nQUIT\r\n", "N\x00OOP\r\nNOOP\r\n", "NO\rOP\r\nNOOP\r\n", "\r\n\r\nNOOP\r\n", "STARTTLS\r\nNOOP\r\n",
-		"RCPT TO:<postmaster>\r\n", "BDAT 4\r\nNOOPNOOP\r\n", "BDAT 4 LAST\r\nNO", "BDAT\r\nNOOP\r\n", strings.Repeat("x", 2047) + "\nNOOP\r\n", strings.Repeat("NOOP\r\n", 900), "NOOP" + strings.Repeat(" ", 2042) + "\r\nNOOP" + strings.Repeat(" ", 2043) + "\r\n"} {
+	for _, s := range []string{"NOOP\r\nRSET\r\n", "NOOP\nRSET\r\n", "noop x \r\nQUIT\r\n", "N\x00OOP\r\nNOOP\r\n",
+		"NO\rOP\r\nNOOP\r\n", "\r\n\r\nNOOP\r\n", "STARTTLS\r\nNOOP\r\n",
+		"RCPT TO:<postmaster>\r\n", "BDAT 4\r\nNOOPNOOP\r\n", "BDAT 4 LAST\r\nNO", "BDAT\r\nNOOP\r\n",
+		strings.Repeat("x", 2047) + "\nNOOP\r\n", strings.Repeat("NOOP\r\n", 900), "NOOP" + strings.Repeat(" ", 2042) +
+			"\r\nNOOP" + strings.Repeat(" ", 2043) + "\r\n"} {
 		for _, step := range []int{1, 7, 4096} {
 			f.Add([]byte(s), step)
 		}
@@ -311,8 +316,11 @@ func refAuth(in string) (responses, lines []string) {
 }
 
 func FuzzAuth(f *testing.F) {
-	for _, s := range []string{"AUTH PLAIN AGEAYg==\r\nAUTH PLAIN eA==\r\nNOOP\r\n", "auth login\r\neA==\r\neQ==\r\nNOOP\r\n", "AUTH LOGIN eA==\r\n*\r\nNOOP\r\n", "AUTH PLAIN =\r\n", "AUTH PLAIN\r\n\r\n",
-		"AUTH LOGIN\r\nbm8=\r\nNOOP\r\n", "AUTH PLAIN\r\nNOOP\r\nNOOP\r\n", "AUTH PLAIN\r\n==\r\nNOOP\r\n", "AUTH PLAIN\r\neA==\nNOOP\r\n", "AUTH PLAIN eA== eA==\r\nAUTH\r\nAUTH X eA==\r\nNOOP\r\n", "AUTH PLAIN\r\n" + strings.Repeat("eA==", 600) + "\r\nNOOP\r\n"} {
+	for _, s := range []string{"AUTH PLAIN AGEAYg==\r\nAUTH PLAIN eA==\r\nNOOP\r\n",
+		"auth login\r\neA==\r\neQ==\r\nNOOP\r\n", "AUTH LOGIN eA==\r\n*\r\nNOOP\r\n", "AUTH PLAIN =\r\n", "AUTH PLAIN\r\n\r\n",
+		"AUTH LOGIN\r\nbm8=\r\nNOOP\r\n", "AUTH PLAIN\r\nNOOP\r\nNOOP\r\n", "AUTH PLAIN\r\n==\r\nNOOP\r\n",
+		"AUTH PLAIN\r\neA==\nNOOP\r\n", "AUTH PLAIN eA== eA==\r\nAUTH\r\nAUTH X eA==\r\nNOOP\r\n", "AUTH PLAIN\r\n" +
+			strings.Repeat("eA==", 600) + "\r\nNOOP\r\n"} {
 		for _, step := range []int{1, 7, 4096} {
 			f.Add([]byte(s), step)
 		}
@@ -327,7 +335,8 @@ func FuzzAuth(f *testing.F) {
 		c, _ := chop(in, step, Config{ErrorsMax: -1, CommandsMax: -1, Mechanisms: []string{"PLAIN", "LOGIN"},
 			Auth: func(_ *Conn, name string) Exchange { return &steps{responsesNeeded[name], &responses} },
 			Refused: func(c *Conn, stage string, _ int, _ string) {
-				if !slices.Contains([]string{"", "AUTH", "AUTH PLAIN", "AUTH LOGIN"}, c.Command()) && (stage == "auth" || strings.Contains(strings.ToUpper(c.Command()), "AUTH")) {
+				if !slices.Contains([]string{"", "AUTH", "AUTH PLAIN", "AUTH LOGIN"}, c.Command()) &&
+					(stage == "auth" || strings.Contains(strings.ToUpper(c.Command()), "AUTH")) {
 					t.Fatalf("%q: the log has the command %q", in, c.Command())
 				}
 			}})
