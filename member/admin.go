@@ -14,6 +14,8 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/metric"
 	"mailraft/member/recovery"
+	"mailraft/member/report"
+	"mailraft/smtpd/ingress"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -49,6 +51,14 @@ func (m *Member) openAdmin() error {
 	m.addListeners(s)
 	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
 	return nil
+}
+
+// writeMetrics writes the counters of the components of the member.
+func (m *Member) writeMetrics(w metric.Writer) {
+	ingress.WriteMetrics(w, m.smtp, m.ports.Certificates)
+	report.WriteMilterMetrics(w, m.milters)
+	report.WriteDeliveryMetrics(w, m.deliverer.Counts(), m.queue)
+	report.WriteContentMetrics(w, m.content.Stats(), m.replica.Stats(), m.repair)
 }
 
 func (m *Member) newSaver() *recovery.Saver {

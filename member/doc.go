@@ -18,6 +18,9 @@
 //	member/queue      accepting mail, and selecting what is delivered next
 //	member/copies     watching the copies of the databases
 //	member/frontends  the answers to front ends
+//	member/pressure   measuring disk space, memory and the length of the queue
+//	member/report     the status and the metrics of this member
+//	member/rates      the numbers for charts
 //	member/tracker    what became of messages
 //	member/alert      alerts to administrators
 //	member/statehash  comparing the replicated state of all members

@@ -132,3 +132,12 @@ func (m *Member) newTransport() *remote.Transport {
 func (m *Member) isOwnName(host string) bool {
 	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMember(host)
 }
+
+// openMilters creates the milters, and starts to probe them.
+func (m *Member) openMilters() (err error) {
+	m.milters, err = m.cfg.SMTP.Filters(m.log)
+	for _, f := range m.milters {
+		m.work.Go(func() { f.KeepProbing(m.ctx) })
+	}
+	return err
+}

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/cluster"
@@ -48,23 +47,8 @@ func (m *Member) ratesTime() mail.Time {
 	return max(m.now(), mail.At(cluster.WallTime()))
 }
 
-// refusedStages are the commands whose refusal counts as rejected mail. A refusal of DATA is left out,
-// because it follows from the refusal of all recipients.
-var refusedStages = []string{"mail", "rcpt", "message"}
-
-// badSequence is the reply to a command that follows a refused one.
-const badSequence = 503
-
-// countMail returns what this member has accepted, rejected and delivered since its start.
 func (m *Member) countMail() rates.Totals {
-	received, sent := m.smtp.Counts(), m.deliverer.Counts()
-	c := rates.Totals{Accepted: uint64(received.Received), Delivered: sent.Delivered + sent.Relayed, Deferred: sent.Deferred}
-	for r, n := range received.Rejects {
-		if r.Code != badSequence && slices.Contains(refusedStages, r.Stage) {
-			c.Rejected += uint64(n)
-		}
-	}
-	return c
+	return rates.CountMail(m.smtp.Counts(), m.deliverer.Counts())
 }
 
 // queueLength returns the number of active messages of the boundary, as back pressure has counted them.

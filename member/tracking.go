@@ -7,6 +7,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
+	"mailraft/member/report"
 	"mailraft/member/tracker"
 )
 
@@ -43,7 +44,7 @@ func (m *Member) closeTracker() {
 
 // trackingSpace implements tracker.Config.SizeMax.
 func (m *Member) trackingSpace(used int64) int64 {
-	total, free := diskTotal(m.cfg.Dir), m.content.Stats().Free
+	total, free := report.DiskTotal(m.cfg.Dir), m.content.Stats().Free
 	if total < 0 || free < 0 { // unknown
 		return math.MaxInt64
 	}

@@ -1,24 +1,26 @@
-package member
+package report
 
 import (
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/deliver"
+	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
-// describeDeliveries returns the destinations to which this member delivers at present, and those that
+// Outflows returns the destinations to which this member delivers at present, and those that
 // accept no mail from it, sorted by name. Domains of strangers that accept no mail are left out, unless
 // no DNS resolver answers.
-func (m *Member) describeDeliveries(destinations []deliver.DestinationStatus) []api.Outflow {
-	flows, blind := map[mail.QueueKey]api.Outflow{}, !m.resolver.FailingSince().IsZero()
+func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
+	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
 		queue, ok := view.FlowQueue(d.Key)
 		if !ok {
@@ -27,7 +29,7 @@ func (m *Member) describeDeliveries(destinations []deliver.DestinationStatus) []
 		f := flows[queue]
 		f.Queue, f.Rate = queue, f.Rate+d.PerSecond
 		switch lookedUp := queue != d.Key; {
-		case lookedUp && blind && d.Failures > 0:
+		case lookedUp && !dnsFailingSince.IsZero() && d.Failures > 0:
 			f.State, f.Note = api.FlowDown, "no DNS resolver answers"
 		case lookedUp:
 		case d.Failures > 0:
@@ -50,13 +52,15 @@ func (m *Member) describeDeliveries(destinations []deliver.DestinationStatus) []
 // reports a problem. There are always some domains whose DNS is broken.
 const unfoundMin = 5
 
-// unusableDestinations returns the next hops and databases that accept no mail
+// UnusableDestinations returns the next hops and databases that accept no mail
 // although this member has mail for them. Domains whose MX records cannot be found
 // are reported as one entry, and only if all DNS queries fail.
-func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) (list []api.UnusableDestination) {
-	v := m.fsm.View()
+func UnusableDestinations(
+	state *fsm.FSM, self mail.MemberID, destinations []deliver.DestinationStatus, dnsFailingSince time.Time,
+) (list []api.UnusableDestination) {
+	v := state.View()
 	defer v.Close()
-	domains, blind := 0, m.resolver.FailingSince()
+	domains := 0
 	for _, d := range destinations {
 		since := d.Refusing
 		if d.Failures > 0 && (since == 0 || d.Since < since) {
@@ -64,7 +68,7 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		}
 		lookedUp := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
 		switch {
-		case since == 0 || lookedUp && blind.IsZero() || !hasMail(v, m.id.ID, d.Key):
+		case since == 0 || lookedUp && dnsFailingSince.IsZero() || !hasMail(v, self, d.Key):
 		case lookedUp:
 			domains++
 		default:
@@ -77,7 +81,7 @@ func (m *Member) unusableDestinations(destinations []deliver.DestinationStatus) 
 		}
 	}
 	if domains >= unfoundMin {
-		list = append(list, api.UnusableDestination{Name: fmt.Sprintf("%d domains (no DNS resolver answers)", domains), Since: mail.At(blind)})
+		list = append(list, api.UnusableDestination{Name: fmt.Sprintf("%d domains (no DNS resolver answers)", domains), Since: mail.At(dnsFailingSince)})
 	}
 	return list
 }

@@ -1,20 +1,17 @@
-package member
+package report
 
 import (
+	"mailraft/cluster/repair"
+	"mailraft/cluster/replica"
+	"mailraft/deliver"
 	"mailraft/internal/metric"
-	"mailraft/smtpd/ingress"
+	"mailraft/member/queue"
+	"mailraft/smtpd/milter"
+	"mailraft/store/content"
 )
 
-// writeMetrics writes the counters of the components of the member.
-func (m *Member) writeMetrics(w metric.Writer) {
-	ingress.WriteMetrics(w, m.smtp, m.ports.Certificates)
-	m.writeMilterMetrics(w)
-	m.writeDeliveryMetrics(w)
-	m.writeContentMetrics(w)
-}
-
-func (m *Member) writeDeliveryMetrics(w metric.Writer) {
-	d := m.deliverer.Counts()
+// WriteDeliveryMetrics writes what became of delivery attempts and of submissions.
+func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 	results := map[string]uint64{
 		"delivered": d.Delivered,
 		"relayed":   d.Relayed,
@@ -36,20 +33,19 @@ func (m *Member) writeDeliveryMetrics(w metric.Writer) {
 		float64(d.Uncertain))
 	w.Counter("delivery_aborted_total", "Deliveries aborted because the lease ended.", float64(d.Aborted))
 	w.Counter("dsn_total", "Delivery status notifications created, for failures, delays and successes.", float64(d.Notices))
-	all, late := m.queue.Withdrawals()
+	all, late := q.Withdrawals()
 	w.Counter("withdrawals_total", "Submissions answered 4xx because the result was not known in time.", float64(all))
 	w.Counter("withdrawals_late_total",
 		"Submissions answered 4xx that had been accepted, so that the message may arrive twice.",
 		float64(late))
 }
 
-func (m *Member) writeContentMetrics(w metric.Writer) {
-	s := m.content.Stats()
+// WriteContentMetrics writes how the content of messages is stored, sent to other members, and repaired.
+func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repairer *repair.Repairer) {
 	w.Counter("content_syncs_total", "Syncs of content segments.", float64(s.Syncs))
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))
 	w.Counter("content_written_bytes_total", "Bytes written to content segments.", float64(s.Written))
 	w.Counter("content_damages_total", "Damaged places found in content segments.", float64(s.Damages))
-	r := m.replica.Stats()
 	w.Counter("replica_sent_bytes_total", "Content sent to other members.", float64(r.SentBytes))
 	w.Counter("replica_received_bytes_total", "Content received from other members.", float64(r.ReceivedBytes))
 	w.Counter("replica_left_out_total", "Uploads that continued without a member, because it failed or was too slow.",
@@ -59,25 +55,26 @@ func (m *Member) writeContentMetrics(w metric.Writer) {
 		w.Gauge("replica_queued_bytes", "Bytes of content queued for sending, by member.",
 			float64(p.QueuedBytes), "member", p.ID.String())
 	}
-	sc := m.repair.ScrubProgress()
+	sc := repairer.ScrubProgress()
 	w.Gauge("scrub_bytes", "Bytes read by the current check for damage.", float64(sc.Bytes))
 	w.Counter("scrub_passes_total", "Checks of everything stored for damage, including the current one.", float64(sc.Pass))
 	w.Counter("scrub_found_total", "Damaged contents found by these checks since the start.", float64(sc.Damaged))
-	f := m.repair.Progress()
+	f := repairer.Progress()
 	w.Gauge("refill_missing_bytes", "Bytes of content that this member lacks and must fetch.", float64(f.MissingBytes))
 	w.Gauge("refill_left_seconds", "Estimated time until missing content is fetched, 0 if unknown.",
 		f.RemainingTime.Std().Seconds())
 	w.Gauge("refill_unavailable", "Missing contents that could not be fetched yet.", float64(f.Unavailable))
-	w.Gauge("content_lost", "Messages whose content no member has, counted up to 50,000.", float64(m.repair.CountLost()))
-	w.Counter("refill_looked_total", "Messages checked for missing content.", float64(m.repair.Checked()))
+	w.Gauge("content_lost", "Messages whose content no member has, counted up to 50,000.", float64(repairer.CountLost()))
+	w.Counter("refill_looked_total", "Messages checked for missing content.", float64(repairer.Checked()))
 	w.Counter("refill_fetched_total", "Missing contents fetched from other members.", float64(f.Fetched))
 	w.Counter("refill_fetched_bytes_total", "Bytes of missing content fetched from other members.", float64(f.FetchedBytes))
 	w.Counter("content_damaged_total", "Damaged copies of contents found on this member.", float64(f.Damaged))
 	w.Counter("content_repaired_total", "Damaged copies replaced with a copy from another member.", float64(f.Repaired))
 }
 
-func (m *Member) writeMilterMetrics(w metric.Writer) {
-	for _, f := range m.milters {
+// WriteMilterMetrics writes the decisions and the state of each mail filter.
+func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
+	for _, f := range milters {
 		s := f.State()
 		for verdict, n := range s.Verdicts {
 			w.Counter("milter_verdicts_total",

@@ -1,0 +1,44 @@
+package report
+
+import (
+	"cmp"
+	"slices"
+
+	"mailraft/admin/api"
+	"mailraft/cluster"
+	"mailraft/internal/mail"
+	"mailraft/resubmit"
+)
+
+// LeaderView returns what this member knows because it is the leader.
+func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
+	ahead, trusted := node.Trusted()
+	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
+	for _, x := range manager.Stuck() {
+		lv.Stuck = append(lv.Stuck, stuckView(x))
+	}
+	lv.Suspicions = map[string]api.Suspicion{}
+	for database, x := range manager.Suspicions() {
+		lv.Suspicions[database] = api.Suspicion(x)
+	}
+	now := cluster.BootTime()
+	for _, r := range node.Heartbeats() {
+		p := api.MemberProgress{ID: r.Member, AppliedIndex: r.Applied, CompleteIndex: r.Complete, Format: r.Format}
+		if at, ok := node.LastGrant(r.Member); ok {
+			p.LastLease = mail.Duration((now - at).Milliseconds())
+		}
+		offset := r.Wall.Add(now - r.At).Sub(mail.At(cluster.WallTime()))
+		p.ClockOffset = mail.Duration(max(offset, -offset).Milliseconds())
+		lv.Progress = append(lv.Progress, p)
+	}
+	slices.SortFunc(lv.Progress, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })
+	return lv
+}
+
+func stuckView(x resubmit.Stuck) api.StuckDatabase {
+	why := x.Reason
+	if x.Text != "" {
+		why += ": " + x.Text
+	}
+	return api.StuckDatabase{Database: x.Database, Reason: why, Since: mail.At(x.Since), ActivationPending: x.ActivationPending}
+}

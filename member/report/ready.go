@@ -1,0 +1,117 @@
+package report
+
+import (
+	"fmt"
+	"slices"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/member/config"
+	"mailraft/member/peering"
+	"mailraft/member/queue"
+	"mailraft/resubmit"
+	"mailraft/smtpd/ingress"
+	"mailraft/smtpd/milter"
+)
+
+// Checks returns the conditions under which this member accepts mail.
+func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
+	v := q.State.View()
+	defer v.Close()
+	b, _ := v.Boundary()
+	self, _ := v.Member(q.Self)
+	free, pressure := q.Content.Stats().Free, q.Pressure()
+	settings := q.State.Settings()
+	worst, _ := pressure.Worst()
+	checks := []api.Check{
+		checkQuorum(q.Lease, greeter),
+		{
+			Name:    api.CheckVoters,
+			OK:      b.Opened,
+			Reason:  fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters),
+			Command: "mailraft boundary token",
+		},
+		{Name: api.CheckMember, OK: self.Up, Reason: "the boundary has marked this member as down", Command: listMembers},
+		{
+			Name:    api.CheckDisk,
+			OK:      free == api.DiskUnknown || free >= cfg.Disk.Min(),
+			Reason:  fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, cfg.Dir, cfg.Disk.SpaceMin),
+			Command: "df -h " + cfg.Dir,
+		},
+		{
+			Name:     api.CheckPressure,
+			OK:       pressure.Level < resubmit.High,
+			Reason:   "back pressure is high: " + pressure.Reason(),
+			Resource: worst.Name,
+			Command:  "mailraft queue list",
+		},
+		{
+			Name:    api.CheckInService,
+			OK:      !q.Stopping() && !self.Draining,
+			Reason:  "it is being drained or shut down",
+			Command: listMembers,
+		},
+		{Name: api.CheckVoter, OK: settings.Voter(q.Self), Reason: "this member has no vote yet", Command: listMembers},
+		{
+			Name: api.CheckShadow,
+			OK:   canBeShadowed(settings, q.Self),
+			Reason: fmt.Sprintf("no other member can store copies of its messages (shadow-message-preference is %s)",
+				settings.Params.ShadowMessagePreference),
+			Command: listMembers,
+		},
+	}
+	for i, c := range checks {
+		if c.OK { // the other fields describe a failure
+			checks[i] = api.Check{Name: c.Name, OK: true}
+		}
+	}
+	return checks
+}
+
+const listMembers = "mailraft boundary members"
+
+// checkQuorum checks that this member has a lease, and finds the most likely reason if it has none.
+func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
+	c := api.Check{
+		Name:    api.CheckQuorum,
+		OK:      lease.Valid(),
+		Reason:  "no lease: no contact to a quorum, or the state lags behind",
+		Command: listMembers,
+	}
+	if why, waits := greeter.Limits(); waits {
+		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
+	} else if why != "" {
+		c.Reason = "it does not vote until it has caught up: " + why
+	}
+	return c
+}
+
+// canBeShadowed reports whether the messages of a member can have a shadow server, or
+// need none.
+func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
+	return !s.Params.ShadowRedundancyEnabled || !s.Params.RejectMessageOnShadowFailure ||
+		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })
+}
+
+// FindRefusal returns why this member accepts no mail, or nil. A member that is ready may
+// still refuse all mail, for example because a mail filter does not answer.
+func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue) *api.Check {
+	for _, c := range checks {
+		if !c.OK {
+			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
+		}
+	}
+	for _, f := range milters {
+		if f.Away && f.WhenAway == milter.Tempfail.String() {
+			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) does not answer: %s", f.Name, f.Address, f.Error)}
+		}
+	}
+	if why, _ := ports.Closed(); why != "" {
+		return &api.Check{Reason: why}
+	}
+	if reply := q.Refusal(); reply != "" {
+		return &api.Check{Reason: "most messages of the last minute were refused: " + reply}
+	}
+	return nil
+}
