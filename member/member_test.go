@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/smtp"
+	"net/textproto"
 	"os"
 	"path/filepath"
 	"slices"
@@ -281,6 +283,78 @@ func (h *testBoundary) sameState() {
 		if x.Hash != hashes[0].Hash {
 			h.t.Errorf("hashes of the state: %+v", hashes)
 		}
+	}
+}
+
+// hasAllContent waits until a member has all contents in the state, and these are n or more. A
+// client that gets no answer in time sends its message again.
+func (h *testBoundary) hasAllContent(i, n int) {
+	h.t.Helper()
+	h.until("the member has all content", func() bool {
+		v := h.members[i].fsm.View()
+		defer v.Close()
+		found := 0
+		for c := range v.Contents([16]byte{}) {
+			if _, ok := h.members[i].content.Stat(c.ID); !ok {
+				return false
+			}
+			found++
+		}
+		return found >= n
+	})
+}
+
+// submit accepts a message at a member, by default for u1@example.test, and returns its row.
+func (h *testBoundary) submit(i int, body []byte, to ...string) *tables.Message {
+	h.t.Helper()
+	u, err := h.members[i].queue.Begin(h.ctx)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	if _, err := u.Write(body); err != nil {
+		h.t.Fatal(err)
+	}
+	if len(to) == 0 {
+		to = []string{"u1@example.test"}
+	}
+	id, err := u.Commit(h.ctx, mail.Submission{Envelope: mail.Envelope{Recipients: to}})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	var m *tables.Message
+	h.until("the member has applied the message", func() (ok bool) { m, ok = h.row(i, id); return ok })
+	return m
+}
+
+func (h *testBoundary) row(i int, id mail.ID) (*tables.Message, bool) {
+	v := h.members[i].fsm.View()
+	defer v.Close()
+	return v.Message(id)
+}
+
+// rcpt returns the code of a member's reply to RCPT.
+func (h *testBoundary) rcpt(i int, address string) int {
+	h.t.Helper()
+	var c *smtp.Client
+	h.until("the member accepts mail", func() (ok bool) {
+		var err error
+		if c, err = smtp.Dial(h.members[i].ports.Addrs()[0]); err != nil {
+			return false
+		}
+		if err = c.Mail("s@example.org"); err != nil {
+			c.Close()
+		}
+		return err == nil
+	})
+	defer c.Close()
+	switch err := c.Rcpt(address).(type) {
+	case nil:
+		return 250
+	case *textproto.Error:
+		return err.Code
+	default:
+		h.t.Fatal(err)
+		return 0
 	}
 }
 

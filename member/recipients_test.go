@@ -1,11 +1,11 @@
+//go:build e2e
+
 package member
 
 import (
 	"bufio"
 	"fmt"
 	"net"
-	"net/smtp"
-	"net/textproto"
 	"strings"
 	"sync"
 	"testing"
@@ -94,32 +94,6 @@ func (s *mailboxes) set(known string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.known = known
-}
-
-// rcpt returns the code of a member's reply to RCPT.
-func (h *testBoundary) rcpt(i int, address string) int {
-	h.t.Helper()
-	var c *smtp.Client
-	h.until("the member accepts mail", func() (ok bool) {
-		var err error
-		if c, err = smtp.Dial(h.members[i].ports.Addrs()[0]); err != nil {
-			return false
-		}
-		if err = c.Mail("s@example.org"); err != nil {
-			c.Close()
-		}
-		return err == nil
-	})
-	defer c.Close()
-	switch err := c.Rcpt(address).(type) {
-	case nil:
-		return 250
-	case *textproto.Error:
-		return err.Code
-	default:
-		h.t.Fatal(err)
-		return 0
-	}
 }
 
 // The mailbox server decides who exists. What one member learns, the others know as well, also when the

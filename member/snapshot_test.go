@@ -1,3 +1,5 @@
+//go:build e2e
+
 package member
 
 import (
@@ -29,24 +31,6 @@ func (h *testBoundary) logOf(i int) (first, last uint64) {
 		h.t.Fatal(err)
 	}
 	return first, last
-}
-
-// hasAllContent waits until a member has all contents in the state, and these are n or more. A
-// client that gets no answer in time sends its message again.
-func (h *testBoundary) hasAllContent(i, n int) {
-	h.t.Helper()
-	h.until("the member has all content", func() bool {
-		v := h.members[i].fsm.View()
-		defer v.Close()
-		found := 0
-		for c := range v.Contents([16]byte{}) {
-			if _, ok := h.members[i].content.Stat(c.ID); !ok {
-				return false
-			}
-			found++
-		}
-		return found >= n
-	})
 }
 
 // A member that was down for longer than the log reaches back receives a snapshot of
