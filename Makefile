@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab test race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls ci
+.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -40,14 +40,25 @@ lab:
 
 test:
 	go test ./...
-	go -C lab test ./...
 
+# Writes the generated parts of the documents, and the output that the scripts in testdata expect.
+generate:
+	go test ./docs ./cmd/mailraft -rewrite
+	go test ./admin ./fsm -run 'TestOpenAPIDocument|TestScripts' -rewrite
+
+# The tests of the lab that need only Go, and the tests that run whole members in real time. The latter
+# are in package member with the tag e2e, because they look inside of the members.
+test-lab:
+	go -C lab test ./...
+	go test -tags e2e -vet=off ./member
+
+# The tag pebblegozstd keeps Pebble from compiling a C library that mailraft does not use.
 race:
-	CGO_ENABLED=1 go test -race -vet=off -timeout 20m -skip '$(REPEATED)' $(RACE)
+	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 20m -skip '$(REPEATED)' $(RACE)
 
 lint:
 	@files=$$(gofmt -l .); if [ -n "$$files" ]; then echo "not formatted:"; echo "$$files"; exit 1; fi
-	go vet ./...
+	go vet -tags e2e ./...
 	go -C lab vet -tags e2e ./...
 	go -C lab tool staticcheck -tags e2e mailraft/...
 
@@ -149,7 +160,7 @@ growth: lab
 	bin/mailraft-lab bench growth --held $(HELD)
 
 microbench:
-	go test -run '^$$' -bench . -benchmem ./...
+	go test -tags e2e -run '^$$' -bench . -benchmem ./...
 
 # Runs every fuzz test for FUZZTIME.
 fuzz:

@@ -38,7 +38,7 @@ func check(t *testing.T, o Options) {
 		t.Error(v)
 	}
 	if len(r.Violations) > 0 {
-		t.Errorf("run it again with: SIM_SEED=%d SIM_MEMBERS=%d SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go test -v -run 'TestSeed$' ./lab/simulation", o.Seed, o.Members, o.Clients, o.Length)
+		t.Errorf("run it again with: SIM_SEED=%d SIM_MEMBERS=%d SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go -C lab test -v -run 'TestSeed$' ./simulation", o.Seed, o.Members, o.Clients, o.Length)
 	}
 }
 
