@@ -1,8 +1,9 @@
-// Package backup reads and writes backup files of a boundary. A backup contains the
-// replicated state at one log entry, and the content that this state refers to.
+// Package backup reads and writes backup files of a boundary, the cluster of members that share one
+// queue. A backup contains the replicated state at one log entry, and the content (the bytes of
+// messages) that this state refers to.
 //
 // The package detects damaged and incomplete files. It does not know the meaning of the
-// state. Package member creates a boundary from a backup.
+// state. Package member/recovery makes backups, and creates a boundary from a backup.
 package backup
 
 import (
@@ -45,10 +46,10 @@ var ErrDamaged = errors.New("the backup is damaged or incomplete")
 type Head struct {
 	Boundary   string    `json:"boundary"` // identity of the boundary
 	Name       string    `json:"name"`
-	Generation uint64    `json:"generation"`
-	Member     string    `json:"member"`  // the member that wrote it
-	Version    string    `json:"version"` // of the member
-	Index      uint64    `json:"index"`   // the state contains exactly the entries up to this one
+	Generation uint64    `json:"generation"` // grows when the boundary is recovered without a majority
+	Member     string    `json:"member"`     // the member that wrote it
+	Version    string    `json:"version"`    // of the member
+	Index      uint64    `json:"index"`      // the state contains exactly the entries up to this one
 	Term       uint64    `json:"term"`
 	Time       mail.Time `json:"time"` // common time of the boundary at that entry
 	Contents   int64     `json:"contents"`
@@ -60,10 +61,11 @@ type Tail struct {
 	Contents int64 `json:"contents"`
 	Bytes    int64 `json:"content_bytes"`
 	State    int64 `json:"state_bytes"`
-	Expired  int64 `json:"expired,omitempty"` // contents that were deleted during the backup, because their messages had expired
+	// Expired counts contents that were deleted during the backup, because their messages had expired.
+	Expired int64 `json:"expired,omitempty"`
 	// Absent counts contents that are still needed, but that no member could send.
 	Absent      int64            `json:"absent"`
-	AbsentFirst []mail.ContentID `json:"absent_first,omitempty"` // the first of them
+	AbsentFirst []mail.ContentID `json:"absent_first,omitempty"` // ids of the first absent contents
 	Counts      Counts           `json:"counts"`
 	SHA256      string           `json:"sha256"` // of everything before the tail
 }

@@ -18,17 +18,18 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Reader reads a backup from beginning to end. Its results must not be used before Close
-// has returned nil.
+// Reader reads a backup from beginning to end, to restore or check it. Call State, Contents and Close
+// in this order. The results must not be used before Close has returned nil, because only the tail, the
+// last record of the file, shows that no record is missing.
 type Reader struct {
 	Head Head
 	Tail Tail // valid after Close
 
-	r    *bufio.Reader
-	sum  hash.Hash
-	next record // the record that was read last
+	in   *bufio.Reader
+	sum  hash.Hash // SHA-256 of everything before the tail
+	next record    // read from the file, but not handled yet
 	buf  []byte
-	err  error
+	err  error // the first failure; nothing is read after it
 }
 
 type record struct {
@@ -37,193 +38,198 @@ type record struct {
 }
 
 // NewReader reads the head of a backup.
-func NewReader(r io.Reader) (*Reader, error) {
-	b := &Reader{r: bufio.NewReaderSize(r, pieceMax), sum: sha256.New(), buf: make([]byte, pieceMax)}
+func NewReader(in io.Reader) (*Reader, error) {
+	r := &Reader{in: bufio.NewReaderSize(in, pieceMax), sum: sha256.New(), buf: make([]byte, pieceMax)}
 	m := make([]byte, len(magic))
-	if _, err := io.ReadFull(b.r, m); err != nil || string(m) != magic {
+	if _, err := io.ReadFull(r.in, m); err != nil || string(m) != magic {
 		return nil, fmt.Errorf("%w: the file does not begin like a backup", ErrDamaged)
 	}
-	b.sum.Write(m)
-	b.readRecord()
-	if b.err == nil && b.next.kind != kindHead {
-		b.fail("the first record is not a head")
+	r.sum.Write(m)
+	r.readRecord()
+	if r.err == nil && r.next.kind != kindHead {
+		r.fail("the first record is not a head")
 	}
-	b.decodeJSON(&b.Head)
-	b.readRecord()
-	return b, b.err
+	r.decodeJSON(&r.Head)
+	r.readRecord()
+	return r, r.err
 }
 
-func (b *Reader) fail(format string, a ...any) {
-	if b.err == nil {
-		b.err = fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, a...))
+func (r *Reader) fail(format string, a ...any) {
+	if r.err == nil {
+		r.err = fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, a...))
 	}
 }
 
 // readRecord reads the next record. It overwrites the payload of the previous one.
-func (b *Reader) readRecord() {
-	b.next = record{}
-	if b.err != nil {
+func (r *Reader) readRecord() {
+	r.next = record{}
+	if r.err != nil {
 		return
 	}
 	var head [5]byte
-	if _, err := io.ReadFull(b.r, head[:]); err != nil {
-		b.failRead(err)
+	if _, err := io.ReadFull(r.in, head[:]); err != nil {
+		r.failRead(err)
 		return
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if n > pieceMax {
-		b.fail("a record has %d bytes, but at most %d are allowed", n, pieceMax)
+		r.fail("a record has %d bytes, but at most %d are allowed", n, pieceMax)
 		return
 	}
 	var sum [4]byte
-	_, err := io.ReadFull(b.r, b.buf[:n])
+	_, err := io.ReadFull(r.in, r.buf[:n])
 	if err == nil {
-		_, err = io.ReadFull(b.r, sum[:])
+		_, err = io.ReadFull(r.in, sum[:])
 	}
 	if err != nil {
-		b.failRead(err)
+		r.failRead(err)
 		return
 	}
-	if crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, b.buf[:n]) != binary.BigEndian.Uint32(sum[:]) {
-		b.fail("the checksum of a record is wrong")
+	computed := crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, r.buf[:n])
+	if computed != binary.BigEndian.Uint32(sum[:]) {
+		r.fail("the checksum of a record is wrong")
 		return
 	}
-	b.next = record{kind(head[0]), b.buf[:n]}
-	if b.next.kind != kindTail {
-		b.sum.Write(head[:])
-		b.sum.Write(b.buf[:n])
-		b.sum.Write(sum[:])
+	r.next = record{kind: kind(head[0]), payload: r.buf[:n]}
+	if r.next.kind != kindTail {
+		r.sum.Write(head[:])
+		r.sum.Write(r.buf[:n])
+		r.sum.Write(sum[:])
 	}
 }
 
 // failRead reports an error of the underlying reader. The end of the file means damage.
-func (b *Reader) failRead(err error) {
+func (r *Reader) failRead(err error) {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		b.fail("the file is truncated")
-	} else if b.err == nil {
-		b.err = fmt.Errorf("read backup: %w", err)
+		r.fail("the file is truncated")
+	} else if r.err == nil {
+		r.err = fmt.Errorf("read backup: %w", err)
 	}
 }
 
-func (b *Reader) decodeJSON(v any) {
-	if b.err == nil {
-		if err := json.Unmarshal(b.next.payload, v); err != nil {
-			b.fail("%v", err)
+func (r *Reader) decodeJSON(v any) {
+	if r.err == nil {
+		if err := json.Unmarshal(r.next.payload, v); err != nil {
+			r.fail("%v", err)
 		}
 	}
 }
 
 // State returns the rows of the state. They must be read before anything else.
-func (b *Reader) State() io.Reader { return &recordStream{b: b, kind: kindState} }
+func (r *Reader) State() io.Reader { return &recordStream{reader: r, kind: kindState} }
 
 // recordStream reads consecutive records of one kind as a stream.
 type recordStream struct {
-	b     *Reader
-	kind  kind
-	begun bool
-	rest  []byte
+	reader *Reader
+	kind   kind
+	begun  bool   // Read has taken a record, so the next call must advance to the next record
+	rest   []byte // of the current record
 }
 
-func (p *recordStream) Read(to []byte) (int, error) {
-	for len(p.rest) == 0 {
-		if p.begun && p.b.next.kind == p.kind {
-			p.b.readRecord()
+func (s *recordStream) Read(to []byte) (int, error) {
+	for len(s.rest) == 0 {
+		if s.begun && s.reader.next.kind == s.kind {
+			s.reader.readRecord()
 		}
-		switch p.begun = true; {
-		case p.b.err != nil:
-			return 0, p.b.err
-		case p.b.next.kind != p.kind:
+		s.begun = true
+		switch {
+		case s.reader.err != nil:
+			return 0, s.reader.err
+		case s.reader.next.kind != s.kind:
 			return 0, io.EOF
 		}
-		p.rest = p.b.next.payload
+		s.rest = s.reader.next.payload
 	}
-	n := copy(to, p.rest)
-	p.rest = p.rest[n:]
+	n := copy(to, s.rest)
+	s.rest = s.rest[n:]
 	return n, nil
 }
 
 // Contents reads all contents. It calls take with the bytes of a content in order, and then
 // done. whole reports whether the content is complete, with the right size and checksum. If
 // it is false, the content must not be used. An error of take or done ends the call.
-func (b *Reader) Contents(take func(mail.Content, []byte) error, done func(c mail.Content, whole bool) error) error {
-	for b.err == nil && b.next.kind == kindContent {
+func (r *Reader) Contents(take func(mail.Content, []byte) error, done func(c mail.Content, whole bool) error) error {
+	for r.err == nil && r.next.kind == kindContent {
 		var c mail.Content
-		if err := cbor.Unmarshal(b.next.payload, &c); err != nil {
-			b.fail("%v", err)
+		if err := cbor.Unmarshal(r.next.payload, &c); err != nil {
+			r.fail("%v", err)
 			break
 		}
-		if err := b.readContent(c, take, done); err != nil {
+		if err := r.readContent(c, take, done); err != nil {
 			return err
 		}
 	}
-	return b.err
+	return r.err
 }
 
-func (b *Reader) readContent(c mail.Content, take func(mail.Content, []byte) error, done func(mail.Content, bool) error) error {
+func (r *Reader) readContent(
+	c mail.Content, take func(mail.Content, []byte) error, done func(mail.Content, bool) error,
+) error {
 	size, sum := int64(0), xxhash.New()
-	for b.readRecord(); b.next.kind == kindData; b.readRecord() {
-		size += int64(len(b.next.payload))
-		_, _ = sum.Write(b.next.payload)
-		if err := take(c, b.next.payload); err != nil {
+	for r.readRecord(); r.next.kind == kindData; r.readRecord() {
+		size += int64(len(r.next.payload))
+		_, _ = sum.Write(r.next.payload)
+		if err := take(c, r.next.payload); err != nil {
 			return err
 		}
 	}
-	whole := b.err == nil && b.next.kind != kindDrop
+	whole := r.err == nil && r.next.kind != kindDrop
 	if whole && (size != c.Size || sum.Sum64() != c.Sum) {
-		b.fail("size or checksum of content %s is wrong", c.ID)
+		r.fail("size or checksum of content %s is wrong", c.ID)
 		whole = false
 	}
 	if err := done(c, whole); err != nil {
 		return err
 	}
 	if whole {
-		b.Tail.Contents++
-		b.Tail.Bytes += size
-	} else if b.err == nil {
-		b.readRecord()
+		r.Tail.Contents++
+		r.Tail.Bytes += size
+	} else if r.err == nil {
+		r.readRecord() // skip the drop record
 	}
-	return b.err
+	return r.err
 }
 
-// Close reads the tail and compares it with the contents.
-func (b *Reader) Close() error {
-	if b.err == nil && b.next.kind != kindTail {
-		b.fail("it has a record of kind %q instead of a tail", b.next.kind)
+// Close reads the tail, and verifies that the file was complete and unchanged.
+func (r *Reader) Close() error {
+	if r.err == nil && r.next.kind != kindTail {
+		r.fail("it has a record of kind %q instead of a tail", r.next.kind)
 	}
-	seen := b.Tail
-	b.decodeJSON(&b.Tail)
+	seen := r.Tail
+	r.decodeJSON(&r.Tail)
 	switch {
-	case b.err != nil:
-	case b.Tail.SHA256 != hex.EncodeToString(b.sum.Sum(nil)):
-		b.fail("the checksum of the file is wrong")
-	case b.Tail.Contents != seen.Contents || b.Tail.Bytes != seen.Bytes:
-		b.fail("it has %d contents instead of %d, or their size is wrong", seen.Contents, b.Tail.Contents)
+	case r.err != nil:
+	case r.Tail.SHA256 != hex.EncodeToString(r.sum.Sum(nil)):
+		r.fail("the checksum of the file is wrong")
+	case r.Tail.Contents != seen.Contents || r.Tail.Bytes != seen.Bytes:
+		r.fail("it has %d contents instead of %d, or their size is wrong", seen.Contents, r.Tail.Contents)
 	default:
-		if _, err := b.r.ReadByte(); !errors.Is(err, io.EOF) {
-			b.fail("there is data after the tail")
+		if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
+			r.fail("there is data after the tail")
 		}
 	}
-	return b.err
+	return r.err
 }
 
 // Check reads a complete backup and returns its head and tail. It calls progress after each
 // content, unless progress is nil.
-func Check(r io.Reader, progress func(h Head, contents, bytes int64)) (h Head, t Tail, err error) {
-	b, err := NewReader(r)
+func Check(in io.Reader, progress func(h Head, contents, bytes int64)) (h Head, t Tail, err error) {
+	r, err := NewReader(in)
 	if err != nil {
 		return h, t, err
 	}
-	if _, err := io.Copy(io.Discard, b.State()); err != nil {
-		return b.Head, t, err
+	if _, err := io.Copy(io.Discard, r.State()); err != nil {
+		return r.Head, t, err
 	}
-	err = b.Contents(func(mail.Content, []byte) error { return nil }, func(mail.Content, bool) error {
+	ignore := func(mail.Content, []byte) error { return nil }
+	err = r.Contents(ignore, func(mail.Content, bool) error {
 		if progress != nil {
-			progress(b.Head, b.Tail.Contents, b.Tail.Bytes)
+			progress(r.Head, r.Tail.Contents, r.Tail.Bytes)
 		}
 		return nil
 	})
 	if err == nil {
-		err = b.Close()
+		err = r.Close()
 	}
-	return b.Head, b.Tail, err
+	return r.Head, r.Tail, err
 }

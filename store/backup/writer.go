@@ -17,57 +17,58 @@ import (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Writer writes a backup: first the state, then the contents, then the tail. After an error
-// it writes nothing more.
+// Writer writes a backup as one stream, so that a member can send it without storing it first. Call Write
+// for the rows of the state, then Content for the bytes of each message, then Close. Close writes the
+// tail, a last record with a checksum of the whole file. After an error, the Writer writes nothing more.
 type Writer struct {
-	w    io.Writer
+	out  io.Writer
 	sum  hash.Hash
 	tail Tail
 	err  error
 }
 
 // NewWriter writes the head of a backup.
-func NewWriter(w io.Writer, h Head) *Writer {
-	b := &Writer{w: w, sum: sha256.New()}
-	b.write([]byte(magic))
-	b.writeJSON(kindHead, h)
-	return b
+func NewWriter(out io.Writer, h Head) *Writer {
+	w := &Writer{out: out, sum: sha256.New()}
+	w.write([]byte(magic))
+	w.writeJSON(kindHead, h)
+	return w
 }
 
-func (b *Writer) write(p []byte) {
-	if b.err == nil {
-		b.sum.Write(p)
-		_, b.err = b.w.Write(p)
+func (w *Writer) write(p []byte) {
+	if w.err == nil {
+		w.sum.Write(p)
+		_, w.err = w.out.Write(p)
 	}
 }
 
-func (b *Writer) writeRecord(k kind, payload []byte) {
+func (w *Writer) writeRecord(k kind, payload []byte) {
 	head := binary.BigEndian.AppendUint32([]byte{byte(k)}, uint32(len(payload)))
 	sum := crc32.Update(crc32.Checksum(head, castagnoli), castagnoli, payload)
-	b.write(head)
-	b.write(payload)
-	b.write(binary.BigEndian.AppendUint32(nil, sum))
+	w.write(head)
+	w.write(payload)
+	w.write(binary.BigEndian.AppendUint32(nil, sum))
 }
 
-func (b *Writer) writeJSON(k kind, v any) {
+func (w *Writer) writeJSON(k kind, v any) {
 	p, err := json.Marshal(v)
 	if err == nil && len(p) > pieceMax {
 		err = fmt.Errorf("%d bytes", len(p))
 	}
-	if err != nil && b.err == nil {
-		b.err = fmt.Errorf("write backup: %w", err)
+	if err != nil && w.err == nil {
+		w.err = fmt.Errorf("write backup: %w", err)
 	}
-	b.writeRecord(k, p)
+	w.writeRecord(k, p)
 }
 
 // writePieces writes a stream as records of one kind. It returns errors of r; errors of the
-// backup are in b.err.
-func (b *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
+// backup are in w.err.
+func (w *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
 	buf := make([]byte, pieceMax)
-	for b.err == nil {
+	for w.err == nil {
 		m, err := io.ReadFull(r, buf)
 		if m > 0 {
-			b.writeRecord(k, buf[:m])
+			w.writeRecord(k, buf[:m])
 			n += int64(m)
 		}
 		switch err {
@@ -82,34 +83,34 @@ func (b *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
 }
 
 // Write implements io.Writer for the rows of the state.
-func (b *Writer) Write(p []byte) (int, error) {
-	for rest := p; len(rest) > 0 && b.err == nil; {
+func (w *Writer) Write(p []byte) (int, error) {
+	for rest := p; len(rest) > 0 && w.err == nil; {
 		n := min(len(rest), pieceMax)
-		b.writeRecord(kindState, rest[:n])
-		b.tail.State += int64(n)
+		w.writeRecord(kindState, rest[:n])
+		w.tail.State += int64(n)
 		rest = rest[n:]
 	}
-	return len(p), b.err
+	return len(p), w.err
 }
 
 // Content writes a content. If r fails, Content returns the error and marks the content as
 // incomplete, and the backup can continue. Errors of the backup itself are returned by Err.
-func (b *Writer) Content(c mail.Content, r io.Reader) error {
+func (w *Writer) Content(c mail.Content, r io.Reader) error {
 	p, err := cbor.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("write backup: %w", err)
 	}
-	b.writeRecord(kindContent, p)
-	n, err := b.writePieces(kindData, r)
-	if err == nil && n != c.Size && b.err == nil {
+	w.writeRecord(kindContent, p)
+	n, err := w.writePieces(kindData, r)
+	if err == nil && n != c.Size && w.err == nil {
 		err = fmt.Errorf("content %s has %d bytes instead of %d", c.ID, n, c.Size)
 	}
 	if err != nil {
-		b.writeRecord(kindDrop, nil)
+		w.writeRecord(kindDrop, nil)
 		return err
 	}
-	b.tail.Contents++
-	b.tail.Bytes += c.Size
+	w.tail.Contents++
+	w.tail.Bytes += c.Size
 	return nil
 }
 
@@ -117,21 +118,23 @@ func (b *Writer) Content(c mail.Content, r io.Reader) error {
 const absentListed = 100
 
 // Absent counts a content that is needed, but that no member could send.
-func (b *Writer) Absent(id mail.ContentID) {
-	if b.tail.Absent++; len(b.tail.AbsentFirst) < absentListed {
-		b.tail.AbsentFirst = append(b.tail.AbsentFirst, id)
+func (w *Writer) Absent(id mail.ContentID) {
+	w.tail.Absent++
+	if len(w.tail.AbsentFirst) < absentListed {
+		w.tail.AbsentFirst = append(w.tail.AbsentFirst, id)
 	}
 }
 
 // Expired counts a content that was deleted meanwhile and is no longer needed.
-func (b *Writer) Expired() { b.tail.Expired++ }
+func (w *Writer) Expired() { w.tail.Expired++ }
 
 // Err returns the first error of the backup.
-func (b *Writer) Err() error { return b.err }
+func (w *Writer) Err() error { return w.err }
 
 // Close writes the tail. Without it, a Reader rejects the file.
-func (b *Writer) Close(c Counts) error {
-	b.tail.Counts, b.tail.SHA256 = c, hex.EncodeToString(b.sum.Sum(nil))
-	b.writeJSON(kindTail, b.tail)
-	return b.err
+func (w *Writer) Close(c Counts) error {
+	w.tail.Counts = c
+	w.tail.SHA256 = hex.EncodeToString(w.sum.Sum(nil))
+	w.writeJSON(kindTail, w.tail)
+	return w.err
 }

@@ -8,7 +8,11 @@ const (
 	entriesMax  = 128 << 10 // contents in one segment; limits the memory for the open one
 )
 
-// appender writes the open segment. It runs in one goroutine, which owns its fields.
+// appender writes the records of all uploads to the open segment, the file that is being filled. It
+// takes all waiting requests, writes them, and syncs once. So many messages share the cost of a sync.
+// An upload learns of its success only after that sync.
+//
+// The appender runs in one goroutine, which owns its fields.
 type appender struct {
 	*Store
 	file    *file // nil if no segment is open
@@ -19,11 +23,11 @@ type appender struct {
 	pending  []appended // contents that are written completely but not synced
 }
 
-// appended is a request whose record has an offset. e is set only for the last record of a
-// content.
+// appended is a request whose record has got its offset in the segment. The index entry is valid only
+// for the last record of a content.
 type appended struct {
-	r *request
-	e entry
+	request *request
+	entry   entry
 }
 
 func (a *appender) run() {
@@ -59,7 +63,7 @@ func (a *appender) appendRecord(r *request) {
 		return
 	}
 	b, e := a.encodeRecord(r)
-	a.gathered = append(a.gathered, appended{r, e})
+	a.gathered = append(a.gathered, appended{request: r, entry: e})
 	if direct {
 		a.writeRecords(b.b)
 	} else {
@@ -75,7 +79,8 @@ func (a *appender) appendRecord(r *request) {
 func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		end := a.file.end + int64(len(a.gather))
-		if end+n > a.SegmentSize && end > segmentHeaderLen || a.entries >= entriesMax || a.isRollWanted() {
+		isFull := end+n > a.SegmentSize && end > segmentHeaderLen // an empty segment takes any record
+		if isFull || a.entries >= entriesMax || a.isRollWanted() {
 			a.rollSegment()
 		}
 	}
@@ -83,23 +88,24 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	if err := a.failed(); err != nil {
 		return err
 	}
-	if err := r.w.failed(); err != nil {
+	if err := r.writer.failed(); err != nil {
 		return err
 	}
-	if r.w.aborted.Load() {
+	if r.writer.aborted.Load() {
 		return ErrClosed
 	}
 	if a.file != nil {
 		return nil
 	}
-	f, err := a.createFile(r.w.id)
+	f, err := a.createFile(r.writer.id)
 	if err != nil {
 		if !isDiskFull(err) {
 			a.fail(err)
 		}
 		return err
 	}
-	a.file, a.entries = f, 0
+	a.file = f
+	a.entries = 0
 	a.setOpenSegment(f.segmentID)
 	return nil
 }
@@ -112,14 +118,15 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	switch r.header.kind {
 	case kindChunk:
 		a.mu.Lock()
-		r.w.extents = append(r.w.extents, extent{a.file.number, off, uint32(len(b.data()))})
+		r.writer.extents = append(r.writer.extents, extent{segment: a.file.number, off: off, length: uint32(len(b.data()))})
 		a.mu.Unlock()
 	case kindEnd:
-		b = newBuffer(len(r.w.extents) * extentLen)
-		b.b = appendExtents(b.b, r.w.extents)
-		e.span = a.file.number - r.w.extents[0].segment
+		b = newBuffer(len(r.writer.extents) * extentLen)
+		b.b = appendExtents(b.b, r.writer.extents)
+		e.span = a.file.number - r.writer.extents[0].segment
 	}
-	r.header.length, r.header.dataSum = uint32(len(b.data())), checksum(b.data())
+	r.header.length = uint32(len(b.data()))
+	r.header.dataSum = checksum(b.data())
 	r.header.synced = uint32(a.file.synced)
 	r.header.encode(b.b, a.file.marker, off)
 	if r.done != nil {
@@ -151,13 +158,13 @@ func (a *appender) writeRecords(b []byte) {
 	}
 	for _, p := range a.gathered {
 		if err != nil {
-			a.failRequest(p.r, err)
+			a.failRequest(p.request, err)
 			continue
 		}
-		a.queue.release(p.r)
+		a.queue.release(p.request)
 		a.records.Add(1)
-		a.written.Add(int64(p.r.header.length) + headerLen)
-		if p.r.done != nil {
+		a.written.Add(int64(p.request.header.length) + headerLen)
+		if p.request.done != nil {
 			a.pending = append(a.pending, p)
 		}
 	}
@@ -165,7 +172,8 @@ func (a *appender) writeRecords(b []byte) {
 	a.gathered = a.gathered[:0]
 }
 
-// syncPending syncs the segment. This is the commit point of all pending contents.
+// syncPending syncs the segment, and then tells the uploads of all pending contents the result. This
+// sync is their commit point: after it, they survive a power failure.
 func (a *appender) syncPending() {
 	err := a.failed()
 	if err == nil {
@@ -179,24 +187,25 @@ func (a *appender) syncPending() {
 	}
 	for _, p := range a.pending {
 		if err != nil {
-			a.failRequest(p.r, err)
+			a.failRequest(p.request, err)
 		} else {
-			p.r.done(nil)
+			p.request.done(nil)
 		}
 	}
 	clear(a.pending)
 	a.pending = a.pending[:0]
 }
 
-// failRequest reports that a record was not stored.
+// failRequest reports that a record was not stored. The failure of a chunk is noted in its Writer,
+// which returns the error later.
 func (a *appender) failRequest(r *request, err error) {
 	a.queue.release(r)
 	if r.done == nil {
-		r.w.failure.CompareAndSwap(nil, &err)
+		r.writer.failure.CompareAndSwap(nil, &err)
 		return
 	}
-	a.removeUpload(r.w)
-	r.done(fmt.Errorf("content %s: %w", r.w.id, err))
+	a.removeUpload(r.writer)
+	r.done(fmt.Errorf("content %s: %w", r.writer.id, err))
 }
 
 // rollSegment closes the open segment. Everything in it is synced before the next segment

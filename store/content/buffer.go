@@ -2,15 +2,18 @@ package content
 
 import "sync"
 
-// A buffer holds one record: space for the header, then the data. There are four sizes, so
-// that thousands of slow sessions with small messages do not need 256 KiB each.
-var classes = [...]int{4 << 10, 16 << 10, 64 << 10, chunkMax}
-
+// buffer holds one record of a segment file: space for the header, then the data. Buffers are reused,
+// because each message that is written or read needs one.
 type buffer struct {
 	b     []byte // headerLen bytes, then the data
-	class int
+	class int    // index in classes
 }
 
+// classes are the sizes of buffers. There are four, so that thousands of slow sessions with small
+// messages do not need 256 KiB each.
+var classes = [...]int{4 << 10, 16 << 10, 64 << 10, chunkMax}
+
+// pools has the free buffers of each size.
 var pools [len(classes)]sync.Pool
 
 // newBuffer returns an empty buffer for at least n bytes of data.
@@ -36,8 +39,8 @@ func (b *buffer) data() []byte { return b.b[headerLen:] }
 
 // grow moves the data to a larger buffer for at least n bytes, and releases b.
 func (b *buffer) grow(n int) *buffer {
-	g := newBuffer(max(n, classes[b.class]+1))
-	g.b = append(g.b, b.data()...)
+	larger := newBuffer(max(n, classes[b.class]+1))
+	larger.b = append(larger.b, b.data()...)
 	b.free()
-	return g
+	return larger
 }

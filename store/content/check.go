@@ -13,37 +13,44 @@ import (
 	"mailraft/internal/mail"
 )
 
-// ReadThrough reads the contents of the first sealed segment whose number is at least
-// number, and calls bad for each damaged one. Before each content it calls wait with its
-// size, and ends if wait returns false. It returns the number for the next call, or 0 if
-// there is no such segment.
-func (s *Store) ReadThrough(number uint32, wait func(size int64) bool, bad func(mail.Content, error)) (next uint32, err error) {
+// This file searches for damaged contents, so that a member can replace them while other members still
+// have intact copies. A running member uses ReadThrough, and the check of a stopped member uses Check.
+
+// ReadThrough verifies the contents of one segment file: the first sealed segment whose number is at
+// least number. It calls bad for each damaged content. It returns the number for the next call, or 0
+// if there is no such segment.
+//
+// wait lets the caller limit the load on the disk. It is called with the size of each content before
+// the content is read. If wait returns false, ReadThrough ends with ErrClosed.
+func (s *Store) ReadThrough(
+	number uint32, wait func(size int64) bool, bad func(mail.Content, error),
+) (next uint32, err error) {
 	s.mu.RLock()
 	sealed := s.sealed
 	s.mu.RUnlock()
-	i := slices.IndexFunc(sealed.segments, func(g *segment) bool { return g.number >= number })
+	i := slices.IndexFunc(sealed.segments, func(seg *segment) bool { return seg.number >= number })
 	if i < 0 {
 		return 0, nil
 	}
-	g := sealed.segments[i]
+	seg := sealed.segments[i]
 	cache := blockCache{}
 	b := make([]byte, headerLen+chunkMax)
-	f, err := s.FS.Open(s.path(g.segmentID, segmentSuffix))
+	f, err := s.FS.Open(s.path(seg.segmentID, segmentSuffix))
 	if err == nil {
 		defer f.Close()
 	} else {
 		f = nil // opening the content returns the reason
 	}
 	var failure error
-	_, err = s.eachEntry(g, cache, func(e entry) bool {
+	_, err = s.eachEntry(seg, cache, func(e entry) bool {
 		if !wait(e.Size) {
 			failure = ErrClosed
 			return false
 		}
-		if f != nil && isIntact(f, g.segmentID, e, b) {
+		if f != nil && isIntact(f, seg.segmentID, e, b) {
 			return true
 		}
-		ok, err := s.isNewestCopy(e, g.number, cache)
+		ok, err := s.isNewestCopy(e, seg.number, cache)
 		if err == nil && ok {
 			err = s.readThrough(e.ID, b)
 		}
@@ -56,9 +63,9 @@ func (s *Store) ReadThrough(number uint32, wait func(size int64) bool, bad func(
 		return failure == nil
 	})
 	if err = errors.Join(failure, err); err != nil {
-		return 0, fmt.Errorf("read through segment %s: %w", g.segmentID, err)
+		return 0, fmt.Errorf("read through segment %s: %w", seg.segmentID, err)
 	}
-	return g.number + 1, nil
+	return seg.number + 1, nil
 }
 
 // isIntact reports whether the only record of a small content is valid. This is faster than
@@ -70,7 +77,8 @@ func isIntact(f vfs.File, at segmentID, e entry, b []byte) bool {
 	}
 	b = b[:e.recordLen()]
 	h, err := readRecord(f, at, e.off, b)
-	return err == nil && h.kind == kindSmall && h.content == e.Content && xxhash.Sum64(b[headerLen:]) == e.Sum
+	isExpected := h.kind == kindSmall && h.content == e.Content
+	return err == nil && isExpected && xxhash.Sum64(b[headerLen:]) == e.Sum
 }
 
 // Verify reads a complete content, and returns an error if it cannot be read.
@@ -94,7 +102,8 @@ func (s *Store) readThrough(id mail.ContentID, b []byte) error {
 // and bad for each damage. The result counts only intact contents. The store must not be
 // open.
 func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (Stats, error) {
-	s, err := Open(Options{FS: fsys, Dir: dir, ReadOnly: true, Logger: damageLogger{hclog.NewNullLogger(), bad}})
+	logger := damageLogger{Logger: hclog.NewNullLogger(), bad: bad}
+	s, err := Open(Options{FS: fsys, Dir: dir, ReadOnly: true, Logger: logger})
 	if err != nil {
 		return Stats{}, fmt.Errorf("check content: %w", err)
 	}
@@ -109,15 +118,15 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 			return Stats{}, fmt.Errorf("check content: %w", err)
 		}
 	}
-	r := s.Stats()
-	r.Contents = 0
+	stats := s.Stats()
+	stats.Contents = 0
 	for c := range s.Contents {
 		if !damaged[c.ID] {
-			r.Contents++
+			stats.Contents++
 			each(c)
 		}
 	}
-	return r, nil
+	return stats, nil
 }
 
 // damageLogger reports the errors that a store logs, which are about damaged segments and

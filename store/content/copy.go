@@ -6,21 +6,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// copier copies contents to a segment of its own. So old contents stay together, and
-// appends do not wait. The copies are invisible until the segment is synced and has an
-// index.
+// copier lets a sweep delete segment files that are mostly unused: it copies the few contents that are
+// still needed to a new segment. That segment is not the one for new mail, so old contents stay
+// together, and new mail does not wait. The copies are invisible until the segment is synced and has
+// an index.
 type copier struct {
 	*Store
 	file    *file // nil until the first copy
 	entries []entry
-	at      map[mail.ContentID]bool // contents that were copied
+	copied  map[mail.ContentID]bool // contents that were copied
 }
 
-func newCopier(s *Store) *copier { return &copier{Store: s, at: map[mail.ContentID]bool{}} }
+func newCopier(s *Store) *copier { return &copier{Store: s, copied: map[mail.ContentID]bool{}} }
 
 // copyContent copies one content. The reader verifies it.
 func (c *copier) copyContent(id mail.ContentID) error {
-	if c.at[id] {
+	if c.copied[id] {
 		return nil
 	}
 	r, err := c.Open(id)
@@ -34,37 +35,38 @@ func (c *copier) copyContent(id mail.ContentID) error {
 		}
 	}
 	e := entry{Content: r.content, off: uint32(c.file.end)}
-	es := make([]extent, 0, len(r.pieces))
+	extents := make([]extent, 0, len(r.pieces))
 	for i, p := range r.pieces {
 		if err := r.loadPiece(i); err != nil {
 			return err
 		}
-		r.loaded = -1 // writeRecord overwrites its header
+		r.loaded = noPiece // writeRecord overwrites the header in the buffer of the reader
 		h := header{kind: p.kind, chunk: p.number, content: r.content}
 		if p.kind == kindChunk {
 			h.content = mail.Content{ID: id, Size: p.start}
 		}
-		es = append(es, extent{c.file.number, uint32(c.file.end), p.length})
+		extents = append(extents, extent{segment: c.file.number, off: uint32(c.file.end), length: p.length})
 		if err := c.writeRecord(h, r.buf); err != nil {
 			return err
 		}
 	}
 	if e.isLarge() {
 		e.off = uint32(c.file.end)
-		b := newBuffer(len(es) * extentLen)
+		b := newBuffer(len(extents) * extentLen)
 		defer b.free()
-		b.b = appendExtents(b.b, es)
-		if err := c.writeRecord(header{kind: kindEnd, chunk: uint32(len(es)), content: r.content}, b); err != nil {
+		b.b = appendExtents(b.b, extents)
+		if err := c.writeRecord(header{kind: kindEnd, chunk: uint32(len(extents)), content: r.content}, b); err != nil {
 			return err
 		}
 	}
 	c.entries = append(c.entries, e)
-	c.at[id] = true
+	c.copied[id] = true
 	return nil
 }
 
 func (c *copier) writeRecord(h header, b *buffer) error {
-	h.length, h.dataSum = uint32(len(b.data())), checksum(b.data())
+	h.length = uint32(len(b.data()))
+	h.dataSum = checksum(b.data())
 	h.encode(b.b, c.file.marker, uint32(c.file.end))
 	return c.failUnlessFull(c.file.write(b.b))
 }
@@ -77,7 +79,7 @@ func (c *copier) failUnlessFull(err error) error {
 	return err
 }
 
-// seal syncs the copies and makes them valid. This is their commit point.
+// seal syncs the copies and makes look-ups use them. Only then may the old segments be deleted.
 func (c *copier) seal() error {
 	if c.file == nil || len(c.entries) == 0 {
 		return c.discard()
@@ -88,13 +90,13 @@ func (c *copier) seal() error {
 	if err := c.file.f.Close(); err != nil {
 		return c.failUnlessFull(fmt.Errorf("close segment %s: %w", c.file.segmentID, err))
 	}
-	g := newSegment(c.file.segmentID, c.file.end, c.entries)
-	if err := c.saveIndex(g); err != nil {
+	seg := newSegment(c.file.segmentID, c.file.end, c.entries)
+	if err := c.saveIndex(seg); err != nil {
 		return c.failUnlessFull(err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.sealed = c.sealed.with(g)
+	c.sealed = c.sealed.with(seg)
 	return nil
 }
 

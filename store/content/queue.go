@@ -2,16 +2,19 @@ package content
 
 import "sync"
 
+// This file has the queue between the uploads, which run in many goroutines, and the appender, the one
+// goroutine that writes their records to the disk. The queue slows uploads down if the disk is slow.
+
 // queuedMax limits the bytes of chunks that wait for the disk. Writer.Write waits when they
 // reach it. Commit never waits, because its last buffer is in memory anyway.
 const queuedMax = 32 << 20
 
 // request asks the appender to write a record, or to close the open segment.
 type request struct {
-	w      *Writer
+	writer *Writer
 	buf    *buffer // nil for an end record, which the appender creates
 	header header
-	done   func(error) // nil for a chunk
+	done   func(error) // gets the result of the whole content; nil for a chunk, which is only a part
 	roll   bool        // close the open segment; there is no record
 }
 
@@ -30,23 +33,29 @@ func (r *request) size() int64 {
 	return int64(len(r.buf.b))
 }
 
-// queue passes requests from the sessions to the appender.
+// queue passes requests from the uploads to the appender.
 type queue struct {
-	mu             sync.Mutex
-	newFilledStore sync.Cond // signalled when there is a request or err is set
-	room           sync.Cond // signalled when bytes has decreased or err is set
-	items          []*request
-	bytes          int64
-	err            error // set when the store has failed or is closed
+	mu     sync.Mutex
+	filled sync.Cond // signalled when there is a request or err is set
+	room   sync.Cond // signalled when bytes has decreased or err is set
+	items  []*request
+	bytes  int64 // in the buffers of all requests that are not written yet
+	err    error // set when the store has failed or is closed
 }
 
 func (q *queue) init() {
-	q.newFilledStore.L = &q.mu
+	q.filled.L = &q.mu
 	q.room.L = &q.mu
 }
 
-// put adds r. With wait it first waits for room. If it returns an error, it has released
-// the buffer of r.
+// The values for the argument wait of put.
+const (
+	waitForRoom = true
+	neverWait   = false
+)
+
+// put adds r. If wait is set, put first waits until at most queuedMax bytes are queued. If put returns
+// an error, it has released the buffer of r.
 func (q *queue) put(wait bool, r *request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -59,7 +68,7 @@ func (q *queue) put(wait bool, r *request) error {
 	}
 	q.items = append(q.items, r)
 	q.bytes += r.size()
-	q.newFilledStore.Signal()
+	q.filled.Signal()
 	return nil
 }
 
@@ -68,12 +77,12 @@ func (q *queue) wait() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.items) == 0 && q.err == nil {
-		q.newFilledStore.Wait()
+		q.filled.Wait()
 	}
 	return len(q.items) > 0
 }
 
-// take returns all requests. It uses spare to store the next ones.
+// take removes and returns all requests. To avoid allocations, the queue reuses spare for the next requests.
 func (q *queue) take(spare []*request) []*request {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -99,6 +108,6 @@ func (q *queue) close(err error) {
 	if q.err == nil {
 		q.err = err
 	}
-	q.newFilledStore.Broadcast()
+	q.filled.Broadcast()
 	q.room.Broadcast()
 }

@@ -14,24 +14,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Reader reads one content. It keeps at most one record in memory. Its segments stay open,
-// so a sweep can delete them meanwhile. Its methods are safe for concurrent use.
+// Reader reads one content, the bytes of a message. It verifies each record before it returns any of
+// its bytes, so that damaged mail is never delivered. It keeps at most one record in memory.
+//
+// The Reader keeps its segment files open, so it continues to work if a sweep deletes them. Its
+// methods are safe for concurrent use.
 type Reader struct {
 	content mail.Content
 	copy    position // of the copy that is being read
 	pieces  []piece
 
 	mu     sync.Mutex
-	files  map[uint32]vfs.File
-	buf    *buffer // the record of piece number loaded
-	loaded int     // -1 if there is none
-	pos    int64
-	sum    xxhash.Digest // of the first summed bytes
+	files  map[uint32]vfs.File // by the number of the segment
+	buf    *buffer             // the record of pieces[loaded]
+	loaded int                 // index in pieces, or noPiece
+	pos    int64               // offset in the content for the next Read
+	sum    xxhash.Digest       // of the first summed bytes
 	summed int64
 	closed bool
 }
 
-// piece is a record with a part of the content.
+const noPiece = -1
+
+// piece is a record with bytes of the content: a chunk, or the only record of a small content.
 type piece struct {
 	extent
 	at     segmentID
@@ -40,8 +45,8 @@ type piece struct {
 	start  int64 // offset in the content
 }
 
-// Open opens a content for reading. It returns ErrNotFound or ErrDamaged, or another error
-// if that is unknown.
+// Open opens a content for reading. The error is ErrNotFound if the content is missing, and ErrDamaged
+// if it is damaged. After any other error, the content may still be intact.
 func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 	for {
 		e, at, err := s.find(id)
@@ -63,32 +68,40 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 }
 
 func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
-	r := &Reader{content: e.Content, copy: position{at.number, e.off}, files: map[uint32]vfs.File{}, loaded: -1}
+	r := &Reader{
+		content: e.Content,
+		copy:    position{segment: at.number, offset: e.off},
+		files:   map[uint32]vfs.File{},
+		loaded:  noPiece,
+	}
 	r.sum.Reset()
-	es, err := s.readExtents(at, e)
+	extents, err := s.readExtents(at, e)
 	if err != nil {
 		return nil, err
 	}
 	v := s.newView(e.ID)
-	k, start := kindChunk, int64(0)
+	p := piece{kind: kindChunk}
 	if !e.isLarge() {
-		k = kindSmall
+		p.kind = kindSmall
 	}
-	for i, x := range es {
-		n, ok := v.findSegment(x.segment)
+	for i, x := range extents {
+		segID, ok := v.findSegment(x.segment)
 		if !ok {
-			n = segmentID{number: x.segment} // opening this file returns fs.ErrNotExist
+			segID = segmentID{number: x.segment} // opening this file returns fs.ErrNotExist
 		}
 		if r.files[x.segment] == nil {
-			f, err := s.openSegment(n, e.ID, r.copy)
+			f, err := s.openSegment(segID, e.ID, r.copy)
 			if err != nil {
 				r.Close()
 				return nil, err
 			}
 			r.files[x.segment] = f
 		}
-		r.pieces = append(r.pieces, piece{x, n, k, uint32(i), start})
-		start += int64(x.length)
+		p.extent = x
+		p.at = segID
+		p.number = uint32(i)
+		r.pieces = append(r.pieces, p)
+		p.start += int64(x.length)
 	}
 	return r, nil
 }
@@ -97,9 +110,10 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 // end record.
 func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 	if !e.isLarge() {
-		return []extent{{at.number, e.off, uint32(e.Size)}}, nil
+		return []extent{{segment: at.number, off: e.off, length: uint32(e.Size)}}, nil
 	}
-	f, err := s.openSegment(at, e.ID, position{at.number, e.off})
+	endRecord := position{segment: at.number, offset: e.off}
+	f, err := s.openSegment(at, e.ID, endRecord)
 	if err != nil {
 		return nil, err
 	}
@@ -109,40 +123,36 @@ func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 	if err == nil && (h.kind != kindEnd || h.content != e.Content) {
 		err = errRecord
 	}
-	var es []extent
+	var extents []extent
 	if err == nil {
-		es, err = decodeExtents(b[headerLen:], e.Size)
+		extents, err = decodeExtents(b[headerLen:], e.Size)
 	}
 	if err != nil {
-		return nil, newDamage(e.ID, position{at.number, e.off}, position{at.number, e.off}, err)
+		return nil, &Damage{ID: e.ID, copy: endRecord, at: endRecord, why: err}
 	}
-	return es, nil
+	return extents, nil
 }
 
 // openSegment opens a segment to read a copy of a content. A missing file is damage. Other
 // errors, such as too many open files, are not.
-func (s *Store) openSegment(n segmentID, id mail.ContentID, copy position) (vfs.File, error) {
-	f, err := s.FS.Open(s.path(n, segmentSuffix))
+func (s *Store) openSegment(segID segmentID, id mail.ContentID, copy position) (vfs.File, error) {
+	f, err := s.FS.Open(s.path(segID, segmentSuffix))
 	if errors.Is(err, fs.ErrNotExist) {
-		err = newDamage(id, copy, position{segment: n.number}, err)
+		err = &Damage{ID: id, copy: copy, at: position{segment: segID.number}, why: err}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("segment %s: %w", n, err)
+		return nil, fmt.Errorf("segment %s: %w", segID, err)
 	}
 	return f, nil
 }
 
-// Damage is an ErrDamaged with the copy that has the damage.
+// Damage is an ErrDamaged that names the damaged copy of a content, so that Store.Forget discards
+// this copy and not a newer one.
 type Damage struct {
 	ID   mail.ContentID
-	copy position // position of its last record
+	copy position // the last record of the copy
 	at   position // the damaged record
 	why  error
-}
-
-// newDamage returns a Damage.
-func newDamage(id mail.ContentID, copy, at position, why error) error {
-	return &Damage{id, copy, at, why}
 }
 
 // Error implements error.
@@ -178,7 +188,7 @@ func (r *Reader) loadPiece(i int) error {
 		r.buf.free()
 		r.buf = newBuffer(int(p.length))
 	}
-	r.loaded = -1
+	r.loaded = noPiece
 	r.buf.b = r.buf.b[:headerLen+int(p.length)]
 	h, err := readRecord(r.files[p.segment], p.at, p.off, r.buf.b)
 	c := r.content
@@ -190,15 +200,16 @@ func (r *Reader) loadPiece(i int) error {
 		err = errRecord
 	}
 	if err != nil {
-		return newDamage(c.ID, r.copy, p.position(), err)
+		return &Damage{ID: c.ID, copy: r.copy, at: p.position(), why: err}
 	}
 	r.loaded = i
 	if p.start == r.summed {
 		r.sum.Write(r.buf.data())
 		r.summed += int64(p.length)
 		if r.summed == c.Size && r.sum.Sum64() != c.Sum {
-			r.loaded = -1
-			return newDamage(c.ID, r.copy, p.position(), errors.New("the checksum of the complete content differs"))
+			r.loaded = noPiece
+			why := errors.New("the checksum of the complete content differs")
+			return &Damage{ID: c.ID, copy: r.copy, at: p.position(), why: why}
 		}
 	}
 	return nil

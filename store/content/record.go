@@ -9,9 +9,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A segment file consists of a header and records without gaps. A record consists of a
-// header and data. These values are part of the format on disk. Changing one requires a new
-// version.
+// This file defines the format of segments, the files that store the bytes of messages. Each record
+// can be verified on its own, so that a crash or a damaged place costs only the records that it hits.
+//
+// A segment consists of a header and records without gaps. A record consists of a header and data,
+// and begins with the marker of its segment, a secret number (see markerFor).
+//
+// These values are part of the format on disk. Changing any of them requires a new version.
 const (
 	segmentHeaderLen = 32
 	headerLen        = 72
@@ -41,11 +45,11 @@ func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
 // header precedes the data of each record.
 type header struct {
 	kind    kind
-	chunk   uint32 // number of the chunk, from 0; in an end record, the number of chunks
-	length  uint32 // of the data, in bytes
-	synced  uint32 // offset up to which the segment was synced when the record was written
-	content mail.Content
-	dataSum uint32
+	chunk   uint32       // number of the chunk, from 0; in an end record, the number of chunks
+	length  uint32       // of the data, in bytes
+	synced  uint32       // the segment was synced up to here when the record was written; tells damage from a crash
+	content mail.Content // in a chunk, only ID is set, and Size is the offset of the chunk in the content
+	dataSum uint32       // CRC-32C of the data
 }
 
 // encode writes the header of a record at offset off. The checksum includes the offset,
@@ -84,10 +88,11 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 		content: getContent(b[24:]),
 		dataSum: le.Uint32(b[64:]),
 	}
-	if h.length > chunkMax || h.synced > off || h.content.Size < 0 || h.content.Size > contentMax {
+	size := h.content.Size
+	isSizeValid := size >= 0 && size <= contentMax
+	if !isSizeValid || h.length > chunkMax || h.synced > off {
 		return header{}, errRecord
 	}
-	size := h.content.Size
 	ok := false
 	switch h.kind {
 	case kindSmall:
@@ -106,6 +111,7 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 // countChunks returns the number of chunks of a content with this size.
 func countChunks(size int64) uint32 { return uint32((size + chunkMax - 1) / chunkMax) }
 
+// contentLen is the length of an encoded mail.Content.
 const contentLen = 40
 
 func putContent(b []byte, c mail.Content) {
@@ -131,12 +137,12 @@ type extent struct {
 	length  uint32 // of the data, in bytes
 }
 
-func (x extent) position() position { return position{x.segment, x.off} }
+func (x extent) position() position { return position{segment: x.segment, offset: x.off} }
 
 const extentLen = 12
 
-func appendExtents(b []byte, es []extent) []byte {
-	for _, e := range es {
+func appendExtents(b []byte, extents []extent) []byte {
+	for _, e := range extents {
 		b = binary.LittleEndian.AppendUint32(b, e.segment)
 		b = binary.LittleEndian.AppendUint32(b, e.off)
 		b = binary.LittleEndian.AppendUint32(b, e.length)
@@ -149,7 +155,7 @@ func decodeExtents(b []byte, size int64) ([]extent, error) {
 	if size <= chunkMax || size > contentMax || len(b) != int(countChunks(size))*extentLen {
 		return nil, fmt.Errorf("extents: %w", errRecord)
 	}
-	es := make([]extent, 0, len(b)/extentLen)
+	extents := make([]extent, 0, len(b)/extentLen)
 	for ; len(b) > 0; b = b[extentLen:] {
 		e := extent{
 			segment: binary.LittleEndian.Uint32(b),
@@ -160,9 +166,9 @@ func decodeExtents(b []byte, size int64) ([]extent, error) {
 			return nil, fmt.Errorf("extents: %w", errRecord)
 		}
 		size -= int64(e.length)
-		es = append(es, e)
+		extents = append(extents, e)
 	}
-	return es, nil
+	return extents, nil
 }
 
 func encodeSegmentHeader(number uint32, marker uint64) []byte {

@@ -14,8 +14,17 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file opens the store after a stop or a crash, and repairs damaged indexes. Both read the records
+// of a segment file to find out which contents are intact.
+//
+// An invalid record has one of two causes. A crash may have interrupted its write. That is harmless,
+// because the content was never acknowledged. Or the disk has damaged it, and the content must be
+// fetched from another member. To tell the causes apart, each record stores how far the segment was
+// synced when the record was written. The highest of these offsets is called the proof: an invalid
+// record before the proof was durable once, so it is damage.
+
 // loadSegments opens the directory. It reads only the ends of the indexes. A segment
-// without an index was open when the process ended. Its records are recovered and synced,
+// without an index was being written when the process ended. Its records are recovered and synced,
 // and it gets an index. Nothing is appended to it.
 func (s *Store) loadSegments() error {
 	if !s.ReadOnly {
@@ -30,33 +39,33 @@ func (s *Store) loadSegments() error {
 	slices.Sort(files)
 	have := map[segmentID]bool{}
 	for _, f := range files {
-		if n, suffix, ok := parseName(f); ok && suffix == segmentSuffix {
-			have[n] = true
+		if segID, suffix, ok := parseName(f); ok && suffix == segmentSuffix {
+			have[segID] = true
 		}
 	}
-	var gs []*segment
+	var segments []*segment
 	for _, f := range files {
-		n, suffix, ok := parseName(f)
+		segID, suffix, ok := parseName(f)
 		switch {
 		case !ok:
 		case suffix == segmentSuffix:
-			g, err := s.loadSegment(n)
+			seg, err := s.loadSegment(segID)
 			if err != nil {
 				return err
 			}
-			s.next = n.number
-			gs = append(gs, g)
+			s.newest = segID.number
+			segments = append(segments, seg)
 		case s.ReadOnly:
-		case suffix == newSuffix || suffix == indexSuffix && !have[n]:
+		case suffix == newSuffix || suffix == indexSuffix && !have[segID]:
 			if suffix == indexSuffix {
-				s.reportDamage("a content segment is missing, but its index exists", "segment", n.number)
+				s.reportDamage("a content segment is missing, but its index exists", "segment", segID.number)
 			}
 			if err := s.FS.Remove(s.FS.PathJoin(s.Dir, f)); err != nil {
 				return err
 			}
 		}
 	}
-	s.sealed = newTable(gs)
+	s.sealed = newTable(segments)
 	return nil
 }
 
@@ -75,62 +84,66 @@ func (s *Store) prepareDir() (err error) {
 }
 
 // loadSegment loads the index of a segment, or creates it from the records.
-func (s *Store) loadSegment(n segmentID) (*segment, error) {
-	g, err := s.loadIndex(n)
+func (s *Store) loadSegment(segID segmentID) (*segment, error) {
+	seg, err := s.loadIndex(segID)
 	if err == nil {
-		st, e := s.FS.Stat(s.path(n, segmentSuffix))
+		st, e := s.FS.Stat(s.path(segID, segmentSuffix))
 		if e != nil {
 			return nil, e
 		}
-		if st.Size() >= g.end {
-			return g, nil
+		if st.Size() >= seg.end {
+			return seg, nil
 		}
-		err = fmt.Errorf("segment has %d bytes of %d", st.Size(), g.end)
+		err = fmt.Errorf("segment has %d bytes of %d", st.Size(), seg.end)
 	}
 	if errors.Is(err, errVersion) {
 		return nil, err
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		s.reportDamage("the index of a content segment is damaged, using the records instead", "segment", n.number, "error", err)
+		s.reportDamage("the index of a content segment is damaged, using the records instead",
+			"segment", segID.number, "error", err)
 	}
-	g, err = s.recoverSegment(n)
+	seg, err = s.recoverSegment(segID)
 	if err != nil {
 		return nil, err
 	}
-	return g, s.saveIndex(g)
+	return seg, s.saveIndex(seg)
 }
 
-// rebuildIndex creates an index again after reading it has failed with the error why. It
-// returns the segment, or nil if it was deleted meanwhile. It returns why if this error
-// does not indicate damage, for example if there are too many open files.
-func (s *Store) rebuildIndex(bad *segment, why error) (*segment, error) {
+// rebuildIndex creates the index of a segment again from its records, after reading the index has
+// failed with the error cause. It returns the segment with the new index, or nil if the segment was
+// deleted meanwhile. It returns cause if this error does not indicate damage, for example if there are
+// too many open files.
+func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.rebuilding.Lock()
 	defer s.rebuilding.Unlock()
 	s.mu.RLock()
-	now := s.sealed.segment(bad.number)
+	current := s.sealed.segment(bad.number)
 	s.mu.RUnlock()
-	if now != bad {
-		return now, nil
+	if current != bad {
+		return current, nil
 	}
-	if !errors.Is(why, errRecord) && !errors.Is(why, fs.ErrNotExist) && !errors.Is(why, errRead) {
-		return nil, why
+	isDamage := errors.Is(cause, errRecord) || errors.Is(cause, fs.ErrNotExist) || errors.Is(cause, errRead)
+	if !isDamage {
+		return nil, cause
 	}
-	s.Logger.Error("the index of a content segment is damaged, using the records instead", "segment", bad.number, "error", why)
-	g, err := s.recoverSegment(bad.segmentID)
+	s.Logger.Error("the index of a content segment is damaged, using the records instead",
+		"segment", bad.number, "error", cause)
+	seg, err := s.recoverSegment(bad.segmentID)
 	if err != nil {
 		return nil, err
 	}
-	// The count makes the caller search for missing contents, which must find the new
-	// index. It is not written to disk. So if the process ends before the search, the
-	// next Open finds the damage again.
+	// A higher Stats.Damages makes the member search for missing contents. That search must see the
+	// new index, so the count rises last. The new index is not written to disk: if the process ends
+	// before the search, the damage must be found again.
 	defer s.damages.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.sealed.segment(bad.number) != bad {
 		return nil, nil
 	}
-	s.sealed = s.sealed.with(g)
-	return g, nil
+	s.sealed = s.sealed.with(seg)
+	return seg, nil
 }
 
 // gap is a part of a segment without a valid record.
@@ -148,45 +161,47 @@ type scan struct {
 
 // recoverSegment reads all records of a segment, reports damage, and syncs the valid
 // records.
-func (s *Store) recoverSegment(n segmentID) (*segment, error) {
+func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	open := s.FS.OpenReadWrite
 	if s.ReadOnly {
 		open = func(path string, _ vfs.DiskWriteCategory, o ...vfs.OpenOption) (vfs.File, error) {
 			return s.FS.Open(path, o...)
 		}
 	}
-	f, err := open(s.path(n, segmentSuffix), vfs.WriteCategoryUnspecified)
+	f, err := open(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified)
 	if err != nil {
-		return nil, fmt.Errorf("open segment %s: %w", n, err)
+		return nil, fmt.Errorf("open segment %s: %w", segID, err)
 	}
 	defer f.Close()
 	watched := &readWatcher{File: f}
-	c, err := scanSegment(watched, n)
+	scanned, err := scanSegment(watched, segID)
 	if err != nil {
-		return nil, fmt.Errorf("scan segment %s: %w", n, err)
+		return nil, fmt.Errorf("scan segment %s: %w", segID, err)
 	}
-	for _, h := range c.gaps {
+	for _, gap := range scanned.gaps {
 		// Before the proof, everything was durable, so a gap is damage. After it, a write
 		// was interrupted by a crash, and was never acknowledged.
-		if h.from < c.proof {
-			s.reportDamage("content segment is damaged", "segment", n.number, "from", h.from, "to", h.to)
+		if gap.from < scanned.proof {
+			s.reportDamage("content segment is damaged", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
 			s.torn.Add(1)
-			s.Logger.Info("a content segment ends with an incomplete record, which was never acknowledged", "segment", n.number, "from", h.from, "to", h.to)
+			s.Logger.Info("a content segment ends with an incomplete record, which was never acknowledged",
+				"segment", segID.number, "from", gap.from, "to", gap.to)
 		}
 	}
-	if len(c.lost) > 0 {
-		s.Logger.Warn("contents with missing or damaged records are skipped", "segment", n.number, "contents", c.lost)
+	if len(scanned.lost) > 0 {
+		s.Logger.Warn("contents with missing or damaged records are skipped",
+			"segment", segID.number, "contents", scanned.lost)
 	}
 	if !s.ReadOnly {
-		if err := s.rewriteUnproven(f, n, c); err != nil {
+		if err := s.rewriteUnproven(f, segID, scanned); err != nil {
 			s.fail(err)
 			return nil, err
 		}
 	}
-	g := newSegment(n, c.end, c.entries)
-	g.unread = watched.failed
-	return g, nil
+	seg := newSegment(segID, scanned.end, scanned.entries)
+	seg.readFailed = watched.failed
+	return seg, nil
 }
 
 // readWatcher notes whether a read has failed.
@@ -197,19 +212,21 @@ type readWatcher struct {
 
 func (f *readWatcher) ReadAt(b []byte, off int64) (int, error) {
 	n, err := f.File.ReadAt(b, off)
-	f.failed = f.failed || err != nil && !errors.Is(err, io.EOF)
+	if err != nil && !errors.Is(err, io.EOF) {
+		f.failed = true
+	}
 	return n, err
 }
 
 // rewriteUnproven writes everything after the proof to the same place again, and syncs it.
-// After a failed sync, the kernel may return data that is not on the disk. It would be lost
-// in the next power failure.
-func (s *Store) rewriteUnproven(f vfs.File, n segmentID, c scan) error {
-	from := c.proof
+// A sync alone is not enough: if a sync of the last process has failed, the kernel may return data
+// that is not on the disk, and will not write it. This data would be lost in the next power failure.
+func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error {
+	from := scanned.proof
 	if from <= segmentHeaderLen {
 		from = 0
 	}
-	end := min(c.end, c.size)
+	end := min(scanned.end, scanned.size)
 	b := make([]byte, min(coalesceMax, max(0, end-from)))
 	for off := from; off < end; {
 		k, err := f.ReadAt(b[:min(int64(len(b)), end-off)], off)
@@ -218,12 +235,12 @@ func (s *Store) rewriteUnproven(f vfs.File, n segmentID, c scan) error {
 			continue
 		}
 		if _, err := f.WriteAt(b[:k], off); err != nil {
-			return fmt.Errorf("write segment %s at %d: %w", n, off, err)
+			return fmt.Errorf("write segment %s at %d: %w", segID, off, err)
 		}
 		off += int64(k)
 	}
 	if err := f.SyncData(); err != nil {
-		return fmt.Errorf("sync segment %s: %w", n, err)
+		return fmt.Errorf("sync segment %s: %w", segID, err)
 	}
 	return nil
 }
@@ -232,39 +249,39 @@ const sectorLen = 4096 // bytes that are skipped if the disk cannot read them
 
 // scanSegment reads all records of a segment. After an invalid one it searches for the next
 // valid one.
-func scanSegment(f vfs.File, n segmentID) (scan, error) {
+func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	st, err := f.Stat()
 	if err != nil {
 		return scan{}, err
 	}
-	c := scan{size: st.Size(), end: segmentHeaderLen}
+	scanned := scan{size: st.Size(), end: segmentHeaderLen}
 	b := make([]byte, headerLen+chunkMax)
 	k, _ := f.ReadAt(b[:segmentHeaderLen], 0)
 	number, marker, err := decodeSegmentHeader(b[:k])
 	if errors.Is(err, errVersion) {
 		return scan{}, err
 	}
-	if err != nil || number != n.number || marker != n.marker {
-		c.gaps = append(c.gaps, gap{0, segmentHeaderLen})
+	if err != nil || number != segID.number || marker != segID.marker {
+		scanned.gaps = append(scanned.gaps, gap{from: 0, to: segmentHeaderLen})
 	}
-	pieces := map[uint32]extent{} // chunk records by their offset
-	for off := int64(segmentHeaderLen); off < c.size; {
-		h, ok := readAnyRecord(f, n, off, b)
+	chunks := map[uint32]extent{} // chunk records by their offset
+	for off := int64(segmentHeaderLen); off < scanned.size; {
+		h, ok := readAnyRecord(f, segID, off, b)
 		if !ok {
-			next := findRecord(f, n, off+1, c.size, b)
-			if next == c.size && isZero(f, off, next) {
+			next := findRecord(f, segID, off+1, scanned.size, b)
+			if next == scanned.size && isZero(f, off, next) {
 				break // written by zeroAhead
 			}
-			c.gaps = append(c.gaps, gap{off, next})
+			scanned.gaps = append(scanned.gaps, gap{from: off, to: next})
 			off = next
 			continue
 		}
-		c.proof = max(c.proof, int64(h.synced))
-		c.addRecord(n, h, uint32(off), b, pieces)
+		scanned.proof = max(scanned.proof, int64(h.synced))
+		scanned.addRecord(segID, h, uint32(off), b, chunks)
 		off += headerLen + int64(h.length)
-		c.end = off
+		scanned.end = off
 	}
-	return c, nil
+	return scanned, nil
 }
 
 // isZero reports whether there are only zeros between two offsets.
@@ -280,49 +297,50 @@ func isZero(f vfs.File, off, to int64) bool {
 	return true
 }
 
-// addRecord adds a valid record. An end record counts only if all chunks exist. Chunks in
-// earlier segments do, because they were synced before this segment was created.
-func (c *scan) addRecord(n segmentID, h header, off uint32, b []byte, pieces map[uint32]extent) {
+// addRecord adds a valid record. An end record counts only if all its chunks exist. Chunks in
+// earlier segments need no check, because they were synced before this segment was created.
+func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
 	e := entry{Content: h.content, off: off}
 	switch h.kind {
 	case kindChunk:
-		pieces[off] = extent{n.number, off, h.length}
+		chunks[off] = extent{segment: segID.number, off: off, length: h.length}
 		return
 	case kindEnd:
-		es, err := decodeExtents(b[headerLen:headerLen+int(h.length)], h.content.Size)
-		if err != nil || es[0].segment > n.number {
+		extents, err := decodeExtents(b[headerLen:headerLen+int(h.length)], h.content.Size)
+		if err != nil || extents[0].segment > segID.number {
 			return
 		}
-		for _, x := range es {
-			if x.segment == n.number && pieces[x.off] != x {
-				c.lost = append(c.lost, h.content.ID)
+		for _, x := range extents {
+			if x.segment == segID.number && chunks[x.off] != x {
+				s.lost = append(s.lost, h.content.ID)
 				return
 			}
 		}
-		e.span = n.number - es[0].segment
+		e.span = segID.number - extents[0].segment
 	}
-	c.entries = append(c.entries, e)
+	s.entries = append(s.entries, e)
 }
 
 // readAnyRecord reads the record at off into b, and returns its header and whether it is
 // valid.
-func readAnyRecord(f vfs.File, n segmentID, off int64, b []byte) (header, bool) {
+func readAnyRecord(f vfs.File, segID segmentID, off int64, b []byte) (header, bool) {
 	if _, err := f.ReadAt(b[:headerLen], off); err != nil {
 		return header{}, false
 	}
-	h, err := decodeHeader(b[:headerLen], n.marker, uint32(off))
+	h, err := decodeHeader(b[:headerLen], segID.marker, uint32(off))
 	if err != nil {
 		return header{}, false
 	}
-	h, err = readRecord(f, n, uint32(off), b[:headerLen+int(h.length)])
+	h, err = readRecord(f, segID, uint32(off), b[:headerLen+int(h.length)])
 	return h, err == nil
 }
 
 // findRecord returns the offset of the next valid record at or after off, or size if there
-// is none. Bytes of mail cannot be mistaken for a record, because of the marker.
-func findRecord(f vfs.File, n segmentID, off, size int64, b []byte) int64 {
+// is none. It searches for the marker, the secret number with which each record of the segment begins.
+// Senders do not know the marker, so bytes of mail cannot be mistaken for a record.
+func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 	var marker [8]byte
-	binary.LittleEndian.PutUint64(marker[:], n.marker)
+	binary.LittleEndian.PutUint64(marker[:], segID.marker)
 	window := make([]byte, directMin)
 	for off < size {
 		k, err := f.ReadAt(window[:min(int64(len(window)), size-off)], off)
@@ -337,7 +355,7 @@ func findRecord(f vfs.File, n segmentID, off, size int64, b []byte) int64 {
 				break
 			}
 			at += i
-			if _, ok := readAnyRecord(f, n, off+int64(at), b); ok {
+			if _, ok := readAnyRecord(f, segID, off+int64(at), b); ok {
 				return off + int64(at)
 			}
 			at++
@@ -349,7 +367,7 @@ func findRecord(f vfs.File, n segmentID, off, size int64, b []byte) int64 {
 		if k < len(marker) {
 			break
 		}
-		off += int64(k - len(marker) + 1)
+		off += int64(k - len(marker) + 1) // the windows overlap, because a marker may lie across their border
 	}
 	return size
 }

@@ -11,14 +11,17 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A segment is a large file to which the contents of many messages are appended, so that they can
+// share one sync. This file names, creates and writes segments. record.go has their format.
+
 // segmentID identifies a segment. It is also the name of the file, so that the records can
 // be read even if the header of the segment is damaged.
 type segmentID struct {
-	number uint32
-	marker uint64
+	number uint32 // increases with each new segment
+	marker uint64 // secret number with which each record of the segment begins
 }
 
-func (n segmentID) String() string { return fmt.Sprintf("%08x-%016x", n.number, n.marker) }
+func (id segmentID) String() string { return fmt.Sprintf("%08x-%016x", id.number, id.marker) }
 
 const (
 	segmentSuffix = ".seg"
@@ -27,22 +30,23 @@ const (
 )
 
 // parseName parses the name of a segment or index file. ok is false for other files.
-func parseName(s string) (n segmentID, suffix string, ok bool) {
+func parseName(s string) (segID segmentID, suffix string, ok bool) {
 	i := strings.LastIndexByte(s, '.')
 	if i < 0 {
 		return segmentID{}, "", false
 	}
-	if _, err := fmt.Sscanf(s[:i], "%08x-%016x", &n.number, &n.marker); err != nil || n.String() != s[:i] {
+	if _, err := fmt.Sscanf(s[:i], "%08x-%016x", &segID.number, &segID.marker); err != nil || segID.String() != s[:i] {
 		return segmentID{}, "", false
 	}
-	return n, s[i:], true
+	return segID, s[i:], true
 }
 
-// entry is the position of a content: of its only record, or of its end record.
+// entry is what an index knows about a content. It points to the only record of the content, or to
+// its end record.
 type entry struct {
 	mail.Content
-	off  uint32
-	span uint32 // how many segments before this one its first chunk is; usually 0
+	off  uint32 // of the record in its segment
+	span uint32 // the first chunk is this many segments before the end record; usually 0
 }
 
 // isLarge reports whether the content consists of chunks and an end record.
@@ -61,31 +65,31 @@ type file struct {
 	segmentID
 	f      vfs.File
 	end    int64 // offset for the next record
-	zeroed int64 // offset up to which zeros were written after end
+	zeroed int64 // offset up to which zeros were written after end; see zeroAhead
 	zeros  [page]byte
 	short  int   // number of short writes since the last long one
 	synced int64 // offset up to which the file is synced
 }
 
 // createFile creates the next segment. It writes the header and syncs the directory, so
-// that only records must be synced later.
+// that only records must be synced later. The marker is derived from the id of the first content.
 func (s *Store) createFile(first mail.ContentID) (*file, error) {
 	s.mu.Lock()
-	s.next++
-	n := segmentID{number: s.next, marker: markerFor(first, s.next)}
+	s.newest++
+	segID := segmentID{number: s.newest, marker: markerFor(first, s.newest)}
 	s.mu.Unlock()
-	f := &file{segmentID: n}
+	f := &file{segmentID: segID}
 	var err error
 	// vfs supports WriteAt only for files that are opened with OpenReadWrite.
-	if f.f, err = s.FS.OpenReadWrite(s.path(n, segmentSuffix), vfs.WriteCategoryUnspecified); err != nil {
-		return nil, fmt.Errorf("create segment %s: %w", n, err)
+	if f.f, err = s.FS.OpenReadWrite(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified); err != nil {
+		return nil, fmt.Errorf("create segment %s: %w", segID, err)
 	}
-	if err = f.write(encodeSegmentHeader(n.number, n.marker)); err == nil {
+	if err = f.write(encodeSegmentHeader(segID.number, segID.marker)); err == nil {
 		err = s.syncDir(s.Dir)
 	}
 	if err != nil {
 		f.f.Close()
-		s.FS.Remove(s.path(n, segmentSuffix))
+		s.FS.Remove(s.path(segID, segmentSuffix))
 		return nil, err
 	}
 	return f, nil
@@ -101,10 +105,12 @@ func (f *file) write(b []byte) error {
 }
 
 const (
-	zeroedStep = 256 << 10
-	zeroedMax  = 32 << 10 // longest write that counts as short
-	shortMin   = 4        // number of short writes in sequence before zeros are written
-	page       = 4 << 10  // zeros are written in single pages, because some kernels later write a larger unit as a whole
+	zeroedStep = 256 << 10 // bytes of zeros that are written at a time
+	zeroedMax  = 32 << 10  // longest write that counts as short
+	shortMin   = 4         // number of short writes in sequence before zeros are written
+
+	// Zeros are written in single pages, because some kernels later write a larger unit as a whole.
+	page = 4 << 10
 )
 
 // zeroAhead prepares the file for a write of n bytes. If the last writes were short, it
@@ -114,7 +120,8 @@ const (
 //
 // Long writes gain nothing from it. On a full disk no zeros are written.
 func (f *file) zeroAhead(n int, limit int64) error {
-	if f.short++; n > zeroedMax {
+	f.short++
+	if n > zeroedMax {
 		f.short = 0
 	}
 	if f.short < shortMin || f.end+int64(n) <= f.zeroed {
@@ -142,8 +149,8 @@ func (f *file) sync() error {
 	return nil
 }
 
-func (s *Store) path(n segmentID, suffix string) string {
-	return s.FS.PathJoin(s.Dir, n.String()+suffix)
+func (s *Store) path(segID segmentID, suffix string) string {
+	return s.FS.PathJoin(s.Dir, segID.String()+suffix)
 }
 
 func (s *Store) syncDir(dir string) error {

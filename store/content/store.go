@@ -20,34 +20,39 @@ type Options struct {
 	Dir         string
 	SegmentSize int64       // when to begin a new segment, in bytes; 0 is 64 MiB, the maximum is 1 GiB
 	Fatal       func(error) // called after a failed write or sync; must end the process. Nil prints the error and exits
-	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must prevent that other processes do
+	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must keep other processes out
 	SpaceMin    int64       // free space in bytes below which Create fails with ErrFull
 	Logger      hclog.Logger
 }
 
-// Store is the content of one member. Its methods are safe for concurrent use.
+// Store keeps the bytes of messages, called contents, on the disk of one member. A member confirms a
+// message only after the store has synced its content.
+//
+// Contents are appended to large files, called segments. One goroutine, the appender, writes the open
+// segment. A full segment is sealed: it gets an index file and never changes again. Sweep deletes
+// sealed segments that are no longer needed. All methods are safe for concurrent use.
 type Store struct {
 	Options
-	lock    io.Closer
-	queue   queue
+	lock    io.Closer     // of the directory
+	queue   queue         // requests for the appender
 	stopped chan struct{} // closed when the appender has ended
 
-	records, written, syncs, damages, torn atomic.Int64
+	records, written, syncs, damages, torn atomic.Int64 // see Stats
 
 	roomUntil atomic.Int64 // the value of written at which free space is checked again
 
 	sweeping   sync.Mutex // one sweep at a time
-	rebuilding sync.Mutex // one rebuild at a time
+	rebuilding sync.Mutex // one rebuild of a damaged index at a time
 
-	mu        sync.RWMutex // guards the fields below; never held during I/O
-	err       error        // the first failure, or ErrClosed; nothing is written after it
-	next      uint32       // number of the newest segment
-	open      segmentID    // of the open segment, zero if there is none
-	openEnd   int64        // end of the last synced record in the open segment
-	openIndex map[mail.ContentID]entry
+	mu        sync.RWMutex             // guards the fields below; never held during I/O
+	err       error                    // the first failure, or ErrClosed; nothing is written after it
+	newest    uint32                   // number of the newest segment
+	open      segmentID                // of the open segment, zero if there is none
+	openEnd   int64                    // end of the last synced record in the open segment
+	openIndex map[mail.ContentID]entry // synced contents of the open segment
 	sealed    table
-	uploads   map[mail.ContentID]*Writer
-	forgotten map[mail.ContentID]position // damaged copies; these and older ones do not count
+	uploads   map[mail.ContentID]*Writer  // contents that are being written, and are not synced yet
+	forgotten map[mail.ContentID]position // damaged copies; these and older copies do not count
 	wantRoll  bool                        // the next record goes to a new segment
 }
 
@@ -158,9 +163,9 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	return nil, fmt.Errorf("create content %s: %w", id, err)
 }
 
-// checkSpace returns ErrFull if less than SpaceMin is free. It asks the file system again
-// after this store has written a 256th of SpaceMin. The caller must watch what others write
-// to the disk.
+// checkSpace returns ErrFull if less than SpaceMin is free. To save system calls, it asks the file
+// system again only after this store has written a 256th of SpaceMin. The caller must watch what
+// other programs write to the disk.
 func (s *Store) checkSpace() error {
 	written := s.written.Load()
 	if s.SpaceMin <= 0 || written < s.roomUntil.Load() {
@@ -176,9 +181,9 @@ func (s *Store) checkSpace() error {
 
 // enqueue passes the last record of a content to the appender.
 func (s *Store) enqueue(r *request) {
-	if err := s.queue.put(false, r); err != nil {
-		s.removeUpload(r.w)
-		r.done(fmt.Errorf("content %s: %w", r.w.id, err))
+	if err := s.queue.put(neverWait, r); err != nil {
+		s.removeUpload(r.writer)
+		r.done(fmt.Errorf("content %s: %w", r.writer.id, err))
 	}
 }
 
@@ -191,13 +196,17 @@ func (s *Store) removeUpload(w *Writer) {
 	}
 }
 
-// setOpenSegment makes n the segment that the appender writes to.
-func (s *Store) setOpenSegment(n segmentID) {
+// setOpenSegment makes segID the segment that the appender writes to.
+func (s *Store) setOpenSegment(segID segmentID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open, s.openEnd, s.openIndex, s.wantRoll = n, segmentHeaderLen, map[mail.ContentID]entry{}, false
+	s.open = segID
+	s.openEnd = segmentHeaderLen
+	s.openIndex = map[mail.ContentID]entry{}
+	s.wantRoll = false
 }
 
+// isRollWanted reports whether the appender must begin a new segment before the next record.
 func (s *Store) isRollWanted() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -206,52 +215,54 @@ func (s *Store) isRollWanted() bool {
 
 // publishContents makes synced contents visible. In the same step they are no longer
 // uploads, so that a sweep sees each of them exactly once.
-func (s *Store) publishContents(end int64, ps []appended) {
+func (s *Store) publishContents(end int64, synced []appended) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.openEnd = end
-	for _, p := range ps {
-		s.openIndex[p.e.ID] = p.e
-		delete(s.uploads, p.e.ID)
+	for _, p := range synced {
+		s.openIndex[p.entry.ID] = p.entry
+		delete(s.uploads, p.entry.ID)
 	}
 }
 
 // sealOpenSegment writes the index of the open segment. Nothing is appended to the segment
 // any more.
-func (s *Store) sealOpenSegment(n segmentID, end int64) error {
+func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	s.mu.RLock()
 	entries := make([]entry, 0, len(s.openIndex))
 	for _, e := range s.openIndex { // sorted by newSegment
 		entries = append(entries, e)
 	}
 	s.mu.RUnlock()
-	g := newSegment(n, end, entries)
-	if err := s.saveIndex(g); err != nil {
+	seg := newSegment(segID, end, entries)
+	if err := s.saveIndex(seg); err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sealed = s.sealed.with(g)
-	s.open, s.openEnd, s.openIndex = segmentID{}, 0, nil
+	s.sealed = s.sealed.with(seg)
+	s.open = segmentID{}
+	s.openEnd = 0
+	s.openIndex = nil
 	return nil
 }
 
-// saveIndex writes the index of g. If the disk is full, or g could not be read completely,
+// saveIndex writes the index of seg. If the disk is full, or seg could not be read completely,
 // the index stays in memory, and the next Open creates it again from the segment.
-func (s *Store) saveIndex(g *segment) error {
-	if g.unread || s.ReadOnly {
+func (s *Store) saveIndex(seg *segment) error {
+	if seg.readFailed || s.ReadOnly {
 		return nil
 	}
-	err := s.writeIndex(g)
+	err := s.writeIndex(seg)
 	if isDiskFull(err) {
-		s.Logger.Warn("no disk space for the index of a content segment, keeping it in memory", "segment", g.number, "contents", g.count)
+		s.Logger.Warn("no disk space for the index of a content segment, keeping it in memory",
+			"segment", seg.number, "contents", seg.count)
 		return nil
 	}
 	return err
 }
 
-// Stat returns size, checksum and not-after of a stored content, and whether it is stored
-// completely.
+// Stat returns the description of a stored content, and whether the content is stored completely.
 func (s *Store) Stat(id mail.ContentID) (mail.Content, bool) { return s.lookUp(id, nil) }
 
 // Lookup is a faster Stat for many contents that were stored at about the same time,
@@ -263,7 +274,7 @@ type Lookup struct {
 }
 
 // Lookup returns an empty Lookup.
-func (s *Store) Lookup() *Lookup { return &Lookup{s, blockCache{}} }
+func (s *Store) Lookup() *Lookup { return &Lookup{s: s, cache: blockCache{}} }
 
 // Stat returns the same as Store.Stat.
 func (l *Lookup) Stat(id mail.ContentID) (mail.Content, bool) { return l.s.lookUp(id, l.cache) }
@@ -281,15 +292,16 @@ func (s *Store) lookUp(id mail.ContentID, cache blockCache) (mail.Content, bool)
 //
 // A newer copy stays valid, because a slow reader may report a copy that was replaced
 // meanwhile. The mark is only in memory. If the process ends, the damage is found again.
-func (s *Store) Forget(d *Damage) (gone bool) {
+func (s *Store) Forget(d *Damage) bool {
 	s.mu.Lock()
-	if gone = s.forgotten[d.ID].before(d.copy); gone {
+	isNew := s.forgotten[d.ID].before(d.copy)
+	if isNew {
 		s.forgotten[d.ID] = d.copy
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()
 	_, _, err := s.find(d.ID)
-	return gone && errors.Is(err, ErrNotFound)
+	return isNew && errors.Is(err, ErrNotFound)
 }
 
 // Reconsider reads a forgotten copy again, because some read errors are temporary. It
@@ -314,7 +326,7 @@ func (s *Store) Reconsider(id mail.ContentID) bool {
 func (s *Store) Newest() uint32 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.next
+	return s.newest
 }
 
 // Stats describes the contents of a store, and its work since it was opened.
@@ -328,14 +340,21 @@ type Stats struct {
 	Syncs    int64 // syncs of segments by the appender
 	Damages  int64 // damaged places that were found
 	Torn     int64 // incomplete records that were found after a crash
-	Free     int64 // free bytes on the disk, or -1 if unknown
+	Free     int64 // free bytes on the disk, or FreeUnknown
 }
+
+// FreeUnknown is the value of Stats.Free if the file system does not tell its free space.
+const FreeUnknown = -1
 
 // Stats returns the current statistics.
 func (s *Store) Stats() Stats {
 	st := Stats{
-		Records: s.records.Load(), Written: s.written.Load(),
-		Syncs: s.syncs.Load(), Damages: s.damages.Load(), Torn: s.torn.Load(), Free: -1,
+		Records: s.records.Load(),
+		Written: s.written.Load(),
+		Syncs:   s.syncs.Load(),
+		Damages: s.damages.Load(),
+		Torn:    s.torn.Load(),
+		Free:    FreeUnknown,
 	}
 	if u, err := s.FS.GetDiskUsage(s.Dir); err == nil {
 		st.Free = int64(u.AvailBytes)
@@ -346,9 +365,9 @@ func (s *Store) Stats() Stats {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	st.Segments = len(s.sealed.segments)
-	for _, g := range s.sealed.segments {
-		st.Contents += g.count
-		st.Bytes += g.end
+	for _, seg := range s.sealed.segments {
+		st.Contents += seg.count
+		st.Bytes += seg.end
 	}
 	if s.open != (segmentID{}) {
 		st.Segments++

@@ -7,13 +7,22 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A sweep releases the disk space of contents that no message needs any more. Contents are stored in
+// large append-only files, the segments, and only a whole segment can be deleted. So a sweep adds up
+// the needed ("live") bytes of each sealed segment, that is, each segment that gets no more records:
+//
+//   - A dead segment has no needed content, and is deleted.
+//   - A sparse segment has little. The needed contents are copied, and then the segment is deleted.
+//   - A dense segment has much, and stays.
+//   - A pinned segment stays in any case, for example because it has a part of an unfinished upload.
+
 // livePercent is the share of needed content in a segment below which a sweep copies this
 // content and deletes the segment.
 const livePercent = 20
 
 // SweepStats is the result of a sweep.
 type SweepStats struct {
-	Asked   int   // calls of live for contents in them
+	Asked   int   // calls of live for contents in sealed segments
 	Removed int   // segments deleted
 	Freed   int64 // bytes in these segments
 	Copied  int   // contents copied
@@ -35,81 +44,86 @@ type segmentUse struct {
 // sweep is the state of one call of Sweep.
 type sweep struct {
 	*Store
-	table    table
-	openName segmentID // the segment that was open at the beginning
-	uses     map[uint32]*segmentUse
-	cache    blockCache
-	stats    SweepStats
+	table  table                  // the sealed segments at the beginning
+	openID segmentID              // the segment that was open at the beginning
+	uses   map[uint32]*segmentUse // by the number of the segment
+	cache  blockCache
+	stats  SweepStats
 }
 
 // Sweep deletes sealed segments in which no content is needed. If a segment has little
 // needed content, Sweep copies it and deletes the segment.
 //
-// live reports whether a content is needed. After it has returned false, the content must
-// never be needed again. live is called without locks, for the oldest segment first. flush
-// must make the data durable that the answers of live are based on. Nothing is deleted
-// before flush returns. Contents can be written and read during a sweep.
+// live reports whether a content is needed. After live has returned false, the content must
+// never be needed again. live is called without locks, for the oldest segment first.
+//
+// flush must sync the data that the answers of live are based on, because a crash could otherwise
+// bring back a message whose content is deleted. Nothing is deleted before flush returns.
+//
+// Contents can be written and read during a sweep.
 func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepStats, error) {
 	s.sweeping.Lock()
 	defer s.sweeping.Unlock()
 	if err := s.failed(); err != nil {
 		return SweepStats{}, err
 	}
-	w := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
-	w.pinOpenContents(w.pinUploads())
-	if err := w.addUpLive(live); err != nil {
-		return w.stats, fmt.Errorf("sweep: %w", err)
+	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
+	sw.pinOpenContents(sw.pinUploads())
+	if err := sw.addUpLive(live); err != nil {
+		return sw.stats, fmt.Errorf("sweep: %w", err)
 	}
-	w.rollDeadSegment(live)
-	dead, sparse := w.chooseSegments()
+	sw.rollDeadSegment(live)
+	dead, sparse := sw.chooseSegments()
 	if len(dead)+len(sparse) == 0 {
-		return w.stats, nil
+		return sw.stats, nil
 	}
 	if err := flush(); err != nil {
-		return w.stats, fmt.Errorf("sweep: flush: %w", err)
+		return sw.stats, fmt.Errorf("sweep: flush: %w", err)
 	}
-	err := w.removeSegments(dead)
+	err := sw.removeSegments(dead)
 	for len(sparse) > 0 && err == nil {
-		sparse, err = w.copyBatch(sparse)
+		sparse, err = sw.copyBatch(sparse)
 	}
 	if err != nil {
-		return w.stats, fmt.Errorf("sweep: %w", err)
+		return sw.stats, fmt.Errorf("sweep: %w", err)
 	}
-	return w.stats, nil
+	return sw.stats, nil
 }
 
 // pinUploads notes the sealed segments, and pins those with chunks of open uploads, in one
 // step. So uploads that are committed during the sweep stay pinned, and later uploads write
-// only to other segments. It returns the contents of the open segment that begin in sealed
-// ones.
-func (w *sweep) pinUploads() (open []entry) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.table, w.openName = w.sealed, w.Store.open
-	for _, g := range w.table.segments {
-		w.uses[g.number] = &segmentUse{segment: g, pinned: g.unread}
+// only to other segments. pinUploads returns the contents of the open segment that begin in sealed
+// segments.
+func (sw *sweep) pinUploads() (open []entry) {
+	sw.mu.Lock()
+	defer sw.mu.Unlock()
+	sw.table = sw.sealed
+	sw.openID = sw.Store.open
+	for _, seg := range sw.table.segments {
+		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
-	for _, u := range w.uploads { // in any order
+	for _, u := range sw.uploads { // in any order
 		for _, x := range u.extents {
-			if t := w.uses[x.segment]; t != nil {
-				t.pinned = true
+			if use := sw.uses[x.segment]; use != nil {
+				use.pinned = true
 			}
 		}
 	}
-	for _, e := range w.openIndex { // sorted below
+	for _, e := range sw.openIndex { // sorted below
 		if e.span > 0 {
 			open = append(open, e)
 		}
 	}
 	sortEntries(open)
-	if len(w.table.segments) > 0 {
-		oldest := w.table.segments[0].number // the open segment may be older, because copies get their own segments
-		if w.openName != (segmentID{}) {
-			oldest = min(oldest, w.openName.number)
+	// The marks of damaged copies (see Forget) are dropped when their segments are gone.
+	if len(sw.table.segments) > 0 {
+		oldest := sw.table.segments[0].number // the open segment may be older, because copies get their own segments
+		if sw.openID != (segmentID{}) {
+			oldest = min(oldest, sw.openID.number)
 		}
-		for id, n := range w.forgotten { // in any order
+		for id, n := range sw.forgotten { // in any order
 			if n.segment < oldest {
-				delete(w.forgotten, id)
+				delete(sw.forgotten, id)
 			}
 		}
 	}
@@ -117,34 +131,35 @@ func (w *sweep) pinUploads() (open []entry) {
 }
 
 // addUpLive adds up the needed content of each segment.
-func (w *sweep) addUpLive(live func(mail.Content) bool) error {
-	for _, g := range w.table.segments {
+func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
+	for _, seg := range sw.table.segments {
 		var failure error
-		t := w.uses[g.number]
-		_, err := w.eachEntry(g, w.cache, func(e entry) bool {
-			if e.span == 0 && (t.dense || t.pinned) {
+		use := sw.uses[seg.number]
+		_, err := sw.eachEntry(seg, sw.cache, func(e entry) bool {
+			if e.span == 0 && (use.dense || use.pinned) {
 				return true // the answer would not change what happens to a segment
 			}
-			ok, err := w.isNewestCopy(e, g.number, w.cache)
+			isNewest, err := sw.isNewestCopy(e, seg.number, sw.cache)
 			if err != nil {
 				failure = err
 				return false
 			}
-			if !ok { // an older copy, or a damaged one
-				if _, _, err := w.find(e.ID); err == nil {
+			if !isNewest { // an older copy, or a damaged one
+				if _, _, err := sw.find(e.ID); err == nil {
 					return true
 				} else if !errors.Is(err, ErrNotFound) {
 					failure = err
 					return false
 				}
 			}
-			if w.stats.Asked++; !live(e.Content) {
+			sw.stats.Asked++
+			if !live(e.Content) {
 				return true
 			}
-			if ok {
-				w.markLive(e, g.segmentID)
+			if isNewest {
+				sw.markLive(e, seg.segmentID)
 			} else {
-				w.pinSegments(e, g.segmentID) // the only copy is damaged, but a later attempt to read it may succeed
+				sw.pinSegments(e, seg.segmentID) // the only copy is damaged, but a later attempt to read it may succeed
 			}
 			return true
 		})
@@ -157,21 +172,21 @@ func (w *sweep) addUpLive(live func(mail.Content) bool) error {
 
 // rollDeadSegment closes the open segment if nothing in it is needed, so that the next
 // sweep can delete it. Without new mail, nothing else would close it.
-func (w *sweep) rollDeadSegment(live func(mail.Content) bool) {
-	w.mu.RLock()
-	number, written := w.Store.open.number, w.openEnd > segmentHeaderLen
-	used := len(w.openIndex) > 0
-	entries := make([]entry, 0, len(w.openIndex))
-	for _, e := range w.openIndex { // sorted below
+func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
+	sw.mu.RLock()
+	number := sw.Store.open.number
+	mayClose := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
+	entries := make([]entry, 0, len(sw.openIndex))
+	for _, e := range sw.openIndex { // sorted below
 		entries = append(entries, e)
 	}
-	for _, u := range w.uploads { // in any order
+	for _, u := range sw.uploads { // in any order
 		for _, x := range u.extents {
-			written = written && x.segment != number
+			mayClose = mayClose && x.segment != number // an unfinished upload needs the segment
 		}
 	}
-	w.mu.RUnlock()
-	if !written || !used {
+	sw.mu.RUnlock()
+	if !mayClose {
 		return
 	}
 	sortEntries(entries)
@@ -180,66 +195,68 @@ func (w *sweep) rollDeadSegment(live func(mail.Content) bool) {
 			return
 		}
 	}
-	w.stats.Ended = true
-	_ = w.queue.put(false, &request{roll: true}) // an error means that the store is closed, which ends the segment too
+	sw.stats.Ended = true
+	// An error means that the store is closed, which ends the segment too.
+	_ = sw.queue.put(neverWait, &request{roll: true})
 }
 
 // pinOpenContents pins the segments of contents that end in the open segment. They cannot
 // be copied, because the open index would still point to the old chunks.
-func (w *sweep) pinOpenContents(open []entry) {
+func (sw *sweep) pinOpenContents(open []entry) {
 	for _, e := range open {
-		w.pinSegments(e, w.openName)
+		sw.pinSegments(e, sw.openID)
 	}
 }
 
 // pinSegments pins all segments that can contain chunks of e.
-func (w *sweep) pinSegments(e entry, at segmentID) {
+func (sw *sweep) pinSegments(e entry, at segmentID) {
 	for n := at.number - e.span; n <= at.number; n++ {
-		if t := w.uses[n]; t != nil {
-			t.pinned = true
+		if use := sw.uses[n]; use != nil {
+			use.pinned = true
 		}
 	}
 }
 
 // markLive counts e as needed in each segment with a part of it.
-func (w *sweep) markLive(e entry, at segmentID) {
-	es, err := w.readExtents(at, e)
+func (sw *sweep) markLive(e entry, at segmentID) {
+	extents, err := sw.readExtents(at, e)
 	if err != nil {
-		w.pinSegments(e, at) // the positions of its chunks are unknown
+		sw.pinSegments(e, at) // the positions of its chunks are unknown
 		if d := new(Damage); errors.As(err, &d) {
-			w.stats.Damaged = append(w.stats.Damaged, d)
+			sw.stats.Damaged = append(sw.stats.Damaged, d)
 		}
 		return
 	}
 	if e.isLarge() {
-		es = append(es, extent{at.number, e.off, uint32(e.recordLen() - headerLen)})
+		endRecord := extent{segment: at.number, off: e.off, length: uint32(e.recordLen() - headerLen)}
+		extents = append(extents, endRecord)
 	}
-	for _, x := range es {
-		if t := w.uses[x.segment]; t != nil {
-			t.markLive(e.ID, headerLen+int64(x.length))
+	for _, x := range extents {
+		if use := sw.uses[x.segment]; use != nil {
+			use.markLive(e.ID, headerLen+int64(x.length))
 		}
 	}
 }
 
-func (t *segmentUse) markLive(id mail.ContentID, n int64) {
-	t.live += n
-	if t.live*100 >= t.end*livePercent {
-		t.dense, t.ids = true, nil
+func (use *segmentUse) markLive(id mail.ContentID, n int64) {
+	use.live += n
+	if use.live*100 >= use.end*livePercent {
+		use.dense, use.ids = true, nil
 	}
-	if !t.dense && (len(t.ids) == 0 || t.ids[len(t.ids)-1] != id) {
-		t.ids = append(t.ids, id)
+	if !use.dense && (len(use.ids) == 0 || use.ids[len(use.ids)-1] != id) {
+		use.ids = append(use.ids, id)
 	}
 }
 
 // chooseSegments returns the segments to delete, and those to copy first, sorted by age.
-func (w *sweep) chooseSegments() (dead, sparse []*segmentUse) {
-	for _, g := range w.table.segments {
-		switch t := w.uses[g.number]; {
-		case t.pinned || t.dense:
-		case t.live == 0:
-			dead = append(dead, t)
+func (sw *sweep) chooseSegments() (dead, sparse []*segmentUse) {
+	for _, seg := range sw.table.segments {
+		switch use := sw.uses[seg.number]; {
+		case use.pinned || use.dense:
+		case use.live == 0:
+			dead = append(dead, use)
 		default:
-			sparse = append(sparse, t)
+			sparse = append(sparse, use)
 		}
 	}
 	return dead, sparse
@@ -247,98 +264,99 @@ func (w *sweep) chooseSegments() (dead, sparse []*segmentUse) {
 
 // removeSegments deletes segments, after look-ups have stopped using them. If a deleted
 // file exists again after a crash, the next sweep deletes it.
-func (w *sweep) removeSegments(ts []*segmentUse) error {
-	if err := w.removeFromTable(ts); err != nil {
+func (sw *sweep) removeSegments(uses []*segmentUse) error {
+	if err := sw.removeFromTable(uses); err != nil {
 		return err
 	}
-	for _, t := range ts {
+	for _, use := range uses {
 		// The index is deleted first, because an index without its segment means damage.
-		if err := w.FS.Remove(w.path(t.segmentID, indexSuffix)); err != nil && t.entries == nil {
+		if err := sw.FS.Remove(sw.path(use.segmentID, indexSuffix)); err != nil && use.entries == nil {
 			return fmt.Errorf("remove index: %w", err)
 		}
-		if err := w.FS.Remove(w.path(t.segmentID, segmentSuffix)); err != nil {
+		if err := sw.FS.Remove(sw.path(use.segmentID, segmentSuffix)); err != nil {
 			return fmt.Errorf("remove segment: %w", err)
 		}
-		w.stats.Removed++
-		w.stats.Freed += t.end
+		sw.stats.Removed++
+		sw.stats.Freed += use.end
 	}
 	return nil
 }
 
-// errRebuilt ends a sweep during which an index was created again. The entries may have
-// other places in it, so addUpLive may have missed some. The next sweep uses the new index.
+// errRebuilt ends a sweep during which a damaged index was created again. Entries may have other places
+// in the new index, so addUpLive may have missed needed contents. The next sweep uses the new index.
 var errRebuilt = errors.New("an index was created again meanwhile; the next sweep continues")
 
 // removeFromTable removes segments from the table.
-func (w *sweep) removeFromTable(ts []*segmentUse) error {
-	w.rebuilding.Lock() // a rebuild reads a segment before it changes the table
-	defer w.rebuilding.Unlock()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, g := range w.table.segments {
-		if now := w.sealed.segment(g.number); now != nil && now != g {
+func (sw *sweep) removeFromTable(uses []*segmentUse) error {
+	sw.rebuilding.Lock() // a rebuild reads a segment before it changes the table
+	defer sw.rebuilding.Unlock()
+	sw.mu.Lock()
+	defer sw.mu.Unlock()
+	for _, seg := range sw.table.segments {
+		if now := sw.sealed.segment(seg.number); now != nil && now != seg {
 			return errRebuilt
 		}
 	}
 	gone := map[uint32]bool{}
-	for _, t := range ts {
-		gone[t.number] = true
+	for _, use := range uses {
+		gone[use.number] = true
 	}
-	w.sealed = w.sealed.without(gone)
+	sw.sealed = sw.sealed.without(gone)
 	return nil
 }
 
-// copyBatch copies the needed contents of the first segments in ts, about as much as fits
-// into one segment. Then it deletes these segments, and returns the others. So a sweep
+// copyBatch copies the needed contents of the first segments in uses, about as much as fits
+// into one segment. Then it deletes these segments, and returns the remaining segments. So a sweep
 // needs little more free space than one segment. It needs more only for large contents,
 // which are copied completely even if only their end is in one of the segments.
-func (w *sweep) copyBatch(ts []*segmentUse) ([]*segmentUse, error) {
-	k, n := 0, int64(0)
-	for k < len(ts) && (k == 0 || n+ts[k].live <= w.SegmentSize) {
-		n += ts[k].live
-		k++
+func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
+	count, size := 0, int64(0)
+	for count < len(uses) && (count == 0 || size+uses[count].live <= sw.SegmentSize) {
+		size += uses[count].live
+		count++
 	}
-	rest := ts[k:]
-	c := newCopier(w.Store)
+	rest := uses[count:]
+	c := newCopier(sw.Store)
 	var done []*segmentUse
-	for _, t := range ts[:k] {
-		ok := true
-		for _, id := range t.ids {
-			if _, at, err := w.find(id); err == nil && w.uses[at.number] == nil {
+	for _, use := range uses[:count] {
+		isComplete := true
+		for _, id := range use.ids {
+			if _, at, err := sw.find(id); err == nil && sw.uses[at.number] == nil {
 				continue // copied with another segment
 			}
-			if c.file != nil && c.file.end >= w.SegmentSize {
-				if err := w.sealCopies(c); err != nil {
+			if c.file != nil && c.file.end >= sw.SegmentSize {
+				if err := sw.sealCopies(c); err != nil {
 					return rest, err
 				}
-				c = newCopier(w.Store)
+				c = newCopier(sw.Store)
 			}
 			d := new(Damage)
 			switch err := c.copyContent(id); {
 			case errors.Is(err, ErrNotFound): // forgotten meanwhile; this may be the last copy
-				ok = false
+				isComplete = false
 			case errors.As(err, &d):
-				ok = false
-				w.Logger.Error("a content that is still needed is damaged, keeping its segment", "content", id, "segment", t.number, "error", err)
-				w.stats.Damaged = append(w.stats.Damaged, d)
+				isComplete = false
+				sw.Logger.Error("a content that is still needed is damaged, keeping its segment",
+					"content", id, "segment", use.number, "error", err)
+				sw.stats.Damaged = append(sw.stats.Damaged, d)
 			case err != nil:
 				return rest, errors.Join(err, c.discard())
 			}
 		}
-		if ok {
-			done = append(done, t)
+		if isComplete {
+			done = append(done, use)
 		}
 	}
-	if err := w.sealCopies(c); err != nil {
+	if err := sw.sealCopies(c); err != nil {
 		return rest, err
 	}
-	return rest, w.removeSegments(done)
+	return rest, sw.removeSegments(done)
 }
 
-func (w *sweep) sealCopies(c *copier) error {
+func (sw *sweep) sealCopies(c *copier) error {
 	if err := c.seal(); err != nil {
 		return err
 	}
-	w.stats.Copied += len(c.entries)
+	sw.stats.Copied += len(c.entries)
 	return nil
 }

@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -9,6 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file finds a content by its id among all segment files. The open segment, which is being written,
+// has its index in memory. Each of the other, sealed segments has an index file. A content can have
+// several copies, because a sweep moves contents and damaged contents are stored again. The newest
+// copy counts.
+
 // table is the set of sealed segments, sorted by number. It never changes, so it can be
 // used without a lock.
 type table struct {
@@ -16,51 +22,54 @@ type table struct {
 	ranges   []idRange // the ids in each segment; kept together, because a look-up compares all of them
 }
 
-// idRange is the range of ids in a segment, by their first 8 bytes.
+// idRange is the range of ids in a segment, by their first 8 bytes. Ids begin with their time, so the
+// ranges rule out most segments without a read.
 type idRange struct{ low, high uint64 }
 
 func prefix(id mail.ContentID) uint64 { return binary.BigEndian.Uint64(id[:]) }
 
-func newTable(gs []*segment) table {
-	t := table{segments: gs, ranges: make([]idRange, len(gs))}
-	for i, g := range gs {
-		t.ranges[i] = idRange{1, 0} // nothing is in it
-		if g.count > 0 {
-			t.ranges[i] = idRange{prefix(g.fences[0]), prefix(g.max)}
+func newTable(segments []*segment) table {
+	t := table{segments: segments, ranges: make([]idRange, len(segments))}
+	for i, seg := range segments {
+		t.ranges[i] = idRange{low: 1, high: 0} // an empty range
+		if seg.count > 0 {
+			t.ranges[i] = idRange{low: prefix(seg.fences[0]), high: prefix(seg.max)}
 		}
 	}
 	return t
 }
 
-// with returns a copy of t in which g is added, or replaces the segment with the same
+// with returns a copy of t in which seg is added, or replaces the segment with the same
 // number.
-func (t table) with(g *segment) table {
-	gs := t.without(map[uint32]bool{g.number: true}).segments
-	i, _ := slices.BinarySearchFunc(gs, g.number, func(g *segment, n uint32) int { return int(int64(g.number) - int64(n)) })
-	return newTable(slices.Insert(gs, i, g))
+func (t table) with(seg *segment) table {
+	segments := t.without(map[uint32]bool{seg.number: true}).segments
+	i, _ := slices.BinarySearchFunc(segments, seg.number, compareNumber)
+	return newTable(slices.Insert(segments, i, seg))
 }
 
 // without returns a copy of t without the segments in gone.
 func (t table) without(gone map[uint32]bool) table {
-	gs := make([]*segment, 0, len(t.segments)+1)
-	for _, g := range t.segments {
-		if !gone[g.number] {
-			gs = append(gs, g)
+	segments := make([]*segment, 0, len(t.segments)+1)
+	for _, seg := range t.segments {
+		if !gone[seg.number] {
+			segments = append(segments, seg)
 		}
 	}
-	return newTable(gs)
+	return newTable(segments)
 }
 
+func compareNumber(seg *segment, number uint32) int { return cmp.Compare(seg.number, number) }
+
+// segment returns the segment with a number, or nil if there is none.
 func (t table) segment(number uint32) *segment {
-	i, ok := slices.BinarySearchFunc(t.segments, number, func(g *segment, n uint32) int { return int(int64(g.number) - int64(n)) })
+	i, ok := slices.BinarySearchFunc(t.segments, number, compareNumber)
 	if !ok {
 		return nil
 	}
 	return t.segments[i]
 }
 
-// position is the position of the last record of a copy. A content can have several copies.
-// The newest one counts.
+// position is the place of a record. The position of its last record identifies a copy of a content.
 type position struct{ segment, offset uint32 }
 
 // before reports whether p was written before q.
@@ -68,7 +77,8 @@ func (p position) before(q position) bool {
 	return p.segment < q.segment || p.segment == q.segment && p.offset < q.offset
 }
 
-// view is the index at one moment. It allows look-ups to read files without a lock.
+// view has what the look-up of one content needs, as of one moment. It allows the look-up to read
+// files without a lock.
 type view struct {
 	sealed table
 	open   segmentID
@@ -90,8 +100,8 @@ func (v view) findSegment(number uint32) (segmentID, bool) {
 	if number == v.open.number {
 		return v.open, true
 	}
-	if g := v.sealed.segment(number); g != nil {
-		return g.segmentID, true
+	if seg := v.sealed.segment(number); seg != nil {
+		return seg.segmentID, true
 	}
 	return segmentID{}, false
 }
@@ -106,25 +116,26 @@ func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
 	for {
 		v := s.newView(id)
-		if only := (position{number, math.MaxUint32}); v.after.before(only) {
-			v.after = only
+		lastIgnored := position{segment: number, offset: math.MaxUint32}
+		if v.after.before(lastIgnored) {
+			v.after = lastIgnored
 		}
-		if v.found && v.after.before(position{v.open.number, v.entry.off}) {
+		if v.found && v.after.before(position{segment: v.open.number, offset: v.entry.off}) {
 			return v.entry, v.open, nil
 		}
-		e, g, err := s.findSealed(v, id, cache)
-		if err != nil && g != nil {
-			if _, err = s.rebuildIndex(g, err); err == nil {
+		e, seg, err := s.findSealed(v, id, cache)
+		if err != nil && seg != nil {
+			if _, err = s.rebuildIndex(seg, err); err == nil {
 				continue
 			}
 		}
 		switch {
 		case err != nil:
 			return entry{}, segmentID{}, err
-		case g == nil || e.span > 0 && !s.hasAllPieces(v, g.segmentID, e):
+		case seg == nil || e.span > 0 && !s.hasAllChunks(v, seg.segmentID, e):
 			return entry{}, segmentID{}, ErrNotFound
 		}
-		return e, g.segmentID, nil
+		return e, seg.segmentID, nil
 	}
 }
 
@@ -133,30 +144,30 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := prefix(id)
 	for i := len(v.sealed.ranges) - 1; i >= 0; i-- {
-		if sp := v.sealed.ranges[i]; p < sp.low || p > sp.high {
+		if ids := v.sealed.ranges[i]; p < ids.low || p > ids.high {
 			continue
 		}
-		g := v.sealed.segments[i]
-		if g.number < v.after.segment {
+		seg := v.sealed.segments[i]
+		if seg.number < v.after.segment {
 			break
 		}
-		e, ok, err := s.findInSegment(g, id, cache)
-		if err != nil || ok && v.after.before(position{g.number, e.off}) {
-			return e, g, err
+		e, ok, err := s.findInSegment(seg, id, cache)
+		if err != nil || ok && v.after.before(position{segment: seg.number, offset: e.off}) {
+			return e, seg, err
 		}
 	}
 	return entry{}, nil, nil
 }
 
-// hasAllPieces reports whether all segments with chunks of a content exist. Some are
-// missing if a newer copy was made, the old segment was deleted, and later the newer copy
-// too. The rest must not count as a valid copy.
-func (s *Store) hasAllPieces(v view, at segmentID, e entry) bool {
-	es, err := s.readExtents(at, e)
+// hasAllChunks reports whether all segments with chunks of a content exist. A sweep can leave the end
+// of a large content behind: it copies the content and deletes a segment with old chunks, and a later
+// sweep deletes the new copy. The remains must not count as a valid copy.
+func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
+	entries, err := s.readExtents(at, e)
 	if err != nil {
 		return true // the reader will get the error
 	}
-	for _, x := range es {
+	for _, x := range entries {
 		if _, ok := v.findSegment(x.segment); !ok {
 			return false
 		}
@@ -178,27 +189,27 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 	sortEntries(open)
 	cache := blockCache{}
 	var err error
-	once := func(number uint32) func(entry) bool {
+	yieldNewest := func(number uint32) func(entry) bool {
 		return func(e entry) bool {
-			ok, e2 := s.isNewestCopy(e, number, cache)
-			if e2 != nil {
-				err = e2
+			ok, findErr := s.isNewestCopy(e, number, cache)
+			if findErr != nil {
+				err = findErr
 				return false
 			}
 			return !ok || yield(e.Content)
 		}
 	}
-	for _, g := range sealed.segments {
-		more, e := s.eachEntry(g, cache, once(g.number))
-		if err = errors.Join(err, e); err != nil {
-			s.Logger.Error("cannot list all contents", "segment", g.number, "error", err)
+	for _, seg := range sealed.segments {
+		more, readErr := s.eachEntry(seg, cache, yieldNewest(seg.number))
+		if err = errors.Join(err, readErr); err != nil {
+			s.Logger.Error("cannot list all contents", "segment", seg.number, "error", err)
 		}
 		if !more || err != nil {
 			return
 		}
 	}
 	for _, e := range open {
-		if !once(number)(e) {
+		if !yieldNewest(number)(e) {
 			return
 		}
 	}
@@ -213,19 +224,19 @@ func (s *Store) isNewestCopy(e entry, number uint32, cache blockCache) (bool, er
 	return n.number == number, err
 }
 
-// eachEntry calls f for each entry of g until f returns false. It returns whether all calls
+// eachEntry calls f for each entry of seg until f returns false. It returns whether all calls
 // returned true.
-func (s *Store) eachEntry(g *segment, cache blockCache, f func(entry) bool) (bool, error) {
-	for i := 0; i < g.blockCount(); i++ {
-		es, err := s.readBlock(g, i, cache)
+func (s *Store) eachEntry(seg *segment, cache blockCache, f func(entry) bool) (bool, error) {
+	for i := 0; i < seg.blockCount(); i++ {
+		entries, err := s.readBlock(seg, i, cache)
 		if err != nil {
-			if g, err = s.rebuildIndex(g, err); g == nil || err != nil {
+			if seg, err = s.rebuildIndex(seg, err); seg == nil || err != nil {
 				return true, err // without an error, the segment was deleted
 			}
 			i-- // the new index can have fewer entries
 			continue
 		}
-		for _, e := range es {
+		for _, e := range entries {
 			if !f(e) {
 				return false, nil
 			}

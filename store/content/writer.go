@@ -9,19 +9,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Writer is an upload of one content. It is for one goroutine.
+// Writer stores one content while it arrives, which is called an upload. It collects the bytes in
+// records and passes them to the appender, the goroutine that writes to the disk. A content of up to
+// 256 KiB becomes one record. A larger content becomes chunks and an end record, so that it never
+// has to be in memory as a whole. A Writer is for one goroutine.
 type Writer struct {
 	store  *Store
 	id     mail.ContentID
 	buf    *buffer // data that was not passed to the appender; may be nil
 	size   int64
 	sum    xxhash.Digest
-	pieces uint32 // chunks that were passed to the appender
+	chunks uint32 // chunks that were passed to the appender
 	closed bool
 
 	aborted atomic.Bool
 	failure atomic.Pointer[error] // why a chunk was not written; set by the appender
-	extents []extent              // set by the appender; guarded by store.mu
+	extents []extent              // positions of the chunks; set by the appender; guarded by store.mu
 }
 
 // Write adds p to the content. The first 256 KiB are kept in memory. Larger contents are
@@ -38,16 +41,16 @@ func (w *Writer) Write(p []byte) (int, error) {
 		// A full buffer is written only if more data follows, because a content of
 		// exactly 256 KiB is a small record.
 		if w.buf != nil && len(w.buf.data()) == chunkMax {
-			if err := w.sendChunk(true); err != nil {
+			if err := w.sendChunk(waitForRoom); err != nil {
 				return n, err
 			}
 		}
 		if w.buf == nil {
-			n := min(len(p), chunkMax)
-			if w.pieces > 0 {
-				n = chunkMax // the content is large, so the buffer will become full
+			capacity := min(len(p), chunkMax)
+			if w.chunks > 0 {
+				capacity = chunkMax // the content is large, so the buffer will become full
 			}
-			w.buf = newBuffer(n)
+			w.buf = newBuffer(capacity)
 		}
 		if len(w.buf.b) == cap(w.buf.b) {
 			w.buf = w.buf.grow(min(len(w.buf.data())+len(p), chunkMax))
@@ -67,10 +70,10 @@ func (w *Writer) sendChunk(wait bool) error {
 	if err := w.failed(); err != nil {
 		return err
 	}
-	c := mail.Content{ID: w.id, Size: int64(w.pieces) * chunkMax} // in a chunk, Size is its offset
-	r := &request{w: w, buf: w.buf, header: header{kind: kindChunk, chunk: w.pieces, content: c}}
+	c := mail.Content{ID: w.id, Size: int64(w.chunks) * chunkMax} // in a chunk, Size is its offset
+	r := &request{writer: w, buf: w.buf, header: header{kind: kindChunk, chunk: w.chunks, content: c}}
 	w.buf = nil
-	w.pieces++
+	w.chunks++
 	return w.store.queue.put(wait, r)
 }
 
@@ -88,8 +91,8 @@ func (w *Writer) Size() int64 { return w.size }
 func (w *Writer) Sum() uint64 { return w.sum.Sum64() }
 
 // Commit ends the upload and returns immediately. The appender calls done when the content
-// is synced or has failed. done must not wait for another Write or Commit. After an error,
-// the content may still exist after a crash. The writer cannot be used any more.
+// is synced or has failed. done must not wait for another Write or Commit. A content that has failed
+// may exist nevertheless after a restart. The writer cannot be used any more.
 func (w *Writer) Commit(notAfter mail.Time, done func(error)) {
 	if w.closed {
 		done(ErrClosed)
@@ -97,21 +100,21 @@ func (w *Writer) Commit(notAfter mail.Time, done func(error)) {
 	}
 	w.closed = true
 	c := mail.Content{ID: w.id, Size: w.size, Sum: w.Sum(), NotAfter: notAfter}
-	if w.pieces == 0 {
+	if w.chunks == 0 {
 		if w.buf == nil {
 			w.buf = newBuffer(0)
 		}
-		r := &request{w: w, buf: w.buf, done: done, header: header{kind: kindSmall, content: c}}
+		r := &request{writer: w, buf: w.buf, done: done, header: header{kind: kindSmall, content: c}}
 		w.buf = nil
 		w.store.enqueue(r)
 		return
 	}
 	if w.buf != nil {
-		if err := w.sendChunk(false); err != nil && w.failed() == nil {
+		if err := w.sendChunk(neverWait); err != nil && w.failed() == nil {
 			w.failure.Store(&err)
 		}
 	}
-	w.store.enqueue(&request{w: w, done: done, header: header{kind: kindEnd, chunk: w.pieces, content: c}})
+	w.store.enqueue(&request{writer: w, done: done, header: header{kind: kindEnd, chunk: w.chunks, content: c}})
 }
 
 // Abort drops the content. After Commit it does nothing.

@@ -13,11 +13,15 @@ import (
 	"go.etcd.io/bbolt"
 )
 
+// This file finds damage in the log before anything relies on it: quickly at each start (checkFile),
+// and completely for an administrator who checks the disk of a stopped member (Check).
+
 // checkFile checks the file before bbolt opens it: all pages in use, the order of the keys,
 // the checksums of term and vote, and that no entry is missing between the first and the
-// last. It calls entry for each entry, but does not verify the checksums of entries,
-// because that would take seconds. They are verified when the entries are read. It returns
-// fresh if there is no log yet.
+// last. fresh is true if there is no log yet.
+//
+// checkFile calls entry for each entry. It does not verify the checksums of entries, because that
+// would take seconds. GetLog verifies each entry when it is read.
 func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool, err error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -42,11 +46,11 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	}
 	var last uint64
 	return false, checkPages(f, info.Size(), func(bucket, key, value []byte) error {
-		switch string(bucket) {
-		case "conf":
+		switch string(bucket) { // raft-boltdb has chosen these names
+		case "conf": // term, vote, and keyJournal
 			_, err := unseal(key, value)
 			return err
-		case "logs":
+		case "logs": // entries by their index; checked below
 		default:
 			return damaged("bucket %q", bucket)
 		}
@@ -71,25 +75,25 @@ type Summary struct {
 
 // Check reads the complete log at path and verifies the checksum of every entry. It changes
 // nothing. No process may have the log open.
-func Check(path string) (r Summary, err error) {
-	var found []error
-	s, release, err := OpenReadOnly(path, func(err error) { found = append(found, err) })
+func Check(path string) (summary Summary, err error) {
+	var damage []error
+	s, release, err := OpenReadOnly(path, func(err error) { damage = append(damage, err) })
 	if err != nil || s == nil {
-		return r, err
+		return summary, err
 	}
 	defer release()
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	if err := errors.Join(err1, err2); err != nil {
-		return r, err
+		return summary, err
 	}
-	r.First, r.Last = first, last
-	for i := r.First; i <= r.Last && r.First > 0; i++ {
+	summary.First, summary.Last = first, last
+	for i := summary.First; i <= summary.Last && summary.First > 0; i++ {
 		var l raft.Log
-		_ = s.GetLog(i, &l) // the error is in found
+		_ = s.GetLog(i, &l) // the error is in damage
 	}
-	r.Term, err = s.currentTerm()
-	return r, errors.Join(append(found, err)...)
+	summary.Term, err = s.currentTerm()
+	return summary, errors.Join(append(damage, err)...)
 }
 
 // OpenReadOnly opens the log at path without changing it. It returns nil if there is no log yet.
@@ -99,7 +103,10 @@ func OpenReadOnly(path string, fatal func(error)) (s *Store, release func(), err
 	if err != nil || fresh {
 		return nil, func() {}, err
 	}
-	db, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: lockTimeout, ReadOnly: true}})
+	db, err := raftboltdb.New(raftboltdb.Options{
+		Path:        path,
+		BoltOptions: &bbolt.Options{Timeout: lockTimeout, ReadOnly: true},
+	})
 	if err != nil {
 		return nil, nil, fmt.Errorf("open raft log %s: %w", path, err)
 	}
@@ -114,8 +121,8 @@ func OpenReadOnly(path string, fatal func(error)) (s *Store, release func(), err
 // neither.
 func openForReading(db Bolt, path string) (*journal, error) {
 	j := &journal{Bolt: db}
-	_, there, err := hasJournal(db, vfs.Default, path)
-	if err != nil || !there {
+	_, found, err := hasJournal(db, vfs.Default, path)
+	if err != nil || !found {
 		return j, err
 	}
 	f, err := vfs.Default.Open(path)

@@ -8,7 +8,8 @@
 //   - The term and the candidate of a vote are one record (hashicorp/raft #661).
 //   - Entries, term and vote have checksums.
 //
-// A journal takes each append in one sync. bbolt gets many appends in one transaction.
+// Appends go to a journal first, a small write-ahead file that needs only one sync for each append.
+// bbolt, the database below raft-boltdb, later gets many appends in one transaction.
 //
 // The package does not know the meaning of entries, and reads no clock.
 package raftlog

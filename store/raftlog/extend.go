@@ -7,9 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Extend appends entries in a new term, although no leader was elected in it. It is for
-// offline recovery, when the old boundary is given up and this log alone decides. Raft must
-// not be running.
+// Extend appends entries in a new term, although no leader was elected in it. Recovery without a
+// majority and the restore of a backup need this: the old boundary (the Raft cluster) is given up,
+// so there is no leader that could append the entries, and this log alone decides. Raft must not be
+// running.
 //
 // index and term are those of the last applied entry, because the log may be empty. After a
 // crash, either all entries are in the log or none.
@@ -26,8 +27,10 @@ func (s *Store) Extend(index, term uint64, logs []*raft.Log) error {
 		}
 		term = max(term, l.Term)
 	}
-	term, index = max(term, current)+1, max(last, index)
-	// If nothing else is written, a higher term does no harm: the next election skips one.
+	term = max(term, current) + 1
+	index = max(last, index)
+	// The term is stored first. If a crash prevents the append, the higher term does no harm: the
+	// next election skips a term.
 	if err := s.SetUint64(keyCurrentTerm, term); err != nil {
 		return err
 	}

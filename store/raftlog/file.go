@@ -17,8 +17,11 @@ const copyMax = 16 << 20
 // If the file cannot be replaced, the old one stays. Open syncs the directory afterwards.
 func compactFile(o Options, live int64) {
 	info, err := os.Stat(o.Path)
-	if err != nil || live > min(copyMax, info.Size()/4) || info.Size() <= copyMax {
+	if err != nil {
 		return // a missing file is created later
+	}
+	if live > min(copyMax, info.Size()/4) || info.Size() <= copyMax {
+		return // too much to copy, or too little to gain
 	}
 	name := o.Path + ".new"
 	err = copyFile(name, o.Path)
@@ -39,7 +42,12 @@ func copyFile(to, from string) error {
 		return err
 	}
 	defer src.Close()
-	dst, err := bbolt.Open(to, 0o600, &bbolt.Options{Timeout: lockTimeout, NoSync: true, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
+	dst, err := bbolt.Open(to, 0o600, &bbolt.Options{
+		Timeout:        lockTimeout,
+		NoSync:         true, // one sync at the end is enough
+		NoFreelistSync: true,
+		FreelistType:   bbolt.FreelistMapType,
+	})
 	if err != nil {
 		return err
 	}

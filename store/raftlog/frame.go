@@ -13,15 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A frame of the journal is one append. It has a header and entries, and is filled up with
-// zeros to whole pages, so that no append writes to a page of another one. All numbers are
-// little endian.
+// This file has the format of the journal (see journal.go), and reads the journal after a crash.
+//
+// A frame is the record of one append. It has a header and entries, and is filled up with zeros to
+// whole pages, so that an interrupted append cannot damage an earlier one. All numbers are little
+// endian.
 //
 //	 0  uint32  CRC-32C of the rest, up to the length
 //	 4  uint32  length of header and entries
-//	 8  uint64  generation
-//	16  uint64  salt
-//	24  uint32  offset in the half
+//	 8  uint64  generation: increases each time the journal is overwritten from its beginning
+//	16  uint64  salt: a secret random number
+//	24  uint32  offset in its half of the file; each half has a copy of each frame
 //	28  uint32  number of entries; 0 in the first frame of a generation
 //
 // An entry consists of index, term (uint64 each), time (int64, nanoseconds since 1970),
@@ -42,6 +44,10 @@ func frameLen(logs []*raft.Log) int {
 	for _, l := range logs {
 		n += entryHead + len(l.Data) + len(l.Extensions)
 	}
+	return roundUpToPage(n)
+}
+
+func roundUpToPage(n int) int {
 	return (n + framePage - 1) &^ (framePage - 1)
 }
 
@@ -55,14 +61,18 @@ func appendFrame(b []byte, logs []*raft.Log) []byte {
 		if !l.AppendedAt.IsZero() {
 			at = l.AppendedAt.UnixNano()
 		}
-		b = le.AppendUint64(le.AppendUint64(le.AppendUint64(b, l.Index), l.Term), uint64(at))
+		b = le.AppendUint64(b, l.Index)
+		b = le.AppendUint64(b, l.Term)
+		b = le.AppendUint64(b, uint64(at))
 		b = append(b, byte(l.Type))
-		b = le.AppendUint32(le.AppendUint32(b, uint32(len(l.Data))), uint32(len(l.Extensions)))
-		b = append(append(b, l.Data...), l.Extensions...)
+		b = le.AppendUint32(b, uint32(len(l.Data)))
+		b = le.AppendUint32(b, uint32(len(l.Extensions)))
+		b = append(b, l.Data...)
+		b = append(b, l.Extensions...)
 	}
 	le.PutUint32(b[4:], uint32(len(b)))
 	le.PutUint32(b[28:], uint32(len(logs)))
-	return append(b, make([]byte, -len(b)&(framePage-1))...)
+	return append(b, make([]byte, roundUpToPage(len(b))-len(b))...)
 }
 
 // sealFrame writes generation, salt, offset and checksum into the header of a frame.
@@ -74,9 +84,10 @@ func sealFrame(b []byte, generation, salt uint64, off int64) {
 	le.PutUint32(b, crc32.Checksum(b[4:le.Uint32(b[4:])], castagnoli))
 }
 
+// journalFrame is a frame that was read and verified.
 type journalFrame struct {
 	generation, salt uint64
-	size             int // whole pages
+	size             int // in bytes, rounded up to whole pages
 	logs             []*raft.Log
 }
 
@@ -87,18 +98,23 @@ func parseFrame(half []byte, off int) *journalFrame {
 	if len(b) < frameHead {
 		return nil
 	}
-	n := int(le.Uint32(b[4:]))
-	if n < frameHead || n > len(b) || le.Uint32(b[24:]) != uint32(off) || le.Uint32(b) != crc32.Checksum(b[4:n], castagnoli) {
+	length := int(le.Uint32(b[4:]))
+	if length < frameHead || length > len(b) {
 		return nil
 	}
-	f := &journalFrame{generation: le.Uint64(b[8:]), salt: le.Uint64(b[16:]), size: (n + framePage - 1) &^ (framePage - 1)}
-	b, n = b[frameHead:n], int(le.Uint32(b[28:]))
-	for range n {
+	if le.Uint32(b[24:]) != uint32(off) || le.Uint32(b) != crc32.Checksum(b[4:length], castagnoli) {
+		return nil
+	}
+	f := &journalFrame{generation: le.Uint64(b[8:]), salt: le.Uint64(b[16:]), size: roundUpToPage(length)}
+	entries := int(le.Uint32(b[28:]))
+	b = b[frameHead:length]
+	for range entries {
 		l, rest, ok := parseEntry(b)
 		if !ok {
 			return nil
 		}
-		f.logs, b = append(f.logs, l), rest
+		f.logs = append(f.logs, l)
+		b = rest
 	}
 	if len(b) > 0 {
 		return nil
@@ -116,7 +132,8 @@ func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 		l.AppendedAt = time.Unix(0, at)
 	}
 	data, ext := uint64(le.Uint32(b[25:])), uint64(le.Uint32(b[29:]))
-	if b = b[entryHead:]; data+ext > uint64(len(b)) {
+	b = b[entryHead:]
+	if data+ext > uint64(len(b)) {
 		return nil, nil, false
 	}
 	l.Data, l.Extensions = b[:data:data], b[data:data+ext:data+ext]
@@ -128,31 +145,32 @@ func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 // it is the end.
 func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	if fd := f.Fd(); fd != vfs.InvalidFd {
-		_ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) // the kernel shall cache single pages: see createJournal
+		_ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) // makes the kernel cache single pages: see createJournal
 	}
 	b, err := readHalves(f)
 	if err != nil {
 		return 0, nil, err
 	}
 	first := parseFrame(b[:journalHalf], 0)
-	if second := parseFrame(b[journalHalf:], 0); first == nil || second != nil && second.generation > first.generation {
+	second := parseFrame(b[journalHalf:], 0)
+	if first == nil || second != nil && second.generation > first.generation {
 		first = second // the disk has kept an old page in the first half
 	}
 	if first == nil {
 		return 0, nil, damaged("the first frame of the journal is invalid")
 	}
 	for off := first.size; off < journalHalf; {
-		f := findFrame(b, off, first)
-		if f == nil {
+		frame := findFrame(b, off, first)
+		if frame == nil {
 			break
 		}
-		for _, l := range f.logs {
+		for _, l := range frame.logs {
 			if n := len(logs); n > 0 && l.Index != logs[n-1].Index+1 {
 				logs = nil // entries in between went to bbolt directly, after all earlier ones
 			}
 			logs = append(logs, l)
 		}
-		off += f.size
+		off += frame.size
 	}
 	return first.generation, logs, nil
 }
@@ -192,10 +210,11 @@ func findFrame(b []byte, off int, first *journalFrame) *journalFrame {
 
 // emptyJournal returns the contents of a new journal.
 func emptyJournal() []byte {
-	b, mark := make([]byte, 2*journalHalf), appendFrame(nil, nil)
-	sealFrame(mark, 0, 0, 0)
-	copy(b, mark)
-	copy(b[journalHalf:], mark)
+	first := appendFrame(nil, nil)
+	sealFrame(first, 0, 0, 0)
+	b := make([]byte, 2*journalHalf)
+	copy(b, first)
+	copy(b[journalHalf:], first)
 	return b
 }
 

@@ -10,25 +10,27 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// journal is a write-ahead log in front of bbolt. An append to bbolt costs two syncs in
-// sequence and writes several pages. An append to the journal costs one sync, which changes
-// no metadata of the file. A checkpoint brings many entries to bbolt in one transaction.
-// Everything except entries goes to bbolt directly.
+// journal makes appends to the Raft log faster. It is a write-ahead log in front of bbolt.
 //
-// The file has a fixed length and two halves with the same frames at the same offsets. So
-// one damaged place loses nothing. Each checkpoint starts a new generation of frames, which
-// overwrites the file from its beginning.
+// An append to bbolt costs two syncs in sequence and writes several pages. An append to the journal
+// writes one record, called a frame, and costs one sync, which changes no metadata of the file. When
+// the journal is full, a checkpoint moves all its entries to bbolt in one transaction. The term and
+// the vote go to bbolt directly.
+//
+// The file has a fixed length and two halves with the same frames at the same offsets, so one damaged
+// place loses nothing. After a checkpoint, new frames overwrite the file from its beginning. They have
+// a higher generation number, which tells them from the old frames that are still in the file.
 type journal struct {
 	Bolt
 	file  vfs.File
-	salt  uint64
+	salt  uint64      // secret number in each frame; see frame.go
 	found []*raft.Log // entries of the last process that were not in bbolt yet
 
 	write      chan struct{} // a lock for changes of both files and for the fields below
-	generation uint64
-	end        int64 // offset for the next frame in each half
-	buf        []byte
-	err        error // the first failure; nothing is written after it
+	generation uint64        // increases with each checkpoint
+	end        int64         // offset for the next frame in each half
+	buf        []byte        // reused for each frame
+	err        error         // the first failure; nothing is written after it
 
 	mu   sync.RWMutex
 	tail []*raft.Log // entries that are not in bbolt yet; to change it, hold write and mu
@@ -36,7 +38,7 @@ type journal struct {
 
 const (
 	journalHalf = 512 << 10
-	// frameMax limits the size of one append. Larger ones go to bbolt directly, where the
+	// frameMax limits the size of one append. Larger appends go to bbolt directly, where the
 	// cost depends on the number of appends rather than on their size.
 	frameMax = journalHalf / 8
 )
@@ -96,13 +98,13 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	return j.checkpoint()
 }
 
-// hasJournal returns whether db had a journal (known), and whether its file exists (found).
-// It is an error if only the file is missing.
+// hasJournal returns whether db has recorded that it has a journal (known), and whether the file of
+// the journal exists (found). A known journal without its file is damage.
 func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error) {
-	mark, err := db.Get(keyJournal)
+	record, err := db.Get(keyJournal)
 	switch {
 	case err == nil:
-		if _, err := unseal(keyJournal, mark); err != nil {
+		if _, err := unseal(keyJournal, record); err != nil {
 			return true, false, err
 		}
 		known = true
@@ -121,8 +123,8 @@ func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error
 	return false, false, nil
 }
 
-// missingInBolt returns the entries of a journal that db does not have. It checks that the
-// others are the same in both.
+// missingInBolt returns the entries of a journal that db does not have. It checks that each entry
+// that is in both places has the same term there.
 func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 	first, err1 := db.FirstIndex()
 	last, err2 := db.LastIndex()
@@ -143,7 +145,8 @@ func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 			return nil, damaged("entry %d cannot be read: %w", l.Index, err)
 		}
 		if have.Term != l.Term {
-			return nil, fmt.Errorf("%w: entry %d has term %d in the journal, but term %d in the log", ErrMismatch, l.Index, l.Term, have.Term)
+			return nil, fmt.Errorf("%w: entry %d has term %d in the journal, but term %d in the log",
+				ErrMismatch, l.Index, l.Term, have.Term)
 		}
 	}
 	return nil, nil
@@ -155,11 +158,11 @@ func (j *journal) StoreLog(l *raft.Log) error { return j.StoreLogs([]*raft.Log{l
 // StoreLogs implements raft.LogStore. The entries are durable when the frame is synced.
 func (j *journal) StoreLogs(logs []*raft.Log) error {
 	return j.update(func() error {
-		follow, err := j.isNext(logs)
+		isNext, err := j.isNext(logs)
 		if err != nil {
 			return err
 		}
-		if !follow || frameLen(logs) > frameMax {
+		if !isNext || frameLen(logs) > frameMax {
 			if err := j.moveToBolt(); err != nil {
 				return err
 			}
@@ -183,12 +186,15 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 	})
 }
 
-// isNext reports whether entries continue the log without a gap. After a snapshot was
-// installed they may not. Such entries go to bbolt, because a start expects no gap in the
-// journal.
+// isNext reports whether entries continue the log without a gap. After a snapshot was installed,
+// there can be a gap. Entries after a gap go to bbolt, because missingInBolt would take the gap
+// for damage at the next start.
 func (j *journal) isNext(logs []*raft.Log) (bool, error) {
 	last, err := j.LastIndex()
-	return err == nil && len(logs) > 0 && (last == 0 || logs[0].Index == last+1), err
+	if err != nil || len(logs) == 0 {
+		return false, err
+	}
+	return last == 0 || logs[0].Index == last+1, nil
 }
 
 // DeleteRange implements raft.LogStore. Before the end of the log is deleted, a checkpoint
@@ -227,19 +233,20 @@ func (j *journal) checkpoint() error {
 	if err := j.moveToBolt(); err != nil {
 		return err
 	}
-	mark := appendFrame(nil, nil)
-	sealFrame(mark, j.generation+1, j.salt, 0)
+	first := appendFrame(nil, nil) // a generation begins with a frame without entries
+	sealFrame(first, j.generation+1, j.salt, 0)
 	for _, half := range []int64{0, journalHalf} {
-		if err := j.writeSynced(mark, half); err != nil {
+		if err := j.writeSynced(first, half); err != nil {
 			return err
 		}
 	}
-	j.generation, j.end = j.generation+1, int64(len(mark))
+	j.generation++
+	j.end = int64(len(first))
 	return nil
 }
 
-// moveToBolt stores all entries of the journal in bbolt. Their frames stay, which does no
-// harm: the next start finds them in both.
+// moveToBolt stores all entries of the journal in bbolt. Their frames stay in the journal, which
+// does no harm: the next start skips entries that bbolt has.
 func (j *journal) moveToBolt() error {
 	if len(j.tail) == 0 {
 		return nil
@@ -296,7 +303,7 @@ func (j *journal) LastIndex() (uint64, error) {
 	return j.Bolt.LastIndex()
 }
 
-// Close brings all entries to bbolt and closes both.
+// Close moves all entries to bbolt, and closes the journal and bbolt.
 func (j *journal) Close() error {
 	err := j.update(j.moveToBolt)
 	return errors.Join(err, j.file.Close(), j.Bolt.Close())

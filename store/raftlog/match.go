@@ -7,25 +7,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrMismatch means that one of the log and the state is older than the other allows. One
-// of them was replaced or lost.
+// ErrMismatch means that the log is too old for the state tables, or the state tables for the log.
+// The cause is a file that was lost, or replaced by an older copy.
 var ErrMismatch = errors.New("the raft log and the state do not belong together")
 
 // MatchState checks that the log belongs to a state whose last applied entry is (index,
-// term). installed means that the state may come from another member's snapshot.
+// term). The log and the state are separate files, so a crash or a restored file can make them
+// disagree. installed means that the state may come from another member's snapshot.
 //
 // An applied entry is committed. If the log has it, all entries before it are right as well
 // (the log matching property of Raft). There are two good reasons why the log may not have
-// it:
+// the entry:
 //
-//  1. The log was compacted and begins after it.
+//  1. The log was compacted and begins after the entry.
 //  2. The state was installed from a snapshot. Then no entry of the log is known to be right.
 //     Raft would keep those after the snapshot (hashicorp/raft #697) and those before it, and
 //     this member could send them as committed when it is the leader. Therefore discard is
 //     true, and the caller must delete all entries with Empty (section 7 of the Raft paper).
 //
 // If restart is true as well, a running Raft relies on entries that will be deleted, and
-// must be started again. In all other cases, the error is ErrMismatch.
+// must be started again. If the log lacks the entry for any other reason, the error is ErrMismatch.
 func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart bool, err error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -37,9 +38,11 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	case index == 0 && first <= 1:
 		return false, false, nil
 	case first > index+1:
-		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log begins at entry %d", ErrMismatch, index, first)
+		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log begins at entry %d",
+			ErrMismatch, index, first)
 	case current < term:
-		return false, false, fmt.Errorf("%w: the state is from term %d, but the log only from term %d", ErrMismatch, term, current)
+		return false, false, fmt.Errorf("%w: the state is from term %d, but the log only from term %d",
+			ErrMismatch, term, current)
 	case first == index+1 || first == 0: // emptied before, or compacted
 		return false, false, nil
 	case last >= index:
@@ -52,7 +55,8 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 		}
 	}
 	if !installed {
-		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing in the log (entries %d to %d)", ErrMismatch, index, term, first, last)
+		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing in the log (entries %d to %d)",
+			ErrMismatch, index, term, first, last)
 	}
 	return true, last >= index, nil
 }

@@ -11,13 +11,6 @@ import (
 	"slices"
 )
 
-// ErrDamaged means that the files of the log are not as they were written.
-var ErrDamaged = errors.New("the raft log is damaged")
-
-func damaged(format string, a ...any) error {
-	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, a...)...)
-}
-
 // This file checks the pages of a bbolt file (format: internal/common in bbolt) before
 // bbolt opens it, because bbolt trusts them:
 //
@@ -25,6 +18,9 @@ func damaged(format string, a ...any) error {
 //   - A truncated file causes a fault in the memory map.
 //   - If the newer meta page is damaged, bbolt uses the older one. This undoes the last
 //     transaction, such as an append or a vote that was already reported.
+//
+// A bbolt file begins with two meta pages, which point to a B+ tree of buckets. Each bucket is another
+// B+ tree, with the keys and values in its leaves. The check walks all these trees.
 const (
 	pageHeaderLen  = 16 // id, flags, count, overflow
 	pageElementLen = 16
@@ -40,11 +36,18 @@ const (
 	depthMax    = 32
 )
 
+// ErrDamaged means that the files of the log are not as they were written.
+var ErrDamaged = errors.New("the raft log is damaged")
+
+func damaged(format string, a ...any) error {
+	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, a...)...)
+}
+
 // Pages that are close together are read together, because reading them one by one takes
 // most of the time.
 const (
 	readMax = 256 << 10 // bytes
-	gapMax  = 8         // largest number of pages between them that are not needed
+	gapMax  = 8         // largest distance, in pages, between two needed pages that are read together
 )
 
 var native = binary.NativeEndian
@@ -59,8 +62,13 @@ type pages struct {
 	at   uint64   // id of the first page in buf
 }
 
-// meta is the contents of a meta page. The one with the higher txid counts.
-type meta struct{ pageSize, root, end, txid uint64 }
+// meta is the contents of a meta page.
+type meta struct {
+	pageSize uint64
+	root     uint64 // root page of the tree of buckets
+	end      uint64 // number of pages
+	txid     uint64 // number of the transaction; the meta page with the higher number counts
+}
 
 func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	b := make([]byte, pageHeaderLen+metaLen)
@@ -70,11 +78,17 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	h := fnv.New64a()
 	m := b[pageHeaderLen:]
 	h.Write(m[:metaLen-8])
-	if native.Uint64(b) != id || native.Uint16(b[8:]) != pageMeta || native.Uint32(m) != boltMagic ||
-		native.Uint32(m[4:]) != boltVersion || native.Uint64(m[metaLen-8:]) != h.Sum64() {
+	isMeta := native.Uint64(b) == id && native.Uint16(b[8:]) == pageMeta
+	isKnownFormat := native.Uint32(m) == boltMagic && native.Uint32(m[4:]) == boltVersion
+	if !isMeta || !isKnownFormat || native.Uint64(m[metaLen-8:]) != h.Sum64() {
 		return meta{}, damaged("meta page %d does not pass its checksum", id)
 	}
-	return meta{uint64(native.Uint32(m[8:])), native.Uint64(m[16:]), native.Uint64(m[40:]), native.Uint64(m[48:])}, nil
+	return meta{
+		pageSize: uint64(native.Uint32(m[8:])),
+		root:     native.Uint64(m[16:]),
+		end:      native.Uint64(m[40:]),
+		txid:     native.Uint64(m[48:]),
+	}, nil
 }
 
 // checkPages checks all pages in use of a file with the given length. It calls visit with
@@ -128,15 +142,18 @@ func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []b
 	return walkLeaf(entry[bucketLen:], 0, nil, &last, each)
 }
 
-func (p *pages) walkTree(root uint64, visit func(flags uint32, key, value []byte) error) error {
+// leafVisitor is called for each element in the leaves of a tree.
+type leafVisitor func(flags uint32, key, value []byte) error
+
+func (p *pages) walkTree(root uint64, visit leafVisitor) error {
 	var last []byte
 	return p.walkNode(root, 1, 0, nil, &last, visit)
 }
 
-// walkNode visits the tree below page id in order. No key may be less than low, and each
-// must be greater than last, the one before it. ahead is the number of pages to read at
-// once.
-func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, visit func(flags uint32, key, value []byte) error) error {
+// walkNode visits the tree below page id in order, and checks the order of the keys: no key may be
+// less than low, and each key must be greater than last, the key that was visited before. ahead is
+// the number of pages to read at once.
+func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, visit leafVisitor) error {
 	if depth > depthMax {
 		return damaged("the tree is deeper than %d", depthMax)
 	}
@@ -155,7 +172,8 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	for i := range n {
 		at := pageHeaderLen + i*pageElementLen
 		k, ok := sliceAt(b, at, native.Uint32(b[at:]), native.Uint32(b[at+4:]))
-		if !ok || bytes.Compare(k, low) < 0 || i > 0 && bytes.Compare(k, *last) <= 0 {
+		isOrdered := bytes.Compare(k, low) >= 0 && (i == 0 || bytes.Compare(k, *last) > 0)
+		if !ok || !isOrdered {
 			return damaged("page %d: key %d is out of place", id, i)
 		}
 		if err := p.walkNode(childID(b, i), p.countNearby(b, i, n), depth+1, k, last, visit); err != nil {
@@ -186,7 +204,7 @@ func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	return last - first + 1
 }
 
-func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit func(flags uint32, key, value []byte) error) error {
+func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit leafVisitor) error {
 	n := int(native.Uint16(b[10:]))
 	if pageHeaderLen+n*pageElementLen > len(b) {
 		return damaged("page %d has %d elements", id, n)
@@ -194,10 +212,11 @@ func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit func(flags ui
 	for i := range n {
 		at := pageHeaderLen + i*pageElementLen
 		flags, pos := native.Uint32(b[at:]), native.Uint32(b[at+4:])
-		ks, vs := native.Uint32(b[at+8:]), native.Uint32(b[at+12:])
-		k, ok := sliceAt(b, at, pos, ks)
-		v, ok2 := sliceAt(b, at+int(ks), pos, vs)
-		if !ok || !ok2 || ks == 0 || bytes.Compare(k, *last) <= 0 || bytes.Compare(k, low) < 0 {
+		keyLen, valueLen := native.Uint32(b[at+8:]), native.Uint32(b[at+12:])
+		k, keyFits := sliceAt(b, at, pos, keyLen)
+		v, valueFits := sliceAt(b, at+int(keyLen), pos, valueLen)
+		isOrdered := bytes.Compare(k, *last) > 0 && bytes.Compare(k, low) >= 0
+		if !keyFits || !valueFits || keyLen == 0 || !isOrdered {
 			return damaged("page %d: element %d is out of place", id, i)
 		}
 		*last = append((*last)[:0], k...)
@@ -220,27 +239,29 @@ func sliceAt(b []byte, at int, pos, n uint32) ([]byte, bool) {
 // readTreePage returns a page with its overflow pages, and marks them as visited. The slice
 // is valid until the next call. ahead is the number of pages to read at once.
 func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
-	if id < 2 || id >= p.end {
+	if id < 2 || id >= p.end { // 0 and 1 are the meta pages
 		return nil, damaged("page %d is not among the %d of the file", id, p.end)
 	}
 	b, err := p.readPages(id, 1, ahead)
 	if err != nil {
 		return nil, err
 	}
-	kind, over := native.Uint16(b[8:]), uint64(native.Uint32(b[12:]))
-	if native.Uint64(b) != id || kind != pageLeaf && kind != pageBranch || over >= p.end-id {
+	kind := native.Uint16(b[8:])
+	overflow := uint64(native.Uint32(b[12:]))
+	isTreePage := kind == pageLeaf || kind == pageBranch
+	if native.Uint64(b) != id || !isTreePage || overflow >= p.end-id {
 		return nil, damaged("page %d is no page of a tree", id)
 	}
-	for i := id; i <= id+over; i++ {
+	for i := id; i <= id+overflow; i++ {
 		if p.seen[i/64]&(1<<(i%64)) != 0 {
 			return nil, damaged("page %d is in two places", i)
 		}
 		p.seen[i/64] |= 1 << (i % 64)
 	}
-	if over == 0 {
+	if overflow == 0 {
 		return b, nil
 	}
-	return p.readPages(id, over+1, ahead)
+	return p.readPages(id, overflow+1, ahead)
 }
 
 // readPages returns n pages from id on. If they are not in the buffer, it reads at least
@@ -248,7 +269,8 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 func (p *pages) readPages(id, n, ahead uint64) ([]byte, error) {
 	if !p.isBuffered(id, n) {
 		size := min(max(n, ahead), p.end-id) * p.size
-		p.at, p.buf = id, slices.Grow(p.buf[:0], int(size))[:size]
+		p.at = id
+		p.buf = slices.Grow(p.buf[:0], int(size))[:size]
 		if _, err := p.f.ReadAt(p.buf, int64(id*p.size)); err != nil {
 			return nil, damaged("read page %d: %w", id, err)
 		}

@@ -31,7 +31,7 @@ var ErrNotFound = raftboltdb.ErrKeyNotFound
 // Options configure a log.
 type Options struct {
 	Path  string
-	Salt  uint64        // random and secret; a new one for each start
+	Salt  uint64        // keeps senders of mail from forging journal frames; random, secret, and new for each start
 	Hang  time.Duration // a write that takes longer stops the process; 0 is 10 s
 	Fatal func(error)   // called when the log cannot be used any more; nil prints the error and exits
 	// Ticker is the watchdog's source of time. Nil is time.NewTicker.
@@ -51,8 +51,9 @@ type Bolt interface {
 	Close() error
 }
 
-// Store is the log and the vote of one member. It implements raft.LogStore and
-// raft.StableStore.
+// Store is the log and the vote of one member, as Raft uses them: it implements raft.LogStore and
+// raft.StableStore. Raft counts on everything that it has stored. Therefore Store verifies what it
+// reads, and stops the process if a write fails or hangs.
 type Store struct {
 	path     string
 	db       Bolt
@@ -63,14 +64,16 @@ type Store struct {
 	mu       sync.Mutex
 	broken   error  // the first failed write; nothing is written after it
 	voteTerm uint64 // set by Raft; written together with the candidate
-	voteHeld bool   // voteTerm waits for its candidate
+	voteHeld bool   // voteTerm is only in memory so far, and waits for its candidate; see vote.go
 }
 
 // Open checks and opens the log at o.Path. It creates a missing one.
 func Open(o Options) (*Store, error) {
 	o.setDefaults()
 	var sizes sizes
-	_, err := checkFile(o.Path, func(index uint64, value []byte) { sizes.addEntry(index, int64(len(value))+pageElementLen) })
+	_, err := checkFile(o.Path, func(index uint64, value []byte) {
+		sizes.addEntry(index, int64(len(value))+pageElementLen)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, err)
 	}
@@ -101,7 +104,8 @@ func Open(o Options) (*Store, error) {
 // journalPath returns the path of a log's journal.
 func journalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// openBolt opens the file. It reads all of it, because the free list is not stored.
+// openBolt opens the database file. bbolt reads the whole file to find the free pages, because
+// their list is not stored.
 func openBolt(path string) (*raftboltdb.BoltStore, error) {
 	return raftboltdb.New(raftboltdb.Options{
 		Path: path,
@@ -173,7 +177,8 @@ const (
 
 // EntriesToKeep returns how many of the newest entries to keep, and whether the log is
 // larger than it may be. stateSize is the size of the state tables, and sizeMax the
-// configured limit of the log, in bytes.
+// configured limit of the log, in bytes. The kept entries fill three quarters of the limit, so that
+// the log has room to grow before it is shortened again.
 func (s *Store) EntriesToKeep(stateSize, sizeMax int64) (entries uint64, over bool) {
 	sizeMax = min(sizeMax, max(keptLeast, stateRatio*stateSize))
 	return s.sizes.countNewest(sizeMax - sizeMax/4), s.Bytes() > sizeMax
@@ -227,14 +232,14 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// deleteBatch is how many entries DeleteRange deletes in one transaction. Appends wait for
-// it. Deleting 50,000 entries at once would take longer than a heartbeat timeout.
+// deleteBatch is how many entries DeleteRange deletes in one transaction. Appends wait for each
+// transaction, and deleting 50,000 entries at once would take longer than a heartbeat timeout.
 const deleteBatch = 1000
 
 // DeleteRange implements raft.LogStore. It deletes the entries from lo to hi.
 //
 // The beginning of the log is deleted in several transactions, so that appends can run in
-// between. After a crash, the rest of it is still there, which does no harm. The end of the
+// between. After a crash, some of these old entries are still there, which does no harm. The end of the
 // log is deleted in one transaction, because a crash in between would leave a gap, or
 // entries of an old leader behind the gap.
 func (s *Store) DeleteRange(lo, hi uint64) error {

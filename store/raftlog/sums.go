@@ -8,11 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// bbolt has no checksums, so entries, term and vote have their own.
+// bbolt has no checksums, so it would return damaged values without an error. Therefore entries,
+// term and vote have checksums of their own.
 //
-// An entry has it in its Extensions, a field that Raft leaves to the log store. It is
-// added when the entry is stored, and verified and removed when it is read. It is never
-// sent to other members.
+// The checksum of an entry is in its Extensions, a field that Raft leaves to the log store. The
+// checksum is added when the entry is stored, and verified and removed when the entry is read. So
+// other members never get the checksum.
 const sumLen = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -27,7 +28,8 @@ func entrySum(l *raft.Log) uint32 {
 
 // withChecksums returns copies of entries with their checksums.
 func withChecksums(logs []*raft.Log) []*raft.Log {
-	copies, sums := make([]raft.Log, len(logs)), make([]byte, 0, sumLen*len(logs))
+	copies := make([]raft.Log, len(logs))
+	sums := make([]byte, 0, sumLen*len(logs))
 	out := make([]*raft.Log, len(logs))
 	for i, l := range logs {
 		sums = binary.BigEndian.AppendUint32(sums, entrySum(l))
@@ -48,12 +50,12 @@ func checkEntry(index uint64, l *raft.Log) error {
 	return nil
 }
 
-// seal appends the checksum to a value that is not an entry.
+// seal appends the checksum to a value that is not an entry, such as the term or the vote.
 func seal(key, val []byte) []byte {
 	return binary.BigEndian.AppendUint32(slices.Clone(val), recordSum(key, val))
 }
 
-// unseal verifies the checksum of such a value, and removes it. All values begin with a
+// unseal verifies and removes the checksum that seal has appended. All values begin with a
 // number of 8 bytes.
 func unseal(key, rec []byte) ([]byte, error) {
 	n := len(rec) - sumLen

@@ -6,6 +6,8 @@ import (
 	"errors"
 )
 
+// This file stores Raft's term and vote, and makes sure that a crash cannot leave half a vote.
+//
 // Raft v1.7.3 writes a vote under two keys (persistVote in raft.go): first the term with
 // SetUint64, then the candidate with Set. After a crash between the two, the new term would
 // be stored with the old candidate. Raft would then grant a repeated request of that
@@ -45,7 +47,8 @@ func (s *Store) Set(key, val []byte) error {
 		if !held {
 			return errNoTerm
 		}
-		return s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, term), val...)))
+		vote := append(binary.BigEndian.AppendUint64(nil, term), val...)
+		return s.db.Set(keyVote, seal(keyVote, vote))
 	})
 }
 

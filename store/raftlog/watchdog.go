@@ -10,14 +10,16 @@ import (
 // ticks, so that a hanging write is noticed after the limit, at most one tick late.
 const ticksMax = 10
 
-// watchdog reports writes that do not end. It counts ticks instead of reading a clock,
-// because a clock also counts the time while the process or the virtual machine was paused.
-// A ticker drops the ticks of a pause, except one.
+// watchdog stops the process if a write to the log does not end. Otherwise a leader with a hanging
+// disk would keep sending heartbeats and stay the leader, although it can commit nothing.
+//
+// The watchdog counts ticks instead of reading a clock, because a clock also counts the time while
+// the process or the virtual machine was paused. A ticker drops all ticks of a pause except one.
 type watchdog struct {
-	hang  time.Duration
+	hang  time.Duration // time limit of a write
 	fatal func(error)
-	quit  chan struct{}
-	gone  chan struct{}
+	quit  chan struct{} // closed to end run
+	gone  chan struct{} // closed when run has ended
 	once  sync.Once
 
 	mu      sync.Mutex
@@ -31,8 +33,10 @@ type pendingWrite struct {
 
 func newWatchdog(hang time.Duration, ticker func(time.Duration) *time.Ticker, fatal func(error)) *watchdog {
 	w := &watchdog{
-		hang: hang, fatal: fatal,
-		quit: make(chan struct{}), gone: make(chan struct{}),
+		hang:    hang,
+		fatal:   fatal,
+		quit:    make(chan struct{}),
+		gone:    make(chan struct{}),
 		pending: map[*pendingWrite]struct{}{},
 	}
 	go w.run(ticker(hang / ticksMax))
@@ -69,12 +73,14 @@ func (w *watchdog) run(t *time.Ticker) {
 	}
 }
 
-// countTick counts a tick for each pending write, and returns one that takes too long.
+// countTick counts a tick for each pending write. If a write has taken too long, over is true and
+// what describes the write.
 func (w *watchdog) countTick() (what string, over bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for p := range w.pending {
-		if p.ticks++; p.ticks > ticksMax {
+		p.ticks++
+		if p.ticks > ticksMax {
 			what, over = p.what, true
 		}
 	}

@@ -6,8 +6,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Batch collects changes that become visible together. It must be ended by Commit or
-// Discard.
+// Batch collects changes that become visible together, and that a crash keeps or loses together. The
+// state machine relies on this: it stores the index of the applied log entry in the same batch as
+// the changes of the entry. A batch must be ended by Commit or Discard.
 type Batch struct {
 	reader
 	b *pebble.Batch
@@ -16,17 +17,17 @@ type Batch struct {
 // NewBatch returns an empty batch. Reads from it also see its own changes.
 func (d *DB) NewBatch() *Batch {
 	b := d.db.NewIndexedBatch()
-	return &Batch{reader: reader{b, d.fatal}, b: b}
+	return &Batch{reader: reader{src: b, fatal: d.fatal}, b: b}
 }
 
 // Set writes a row.
 func (b *Batch) Set(key, value []byte) { b.checkError(b.b.Set(key, value, nil)) }
 
-// Delete deletes a row. It may be missing.
+// Delete deletes a row. A missing row is no error.
 func (b *Batch) Delete(key []byte) { b.checkError(b.b.Delete(key, nil)) }
 
-// DeleteRange deletes the rows with lower <= key < upper. It is only for index keys.
-// Other rows refer to further ones, so they must be read before they are deleted.
+// DeleteRange deletes the rows with lower <= key < upper. Use it only for the keys of an index.
+// Other rows refer to further rows, so the caller must read such rows before it deletes them.
 func (b *Batch) DeleteRange(lower, upper []byte) { b.checkError(b.b.DeleteRange(lower, upper, nil)) }
 
 // Commit makes all changes visible at once, and releases the batch. They are durable

@@ -26,18 +26,19 @@ const compactPiece = 64 << 20
 // this only when further rows are written, so after the last large deletion it may never
 // happen.
 //
-// Compact works in pieces. Only one compaction runs at a time, and writes would stop if
-// level 0 could not be compacted for long.
+// Compact works in pieces, because Pebble runs only one compaction at a time. A long compaction
+// would keep Pebble from compacting the newest rows (level 0), and then all writes would stop.
 func (d *DB) Compact(ctx context.Context) error { return d.compactPieces(ctx, compactPiece) }
 
 func (d *DB) compactPieces(ctx context.Context, pieceSize uint64) error {
+	// All keys begin with 'l' or 'r', so the range from "l" to "s" contains all rows.
 	from := []byte("l")
 	ends, err := d.splitTables(pieceSize)
 	for _, to := range append(ends, []byte("s")) {
 		if err == nil && bytes.Compare(from, to) < 0 {
 			err = d.db.Compact(ctx, from, to, false)
 		}
-		from = append(bytes.Clone(to), 0)
+		from = append(bytes.Clone(to), 0) // the first key after to
 	}
 	if err != nil {
 		return fmt.Errorf("compact state tables: %w", err)
@@ -51,10 +52,12 @@ func (d *DB) splitTables(pieceSize uint64) (ends [][]byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	n := uint64(0)
-	for _, t := range levels[len(levels)-1] {
-		if n += t.Size; n >= pieceSize {
-			ends, n = append(ends, bytes.Clone(t.Largest.UserKey)), 0
+	size := uint64(0)
+	for _, t := range levels[len(levels)-1] { // the last level has most of the rows
+		size += t.Size
+		if size >= pieceSize {
+			ends = append(ends, bytes.Clone(t.Largest.UserKey))
+			size = 0
 		}
 	}
 	return ends, nil

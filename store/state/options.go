@@ -13,8 +13,11 @@ import (
 // default is the oldest format that it supports, which may rise with a new version.
 const format = pebble.FormatValueSeparation
 
+// pebbleOptions tunes Pebble for the rows of mail, mainly so that it writes less for each message.
+// Pebble keeps rows in files on several levels. New rows begin in level 0, and compactions merge
+// them into the lower levels, which rewrites the files there.
 func pebbleOptions(o Options) *pebble.Options {
-	log := logger{o.Logger.Named("state"), o.Fatal}
+	log := logger{Logger: o.Logger.Named("state"), fatal: o.Fatal}
 	po := &pebble.Options{
 		FS:                          o.FS,
 		FormatMajorVersion:          format,
@@ -25,16 +28,19 @@ func pebbleOptions(o Options) *pebble.Options {
 		// compactions write a quarter less per message.
 		L0CompactionThreshold: 8,
 		L0StopWritesThreshold: 24,
-		// An eighth of the default size for that next level. It is rewritten by nearly
+		// The level after level 0 gets an eighth of its default size. It is rewritten by nearly
 		// every compaction of level 0, the lower levels rarely. With five million
 		// messages, compactions write a third of what they would write otherwise.
 		LBaseMaxBytes: 8 << 20,
 		CacheSize:     32 << 20,
 		MaxOpenFiles:  512,
 		Logger:        log,
-		// By default, Pebble calls Fatalf for damage. Instead, the read or compaction
-		// that finds it reports it.
-		EventListener: &pebble.EventListener{BackgroundError: log.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
+		EventListener: &pebble.EventListener{
+			BackgroundError: log.backgroundError,
+			// By default, Pebble calls Fatalf for damage. We leave the report to the read or
+			// compaction that finds the damage.
+			DataCorruption: func(pebble.DataCorruptionInfo) {},
+		},
 	}
 	// Half of the default file size. New keys are at the end of each index, and a
 	// compaction rewrites whole files. Smaller files write a quarter less.
@@ -61,8 +67,8 @@ func (l logger) Infof(format string, a ...any)  { l.Trace(fmt.Sprintf(format, a.
 func (l logger) Errorf(format string, a ...any) { l.Error(fmt.Sprintf(format, a...)) }
 func (l logger) Fatalf(format string, a ...any) { l.fatal(fmt.Errorf("state tables: "+format, a...)) }
 
-// backgroundError is called when a flush or a compaction has failed. Pebble repeats it
-// for ever. That helps if the disk was full, but not if a table is damaged.
+// backgroundError is called when a flush or a compaction has failed. Pebble retries for ever.
+// That helps if the disk was full, but not if a table is damaged, so damage stops the process.
 func (l logger) backgroundError(err error) {
 	if err = markDamage(err); errors.Is(err, ErrDamaged) {
 		l.fatal(fmt.Errorf("compact state tables: %w", err))

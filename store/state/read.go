@@ -9,6 +9,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
+// No read in this file returns an error, because no caller could continue without its tables. A failed
+// read stops the process through Options.Fatal instead.
+
 // Getter looks up rows.
 type Getter interface {
 	// Get returns a copy of the value, and whether the key exists.
@@ -30,6 +33,7 @@ type Reader interface {
 	ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte]
 }
 
+// reader implements Reader for both View and Batch.
 type reader struct {
 	src   pebble.Reader
 	fatal func(error)
@@ -105,8 +109,9 @@ func useAndClose(it *pebble.Iterator, f func(*pebble.Iterator) error) (err error
 	return f(it)
 }
 
-// View shows the tables as they were when it was opened. Until it is closed, the disk
-// space of rows that were deleted since then is not released.
+// View shows the tables as they were when it was opened, so that several reads are consistent while
+// further log entries are applied. Until the view is closed, the disk space of rows that were deleted
+// since then is not released.
 type View struct {
 	reader
 	snap *pebble.Snapshot
@@ -115,7 +120,7 @@ type View struct {
 // View opens a view of all committed changes.
 func (d *DB) View() *View {
 	s := d.db.NewSnapshot()
-	return &View{reader: reader{s, d.fatal}, snap: s}
+	return &View{reader: reader{src: s, fatal: d.fatal}, snap: s}
 }
 
 // Close releases the view.

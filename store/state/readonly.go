@@ -9,12 +9,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// OpenReadOnly opens the tables without writing to the directory. The caller must not
-// commit a batch or call Sync, and must make sure that no other process uses the
-// directory.
+// OpenReadOnly opens the tables without writing to the directory. It is for commands that check or
+// salvage the data of a stopped member, and must leave that data as it is. The caller must not
+// commit a batch or call Sync, and must make sure that no other process uses the directory.
 func OpenReadOnly(o Options) (*DB, error) {
 	po := pebbleOptions(o)
-	po.ReadOnly, po.FS = true, readOnlyFS{o.FS}
+	po.ReadOnly = true
+	po.FS = readOnlyFS{o.FS}
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
 		return nil, fmt.Errorf("open state tables in %s: %w", o.Dir, markDamage(err))
@@ -22,8 +23,8 @@ func OpenReadOnly(o Options) (*DB, error) {
 	return &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}, nil
 }
 
-// readOnlyFS refuses all changes. Pebble creates a lock file even in read-only mode, so
-// locking does nothing here.
+// readOnlyFS refuses the operations of vfs.FS that change a directory or open a file for writing.
+// Lock succeeds without doing anything, because Pebble creates a lock file even in read-only mode.
 type readOnlyFS struct{ vfs.FS }
 
 type noLock struct{}

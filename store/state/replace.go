@@ -12,6 +12,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// This file installs a Raft snapshot: it replaces the replicated rows of this member by those of the
+// leader. The new rows are written to new Pebble table files, which Pebble then adopts in one step.
+
 // installFile is the name of a table that Replace has written but not installed yet.
 const installFile = "install-%06d.tmp"
 
@@ -87,17 +90,19 @@ func (w *installWriter) createTable() error {
 		return err
 	}
 	w.paths = append(w.paths, path)
-	w.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), w.d.opts.MakeWriterOptions(0, format.MaxTableFormat()))
+	options := w.d.opts.MakeWriterOptions(0, format.MaxTableFormat())
+	w.table = sstable.NewWriter(objstorageprovider.NewFileWritable(f), options)
 	w.size = 0
 	return nil
 }
 
-// closeTable syncs and closes the current table. With a range deletion, the table hides
-// the old rows from w.from to the given key, but not its own. Excising the old rows
-// instead would remove them from open views.
+// closeTable syncs and closes the current table. The table gets a range deletion, which hides the old
+// rows from w.from to the given key, but not the rows of the table itself. Pebble could also cut the
+// old rows out ("excise"), but that would remove them from open views too.
 func (w *installWriter) closeTable(to []byte) error {
 	err := errors.Join(w.table.DeleteRange(w.from, to), w.table.Close())
-	w.from, w.table = to, nil
+	w.from = to
+	w.table = nil
 	return err
 }
 

@@ -1,4 +1,5 @@
-// Package state stores the state tables of one member in Pebble.
+// Package state stores the state tables of one member in Pebble, a key-value store. The state
+// tables are the rows that result from applying the Raft log, such as messages and queues.
 //
 // A commit is not synced, so a crash may undo the latest commits. Their changes are then
 // applied again from the Raft log. For this, the caller stores the index of the applied
@@ -81,7 +82,9 @@ func IsDamage(err error) bool {
 		return false
 	}
 	wrongSize := strings.Contains(err.Error(), "object size mismatch") // Pebble has no error value for it
-	return wrongSize || pebble.IsCorruptionError(err) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF)
+	isTruncated := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF)
+	isMissing := errors.Is(err, fs.ErrNotExist)
+	return wrongSize || pebble.IsCorruptionError(err) || isMissing || isTruncated
 }
 
 // Close closes the tables. All views and batches must be closed before.
@@ -95,9 +98,9 @@ func (d *DB) Sync() {
 	}
 }
 
-// handleWritePanic must be deferred. Pebble panics with an error when it cannot write
-// its log, for example because the disk is full. Since Pebble's locks are still held,
-// the process cannot continue. Other panics are not changed.
+// handleWritePanic turns a failed write into a call of fatal. It must be deferred. Pebble panics with
+// an error when it cannot write its log, for example because the disk is full. Since Pebble's locks
+// are still held, the process cannot continue. Other panics are not changed.
 func handleWritePanic(fatal func(error)) {
 	switch v := recover().(type) {
 	case nil:

@@ -14,24 +14,26 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// This file keeps problems of the disk away from the member. Mail does not depend on the tracking records, so
+// a full disk, a slow disk or a damaged file may cost records, but must not block or stop the process.
+
 const (
-	tableBytes  = 16 << 20       // of records in memory, before they are written to disk
-	memoryMax   = 3 * tableBytes // if the disk accepts no records for so long, Write rejects further ones
-	indexBytes  = 64 << 10       // at the end of a table file, with its index
-	retryPause  = time.Minute
-	flushTime   = 10 * time.Second
-	neverStalls = 1 << 20 // limits that are never reached; see errMemory
+	tableBytes  = 16 << 20         // of records in memory, before they are written to disk
+	memoryMax   = 3 * tableBytes   // if more bytes than this wait for the disk, Write rejects further records
+	indexBytes  = 64 << 10         // at the end of a table file, with its index
+	retryPause  = time.Minute      // before Pebble may write again after a failure
+	flushTime   = 10 * time.Second // longest wait for the disk
+	neverStalls = 1 << 20          // a limit that is never reached, so that Pebble never blocks a write; see errMemory
 )
 
-// errMemory is returned instead of Pebble's write stalls, because these would last until the disk
-// works again, and the member could not stop.
+// errMemory is returned when the disk does not keep up. Pebble would block the write instead, until the disk
 var errMemory = errors.New("the disk accepts no tracking records, because it is full or too slow")
 
 // tableFS changes how Pebble creates and opens table files.
 type tableFS struct {
 	vfs.FS
-	failed  atomic.Bool
-	closing chan struct{}
+	failed  atomic.Bool   // a flush or compaction has failed
+	closing chan struct{} // closed when the database is closed, which ends a pause
 }
 
 // Create implements vfs.FS. It waits before it creates a table file if writing one has failed. Otherwise, Pebble
@@ -124,8 +126,8 @@ func (s *Store) noteDamage(err error) bool {
 	return true
 }
 
-// Renew deletes all records, also damaged ones, and begins new ones. If it fails, the store cannot be used until
-// Renew is called again.
+// Renew deletes all records, including damaged files, and starts with an empty store. If it fails, the store
+// cannot be used until Renew is called again.
 func (s *Store) Renew() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,19 +10,22 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// All keys of a day begin with its number, so that deleting a day is one operation:
+// key is a key in the Pebble database of the tracking records. The keys form an index, in which a search
+// finds the records of messages by terms such as addresses. All keys of a day begin with its number, so
+// that deleting a day is one operation:
 //
-//	day 'r' ref           a record
-//	day 't' hash ref...   a term, and one or more records of the same slot that have it
+//	day 'r' ref           a record; ref is a short form of its ID
+//	day 't' hash ref...   a term, and one or more records that have this term
 //
-// The hash of a term has five bytes. Two terms of a day can have the same one, so Search may
+// The hash of a term has five bytes. Two terms of a day can have the same hash, so Search may
 // return a record that does not have the term.
 //
-// Mail that arrives in a burst has most terms in common. Shared keys reduce the work for each record under
-// load. The references are in the key, so that no write replaces those of an earlier one.
+// Mail that arrives in a burst has most terms in common. So records of the same slot, a period of 256
+// milliseconds, share the key of a term, which reduces the work for each record under load. The references
+// are in the key and not in the value, so that no write replaces the references of an earlier write.
 type key []byte
 
-// keyPosition is greater than all keys of days.
+// keyPosition is the key of Store.Position. It is greater than all keys of days.
 var keyPosition = key{0xff, 'p'}
 
 // day is the number of a day (UTC) since the Unix epoch.
@@ -41,10 +44,11 @@ func (d day) key() key { return binary.BigEndian.AppendUint16(make(key, 0, 24), 
 // dayIn returns the day at the beginning of a key.
 func dayIn(k key) day { return day(binary.BigEndian.Uint16(k)) }
 
+// recordsOf returns the beginning of the keys of all records of a day.
 func recordsOf(d day) key { return append(d.key(), 'r') }
 
 // term is the beginning of the keys of a term in a day. It is an array, so that it can be the key of a map.
-type term [2 + 1 + 5]byte
+type term [2 + 1 + 5]byte // day, 't', hash
 
 func termOf(d day, text string) (t term) {
 	binary.BigEndian.PutUint64(t[:], uint64(d)<<48|'t'<<40|xxhash.Sum64String(text)>>24)
@@ -65,7 +69,7 @@ func refOf(id mail.ID) (r ref) {
 	return r.invert()
 }
 
-// slot is the beginning of the references of 256 milliseconds.
+// slot is the beginning that all references of the same 256 milliseconds have in common.
 type slot [3]byte
 
 func (r ref) slot() slot { return slot(r[:]) }
@@ -79,14 +83,15 @@ func (r ref) invert() ref {
 	return r
 }
 
-// next returns the reference after r, or noRef if r is the last one. This is the case for midnight, at which searches
-// for a day end.
+// next returns the reference after r, or noRef if r is the last one. A search gets such an r if it asks for the
+// records before midnight, the first moment of a day.
 func (r ref) next() ref {
 	if r == noRef {
 		return r
 	}
 	for i := len(r) - 1; i >= 0; i-- {
-		if r[i]++; r[i] != 0 {
+		r[i]++
+		if r[i] != 0 {
 			break
 		}
 	}

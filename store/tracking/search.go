@@ -12,6 +12,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
+// This file finds tracking records for an administrator who asks what became of a message. Each day has
+// its own index: for each term, such as an address, a sorted list of references to records (see key.go).
+// A search intersects the lists of its terms, day by day, and then reads the records.
+
 // Query selects records.
 type Query struct {
 	Terms  [][]string // a record must have at least one term of each list
@@ -19,19 +23,19 @@ type Query struct {
 	Before mail.ID    // only records with a lower ID; zero: all
 }
 
-// Search calls yield with the selected records, the newest first, until it returns false. It
-// rarely returns a record that does not have the terms, so the caller must check them. The
-// records have no terms. yield must not call methods of the store.
+// Search calls yield with the selected records, the newest first, until yield returns false. The
+// index has only hashes of terms, so in rare cases a record does not match, and the caller must check
+// each record. Record.Terms is not set. yield must not call methods of the store.
 func (s *Store) Search(q Query, yield func(Record) bool) error {
 	return s.use(func(db *pebble.DB) error { return searchDays(db, q, yield) })
 }
 
 // A search waits for the disk most of the time, because it reads a few blocks in each day and one for each record.
-// So it reads several of them at the same time.
+// So it reads several days and records at the same time.
 const (
-	daysAhead    = 32 // all days of the default tracking-hold-time
-	recordsAhead = 50 // as many as administrators usually request
-	firstRecords = 4  // of a day that may not be needed, because newer days may have enough records
+	daysAhead    = 32 // days that are searched at once; covers the default tracking-hold-time
+	recordsAhead = 50 // records that are read at once; as many as administrators usually request
+	firstRecords = 4  // records that are read at first from an older day, because newer days may have enough
 )
 
 // dayResults has the records that were found in one day.
@@ -66,9 +70,9 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 			results = append(results, r)
 			searching.Go(func() {
 				defer close(r.records)
-				r.err = searchDay(view, d, q, batch, func(x Record) bool {
+				r.err = searchDay(view, d, q, batch, func(record Record) bool {
 					select {
-					case r.records <- x:
+					case r.records <- record:
 						return true
 					case <-stopped:
 						return false
@@ -76,8 +80,9 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 				})
 			})
 		}
-		for x := range results[i].records {
-			if found++; !yield(x) {
+		for record := range results[i].records {
+			found++
+			if !yield(record) {
 				return nil
 			}
 		}
@@ -88,10 +93,10 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 	return nil
 }
 
-// daysFor returns the days in which a query can select records, the newest first. Some of them may have no records,
-// because searching these is faster than finding them first.
+// daysFor returns the days in which a query can select records, the newest first. Some of the days may have no
+// records, because searching an empty day is faster than finding out first which days are empty.
 func daysFor(view *pebble.Snapshot, q Query) (days []day, err error) {
-	first, last, err := spanOf(view)
+	first, last, err := firstAndLastDay(view)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +143,7 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 		}
 		for _, r := range records {
 			if r.ID.IsZero() {
-				continue // only its terms are left
+				continue // Trim has deleted the record, but not its terms
 			}
 			if r.ID.Time() < q.Since || !yield(r) {
 				return nil
@@ -162,7 +167,8 @@ func readRecords(view *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
 // noRef is greater than the references of all records.
 var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// list has the references of all records with a term, or of all records.
+// list iterates over the references of the records of one day that have a term, or over those of all its
+// records. It reads one slot at a time: the references of 256 milliseconds.
 type list struct {
 	rows   *pebble.Iterator // at the first key after the slot that was read last
 	prefix key
@@ -185,8 +191,8 @@ func (l *list) seek(target ref) error {
 	}
 }
 
-// readSlot reads the next slot with references that is not before from. Its keys can overlap, because a record can be
-// written again.
+// readSlot reads the next slot with references that is not before from. It sorts the references, because a slot
+// can have several keys whose references overlap, for example if a record was written again.
 func (l *list) readSlot(from slot) error {
 	begin := append(slices.Clip(l.prefix), from[:]...)
 	if l.refs == nil || l.rows.Valid() && bytes.Compare(l.rows.Key(), begin) < 0 {
@@ -248,7 +254,7 @@ func (c conditions) close() {
 	}
 }
 
-// begin moves all lists to the first reference from target on. It moves them at the same time, because each of them
+// begin moves all lists to the first reference from target on. It moves the lists concurrently, because each list
 // waits for the disk.
 func (c conditions) begin(target ref) error {
 	lists := slices.Concat(c...)
@@ -261,8 +267,9 @@ func (c conditions) begin(target ref) error {
 	return errors.Join(errs...)
 }
 
-// seek returns the first reference from target on that meets all conditions, or noRef. It skips
-// in each list to the position of the others, so that a rare term makes a frequent one cheap.
+// seek returns the first reference from target on that meets all conditions, or noRef. The conditions take
+// turns, and each skips ahead to the reference that the previous condition has found. So if one term is
+// rare, most references of a frequent term are never read.
 func (c conditions) seek(target ref) (ref, error) {
 	for i, met := 0, 0; met < len(c) && target != noRef; i = (i + 1) % len(c) {
 		first := noRef
@@ -274,8 +281,10 @@ func (c conditions) seek(target ref) (ref, error) {
 				first = l.refs[0]
 			}
 		}
-		if met++; first != target {
-			target, met = first, 1
+		met++ // conditions in a row that target meets
+		if first != target {
+			target = first
+			met = 1
 		}
 	}
 	return target, nil

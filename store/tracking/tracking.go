@@ -1,10 +1,12 @@
 // Package tracking stores one record for each message, so that administrators can find out
 // weeks later what became of it.
 //
-// Records never cost mail. The oldest ones are deleted if the store needs too much space, and
-// the caller continues without the store if it fails. A crash loses the latest records together with
-// the position that was stored with them. The caller then writes the records after this position
-// again. Records that the caller could not write again are safe only after Flush.
+// The records must never put mail at risk. So the oldest records are deleted if the store needs too
+// much space, and the caller continues without the store if it fails.
+//
+// Writes are not synced. With its records, the caller stores a position: how far it has read the
+// messages. A crash loses the latest records together with their position, so the caller can write
+// them again. Records that the caller could not write again are safe only after Flush.
 //
 // The package does not interpret records. It finds them by time and by terms, which the caller
 // chooses, such as addresses.
@@ -33,7 +35,7 @@ type Record struct {
 	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
 	// IsFirst lets the record share the keys of its terms with other records, which is faster. Set it only for the
-	// first write of a record: a later write does not replace shared keys, so each one could need more space.
+	// first write of a record, because shared keys are not replaced, so each further write would need more space.
 	IsFirst bool
 }
 
@@ -46,7 +48,7 @@ type Store struct {
 
 	mu   sync.RWMutex // held while db is used, so that Renew can replace it
 	db   *pebble.DB   // guarded by mu; nil after Renew has failed
-	disk *tableFS     // guarded by mu; of db
+	disk *tableFS     // guarded by mu; the file system of db
 }
 
 // Open opens the store in dir, and creates it if there is none.
@@ -72,19 +74,23 @@ func (s *Store) open() error {
 		CacheSize:                   16 << 20,
 		MaxOpenFiles:                256,
 		Logger:                      s.log,
-		EventListener: &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) { s.damaged.Store(true) }, BackgroundError: func(err error) {
-			disk.failed.Store(true)
-			if s.noteDamage(err) {
-				return // Pebble repeats it without end
-			}
-			s.log.Warn("cannot write tracking records to disk, will retry", "error", err)
-		}},
+		EventListener: &pebble.EventListener{
+			DataCorruption: func(pebble.DataCorruptionInfo) { s.damaged.Store(true) },
+			BackgroundError: func(err error) {
+				disk.failed.Store(true)
+				if s.noteDamage(err) {
+					return // not logged, because Pebble retries without end
+				}
+				s.log.Warn("cannot write tracking records to disk, will retry", "error", err)
+			},
+		},
 	}
 	for i := range o.Levels {
 		o.Levels[i].BlockSize = 32 << 10 // larger blocks compress better
 		o.Levels[i].Compression = func() *block.CompressionProfile { return block.FastestCompression }
 	}
-	// Nearly all records end in the last level. Those above are rewritten soon.
+	// Only the last level is worth good compression. Nearly all records end there, and the other levels
+	// are rewritten soon.
 	o.Levels[len(o.Levels)-1].Compression = func() *block.CompressionProfile { return block.GoodCompression }
 	db, err := pebble.Open(s.dir, o)
 	if err != nil {
@@ -106,7 +112,8 @@ func (s *Store) use(f func(*pebble.DB) error) error {
 	return err
 }
 
-// quietLogger passes errors of Pebble on. They do not stop the process.
+// quietLogger passes Pebble's log to hclog. Even a fatal error does not stop the process, because
+// mail does not depend on the records.
 type quietLogger struct{ hclog.Logger }
 
 func (l quietLogger) Infof(format string, a ...any)  { l.Trace(fmt.Sprintf(format, a...)) }
@@ -140,8 +147,10 @@ func (s *Store) Write(records []Record, position []byte) error {
 func addRecords(b *pebble.Batch, records []Record) error {
 	for i := range records {
 		r := &records[i]
+		// The value begins with the high bytes of the log index, which are not in the key.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
-		if err := b.Set(recordsOf(dayOf(r.ID)).ref(refOf(r.ID)), append(value, r.Body...), nil); err != nil {
+		value = append(value, r.Body...)
+		if err := b.Set(recordsOf(dayOf(r.ID)).ref(refOf(r.ID)), value, nil); err != nil {
 			return err
 		}
 	}
@@ -153,8 +162,9 @@ func addRecords(b *pebble.Batch, records []Record) error {
 	return nil
 }
 
-// makeTermKeys returns the keys of the terms of records. They are sorted, because Pebble inserts a key faster if it is
-// near the one before.
+// makeTermKeys returns the keys by which Search finds the records: a term, followed by references to
+// records. New records of the same time slot share one key for a term (see key). The keys are sorted,
+// because Pebble inserts a key faster if it is near the previous key.
 func makeTermKeys(records []Record) (keys []key) {
 	type place struct {
 		term term
@@ -165,10 +175,11 @@ func makeTermKeys(records []Record) (keys []key) {
 		r := &records[i]
 		day, at := dayOf(r.ID), refOf(r.ID)
 		for _, text := range r.Terms {
-			p := place{termOf(day, text), at.slot()}
+			p := place{term: termOf(day, text), slot: at.slot()}
 			n, ok := shared[p]
 			if !ok || !r.IsFirst {
-				n, keys = len(keys), append(keys, append(make(key, 0, len(p.term)+len(at)), p.term[:]...))
+				n = len(keys)
+				keys = append(keys, append(make(key, 0, len(p.term)+len(at)), p.term[:]...))
 			}
 			if !ok && r.IsFirst {
 				shared[p] = n

@@ -11,9 +11,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Trim deletes the records of all days that ended before the given time. Then it deletes the
-// oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger, its
-// older half is deleted.
+// Trim keeps the tracking records within their limits of age and size, so that they do not take the disk
+// space that mail needs. It deletes the records of all days that ended before the given time. Then it
+// deletes the oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger,
+// its older half is deleted.
 func (s *Store) Trim(before mail.Time, sizeMax int64) error {
 	var surplus []span
 	err := s.use(func(db *pebble.DB) (err error) {
@@ -45,9 +46,10 @@ func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span
 			return nil, err
 		}
 		size += int64(used)
+		isExpired := d.begin()+dayLength <= before
 		switch {
-		case d.begin()+dayLength <= before, i > 0 && size > sizeMax:
-			return append(surplus, span{day(0).key(), (d + 1).key()}), nil
+		case isExpired, i > 0 && size > sizeMax: // this day and all older days
+			return append(surplus, span{begin: day(0).key(), end: (d + 1).key()}), nil
 		case size > sizeMax:
 			if surplus, err = findOlderHalf(db, d, uint64(sizeMax/2)); err != nil {
 				return nil, err
@@ -72,21 +74,23 @@ func findOlderHalf(db *pebble.DB, d day, sizeMax uint64) ([]span, error) {
 	if !rows.First() {
 		return nil, rows.Error()
 	}
-	newest := mustID(d, rows.Key())
+	newest := idInKey(d, rows.Key())
 	if !rows.Last() {
 		return nil, rows.Error()
 	}
-	middle := mail.NewID((newest.Time()+mustID(d, rows.Key()).Time())/2+1, 0, 0)
+	oldest := idInKey(d, rows.Key())
+	middle := mail.NewID((newest.Time()+oldest.Time())/2+1, 0, 0)
 	if dayOf(middle) != d {
 		return nil, nil // all records are from the last millisecond of the day
 	}
-	return []span{{all.ref(refOf(middle)), all.ref(noRef)}}, nil
+	return []span{{begin: all.ref(refOf(middle)), end: all.ref(noRef)}}, nil // older records have higher keys
 }
 
 // deleteSpan deletes keys, and rewrites the files that have them, because Pebble would keep their space for long. If
 // rewriting takes longer than flushTime, Pebble does the rest later.
 func (s *Store) deleteSpan(keys span) error {
-	if err := s.use(func(db *pebble.DB) error { return db.DeleteRange(keys.begin, keys.end, pebble.NoSync) }); err != nil {
+	err := s.use(func(db *pebble.DB) error { return db.DeleteRange(keys.begin, keys.end, pebble.NoSync) })
+	if err != nil {
 		return err
 	}
 	if err := s.Flush(); err != nil {
@@ -94,7 +98,7 @@ func (s *Store) deleteSpan(keys span) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
 	defer cancel()
-	err := s.use(func(db *pebble.DB) error { return db.Compact(ctx, keys.begin, keys.end, false) })
+	err = s.use(func(db *pebble.DB) error { return db.Compact(ctx, keys.begin, keys.end, false) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil
 	}
@@ -110,10 +114,10 @@ func (s *Store) Size() (bytes int64, err error) {
 	return bytes, err
 }
 
-// mustID returns the ID in the key of a record, without the first bytes of its log index.
-func mustID(d day, k key) mail.ID { return ref(k[len(k)-len(ref{}):]).id(d, 0) }
+// idInKey returns the ID in the key of a record, without the first bytes of its log index.
+func idInKey(d day, k key) mail.ID { return ref(k[len(k)-len(ref{}):]).id(d, 0) }
 
-// Oldest returns the time from which on there are records. It is zero if there are none.
+// Oldest returns the time of the oldest record, or zero if there are no records.
 func (s *Store) Oldest() (at mail.Time, err error) {
 	err = s.use(func(db *pebble.DB) (err error) {
 		at, err = findOldest(db)
@@ -123,7 +127,7 @@ func (s *Store) Oldest() (at mail.Time, err error) {
 }
 
 func findOldest(db *pebble.DB) (mail.Time, error) {
-	d, _, err := spanOf(db)
+	d, _, err := firstAndLastDay(db)
 	if err != nil {
 		return 0, err
 	}
@@ -135,11 +139,11 @@ func findOldest(db *pebble.DB) (mail.Time, error) {
 	if !rows.Last() {
 		return 0, rows.Error()
 	}
-	return mustID(d, rows.Key()).Time(), nil
+	return idInKey(d, rows.Key()).Time(), nil
 }
 
-// spanOf returns the first and the last day that have records. Both are zero if there are none.
-func spanOf(r pebble.Reader) (first, last day, err error) {
+// firstAndLastDay returns the first and the last day that have records. Both are zero if there are none.
+func firstAndLastDay(r pebble.Reader) (first, last day, err error) {
 	var errs [2]error
 	var reading sync.WaitGroup
 	reading.Go(func() { first, errs[0] = dayAt(r, (*pebble.Iterator).First) })
@@ -164,7 +168,7 @@ func dayAt(r pebble.Reader, move func(*pebble.Iterator) bool) (day, error) {
 	return dayIn(rows.Key()), nil
 }
 
-// daysOf returns the days that have records, the newest first. It waits for the disk for each of them.
+// daysOf returns the days that have records, the newest first. It is slow, because it waits for the disk for each day.
 func daysOf(r pebble.Reader) (days []day, err error) {
 	rows, err := r.NewIter(&pebble.IterOptions{UpperBound: keyPosition})
 	if err != nil {
