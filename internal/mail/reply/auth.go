@@ -1,47 +1,107 @@
 package reply
 
+// This file defines the SMTP replies about authentication (RFC 4954).
+// When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
+
 // Replies to AUTH.
 var (
-	AuthOk = define(Entry{Code: 235, Enhanced: "2.7.0", Text: "Authentication succeeded", At: Auth,
-		When: "name and password are correct (RFC 4954 §4)"})
-	Challenge = define(Entry{Code: 334, Text: "%s", At: Auth,
-		When: "the mechanism needs another response; the text is base64"})
-	AuthNotOffered = define(Entry{Code: 502, Enhanced: "5.5.1", Text: "AUTH is not offered", At: Auth,
-		When: "this listener has no users"})
-	AuthNeedsTLS = define(Entry{Code: 538, Enhanced: "5.7.11", Text: "Encryption required for requested authentication mechanism", At: Auth,
-		When: "the connection has no TLS, and passwords are not accepted in clear text"})
-	AuthNeedsEHLO = define(Entry{Code: 503, Enhanced: "5.5.1", Text: "Send EHLO before AUTH", At: Auth,
-		When: "the client has sent HELO"})
-	AuthRepeated = define(Entry{Code: 503, Enhanced: "5.5.1", Text: "Already authenticated", At: Auth,
-		When: "the client has already authenticated in this session"})
-	AuthInTransaction = define(Entry{Code: 503, Enhanced: "5.5.1", Text: "AUTH is not possible inside a transaction", At: Auth,
-		When: "MAIL was accepted, and the transaction has not ended"})
-	AuthSyntax = define(Entry{Code: 501, Enhanced: "5.5.4", Text: "Syntax: AUTH mechanism and an initial response", At: Auth,
-		When: "the command is invalid"})
-	AuthMechanism = define(Entry{Code: 504, Enhanced: "5.5.4", Text: "Authentication mechanism not recognized", At: Auth,
-		When: "the mechanism is neither PLAIN nor LOGIN"})
-	AuthBase64 = define(Entry{Code: 501, Enhanced: "5.5.2", Text: "Response is not base64", At: Auth,
-		When: "a response cannot be decoded"})
-	AuthResponse = define(Entry{Code: 501, Enhanced: "5.5.2", Text: "Malformed authentication response", At: Auth,
-		When: "a response is invalid for the mechanism (RFC 4616 §2)"})
-	AuthCancelled = define(Entry{Code: 501, Enhanced: "5.7.0", Text: "Authentication cancelled", At: Auth,
-		When: "the client has sent `*` as a response"})
-	AuthLineTooLong = define(Entry{Code: 500, Enhanced: "5.5.6", Text: "Authentication exchange line is too long", At: Auth,
-		When: "a response has more than 2,048 bytes"})
-	AuthDenied = define(Entry{Code: 535, Enhanced: "5.7.8", Text: "Authentication credentials invalid", At: Auth,
-		When: "the name or the password is wrong; neither the text nor the response time shows which one"})
-	AuthDeniedRepeatedly = define(Entry{Code: 421, Enhanced: "4.7.0", Text: "Too many failed authentications, closing connection", At: Auth,
-		When: "the name or the password is wrong for the third time in a session"})
-	AuthUnavailable = define(Entry{Code: 454, Enhanced: "4.7.0", Text: "Temporary authentication failure, try again later", At: Auth,
-		When: "the password cannot be checked now: the file of users cannot be read, Dovecot does not respond, or too many clients authenticate at the same time"})
-	AuthBlocked = define(Entry{Code: 454, Enhanced: "4.7.0", Text: "Too many failed authentications, try again later", At: Auth,
-		When: "in the last 30 to 60 minutes, 20 attempts failed from this IPv4 address or IPv6 /64, or 200 from this IPv4 /24 or IPv6 /48. The password is not checked. A user who has logged in from there in the last day has a count of their own"})
+	AuthOk = define(Entry{
+		Code: 235, Enhanced: "2.7.0", At: Auth,
+		Text: "Authentication succeeded",
+		When: "name and password are correct (RFC 4954 §4)",
+	})
+	Challenge = define(Entry{
+		Code: 334, At: Auth,
+		Text: "%s",
+		When: "the mechanism needs another response; the text is base64",
+	})
+	AuthNotOffered = define(Entry{
+		Code: 502, Enhanced: "5.5.1", At: Auth,
+		Text: "AUTH is not offered",
+		When: "this listener has no users",
+	})
+	AuthNeedsTLS = define(Entry{
+		Code: 538, Enhanced: "5.7.11", At: Auth,
+		Text: "Encryption required for requested authentication mechanism",
+		When: "the connection has no TLS, and passwords are not accepted in clear text",
+	})
+	AuthNeedsEHLO = define(Entry{
+		Code: 503, Enhanced: "5.5.1", At: Auth,
+		Text: "Send EHLO before AUTH",
+		When: "the client has sent HELO",
+	})
+	AuthRepeated = define(Entry{
+		Code: 503, Enhanced: "5.5.1", At: Auth,
+		Text: "Already authenticated",
+		When: "the client has already authenticated in this session",
+	})
+	AuthInTransaction = define(Entry{
+		Code: 503, Enhanced: "5.5.1", At: Auth,
+		Text: "AUTH is not possible inside a transaction",
+		When: "MAIL was accepted, and the transaction has not ended",
+	})
+	AuthSyntax = define(Entry{
+		Code: 501, Enhanced: "5.5.4", At: Auth,
+		Text: "Syntax: AUTH mechanism and an initial response",
+		When: "the command is invalid",
+	})
+	AuthMechanism = define(Entry{
+		Code: 504, Enhanced: "5.5.4", At: Auth,
+		Text: "Authentication mechanism not recognized",
+		When: "the mechanism is neither PLAIN nor LOGIN",
+	})
+	AuthBase64 = define(Entry{
+		Code: 501, Enhanced: "5.5.2", At: Auth,
+		Text: "Response is not base64",
+		When: "a response cannot be decoded",
+	})
+	AuthResponse = define(Entry{
+		Code: 501, Enhanced: "5.5.2", At: Auth,
+		Text: "Malformed authentication response",
+		When: "a response is invalid for the mechanism (RFC 4616 §2)",
+	})
+	AuthCancelled = define(Entry{
+		Code: 501, Enhanced: "5.7.0", At: Auth,
+		Text: "Authentication cancelled",
+		When: "the client has sent `*` as a response",
+	})
+	AuthLineTooLong = define(Entry{
+		Code: 500, Enhanced: "5.5.6", At: Auth,
+		Text: "Authentication exchange line is too long",
+		When: "a response has more than 2,048 bytes",
+	})
+	AuthDenied = define(Entry{
+		Code: 535, Enhanced: "5.7.8", At: Auth,
+		Text: "Authentication credentials invalid",
+		When: "the name or the password is wrong; neither the text nor the response time shows which one",
+	})
+	AuthDeniedRepeatedly = define(Entry{
+		Code: 421, Enhanced: "4.7.0", At: Auth,
+		Text: "Too many failed authentications, closing connection",
+		When: "the name or the password is wrong for the third time in a session",
+	})
+	AuthUnavailable = define(Entry{
+		Code: 454, Enhanced: "4.7.0", At: Auth,
+		Text: "Temporary authentication failure, try again later",
+		When: "the password cannot be checked now: the file of users cannot be read, Dovecot does not respond, or too many clients authenticate at the same time",
+	})
+	AuthBlocked = define(Entry{
+		Code: 454, Enhanced: "4.7.0", At: Auth,
+		Text: "Too many failed authentications, try again later",
+		When: "in the last 30 to 60 minutes, 20 attempts failed from this IPv4 address or IPv6 /64, or 200 from this IPv4 /24 or IPv6 /48. The password is not checked. A user who has logged in from there in the last day has a count of their own",
+	})
 )
 
 // Replies to MAIL from clients that must authenticate.
 var (
-	AuthRequired = define(Entry{Code: 530, Enhanced: "5.7.0", Text: "Authentication required", At: MailFrom,
-		When: "this listener accepts mail only after AUTH (RFC 4954 §6)"})
-	SenderDenied = define(Entry{Code: 553, Enhanced: "5.7.1", Text: "You may not send as this address", At: MailFrom,
-		When: "the listener has `sender-login-check`, and the user may not send as this address"})
+	AuthRequired = define(Entry{
+		Code: 530, Enhanced: "5.7.0", At: MailFrom,
+		Text: "Authentication required",
+		When: "this listener accepts mail only after AUTH (RFC 4954 §6)",
+	})
+	SenderDenied = define(Entry{
+		Code: 553, Enhanced: "5.7.1", At: MailFrom,
+		Text: "You may not send as this address",
+		When: "the listener has `sender-login-check`, and the user may not send as this address",
+	})
 )

@@ -2,24 +2,51 @@ package reply
 
 import "mailraft/internal/mail"
 
+// This file defines the SMTP replies for which a mail filter (milter) is the cause.
+// When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
+
 // Replies caused by mail filters (milters).
 var (
-	Discarded = define(Entry{Code: 250, Enhanced: "2.0.0", Text: "Ok: accepted as %s", At: Message,
-		When: "a filter discards the message or has removed all recipients. The message is not stored, and the log contains the id"})
-	FilterReject = define(Entry{Code: 550, Enhanced: "5.7.1", Text: "Rejected by a mail filter", At: Message,
-		When: "a filter rejects the message; also to MAIL and RCPT. If the filter has its own reply, the client gets that one, with a code from 400 to 599"})
-	FilterTempfail = define(Entry{Code: 451, Enhanced: "4.7.1", Text: "A mail filter asks to try again later", At: Message,
-		When: "a filter rejects the message for now; also to MAIL and RCPT"})
-	FilterShutdown = define(Entry{Code: 421, Enhanced: "4.7.0", Text: "A mail filter ends the session", At: Message,
-		When: "a filter requests the end of the session"})
-	FilterUnavailable = define(Entry{Code: 451, Enhanced: "4.7.1", Text: "A mail filter of this server does not answer, try again later", At: Message,
-		When: "a filter with `when-away` tempfail cannot be reached, does not answer in time, closes the connection or violates the protocol; also to MAIL, RCPT and DATA"})
-	FilterUnavailableAgain = define(Entry{Code: 421, Enhanced: "4.7.1", Text: "A mail filter of this server is unavailable, try another server", At: Message,
-		When: "a filter with `when-away` tempfail has failed for the second time in a session, or for more than ten seconds"})
-	FilterBusy = define(Entry{Code: 421, Enhanced: "4.7.1", Text: "The mail filters of this server are busy, try another server", At: Message, Limit: "connections-max",
-		When: "`connections-max` connections to a filter are in use, whatever `when-away` is. A client that sends nothing for ten seconds within a message loses its connection if another client needs it"})
-	FilterHeader = define(Entry{Code: 552, Enhanced: "5.3.4", Text: "Header is too large for the mail filters", At: Message,
-		When: "the listener has filters, and the header has more than 256 KiB. Only the first 60 KiB of a field count"})
+	Discarded = define(Entry{
+		Code: 250, Enhanced: "2.0.0", At: Message,
+		Text: "Ok: accepted as %s",
+		When: "a filter discards the message or has removed all recipients. The message is not stored, and the log contains the id",
+	})
+	FilterReject = define(Entry{
+		Code: 550, Enhanced: "5.7.1", At: Message,
+		Text: "Rejected by a mail filter",
+		When: "a filter rejects the message; also to MAIL and RCPT. If the filter has its own reply, the client gets that one, with a code from 400 to 599",
+	})
+	FilterTempfail = define(Entry{
+		Code: 451, Enhanced: "4.7.1", At: Message,
+		Text: "A mail filter asks to try again later",
+		When: "a filter rejects the message for now; also to MAIL and RCPT",
+	})
+	FilterShutdown = define(Entry{
+		Code: 421, Enhanced: "4.7.0", At: Message,
+		Text: "A mail filter ends the session",
+		When: "a filter requests the end of the session",
+	})
+	FilterUnavailable = define(Entry{
+		Code: 451, Enhanced: "4.7.1", At: Message,
+		Text: "A mail filter of this server does not answer, try again later",
+		When: "a filter with `when-away` tempfail cannot be reached, does not answer in time, closes the connection or violates the protocol; also to MAIL, RCPT and DATA",
+	})
+	FilterUnavailableAgain = define(Entry{
+		Code: 421, Enhanced: "4.7.1", At: Message,
+		Text: "A mail filter of this server is unavailable, try another server",
+		When: "a filter with `when-away` tempfail has failed for the second time in a session, or for more than ten seconds",
+	})
+	FilterBusy = define(Entry{
+		Code: 421, Enhanced: "4.7.1", At: Message, Limit: "connections-max",
+		Text: "The mail filters of this server are busy, try another server",
+		When: "`connections-max` connections to a filter are in use, whatever `when-away` is. A client that sends nothing for ten seconds within a message loses its connection if another client needs it",
+	})
+	FilterHeader = define(Entry{
+		Code: 552, Enhanced: "5.3.4", At: Message,
+		Text: "Header is too large for the mail filters",
+		When: "the listener has filters, and the header has more than 256 KiB. Only the first 60 KiB of a field count",
+	})
 )
 
 // FromFilter returns a reply that a filter has chosen.
