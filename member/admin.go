@@ -13,6 +13,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
 	"mailraft/internal/metric"
+	"mailraft/member/proposal"
 	"mailraft/member/recovery"
 	"mailraft/member/report"
 	"mailraft/smtpd/ingress"
@@ -99,12 +100,8 @@ func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, er
 	if err != nil {
 		return "", err
 	}
-	a, err := proposer{m}.Propose(ctx, command.KindToken, add)
-	if err != nil {
+	if _, err := proposal.RefusalAsError(proposer{m}.Propose(ctx, command.KindToken, add)); err != nil {
 		return "", err
-	}
-	if a.Refused != nil {
-		return "", a.Refused
 	}
 	return token, nil
 }

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"sync"
 
 	"mailraft/cluster/leader"
 	"mailraft/internal/mail"
@@ -12,25 +13,11 @@ import (
 // leader.
 func (m *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(m.node, m.fsm, m.id.Name, term)
-	done := make(chan struct{})
-	go func() { m.driver.Run(ctx, t); close(done) }()
+	var tasks sync.WaitGroup
+	tasks.Go(func() { m.driver.Run(ctx, t) })
 	m.manager.Run(ctx, t)
-	<-done
+	tasks.Wait()
 }
-
-// CopyHealth returns what this member itself has found about the copies of the
-// databases. Copies that were not probed yet are missing. Whether the boundary treats
-// a copy as healthy is decided by a majority, and recorded in the state.
-func (m *Engine) CopyHealth() []resubmit.Finding {
-	if m.watch == nil {
-		return nil
-	}
-	return m.watch.Findings()
-}
-
-// Stuck returns the databases whose active copy is dead and that cannot be activated
-// elsewhere. Only the leader knows them; other members return none.
-func (m *Engine) Stuck() []resubmit.Stuck { return m.manager.Stuck() }
 
 // Pressure returns the back pressure on this member.
 func (m *Engine) Pressure() resubmit.Pressure { return m.pressure.Last() }

@@ -28,6 +28,7 @@ import (
 	"mailraft/member/datadir"
 	"mailraft/member/frontends"
 	"mailraft/member/peering"
+	"mailraft/member/proposal"
 	"mailraft/member/tracker"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
@@ -234,7 +235,7 @@ func (m *Member) startServices() {
 	m.work.Go(m.serveMembers)
 	m.work.Go(func() {
 		if err := boundary.CompleteInit(m.ctx, m.id, m.node, m.fsm); err != nil && m.ctx.Err() == nil {
-			m.fatal(err)
+			m.fatal(fmt.Errorf("found the boundary: %w", err))
 		}
 	})
 }
@@ -286,10 +287,7 @@ func (m *Member) Stop() {
 func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	a, err := m.Propose(ctx, command.KindRollback, command.Rollback{From: from})
-	if err == nil && a.Refused != nil {
-		err = a.Refused
-	}
+	_, err := proposal.RefusalAsError(m.Propose(ctx, command.KindRollback, command.Rollback{From: from}))
 	return err
 }
 

@@ -44,7 +44,7 @@ func TestPressure(t *testing.T) {
 		t.Errorf("memory: %+v", m)
 	}
 	h.until("the copy is found healthy", func() bool {
-		found := m.CopyHealth()
+		found := m.watch.Findings()
 		return len(found) == 1 && found[0].Healthy && found[0].Database == "DB1" && found[0].Copy == "a"
 	})
 

@@ -67,9 +67,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		Unusable:         report.UnusableDestinations(m.fsm, m.id.ID, destinations, m.resolver.FailingSince()),
 		Faults:           m.faults.List(),
 		FrontendProblems: m.frontends.Problems.List(),
-	}
-	for _, n := range m.greeter.Notices() {
-		s.Notices = append(s.Notices, api.Notice(n))
+		Notices:          m.greeter.Notices(),
 	}
 	if leader == 0 {
 		s.StateAge = mail.Duration(max(mail.At(cluster.WallTime()).Sub(appliedAt), 0).Milliseconds())

@@ -1,7 +1,6 @@
 package member
 
 import (
-	"context"
 	"math"
 
 	"mailraft/cluster"
@@ -20,9 +19,6 @@ func (m *Member) openTracker() (err error) {
 		State:   m.fsm,
 		SizeMax: m.trackingSpace,
 		Peers:   m.peerAddresses,
-		Copy: func(ctx context.Context, addr string, request []byte) ([]byte, error) {
-			return m.caller.Call(ctx, addr, kindRecords, request)
-		},
 		MayCopy: func() bool {
 			refill := m.repair.Progress()
 			return refill.Missing == 0 && !refill.Counting

@@ -51,17 +51,14 @@ func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response
 // number. It is sent only if the state machine accepts the token.
 func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
-	ca, err := pki.OpenCA(b.CA, b.CAKey, auth.Identity.Secret())
-	if err != nil {
-		return enroll.Response{}, err
-	}
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("the request to join does not name a member")
 	}
 	if b.Format > max(req.Format, 1) {
 		return enroll.Response{}, datadir.ErrTooOld
 	}
-	cert, serial, err := issueCertificate(ca, req.CSR, &datadir.Identity{ID: req.Member.ID, Name: req.Member.Name, Boundary: b.Boundary}, auth.certTime())
+	who := pki.Identity{Role: pki.RoleMember, Member: req.Member.ID, Name: req.Member.Name}
+	cert, serial, err := auth.issue(&b, req.CSR, who, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -80,7 +77,21 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 		return enroll.Response{}, errors.New(a.Refused.Text)
 	}
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
-	return enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Secret: auth.Identity.Secret(), Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
+	response := newJoinResponse(&b, at, cert)
+	response.Secret = auth.Identity.Secret()
+	return response, nil
+}
+
+// newJoinResponse returns what every new member, front end and client receives. b is the boundary at the log index at.
+func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
+	return enroll.Response{
+		Boundary:   b.Boundary,
+		Cert:       cert,
+		CA:         b.CA,
+		Generation: b.Generation,
+		OtherCA:    rotationCA(b),
+		Index:      at,
+	}
 }
 
 // admitFrontend signs the certificate of a front end or of an API client, after the
@@ -95,7 +106,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 	if req.Client != "" {
 		name, role = req.Client, pki.RoleClient
 	}
-	cert, serial, err := auth.issueOther(&b, req.CSR, name, role)
+	cert, serial, err := auth.issue(&b, req.CSR, pki.Identity{Role: role, Name: name}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -108,7 +119,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 		return enroll.Response{}, err
 	}
 	auth.Logger.Info("front end or client joined", "role", role, "name", name, "site", req.Site)
-	return enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Generation: b.Generation, OtherCA: rotationCA(&b), Index: at}, nil
+	return newJoinResponse(&b, at, cert), nil
 }
 
 func (auth *Authority) changeFrontend(ctx context.Context, c command.FrontendChange) error {

@@ -101,31 +101,37 @@ func (auth *Authority) certTime() time.Time {
 	return applied.Std()
 }
 
-// issueOther signs the certificate request of a front end or of an API client.
-func (auth *Authority) issueOther(b *tables.Boundary, csr []byte, name string, role pki.Role) (cert []byte, serial string, err error) {
-	life := pki.CertLife
-	if role == pki.RoleClient {
-		life = pki.ClientLife
-	}
+// issue signs a certificate request with the current CA of the boundary b. It sets who.Boundary.
+func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, now time.Time) (cert []byte, serial string, err error) {
 	ca, err := pki.OpenCA(b.CA, b.CAKey, auth.Identity.Secret())
 	if err != nil {
 		return nil, "", err
 	}
-	cert, err = ca.Issue(csr, pki.Identity{Boundary: b.Boundary, Role: role, Name: name}, auth.certTime(), life)
+	who.Boundary = b.Boundary
+	return issueCertificate(ca, csr, who, now)
+}
+
+// issueCertificate signs a certificate request. The state records the serial number of the certificate.
+func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (cert []byte, serial string, err error) {
+	life := pki.CertLife
+	if who.Role == pki.RoleClient {
+		life = pki.ClientLife
+	}
+	cert, err = ca.Issue(csr, who, now, life)
 	if err != nil {
 		return nil, "", err
 	}
-	serial, err = serialOf(cert)
-	return cert, serial, err
+	parsed, err := x509.ParseCertificate(cert)
+	if err != nil {
+		return nil, "", fmt.Errorf("read certificate: %w", err)
+	}
+	issued, err := pki.IdentityOf(parsed)
+	return cert, issued.Serial, err
 }
 
-func serialOf(certDER []byte) (string, error) {
-	c, err := x509.ParseCertificate(certDER)
-	if err != nil {
-		return "", fmt.Errorf("read certificate: %w", err)
-	}
-	id, err := pki.IdentityOf(c)
-	return id.Serial, err
+// memberIdentity returns what the certificate of a member says about the member.
+func memberIdentity(id *datadir.Identity) pki.Identity {
+	return pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}
 }
 
 // pinsOf returns the pins of the CA that signs certificates, and of the newest CA

@@ -60,21 +60,15 @@ func (auth *Authority) renewIfDue() {
 // RenewCertificate issues a new certificate for the member's key. It is used from the
 // next handshake on.
 func (auth *Authority) RenewCertificate(now time.Time) error {
-	v := auth.State.View()
-	b, ok := v.Boundary()
-	v.Close()
-	if !ok || b.CA == nil {
+	b, _ := auth.boundaryAt()
+	if b.CA == nil {
 		return errors.New("the state has no CA yet")
-	}
-	ca, err := pki.OpenCA(b.CA, b.CAKey, auth.Identity.Secret())
-	if err != nil {
-		return err
 	}
 	req, err := enroll.NewRenewRequest(auth.Identity.Credentials())
 	if err != nil {
 		return err
 	}
-	cert, serial, err := issueCertificate(ca, req.CSR, auth.Identity, now)
+	cert, serial, err := auth.issue(&b, req.CSR, memberIdentity(auth.Identity), now)
 	if err != nil {
 		return err
 	}

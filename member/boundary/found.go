@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"time"
 
 	"mailraft/cluster"
 	"mailraft/cluster/enroll"
@@ -83,7 +82,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
-	cert, serial, err := issueCertificate(ca, csr, id, cluster.WallTime())
+	cert, serial, err := issueCertificate(ca, csr, memberIdentity(id), cluster.WallTime())
 	if err != nil {
 		return nil, err
 	}
@@ -126,16 +125,6 @@ func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
 	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundary, Addr: c.Cluster.Advertise}, err
 }
 
-// issueCertificate signs the certificate request of a member.
-func issueCertificate(ca *pki.CA, csr []byte, id *datadir.Identity, now time.Time) (cert []byte, serial string, err error) {
-	cert, err = ca.Issue(csr, pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}, now, pki.CertLife)
-	if err != nil {
-		return nil, "", err
-	}
-	serial, err = serialOf(cert)
-	return cert, serial, err
-}
-
 // memberRow returns the row that describes this member in the replicated state.
 func memberRow(c *config.Config, id mail.MemberID, serial string) tables.Member {
 	return tables.Member{ID: id, Name: c.Name, Site: c.Site, Addr: c.Cluster.Advertise, SMTP: c.SMTP.MX(), Host: c.Hostname, Serial: serial}
@@ -158,7 +147,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("found the boundary: %w", err)
+		return err
 	}
 	if c := node.Configuration(); len(c.Servers) == 0 {
 		err := node.Bootstrap(ctx, []raft.Server{{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.Addr)}})
@@ -168,20 +157,18 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 	}
 	b, err := node.Propose(ctx, entry)
 	if err != nil {
-		return fmt.Errorf("found the boundary: %w", err)
+		return err
 	}
-	v := state.View()
-	known, ok := v.Boundary()
-	v.Close()
 	a, err := command.DecodeAnswer(b)
 	if err != nil {
-		return fmt.Errorf("found the boundary: %w", err)
+		return err
 	}
-	if a.Refused != nil && !(ok && known.Boundary == id.Boundary) { // also refused if a previous start has done it
-		return fmt.Errorf("found the boundary: %w", a.Refused)
+	// The command is also refused if a previous start has founded the boundary.
+	if a.Refused != nil && state.Settings().Boundary.Boundary != id.Boundary {
+		return a.Refused
 	}
 	if err := os.Remove(path); err != nil {
-		return fmt.Errorf("found the boundary: %w", err)
+		return err
 	}
 	return files.SyncDir(filepath.Dir(path))
 }

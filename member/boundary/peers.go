@@ -76,16 +76,10 @@ func replaceFlag(f tables.FormerMember) string {
 	return " --replace " + f.Name
 }
 
-// Port has the connections to other members, front ends and API clients.
-type Port interface {
-	// Drop closes the connections to all peers for which gone returns true.
-	Drop(gone func(pki.Identity) bool)
-}
-
 // DropRemoved closes the connections of members, front ends and clients that
 // were removed, as soon as this member has applied their removal. From then on
 // Allow refuses their handshakes.
-func (p *Peers) DropRemoved(ctx context.Context, conns Port) {
+func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	const interval = 100 * time.Millisecond
 	for cluster.Sleep(ctx, interval) {
 		changed := p.state.Changed()

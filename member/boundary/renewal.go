@@ -20,7 +20,7 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
 	}
 	b, _ := auth.boundaryAt()
-	cert, serial, err := auth.issueOther(&b, csr, peer.Name, peer.Role)
+	cert, serial, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
 		return r, err
 	}

@@ -241,22 +241,14 @@ func (c *Config) Complete() error {
 
 // parseQuantities parses sizes and durations.
 func (c *Config) parseQuantities() error {
-	for _, q := range []struct {
-		key, standard string
-		text          *string
-		n             *int64
-	}{
-		{"disk.space-min", "1GiB", &c.Disk.SpaceMin, &c.Disk.spaceMin},
-		{"log.size-max", "1GiB", &c.Log.SizeMax, &c.Log.sizeMax},
-		{"content.refill-rate", "200MiB", &c.Content.RefillRate, &c.Content.refillRate},
-		{"content.scrub-rate", "8MiB", &c.Content.ScrubRate, &c.Content.scrubRate},
-	} {
-		*q.text = cmp.Or(*q.text, q.standard)
-		n, err := mail.ParseSize(*q.text)
-		if err != nil {
-			return fmt.Errorf("%s: %w", q.key, err)
-		}
-		*q.n = n
+	err := cmp.Or(
+		parseSize("disk.space-min", &c.Disk.SpaceMin, "1GiB", &c.Disk.spaceMin),
+		parseSize("log.size-max", &c.Log.SizeMax, "1GiB", &c.Log.sizeMax),
+		parseSize("content.refill-rate", &c.Content.RefillRate, "200MiB", &c.Content.refillRate),
+		parseSize("content.scrub-rate", &c.Content.ScrubRate, "8MiB", &c.Content.scrubRate),
+	)
+	if err != nil {
+		return err
 	}
 	if c.Content.refillRate < 1 || c.Log.sizeMax < 1 {
 		return errors.New("content.refill-rate and log.size-max: want more than 0")
@@ -276,20 +268,24 @@ func (c *Config) parseQuantities() error {
 	return nil
 }
 
+// parseSize reads the text of a key into size. If the text is empty, it sets the default first.
+func parseSize(key string, text *string, defaultText string, size *int64) (err error) {
+	*text = cmp.Or(*text, defaultText)
+	if *size, err = mail.ParseSize(*text); err != nil {
+		return fmt.Errorf("%s: %w", key, err)
+	}
+	return nil
+}
+
 // parseLevels parses the levels of back pressure.
 func (c *Config) parseLevels() error {
 	p := &c.Pressure
-	c.Disk.SpaceMedium = cmp.Or(c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.spaceMin))
-	p.MemoryMax = cmp.Or(p.MemoryMax, mail.FormatSize(memoryMax()))
-	for _, q := range []struct {
-		key, text string
-		n         *int64
-	}{{"disk.space-medium", c.Disk.SpaceMedium, &c.Disk.spaceMedium}, {"pressure.memory-max", p.MemoryMax, &p.memoryMax}} {
-		n, err := mail.ParseSize(q.text)
-		if err != nil {
-			return fmt.Errorf("%s: %w", q.key, err)
-		}
-		*q.n = n
+	err := cmp.Or(
+		parseSize("disk.space-medium", &c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.spaceMin), &c.Disk.spaceMedium),
+		parseSize("pressure.memory-max", &p.MemoryMax, mail.FormatSize(memoryMax()), &p.memoryMax),
+	)
+	if err != nil {
+		return err
 	}
 	p.MemoryMedium, p.MemoryHigh = cmp.Or(p.MemoryMedium, 50), cmp.Or(p.MemoryHigh, 75)
 	p.QueueMedium, p.QueueHigh = cmp.Or(p.QueueMedium, 100_000), cmp.Or(p.QueueHigh, 1_000_000)

@@ -78,26 +78,32 @@ func (d *Draft) Save() error {
 	if !d.edited {
 		return nil
 	}
-	path, err := filepath.EvalSymlinks(d.path) // otherwise Rename would replace the link
-	if err != nil {
-		return fmt.Errorf("write configuration: %w", err)
-	}
-	info, err := os.Stat(path)
-	if err != nil {
-		return fmt.Errorf("write configuration: %w", err)
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.new")
-	if err != nil {
-		return fmt.Errorf("write configuration: %w", err)
-	}
-	defer os.Remove(f.Name()) // fails after the file was renamed
-	owner := info.Sys().(*syscall.Stat_t)
-	_, err = f.WriteString(d.text)
-	if err = errors.Join(err, f.Chown(int(owner.Uid), int(owner.Gid)), f.Chmod(info.Mode().Perm()), f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
+	if err := replaceFile(d.path, d.text); err != nil {
 		return fmt.Errorf("write configuration: %w", err)
 	}
 	return nil
+}
+
+// replaceFile replaces an existing file in one step, and keeps its owner and its permissions.
+func replaceFile(path, text string) error {
+	path, err := filepath.EvalSymlinks(path) // otherwise Rename would replace the link
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.new")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) // fails after the file was renamed
+	owner := info.Sys().(*syscall.Stat_t)
+	_, err = f.WriteString(text)
+	err = errors.Join(err, f.Chown(int(owner.Uid), int(owner.Gid)), f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
+	if err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), path)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
@@ -97,7 +98,7 @@ func (a *Archive) openState(dir string) error {
 
 // Close closes the directory.
 func (a *Archive) Close() {
-	for i := len(a.closers) - 1; i >= 0; i-- {
-		a.closers[i]()
+	for _, f := range slices.Backward(a.closers) {
+		f()
 	}
 }

@@ -135,9 +135,7 @@ func (s *Stores) OpenLog() (err error) {
 		return fmt.Errorf("make log directory: %w", err)
 	}
 	var salt [8]byte
-	if _, err := rand.Read(salt[:]); err != nil {
-		return fmt.Errorf("open log: %w", err)
-	}
+	_, _ = rand.Read(salt[:]) // never fails: crypto/rand ends the process instead
 	s.Log, err = raftlog.Open(raftlog.Options{Path: s.config.Path(DirLog, fileLog), Salt: binary.NativeEndian.Uint64(salt[:]), Hang: logTimeout, Fatal: s.fatal, Logger: s.logger.Named("log")})
 	return err
 }

@@ -22,9 +22,6 @@ var ErrUnusable = errors.New("this data directory must not be used")
 // does not know.
 var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; install the version that the other members run, or a newer one")
 
-// ErrForeign reports a data directory that belongs to another user.
-var ErrForeign = files.ErrForeign
-
 // fileUnusable contains the reason why a data directory must not be used. Without
 // this file, the member would be restarted again and again. Each start increments the
 // start counter, until it seems plausible to the other members.
@@ -36,7 +33,7 @@ func (id *Identity) MarkUnusable(why error) error {
 	if id.dir == "" { // in a simulation
 		return why
 	}
-	return errors.Join(why, files.WriteFile(id.Path(fileUnusable), []byte(why.Error()+"\n")))
+	return errors.Join(why, id.SetMark(fileUnusable, why.Error()))
 }
 
 // Marks that limit what a member may do, also after a restart. See package peering.
@@ -111,7 +108,7 @@ func checkUsable(identity string) error {
 // the configuration, or repair or replace the data directory or the binary. Service managers can be configured not to
 // restart a process that exits with this status.
 func ExitCode(err error) int {
-	for _, e := range []error{ErrUnusable, ErrTooOld, ErrNoIdentity, ErrOtherMember, ErrForeign} {
+	for _, e := range []error{ErrUnusable, ErrTooOld, ErrNoIdentity, ErrOtherMember, files.ErrForeign} {
 		if errors.Is(err, e) {
 			return 78
 		}

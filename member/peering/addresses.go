@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"os"
 	"slices"
@@ -175,7 +174,7 @@ func (a *Addresses) prove(id mail.MemberID, addr, number string) {
 		a.log.Info("a member has moved", "member", id, "from", recorded, "to", addr)
 	}
 	a.proven[id] = number
-	b, err := json.Marshal(maps.Clone(a.proven))
+	b, err := json.Marshal(a.proven)
 	if err == nil {
 		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)
 	}

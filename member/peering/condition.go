@@ -210,10 +210,16 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 	}
 }
 
+// isServing reports whether this member has contact with a majority of its voters.
+func (g *Greeter) isServing() bool {
+	n := g.node.Load()
+	return n != nil && (*n).Lease().Valid()
+}
+
 // hasServed reports whether this process has had a quorum in the last two minutes. That is
 // longer than a restart of another member, which interrupts the quorum.
 func (g *Greeter) hasServed() bool {
-	if n := g.node.Load(); n != nil && (*n).Lease().Valid() {
+	if g.isServing() {
 		return true // Run may not have recorded it yet
 	}
 	at := time.Duration(g.served.Load())
@@ -352,11 +358,4 @@ func (g *Greeter) checkPeer(id mail.MemberID) error {
 		return errors.New(p.denies)
 	}
 	return nil
-}
-
-func (g *Greeter) lookUp(id mail.MemberID) (peer, bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	p, ok := g.peers[id]
-	return p, ok
 }

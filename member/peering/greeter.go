@@ -190,10 +190,7 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 
 // judge returns what this member says about another one.
 func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
-	serving := false
-	if n := g.node.Load(); n != nil {
-		serving = (*n).Lease().Valid()
-	}
+	serving := g.isServing()
 	g.mu.Lock()
 	if g.condition.kind == waiting {
 		mine.Waiting = g.condition.reason
@@ -268,7 +265,10 @@ func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict
 	if p.refused == "" {
 		g.Addresses.learn(who.Member, theirs.Address)
 	}
-	if before, _ := g.lookUp(who.Member); p.refused != "" && p.refused != before.refused {
+	g.mu.Lock()
+	isNewRefusal := p.refused != "" && p.refused != g.peers[who.Member].refused
+	g.mu.Unlock()
+	if isNewRefusal {
 		g.Logger.Warn("a member is refused", "member", who.Name, "address", theirs.Address, "reason", p.refused)
 	}
 	g.remember(who.Member, p)

@@ -8,16 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
 )
-
-// Notice describes an unusual condition of a member to an operator.
-type Notice struct {
-	Member mail.MemberID
-	Name   string
-	Text   string
-}
 
 // copyReported is for how long a refused copy of a member is reported. The copy stops at once, but
 // an operator should find the reason.
@@ -25,7 +19,7 @@ const copyReported = time.Hour
 
 // refusedCopy is a process that used the identity of a member while that member was running.
 type refusedCopy struct {
-	notice Notice
+	notice api.Notice
 	at     time.Time
 }
 
@@ -42,14 +36,15 @@ func (g *Greeter) refuseCopy(who pki.Identity, c net.Conn, reason string) error 
 	if _, known := g.copies[text]; !known {
 		g.Logger.Warn("a copy of a member is refused", "member", who.Name, "host", host, "reason", reason)
 	}
-	g.copies[text] = refusedCopy{Notice{who.Member, who.Name, text}, time.Now()}
+	g.copies[text] = refusedCopy{notice: api.Notice{Member: who.Member, Name: who.Name, Text: text}, at: time.Now()}
 	return fmt.Errorf("a copy of %s is refused", who.Name)
 }
 
 // Notices returns the unusual conditions of all members that this member knows about.
-func (g *Greeter) Notices() []Notice {
-	var list []Notice
-	add := func(id mail.MemberID, name, text string) { list = append(list, Notice{id, name, text}) }
+func (g *Greeter) Notices() (list []api.Notice) {
+	add := func(id mail.MemberID, name, text string) {
+		list = append(list, api.Notice{Member: id, Name: name, Text: text})
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if text := describe(g.condition.kind, g.condition.reason); text != "" {
@@ -86,7 +81,7 @@ func (g *Greeter) Notices() []Notice {
 		}
 		list = append(list, c.notice)
 	}
-	slices.SortFunc(list, func(a, b Notice) int {
+	slices.SortFunc(list, func(a, b api.Notice) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Text, b.Text))
 	})
 	return list

@@ -43,14 +43,15 @@ func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 		return errors.New("this member has not asked the others yet whether it may vote")
 	case g.condition.kind == normal:
 		return nil
-	case g.condition.kind == setBack && time.Now().Before(g.votes.until) && term > g.votes.after:
-		for _, addr := range g.votes.candidates {
-			if addr == string(candidate) {
-				return nil
-			}
-		}
+	case g.condition.kind == setBack && g.votes.allows(term, candidate):
+		return nil
 	}
 	return fmt.Errorf("this member does not vote: %s", g.condition.reason)
+}
+
+// allows reports whether a member whose disk was set back may give this vote, although it has not caught up.
+func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
+	return time.Now().Before(r.until) && term > r.after && slices.Contains(r.candidates, string(candidate))
 }
 
 // reviewVotes updates the rule after all voters were greeted, and ends it when this member has

@@ -51,6 +51,15 @@ func (p *Proposer) Propose(ctx context.Context, k command.Kind, body any) (comma
 	return command.DecodeAnswer(b)
 }
 
+// RefusalAsError takes the results of a proposal, and also returns an error if the state machine has
+// refused the command. It is for callers that treat a refusal like any other failure.
+func RefusalAsError(a command.Answer, err error) (command.Answer, error) {
+	if err == nil && a.Refused != nil {
+		return a, a.Refused
+	}
+	return a, err
+}
+
 // backgroundTimeout limits how long background work waits until a command is applied.
 // Then it tries again later.
 const backgroundTimeout = 10 * time.Second

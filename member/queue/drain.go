@@ -1,12 +1,14 @@
 package queue
 
 import (
+	"slices"
 	"time"
 
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/member/proposal"
 )
 
 const (
@@ -105,9 +107,10 @@ func (q *Queue) handOver(d Deliverer) (left int, err error) {
 	}
 	v.Close()
 	after := self.HandOverNumber
-	for len(ids) > 0 && q.ctx.Err() == nil {
-		some := ids[:min(len(ids), handOverMax)]
-		ids = ids[len(some):]
+	for some := range slices.Chunk(ids, handOverMax) {
+		if q.ctx.Err() != nil {
+			break
+		}
 		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, Number: after})
 		if err != nil {
 			return 0, err
@@ -130,12 +133,6 @@ func (q *Queue) voidHandOvers(lease Lease) bool {
 // proposeHandOver commits a HandOver, and returns how many messages other members have
 // taken over.
 func (q *Queue) proposeHandOver(h command.HandOver) (int, error) {
-	a, err := q.Proposer.ProposeAndApply(q.ctx, command.KindHandOver, h)
-	if err != nil {
-		return 0, err
-	}
-	if a.Refused != nil {
-		return 0, a.Refused
-	}
-	return a.Count, nil
+	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindHandOver, h))
+	return a.Count, err
 }

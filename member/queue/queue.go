@@ -121,7 +121,7 @@ func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error
 // not guarantee that this member knows a mailbox that was created a moment ago.
 func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
 	err := q.checkUnderLease(check)
-	if r := (*mail.Reply)(nil); !errors.As(err, &r) || !r.Permanent() {
+	if !isPermanent(err) {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, verifyTime)
@@ -137,13 +137,19 @@ func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
 // yet. Most recipients exist, so most calls need neither.
 func (q *Queue) checkUnderLease(check func() error) error {
 	err := check()
-	if r := (*mail.Reply)(nil); !errors.As(err, &r) || !r.Permanent() {
+	if !isPermanent(err) {
 		return err
 	}
 	if !q.Lease.Valid() {
 		return reply.Unverified.Reply()
 	}
 	return check()
+}
+
+// isPermanent reports whether an error is a 5xx reply.
+func isPermanent(err error) bool {
+	var r *mail.Reply
+	return errors.As(err, &r) && r.Permanent()
 }
 
 func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {
@@ -159,12 +165,10 @@ func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {
 func (q *Queue) Report(ctx context.Context, reports []mail.AttemptResult) error {
 	ctx, cancel := q.Proposer.WithCommitTimeout(ctx)
 	defer cancel()
-	a, err := q.Proposer.Propose(ctx, command.KindReport, command.Report{Member: q.Self, Reports: reports})
+	report := command.Report{Member: q.Self, Reports: reports}
+	a, err := proposal.RefusalAsError(q.Proposer.Propose(ctx, command.KindReport, report))
 	if err != nil {
 		return err
-	}
-	if a.Refused != nil {
-		return a.Refused
 	}
 	for i, r := range a.Items {
 		if r != nil {

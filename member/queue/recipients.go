@@ -11,6 +11,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/member/proposal"
 )
 
 // Directory implements smtpd.Directory. The directory decides first, so that its mailboxes, aliases and
@@ -129,9 +130,6 @@ func (q *Queue) ShareAnswers(ctx context.Context, answers []callout.Verification
 	for _, a := range answers {
 		c.Answers = append(c.Answers, command.RecipientAnswer(a))
 	}
-	a, err := q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c)
-	if err == nil && a.Refused != nil {
-		err = a.Refused
-	}
+	_, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c))
 	return err
 }

@@ -1,13 +1,13 @@
 package queue
 
 import (
-	"context"
 	"time"
 
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/internal/mail"
+	"mailraft/member/proposal"
 )
 
 const (
@@ -90,12 +90,7 @@ func (q *Queue) findMoved(from mail.ID) (moved []mail.ID, next mail.ID, more boo
 }
 
 func (q *Queue) proposeReroute(ids []mail.ID) bool {
-	ctx, cancel := context.WithTimeout(q.ctx, 10*time.Second)
-	defer cancel()
-	a, err := q.Proposer.ProposeAndApply(ctx, command.KindReroute, command.Reroute{IDs: ids})
-	if err == nil && a.Refused != nil {
-		err = a.Refused
-	}
+	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
 	if err != nil {
 		q.Logger.Debug("cannot reroute messages after a change of the directory, will retry", "messages", len(ids), "error", err)
 		return false

@@ -187,7 +187,7 @@ func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader
 	if err != nil {
 		return mail.ID{}, err
 	}
-	n, err := io.Copy(struct{ io.Writer }{u}, content)
+	n, err := io.Copy(u, content)
 	if err == nil && n != c.Submission.Content.Size {
 		err = fmt.Errorf("received %d bytes of %d", n, c.Submission.Content.Size)
 	}
@@ -204,7 +204,7 @@ func (q *Queue) Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.M
 	if err != nil {
 		return mail.Content{}, nil, err
 	}
-	if _, err := io.Copy(struct{ io.Writer }{u}, r); err != nil {
+	if _, err := io.Copy(u, r); err != nil {
 		u.Abort()
 		return mail.Content{}, nil, fmt.Errorf("upload: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"mailraft/fsm/command"
@@ -148,20 +149,17 @@ const probeTimeout = time.Second
 // probeMembers checks whether something answers at the addresses of the other
 // members.
 func (r *Recovery) probeMembers() {
-	done := make(chan int)
+	var probes sync.WaitGroup
 	for i := range r.Lost {
-		go func() {
+		probes.Go(func() {
 			c, err := net.DialTimeout("tcp", r.Lost[i].Address, probeTimeout)
 			if err == nil {
 				c.Close()
 			}
 			r.Lost[i].Answers = err == nil
-			done <- i
-		}()
+		})
 	}
-	for range r.Lost {
-		<-done
-	}
+	probes.Wait()
 }
 
 // checkConsent returns an error with ErrConsent if the operator has not agreed to the

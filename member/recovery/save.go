@@ -111,7 +111,7 @@ const saveFetchTime = time.Minute
 // message that has expired since the backup began.
 func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadCloser, error) {
 	r, err := s.Content.Open(c.ID)
-	if err == nil || !errors.Is(err, replica.ErrNotFound) {
+	if !errors.Is(err, replica.ErrNotFound) {
 		return r, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, saveFetchTime)

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"mailraft/cluster"
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
@@ -27,7 +30,16 @@ type copiedRecord struct {
 
 const copyBytesMax = 256 << 10 // bytes of one reply
 
-// HandleCopy answers a request that another member has sent with Config.Copy.
+// kindCopy is the kind of a copyRequest. It is no link.Method, because records are sent as CBOR, as they are stored.
+const kindCopy byte = 0x2a
+
+// HandleRequests registers the handlers that answer the trackers of other members.
+func (t *Tracker) HandleRequests(mux link.Mux) {
+	searchMethod.Handle(mux, t.HandleSearch)
+	mux.Add(kindCopy, func(_ context.Context, _ pki.Identity, body []byte) ([]byte, error) { return t.HandleCopy(body) })
+}
+
+// HandleCopy answers the copyRequest of another member.
 func (t *Tracker) HandleCopy(request []byte) ([]byte, error) {
 	var q copyRequest
 	if err := tables.Dec.Unmarshal(request, &q); err != nil {
@@ -55,7 +67,7 @@ func (t *Tracker) copyMissing(ctx context.Context) {
 		if t.MayCopy() {
 			t.copyGap(ctx, &c)
 		}
-		if pause(ctx, copyEvery) != nil {
+		if !cluster.Sleep(ctx, copyEvery) {
 			return
 		}
 	}
@@ -117,7 +129,7 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 		if err != nil {
 			return err
 		}
-		b, err := t.Copy(ctx, addr, request)
+		b, err := t.Caller.Call(ctx, addr, kindCopy, request)
 		if err != nil {
 			return err
 		}

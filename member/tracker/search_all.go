@@ -14,8 +14,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// SearchMethod searches the tracking records of a member. HandleSearch answers it.
-var SearchMethod = link.Method[api.TrackingQuery, api.Tracked]{Kind: 0x29}
+// searchMethod searches the tracking records of a member. HandleSearch answers it.
+var searchMethod = link.Method[api.TrackingQuery, api.Tracked]{Kind: 0x29}
 
 // searchTimeout limits how long a search waits for other members.
 const searchTimeout = 3 * time.Second
@@ -30,7 +30,7 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (api.Track
 	}
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	replies, failures := SearchMethod.CallAll(ctx, t.Caller, t.Peers(), q)
+	replies, failures := searchMethod.CallAll(ctx, t.Caller, t.Peers(), q)
 	v := t.State.View()
 	names := view.NamesOf(v)
 	v.Close()

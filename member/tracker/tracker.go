@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/cluster"
 	"mailraft/cluster/link"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
@@ -30,15 +31,13 @@ import (
 type Config struct {
 	Self   mail.MemberID
 	Name   string      // of this member
-	Caller link.Caller // sends searches to other members
+	Caller link.Caller // sends requests to other members
 	Store  *tracking.Store
 	State  interface{ View() *tables.View }
 	// SizeMax returns the size limit of the records in bytes. used is their present size.
 	SizeMax func(used int64) int64
 	// Peers returns the addresses of the other members.
 	Peers func() map[mail.MemberID]string
-	// Copy requests records from another member. HandleCopy answers it there.
-	Copy func(ctx context.Context, addr string, request []byte) ([]byte, error)
 	// MayCopy reports whether this member has fetched all mail that it lacks, which is more urgent.
 	MayCopy func() bool
 	Logger  hclog.Logger
@@ -115,7 +114,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil {
 			t.Logger.Warn("cannot record what became of messages, will retry", "error", err, "in", errorPause)
-			_ = pause(ctx, errorPause)
+			cluster.Sleep(ctx, errorPause)
 		}
 	}
 }
@@ -123,7 +122,7 @@ func (t *Tracker) Run(ctx context.Context) {
 // flushRegularly limits what a crash loses, until ctx ends. It is not part of the loop in Run, because Follow can take
 // minutes after a downtime, and because that loop pauses after an error.
 func (t *Tracker) flushRegularly(ctx context.Context) {
-	for pause(ctx, flushEvery) == nil {
+	for cluster.Sleep(ctx, flushEvery) {
 		if err := t.flush(false); err != nil {
 			t.Logger.Warn("cannot write the tracking records to disk, will retry", "error", err, "in", flushEvery)
 		}
@@ -260,19 +259,8 @@ func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 // yieldProcessor waits four times as long as the work since began has taken. So recording uses at most
 // a fifth of one processor, because mail is more urgent.
 func yieldProcessor(ctx context.Context, began time.Time) error {
-	return pause(ctx, 4*time.Since(began))
-}
-
-// pause returns after a time, or with an error if ctx ends before.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	cluster.Sleep(ctx, 4*time.Since(began))
+	return ctx.Err()
 }
 
 // store writes records and a position. The caller must hold t.mu.

@@ -108,10 +108,10 @@ func openTracker(t *testing.T, disk vfs.FS, state interface{ View() *tables.View
 			}
 			return peers
 		},
-		Copy: func(_ context.Context, addr string, request []byte) ([]byte, error) {
+		Caller: copyCaller(func(_ context.Context, addr string, request []byte) ([]byte, error) {
 			i := slices.IndexFunc(others, func(o *Tracker) bool { return o.Self.String() == addr })
 			return others[i].HandleCopy(request)
-		}})
+		})})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -385,13 +385,13 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 
 	fresh := b.newTracker(3, small, large)
 	follow(t, fresh)
-	ask, isLargeDown := fresh.Copy, true
-	fresh.Copy = func(ctx context.Context, addr string, request []byte) ([]byte, error) {
+	ask, isLargeDown := fresh.Caller.(copyCaller), true
+	fresh.Caller = copyCaller(func(ctx context.Context, addr string, request []byte) ([]byte, error) {
 		if isLargeDown && addr == large.Self.String() {
 			return nil, errors.New("down")
 		}
 		return ask(ctx, addr, request)
-	}
+	})
 	var c copier
 	fresh.copyGap(t.Context(), &c)
 	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
@@ -625,4 +625,11 @@ func mustEncode(t *testing.T, v any) []byte {
 		t.Fatal(err)
 	}
 	return b
+}
+
+// copyCaller is a link.Caller that only answers requests for records.
+type copyCaller func(ctx context.Context, addr string, request []byte) ([]byte, error)
+
+func (c copyCaller) Call(ctx context.Context, addr string, _ byte, body []byte) ([]byte, error) {
+	return c(ctx, addr, body)
 }
