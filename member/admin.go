@@ -21,8 +21,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// openAdmin prepares the socket for the command line and the HTTP listener for health and
-// metrics.
+// openAdmin connects the admin API to the parts of this member, and prepares its listeners. Package admin
+// must not import these parts, so this file adapts them to the interfaces that package admin declares.
 func (m *Member) openAdmin() error {
 	raftMetrics, err := status.RaftMetrics()
 	if err != nil {
@@ -43,10 +43,12 @@ func (m *Member) openAdmin() error {
 		Inventory:  m.inventories.Read,
 		Tracking:   m.tracker.SearchAll,
 		Rates:      m.sumRates,
-		TestAlert:  func(ctx context.Context, dryRun bool) (api.AlertTest, error) { return m.alerter.Test(ctx, dryRun) },
-		Metrics:    []prometheus.Collector{raftMetrics, metric.Collector(m.writeMetrics)},
-		Names:      append(m.cfg.HTTP.Names, m.cfg.Hostname),
-		Logger:     m.log.Named("admin"),
+		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {
+			return m.alerter.Test(ctx, dryRun) // openAlerts sets m.alerter below
+		},
+		Metrics: []prometheus.Collector{raftMetrics, metric.Collector(m.writeMetrics)},
+		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
+		Logger:  m.log.Named("admin"),
 	})
 	m.openAlerts(s)
 	m.addListeners(s)
@@ -113,8 +115,8 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 	return m.node.AskTransfer(ctx, to)
 }
 
-// StateHash implements admin.Boundary. It writes a mark to the log, and returns the hash of each
-// member's state at this mark. It waits for commit-timeout at most.
+// StateHash implements admin.Boundary. It writes an entry to the log at which every member hashes its
+// state, and returns these hashes. It waits for commit-timeout at most.
 func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()

@@ -10,10 +10,17 @@ import (
 	"mailraft/member/alert"
 )
 
-// openAlerts prepares the alerts about the health that s reports.
+// openAlerts prepares the alerts that tell administrators about problems of the boundary. The alerter
+// finds the problems in the status that s reports.
 func (m *Member) openAlerts(s *admin.Server) {
 	log := m.log.Named("alert")
-	mailer := &alert.Mailer{Hostname: m.cfg.Hostname, State: m.fsm, Transports: m.transports, SigningKey: m.cfg.SigningKey, Logger: log}
+	mailer := &alert.Mailer{
+		Hostname:   m.cfg.Hostname,
+		State:      m.fsm,
+		Transports: m.transports,
+		SigningKey: m.cfg.SigningKey,
+		Logger:     log,
+	}
 	m.alerter = alert.New(alert.Config{
 		Self:     m.id.ID,
 		Hostname: m.cfg.Hostname,
@@ -32,10 +39,11 @@ func (m *Member) openAlerts(s *admin.Server) {
 	})
 }
 
-// observeInterval is the precision of the times in the answers of the status.
+// observeInterval is the precision with which the status says since when something is wrong.
 const observeInterval = 10 * time.Second
 
-// observeStatus evaluates the status regularly, because the status notices a changed answer only then.
+// observeStatus evaluates the status regularly and discards the result. The status shows since when each of
+// its answers holds, but it notices a change only when it is evaluated.
 func (m *Member) observeStatus() {
 	for m.pause(observeInterval) {
 		m.alerter.Status(m.ctx)

@@ -1,6 +1,6 @@
-// Package member runs one member of a boundary. It opens the data directory,
-// starts Raft, content replication, SMTP, delivery and the admin API, connects
-// these parts, and stops them in order.
+// Package member runs one member of a boundary, which is a group of servers that share one
+// mail queue. It opens the data directory, starts Raft, content replication, SMTP, delivery
+// and the admin API, connects these parts, and stops them in order.
 //
 // A Member is a whole process. Its Engine is everything that handles mail; the
 // simulation runs engines with simulated disks and networks. Neither decides

@@ -9,37 +9,41 @@ import (
 	"mailraft/resubmit"
 )
 
+// This file connects package resubmit to the engine. When a mailbox server fails, the leader activates
+// another copy of its database, and has recent mail delivered again (resubmitted). Resubmission adds load,
+// so it pauses while any member is short of disk space or memory, or the queue is long (back pressure).
+
 // runLeaderTasks manages databases and resubmit requests while this member is the
 // leader.
-func (m *Engine) runLeaderTasks(ctx context.Context, term uint64) {
-	t := leader.NewTerm(m.node, m.fsm, m.id.Name, term)
+func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
+	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
 	var tasks sync.WaitGroup
-	tasks.Go(func() { m.driver.Run(ctx, t) })
-	m.manager.Run(ctx, t)
+	tasks.Go(func() { e.driver.Run(ctx, t) })
+	e.manager.Run(ctx, t)
 	tasks.Wait()
 }
 
 // Pressure returns the back pressure on this member.
-func (m *Engine) Pressure() resubmit.Pressure { return m.pressure.Last() }
+func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
 
 // activeMessages counts the active messages of the boundary, up to the given number.
-func (m *Engine) activeMessages(most int64) int64 {
-	v := m.fsm.View()
+func (e *Engine) activeMessages(most int64) int64 {
+	v := e.fsm.View()
 	defer v.Close()
 	return v.CountActive(most)
 }
 
 // boundaryPressure returns the highest level of back pressure of all members, and the
 // reason. For other members it uses the level that they reported last.
-func (m *Engine) boundaryPressure() (resubmit.Level, string) {
-	level, why := m.manager.Pressure(func(id mail.MemberID) string {
-		if mb := m.fsm.Settings().Member(id); mb != nil {
+func (e *Engine) boundaryPressure() (resubmit.Level, string) {
+	level, why := e.manager.Pressure(func(id mail.MemberID) string {
+		if mb := e.fsm.Settings().Member(id); mb != nil {
 			return mb.Name
 		}
 		return id.String()
 	})
-	if p := m.Pressure(); p.Level > level {
-		return p.Level, m.id.Name + ": " + p.Reason()
+	if p := e.Pressure(); p.Level > level {
+		return p.Level, e.id.Name + ": " + p.Reason()
 	}
 	return level, why
 }

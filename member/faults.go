@@ -7,8 +7,12 @@ import (
 	"mailraft/smtpd"
 )
 
-// openPorts opens the listeners for mail and HTTP. Those that cannot be opened now are tried
-// again, while the member votes and delivers.
+// A fault is a local problem that must not stop the member, because the boundary still needs its vote and its
+// deliveries: a port is in use, or a password file is missing. The status lists the faults, and the member
+// checks regularly whether they are gone.
+
+// openPorts opens the listeners for mail and HTTP, by the first search for faults. Listeners that cannot be
+// opened now are tried again later.
 func (m *Member) openPorts() error {
 	m.faults.Update()
 	m.work.Go(func() { m.faults.Run(m.ctx) })

@@ -8,8 +8,8 @@ import (
 	"mailraft/smtpd/milter"
 )
 
-// serveFrontends answers the requests of front ends, and accepts the SMTP sessions
-// that they hand over.
+// serveFrontends answers the requests of front ends, and accepts the SMTP sessions that they hand over.
+// A front end is a server without a queue that faces the clients, and passes their mail to a member.
 func (m *Member) serveFrontends() {
 	m.work.Go(func() {
 		m.logServeError("front ends", link.Serve(m.ctx, m.port.Listener(port.Front), m.frontends.Mux().Serve))

@@ -14,7 +14,9 @@ import (
 	"mailraft/member/boundary"
 )
 
-// addListeners prepares the HTTP listeners, which openPorts opens.
+// addListeners prepares the ways to reach the admin API: a Unix socket for the command line, an HTTP port for
+// health checks and metrics, a socket for monitoring, and the cluster port for remote clients with a
+// certificate. openPorts opens them.
 func (m *Member) addListeners(s *admin.Server) {
 	m.listeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
 	m.listeners.AddSocket(m.cfg.Socket, s.API())
@@ -25,7 +27,8 @@ func (m *Member) addListeners(s *admin.Server) {
 	clients := boundary.Clients{Peers: m.peers, Authority: m.authority}
 	remote := admin.TrustedServer(s.Remote(clients), m.log.Named("API"))
 	remote.ConnContext = boundary.ConnContext
-	m.listeners.Add("the API on the cluster port", remote, func() (net.Listener, error) { return m.port.Listener(port.API), nil })
+	listen := func() (net.Listener, error) { return m.port.Listener(port.API), nil }
+	m.listeners.Add("the API on the cluster port", remote, listen)
 	m.onClose(func() { m.listeners.Close(handlersTime) }) // waits for handlers, because the state is closed soon
 }
 

@@ -19,6 +19,9 @@ import (
 	"mailraft/smtpd/ingress"
 )
 
+// This file connects the ways in and out for mail: the SMTP server with its mail filters (milters), and
+// the transports that deliver to mailbox servers and to other mail servers.
+
 // openMail starts delivery and the SMTP server. Clients receive 421 until the member can
 // accept mail.
 func (m *Member) openMail() error {
@@ -83,15 +86,15 @@ func (m *Member) openMail() error {
 }
 
 // isMember reports whether a host name is that of a member of the boundary.
-func (m *Engine) isMember(host string) bool {
-	return slices.ContainsFunc(m.fsm.Settings().Members, func(o tables.Member) bool {
+func (e *Engine) isMember(host string) bool {
+	return slices.ContainsFunc(e.fsm.Settings().Members, func(o tables.Member) bool {
 		return o.Host != "" && strings.EqualFold(o.Host, host)
 	})
 }
 
 // now returns the state machine time that this member has applied.
-func (m *Engine) now() mail.Time {
-	_, now := m.fsm.Applied()
+func (e *Engine) now() mail.Time {
+	_, now := e.fsm.Applied()
 	return now
 }
 

@@ -37,7 +37,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Member is a running member.
+// Member is a running mailraft server. It adds to an Engine what a real process needs: the data
+// directory, network ports, certificates, SMTP and the admin API. This file starts and stops the parts in order.
 type Member struct {
 	*Engine
 	started time.Time
@@ -170,18 +171,19 @@ func (m *Member) openCluster() (err error) {
 	close(opened)
 	m.onClose(func() { m.logCloseError("cluster port", m.port.Close()) })
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
-	tr, err := transport.New(m.port, m.id.Addr, raftLogger, transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
+	raftTransport, err := transport.New(m.port, m.id.Addr, raftLogger,
+		transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
 	if err != nil {
 		return err
 	}
-	l := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
+	caller := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
 		return m.addresses.Dial(ctx, addr, port.Link)
 	}, m.log.Named("link"))
-	m.onClose(l.Close)
+	m.onClose(caller.Close)
 	err = m.openNode(Wires{
 		Received:  m.cfg.Path("snapshots"),
-		Transport: tr,
-		Link:      l,
+		Transport: raftTransport,
+		Link:      caller,
 		MayVote:   m.greeter.MayVote,
 		Abstains:  m.greeter.Abstains,
 		Content: func(ctx context.Context, addr string) (net.Conn, error) {
@@ -192,7 +194,7 @@ func (m *Member) openCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // before that, this member does not vote
+	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member does not vote until it has greeted the others
 	m.authority = boundary.NewAuthority(m.ctx, boundary.AuthorityConfig{
 		Identity: m.id,
 		State:    m.fsm,
@@ -283,7 +285,7 @@ func (m *Member) Stop() {
 }
 
 // reportRollback records that mail may be missing that was accepted after a time, because a majority
-// of the members was set back.
+// of the members was restored from older disk images.
 func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
@@ -293,5 +295,6 @@ func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 
 // introduce records the addresses, the host name and the site of the configuration in the replicated state.
 func (m *Member) introduce() {
-	m.greeter.Introduce(m.ctx, m.Proposer, tables.MemberSettings{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site})
+	settings := tables.MemberSettings{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site}
+	m.greeter.Introduce(m.ctx, m.Proposer, settings)
 }

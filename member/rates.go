@@ -7,9 +7,10 @@ import (
 	"mailraft/cluster"
 	"mailraft/internal/mail"
 	"mailraft/member/rates"
+	"mailraft/resubmit"
 )
 
-// startRates starts to record how much mail this member handles in each minute.
+// startRates starts to record how much mail this member handles in each minute, for the charts of the console.
 func (m *Member) startRates() {
 	recorder := rates.NewRecorder(rates.Config{
 		Now:     m.ratesTime,
@@ -51,11 +52,11 @@ func (m *Member) countMail() rates.Totals {
 	return rates.CountMail(m.smtp.Counts(), m.deliverer.Counts())
 }
 
-// queueLength returns the number of active messages of the boundary, as back pressure has counted them.
+// queueLength returns the number of undelivered messages of the boundary, as package pressure has counted them.
 // Without a quorum the number is not known, because other members may have changed the queue.
 func (m *Member) queueLength() (messages int, known bool) {
 	for _, r := range m.Pressure().Resources {
-		if r.Name == "queue" && m.node.Lease().Valid() {
+		if r.Name == resubmit.Queue && m.node.Lease().Valid() {
 			return int(r.Value), true
 		}
 	}

@@ -13,6 +13,9 @@ import (
 	"mailraft/member/report"
 )
 
+// "mailraft status" can ask any member. That member collects a report from each of the others, and package
+// admin/status judges the reports. This file fills this member's report from its parts, and collects the others.
+
 // host implements admin.Host.
 type host struct{ m *Member }
 
@@ -69,7 +72,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		FrontendProblems: m.frontends.Problems.List(),
 		Notices:          m.greeter.Notices(),
 	}
-	if leader == 0 {
+	if leader == 0 { // the state does not advance, so say how old it is
 		s.StateAge = mail.Duration(max(mail.At(cluster.WallTime()).Sub(appliedAt), 0).Milliseconds())
 	}
 	return s
@@ -117,7 +120,8 @@ func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
-	own, peers := m.report(), m.connectedPeers()
+	own := m.report()
+	peers := m.connectedPeers()
 	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {
 		peers[leader] = addr // it may reply although the connection for content is interrupted
 	}

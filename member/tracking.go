@@ -3,6 +3,7 @@ package member
 import (
 	"math"
 
+	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
@@ -10,7 +11,8 @@ import (
 	"mailraft/member/tracker"
 )
 
-// openTracker opens the tracking records, and starts to write them.
+// openTracker opens the tracking records, and starts to write them. With these records, "mailraft track"
+// can tell what became of a message long after it has left the queue.
 func (m *Member) openTracker() (err error) {
 	m.tracker, err = tracker.Open(tracker.Config{
 		Self:    m.id.ID,
@@ -38,10 +40,10 @@ func (m *Member) closeTracker() {
 	}
 }
 
-// trackingSpace implements tracker.Config.SizeMax.
+// trackingSpace returns how many bytes the records may use. It implements tracker.Config.SizeMax.
 func (m *Member) trackingSpace(used int64) int64 {
 	total, free := report.DiskTotal(m.cfg.Dir), m.content.Stats().Free
-	if total < 0 || free < 0 { // unknown
+	if total == api.DiskUnknown || free == api.DiskUnknown {
 		return math.MaxInt64
 	}
 	// Deleted records cannot be restored, so they shrink only shortly before mail would be rejected.
@@ -51,5 +53,6 @@ func (m *Member) trackingSpace(used int64) int64 {
 
 // recordRejection implements smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
-	m.tracker.Reject(mail.At(cluster.WallTime()), tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1})
+	rejection := tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1}
+	m.tracker.Reject(mail.At(cluster.WallTime()), rejection)
 }

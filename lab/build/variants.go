@@ -36,8 +36,9 @@ var (
 	// ShortLog is a mailraft that keeps few log entries. Members that were off for a moment
 	// need a snapshot.
 	ShortLog = []Edit{
-		{"member/engine.go", "TrailingLogs: m.cfg.Log.EntriesMax, SnapshotThreshold: m.cfg.Log.SnapshotEntries, SnapshotInterval: m.cfg.Log.SnapshotEvery",
-			"TrailingLogs: 150, SnapshotThreshold: 200, SnapshotInterval: time.Second"},
+		{"member/engine.go", "e.cfg.Log.EntriesMax", "150"},
+		{"member/engine.go", "e.cfg.Log.SnapshotEntries", "200"},
+		{"member/engine.go", "e.cfg.Log.SnapshotEvery", "time.Second"},
 	}
 
 	// NextRelease is a mailraft that supports one more format of log entries. It tries

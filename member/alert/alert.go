@@ -71,8 +71,8 @@ const (
 func (a *Alerter) Run(ctx context.Context) {
 	ticks := time.NewTicker(checkInterval)
 	defer ticks.Stop()
-	var w *watch // nil while another member is responsible
-	var failed time.Time
+	var w *watch         // nil while another member is responsible
+	var failed time.Time // when an alert could not be sent last
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
@@ -86,7 +86,8 @@ func (a *Alerter) Run(ctx context.Context) {
 		if w == nil {
 			w = newWatch(a.Last())
 		}
-		st, now := a.Status(ctx), time.Now()
+		st := a.Status(ctx)
+		now := time.Now()
 		w.observe(now, &st)
 		if now.Sub(failed) < retryInterval {
 			continue
@@ -105,7 +106,8 @@ func (a *Alerter) Run(ctx context.Context) {
 		sent := w.newAlert(now)
 		sent.At = max(sent.At, a.Last().At+1) // later than that of a member whose clock is ahead
 		a.recordLast([]api.Alert{sent})
-		w.sent, w.changes = now, nil
+		w.sent = now
+		w.changes = nil
 	}
 }
 
@@ -168,9 +170,9 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 	}
 }
 
-// sendAlert returns true if the command succeeded or a server has accepted the mail. Otherwise
-// the other members of a group would get the mail again and again because of a wrong address.
-// Failures are logged only once.
+// sendAlert sends an alert, and returns true if the command succeeded or a server has accepted the mail for any
+// recipient. One success is enough, because otherwise one wrong address in a group would cause the rest of the
+// group to get the mail again and again. Repeated failures are logged only once.
 func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage) (succeeded bool) {
 	failing := false
 	for _, r := range a.send(ctx, m) {

@@ -18,15 +18,22 @@ const (
 	outputMax      = 500 // bytes of the output that are kept
 )
 
-// runCommand runs a shell command with the text of a message as its input. It returns the
-// beginning of the output, in the error if the command fails.
+// runCommand runs alert-command, with which an operator passes alerts to a pager or a chat. The shell command
+// gets the text of the alert as its input. runCommand returns the beginning of the output, in the error if
+// the command fails.
 func runCommand(ctx context.Context, command string, m *api.AlertMessage) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var out limitedOutput
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
-	cmd.Env = append(os.Environ(), "MAILRAFT_HEALTH="+m.Health, "MAILRAFT_SUBJECT="+m.Subject, "MAILRAFT_BOUNDARY="+m.Boundary, "MAILRAFT_MEMBER="+m.Member)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(m.Text), &out, &out
+	cmd.Env = append(os.Environ(),
+		"MAILRAFT_HEALTH="+m.Health,
+		"MAILRAFT_SUBJECT="+m.Subject,
+		"MAILRAFT_BOUNDARY="+m.Boundary,
+		"MAILRAFT_MEMBER="+m.Member,
+	)
+	cmd.Stdin = strings.NewReader(m.Text)
+	cmd.Stdout, cmd.Stderr = &out, &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // with its children
 	cmd.WaitDelay = time.Second

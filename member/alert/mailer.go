@@ -20,7 +20,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Mailer delivers mail without the queue, so it also works without a quorum.
+// Mailer delivers alerts directly to the mailbox server or the next hop. It bypasses the queue, because the
+// queue accepts no mail without a quorum, and that is when an alert matters most.
 type Mailer struct {
 	Hostname   string
 	State      interface{ View() *tables.View }
@@ -35,7 +36,8 @@ const membersMax = 100
 // Send delivers a mail to an address, which may be an alias or a group. It returns the replies of the servers.
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
-	resolved, _ := directory.Resolve(v, []string{to}, true, membersMax)
+	const mayRelay = true
+	resolved, _ := directory.Resolve(v, []string{to}, mayRelay, membersMax)
 	jobs := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
@@ -58,7 +60,8 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			jobs[key] = m.newDirectAttempt(destination, to, signed)
 		}
 		job := jobs[key]
-		job.Recipients = append(job.Recipients, deliver.Recipient{Index: len(job.Recipients), Address: r.Address, Original: to})
+		recipient := deliver.Recipient{Index: len(job.Recipients), Address: r.Address, Original: to}
+		job.Recipients = append(job.Recipients, recipient)
 	}
 	v.Close()
 	for _, a := range jobs {

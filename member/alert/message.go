@@ -15,11 +15,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// newMessage returns a message about the present status. changes are the problems that began or
-// ended since the last alert.
+// newMessage writes the alert that an administrator reads: the summary of the present status, and what to do next.
+// changes are the problems that began or ended since the last alert.
 func newMessage(st *api.Status, changes []string) *api.AlertMessage {
-	m := &api.AlertMessage{Boundary: st.Boundary.Name, Member: st.Member.Name, Health: st.Health,
-		Subject: formatSubject(st, st.Headline.Text)}
+	m := &api.AlertMessage{
+		Boundary: st.Boundary.Name,
+		Member:   st.Member.Name,
+		Health:   st.Health,
+		Subject:  formatSubject(st, st.Headline.Text),
+	}
 	var b strings.Builder
 	st.WriteSummary(&b)
 	if unreachable := findUnreachable(st); unreachable != "" {
@@ -38,8 +42,10 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.AlertMessage {
 	var b strings.Builder
 	for _, e := range failovers {
-		fmt.Fprintf(&b, "%s has failed over from copy %s to copy %s at %s: %s\n", e.Database, e.From, e.Copy, e.Time, e.Reason)
-		fmt.Fprintf(&b, "It does not return by itself. To see the mail that is sent again, run: mailraft resubmit show %s\n\n", e.Request)
+		fmt.Fprintf(&b, "%s has failed over from copy %s to copy %s at %s: %s\n",
+			e.Database, e.From, e.Copy, e.Time, e.Reason)
+		fmt.Fprintf(&b, "It does not return by itself. To see the mail that is sent again, run: mailraft resubmit show %s\n\n",
+			e.Request)
 	}
 	m := newMessage(st, nil)
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + m.Text
@@ -50,7 +56,7 @@ func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.Aler
 	return m
 }
 
-// formatSubject puts the names of the program and the boundary before a text, unless they are equal.
+// formatSubject puts the names of the program and of the boundary before a text. If the names are equal, it uses one.
 func formatSubject(st *api.Status, text string) string {
 	if st.Boundary.Name == "mailraft" {
 		return "mailraft: " + text
@@ -61,8 +67,9 @@ func formatSubject(st *api.Status, text string) string {
 // findUnreachable names the members that a member without a leader cannot reach.
 func findUnreachable(st *api.Status) string {
 	var names []string
-	for i := range st.Members {
-		if m := &st.Members[i]; m.UnreachableFor != 0 && m.State != api.MemberRetired && st.Member.Leader == 0 {
+	for _, m := range st.Members {
+		isUnreachable := m.UnreachableFor != 0 && m.State != api.MemberRetired
+		if isUnreachable && st.Member.Leader == 0 {
 			names = append(names, m.Name)
 		}
 	}

@@ -19,18 +19,20 @@ const (
 	changesMax    = 20 // listed in an alert
 )
 
-// The names of bad health are handled like problems, so they must last as well.
+// The health of the boundary is tracked like a problem, with these names as keys. So bad health must also
+// last for settleTime before it causes an alert.
 var (
 	healthy  = api.HealthName(api.Healthy)
 	degraded = api.HealthName(api.Degraded)
 	critical = api.HealthName(api.Critical)
 )
 
-// watch follows the problems of the boundary, and decides when to send an alert.
+// watch follows the problems of the boundary, and decides when to send an alert. An administrator should hear
+// of each lasting problem and of its end, but not of short ones. A problem counts when it has lasted for settleTime.
 type watch struct {
 	lasting map[string]string    // texts of the problems that count, by their keys
-	since   map[string]time.Time // when other problems began, or when those that count were gone
-	changes []string             // of lasting since the last alert
+	since   map[string]time.Time // when a problem began that does not count yet, or when a problem that counts was gone
+	changes []string             // lines about the problems that began or ended since the last alert
 	sent    time.Time            // when this member has sent its last alert
 }
 
@@ -81,7 +83,8 @@ func (w *watch) hasSettled(now time.Time, key string) bool {
 }
 
 func (w *watch) addChange(now time.Time, key, text string) {
-	if key != degraded && key != critical && len(w.changes) < changesMax {
+	isHealth := key == degraded || key == critical
+	if !isHealth && len(w.changes) < changesMax {
 		w.changes = append(w.changes, now.UTC().Format("15:04 ")+text)
 	}
 }
@@ -99,7 +102,7 @@ func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 		return false
 	}
 	passed := present.At.Sub(last.At)
-	if passed < 0 { // the clock was set back, or the one of another member is ahead
+	if passed < 0 { // this clock was set back, or the clock of another member is ahead
 		passed = now.Sub(w.sent)
 	}
 	isUrgent := health != before && health != degraded

@@ -18,6 +18,9 @@ import (
 	"mailraft/member/datadir"
 )
 
+// A new member, front end or API client has no certificate yet. It proves its right to join with a token that an
+// administrator has created, and sends a certificate request. This file creates the tokens and answers the requests.
+
 // ServeJoins answers requests to join until the listener is closed.
 func (auth *Authority) ServeJoins(l net.Listener) {
 	for {
@@ -27,7 +30,8 @@ func (auth *Authority) ServeJoins(l net.Listener) {
 		}
 		auth.Spawn(func() {
 			defer conn.Close()
-			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(conn.RemoteAddr().String(), r) })
+			from := conn.RemoteAddr().String()
+			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(from, r) })
 		})
 	}
 }
@@ -69,7 +73,8 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
-	a, err := auth.Proposer.Propose(ctx, command.KindMemberAdd, command.MemberAdd{Member: req.Member, Token: token.Hash()})
+	add := command.MemberAdd{Member: req.Member, Token: token.Hash()}
+	a, err := auth.Proposer.Propose(ctx, command.KindMemberAdd, add)
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -94,8 +99,8 @@ func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response
 	}
 }
 
-// admitFrontend signs the certificate of a front end or of an API client, after the
-// state machine has accepted its token.
+// admitFrontend signs the certificate of a front end or of an API client. The certificate is sent only if the
+// state machine accepts the token.
 func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
@@ -113,8 +118,16 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
 	signer, newest := pinsOf(&b)
-	err = auth.changeFrontend(ctx, command.FrontendChange{Op: ops.Join, Name: name, Site: req.Site, Serial: serial, Token: token.Hash(), Client: req.Client != "",
-		SigningCA: signer, TrustedCA: newest})
+	err = auth.changeFrontend(ctx, command.FrontendChange{
+		Op:        ops.Join,
+		Name:      name,
+		Site:      req.Site,
+		Serial:    serial,
+		Token:     token.Hash(),
+		Client:    req.Client != "",
+		SigningCA: signer,
+		TrustedCA: newest,
+	})
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -146,7 +159,15 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 	if err != nil {
 		return "", c, err
 	}
-	return token.String(), command.TokenAdd{Hash: token.Hash(), Role: o.Role, Until: now.Add(o.Lifetime.Std()), Uses: o.Uses, Replace: o.Replace, By: o.By, Reason: o.Reason}, nil
+	return token.String(), command.TokenAdd{
+		Hash:    token.Hash(),
+		Role:    o.Role,
+		Until:   now.Add(o.Lifetime.Std()),
+		Uses:    o.Uses,
+		Replace: o.Replace,
+		By:      o.By,
+		Reason:  o.Reason,
+	}, nil
 }
 
 // waitForCA returns the boundary and the state machine time once the boundary has a

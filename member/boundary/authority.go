@@ -62,10 +62,16 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if err != nil {
 		return c, err
 	}
-	return command.CAChange{Op: ops.Rotate, Pin: pki.Pin(ca.Cert()), PreviousPin: pki.Pin(b.CA), CA: ca.Cert(), CAKey: sealed}, nil
+	return command.CAChange{
+		Op:          ops.Rotate,
+		Pin:         pki.Pin(ca.Cert()),
+		PreviousPin: pki.Pin(b.CA),
+		CA:          ca.Cert(),
+		CAKey:       sealed,
+	}, nil
 }
 
-// CAExpires returns the pin of a CA certificate, and when it expires.
+// CAEnd returns the pin of a CA certificate, which is a hash that identifies the CA, and when the certificate expires.
 func (auth *Authority) CAEnd(der []byte) (pin string, end mail.Time) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {

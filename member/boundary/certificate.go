@@ -28,10 +28,11 @@ const (
 // certificate, because the CA's key is in the replicated state. So a member that was
 // down until its certificate expired can return without help.
 func (auth *Authority) MaintainCertificate() {
-	for looked := (time.Time{}); ; {
-		if time.Since(looked) >= checkEvery && !auth.isStateOutdated() {
+	var lastCheck time.Time
+	for {
+		if time.Since(lastCheck) >= checkEvery && !auth.isStateOutdated() {
 			auth.renewIfDue()
-			looked = time.Now()
+			lastCheck = time.Now()
 		}
 		if err := auth.followCA(); err != nil && auth.ctx.Err() == nil {
 			auth.Logger.Warn("cannot follow the rotation of the CA, will retry", "error", err)
@@ -80,7 +81,8 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 }
 
 // recordCertificate updates the state if it does not yet contain the serial number of
-// this member's certificate, its signer, and the newest CA that this member trusts.
+// this member's certificate, its signer, and the newest CA that this member trusts. A rotation
+// of the CA takes its next step only when the state shows that the members have followed.
 func (auth *Authority) recordCertificate() {
 	peer, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
 	v := auth.State.View()
@@ -88,12 +90,14 @@ func (auth *Authority) recordCertificate() {
 	b, _ := v.Boundary()
 	v.Close()
 	newest, signer := auth.trustedPins(&b)
-	if err != nil || !ok || self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer {
+	isRecorded := self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer
+	if err != nil || !ok || isRecorded {
 		return
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, recordTime)
 	defer cancel()
-	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}); err != nil {
+	change := command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}
+	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, change); err != nil {
 		auth.Logger.Debug("cannot record the certificate and the trusted CAs, will retry", "error", err)
 	}
 }
@@ -159,12 +163,14 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 	return leaf.CheckSignatureFrom(ca) == nil, nil
 }
 
-// trustedPins returns the pin of the newest CA that this member trusts, and the pin
-// of the CA that signed its certificate.
+// trustedPins returns the pin (a hash that identifies a CA) of the newest CA that this member trusts,
+// and the pin of the CA that signed its certificate.
 func (auth *Authority) trustedPins(b *tables.Boundary) (newest, signer string) {
 	creds := auth.Identity.Credentials()
 	newest, signer = pki.Pin(b.CA), pki.Pin(creds.CADER)
-	if r := b.Rotation; r != nil && !r.NewCASigns && slices.ContainsFunc(creds.CAs, func(o []byte) bool { return bytes.Equal(o, r.CA) }) {
+	r := b.Rotation
+	isNewCA := func(ca []byte) bool { return bytes.Equal(ca, r.CA) }
+	if r != nil && !r.NewCASigns && slices.ContainsFunc(creds.CAs, isNewCA) {
 		newest = r.Pin
 	}
 	return newest, signer

@@ -15,6 +15,9 @@ import (
 	"mailraft/cluster/port"
 )
 
+// The command line can manage a boundary from a host that is no member. It then needs a client certificate,
+// which it keeps in a directory of the user. No daemon runs there, so each command renews the certificate when due.
+
 // Enroll gives this user's command line access to a boundary. It writes the key and
 // the certificate to dir.
 func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {

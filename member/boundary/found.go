@@ -127,7 +127,15 @@ func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
 
 // memberRow returns the row that describes this member in the replicated state.
 func memberRow(c *config.Config, id mail.MemberID, serial string) tables.Member {
-	return tables.Member{ID: id, Name: c.Name, Site: c.Site, Addr: c.Cluster.Advertise, SMTP: c.SMTP.MX(), Host: c.Hostname, Serial: serial}
+	return tables.Member{
+		ID:     id,
+		Name:   c.Name,
+		Site:   c.Site,
+		Addr:   c.Cluster.Advertise,
+		SMTP:   c.SMTP.MX(),
+		Host:   c.Hostname,
+		Serial: serial,
+	}
 }
 
 // Node is the Raft node of the first member.
@@ -150,8 +158,8 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 		return err
 	}
 	if c := node.Configuration(); len(c.Servers) == 0 {
-		err := node.Bootstrap(ctx, []raft.Server{{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.Addr)}})
-		if err != nil {
+		self := raft.Server{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.Addr)}
+		if err := node.Bootstrap(ctx, []raft.Server{self}); err != nil {
 			return err
 		}
 	}

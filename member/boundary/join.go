@@ -41,7 +41,9 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	if err != nil {
 		return nil, err
 	}
-	id.Boundary, id.Generation, id.CAIndex = a.Boundary, a.Generation, a.Index
+	id.Boundary = a.Boundary
+	id.Generation = a.Generation
+	id.CAIndex = a.Index
 	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: a.Secret}); err != nil {
 		return nil, err
 	}
@@ -56,7 +58,9 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 	dir := datadir.IdentityDir(c.Dir)
 	path := filepath.Join(dir, datadir.FilePending)
 	var saved datadir.Identity
-	if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &saved) == nil && saved.Name == c.Name {
+	b, err := os.ReadFile(path)
+	isSaved := err == nil && json.Unmarshal(b, &saved) == nil
+	if isSaved && saved.Name == c.Name {
 		saved.Addr = c.Cluster.Advertise
 		return &saved, nil
 	}
@@ -64,7 +68,7 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := json.Marshal(id)
+	b, err = json.Marshal(id)
 	if err != nil {
 		return nil, err
 	}

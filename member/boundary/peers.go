@@ -17,7 +17,8 @@ import (
 // ErrFormer reports a member that was removed from the boundary or replaced.
 var ErrFormer = errors.New("is no longer a member of this boundary")
 
-// Peers decides which members, front ends and API clients may connect to this member.
+// Peers decides which members, front ends and API clients may connect to this member. A valid certificate is not
+// enough, because it stays valid after its owner was removed. So Peers also looks the owner up in the replicated state.
 type Peers struct {
 	state  *fsm.FSM
 	accept func(mail.MemberID) error
@@ -26,7 +27,7 @@ type Peers struct {
 // NewPeers returns the peers of a member. accept returns an error if this member must not
 // exchange content or requests with another one; see package peering.
 func NewPeers(state *fsm.FSM, accept func(mail.MemberID) error) *Peers {
-	return &Peers{state, accept}
+	return &Peers{state: state, accept: accept}
 }
 
 // Allow returns an error if the other side of a connection on the cluster port must not use a
@@ -53,8 +54,9 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 func (p *Peers) checkMember(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
-	if f, was := v.Former(peer.Member); was {
-		return fmt.Errorf("%s (%s) was %s and %w; join anew with: mailraft boundary token%s", f.Name, f.ID, f.Cause, ErrFormer, replaceFlag(f))
+	if f, isFormer := v.Former(peer.Member); isFormer {
+		return fmt.Errorf("%s (%s) was %s and %w; join anew with: mailraft boundary token%s",
+			f.Name, f.ID, f.Cause, ErrFormer, replaceFlag(f))
 	}
 	return nil
 }
@@ -103,8 +105,10 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 func (p *Peers) allowFrontend(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
-	if f, ok := v.Peer(peer.Name); !ok || f.IsClient() || !f.HasSerial(peer.Serial) {
-		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; join again with: mailraft boundary token --role frontend", peer.Name)
+	f, ok := v.Peer(peer.Name)
+	if !ok || f.IsClient() || !f.HasSerial(peer.Serial) {
+		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; "+
+			"join again with: mailraft boundary token --role frontend", peer.Name)
 	}
 	return nil
 }
@@ -116,7 +120,8 @@ func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
 	if !ok || !f.IsClient() || !f.HasSerial(peer.Serial) {
-		return "", fmt.Errorf("client %s is not enrolled, or was removed; enroll it again with a token from: mailraft boundary token --role client", peer.Name)
+		return "", fmt.Errorf("client %s is not enrolled, or was removed; "+
+			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil
 }

@@ -13,7 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Clients implements admin.Clients: it decides what the client of a request on the cluster port may do.
+// Clients decides what a remote user of the admin API may do. It implements admin.Clients. Such requests arrive on
+// the cluster port, which has already done the TLS handshake. So the HTTP server does not see the client's
+// certificate, and Clients takes it from the connection.
 type Clients struct {
 	Peers     *Peers
 	Authority *Authority
@@ -27,8 +29,8 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 // peerKey is the context key of the connection that a request came from.
 type peerKey struct{}
 
-// Role returns what the sender of a request may do, according to the current state.
-// Changes are recorded under the name in the client's certificate.
+// Role returns what the sender of a request may do, according to the current state. It also sets r.TLS,
+// because changes are recorded under the name in the client's certificate.
 func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
 	if !ok {

@@ -13,8 +13,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Renew renews the certificate of a front end or of an API client. The state
-// contains the new serial number before the certificate is sent.
+// Renew renews the certificate of a front end or of an API client. These hosts lack the key of the CA, so they
+// must ask a member. Members accept only certificates whose serial numbers are in the replicated state, so the
+// new number is recorded before the certificate is sent.
 func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte) (r enroll.Renewal, err error) {
 	if auth.isStateOutdated() {
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
@@ -24,7 +25,8 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 	if err != nil {
 		return r, err
 	}
-	if err := auth.changeFrontend(ctx, command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}); err != nil {
+	change := command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}
+	if err := auth.changeFrontend(ctx, change); err != nil {
 		return r, err
 	}
 	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}
@@ -34,13 +36,20 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 	return r, nil
 }
 
-// RecordTrust records which CAs a front end trusts.
+// RecordTrust records which CAs a front end trusts, so that the boundary knows whether the front end has
+// followed a rotation of the CA.
 func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enroll.Trust) error {
 	b, _ := auth.boundaryAt()
 	if len(t.SigningCA) != len(pki.Pin(b.CA)) {
 		return mail.Replyf(501, "5.5.4", "malformed request")
 	}
-	c := command.FrontendChange{Op: ops.Trust, Name: peer.Name, PreviousSerial: peer.Serial, SigningCA: t.SigningCA, TrustedCA: t.SigningCA}
+	c := command.FrontendChange{
+		Op:             ops.Trust,
+		Name:           peer.Name,
+		PreviousSerial: peer.Serial,
+		SigningCA:      t.SigningCA,
+		TrustedCA:      t.SigningCA,
+	}
 	if _, newest := pinsOf(&b); slices.Contains(t.TrustedCAs, newest) {
 		c.TrustedCA = newest
 	}
@@ -49,7 +58,9 @@ func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enr
 
 // RenewClient renews the certificate leaf of an API client, but only when this is due.
 // Otherwise a client with read access could fill the log.
-func (auth *Authority) RenewClient(ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte) (r enroll.Renewal, err error) {
+func (auth *Authority) RenewClient(
+	ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte,
+) (r enroll.Renewal, err error) {
 	switch {
 	case !pki.SameKey(csr, leaf):
 		return r, mail.Replyf(501, "5.5.4", "the request is not for this certificate's key")

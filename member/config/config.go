@@ -48,8 +48,8 @@ type Config struct {
 	Content  Content        `toml:"content"`
 
 	file     string // path of the file that was read; empty in tests
-	text     string
-	restored bool
+	text     string // of the file
+	restored bool   // see Restored
 }
 
 // Cluster configures the port for connections between members.
@@ -80,7 +80,7 @@ type Disk struct {
 // pauses. At the high level, new mail is rejected. The levels for disk space are in
 // Disk.
 type Pressure struct {
-	MemoryMax    string `toml:"memory-max"`    // memory that this process may use; default: the limit of its control group, or the memory of the machine
+	MemoryMax    string `toml:"memory-max"`    // for this process; default: the limit of its control group, or of the machine
 	MemoryMedium int    `toml:"memory-medium"` // heap in use, in percent of memory-max; default 50
 	MemoryHigh   int    `toml:"memory-high"`   // default 75
 	QueueMedium  int64  `toml:"queue-medium"`  // active messages in the boundary; default 100,000
@@ -148,7 +148,7 @@ func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 		return *c, false, nil
 	}
 	next, err = Load(c.file)
-	next.text = c.text
+	next.text = c.text // so that a changed comment is no change
 	return next, err != nil || !reflect.DeepEqual(&next, c), err
 }
 
@@ -189,7 +189,8 @@ func (c *Config) Check() error {
 // Warnings returns problems that do not prevent the member from running.
 func (c *Config) Warnings() []string {
 	if name := cmp.Or(c.Deliver.Hello, c.Hostname); !strings.Contains(name, ".") {
-		return []string{fmt.Sprintf("other servers refuse mail from a host that calls itself %q, without a domain; set hostname or deliver.hello to a full name such as mx1.example.org", name)}
+		return []string{fmt.Sprintf("other servers refuse mail from a host that calls itself %q, without a domain; "+
+			"set hostname or deliver.hello to a full name such as mx1.example.org", name)}
 	}
 	return nil
 }
@@ -227,7 +228,9 @@ func (c *Config) Complete() error {
 		}
 	}
 	c.Cluster.Advertise = cmp.Or(c.Cluster.Advertise, c.Cluster.Listen)
-	if host, port, err := net.SplitHostPort(c.Cluster.Advertise); err != nil || host == "" || port == "0" || net.ParseIP(host).IsUnspecified() {
+	host, port, err := net.SplitHostPort(c.Cluster.Advertise)
+	isAnyHost := host == "" || net.ParseIP(host).IsUnspecified()
+	if err != nil || isAnyHost || port == "0" {
 		return fmt.Errorf("cluster.advertise: %q: want an address that the other members can dial", c.Cluster.Advertise)
 	}
 	if err := c.SMTP.Complete(); err != nil {
@@ -293,9 +296,11 @@ func (c *Config) parseLevels() error {
 	case c.Disk.spaceMedium < c.Disk.spaceMin:
 		return fmt.Errorf("disk.space-medium: %s is less than space-min, %s", c.Disk.SpaceMedium, c.Disk.SpaceMin)
 	case p.MemoryMedium < 1 || p.MemoryHigh < p.MemoryMedium || p.MemoryHigh > 100:
-		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: want percentages, the second not below the first", p.MemoryMedium, p.MemoryHigh)
+		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: want percentages, the second not below the first",
+			p.MemoryMedium, p.MemoryHigh)
 	case p.QueueMedium < 1 || p.QueueHigh < p.QueueMedium:
-		return fmt.Errorf("pressure.queue-medium and queue-high: %d and %d: want more than 0, the second not below the first", p.QueueMedium, p.QueueHigh)
+		return fmt.Errorf("pressure.queue-medium and queue-high: %d and %d: want more than 0, the second not below the first",
+			p.QueueMedium, p.QueueHigh)
 	}
 	return nil
 }

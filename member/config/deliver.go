@@ -18,7 +18,7 @@ import (
 // replicated state; see "mailraft directory next-hop".
 type Deliver struct {
 	Hello           string                `toml:"hello"`           // name in EHLO; default: hostname
-	SourceAddresses []string              `toml:"source-address"`  // local address of connections, at most one IPv4 and one IPv6; default: chosen by the system
+	SourceAddresses []string              `toml:"source-address"`  // local; one IPv4 and one IPv6 at most; default: chosen by the system
 	Resolvers       []string              `toml:"resolvers"`       // host:port of DNS resolvers; default: those of /etc/resolv.conf
 	ConnectionsMax  int                   `toml:"connections-max"` // simultaneous deliveries; default 100
 	ConnectionsHost int                   `toml:"connections-per-host"`
@@ -41,7 +41,8 @@ type Credential struct {
 func (d *Deliver) complete() error {
 	for _, s := range d.SourceAddresses {
 		a, err := netip.ParseAddr(s)
-		if err != nil || slices.ContainsFunc(d.sources, func(b netip.Addr) bool { return a.Is4() == b.Is4() }) {
+		isSameFamily := func(b netip.Addr) bool { return a.Is4() == b.Is4() }
+		if err != nil || slices.ContainsFunc(d.sources, isSameFamily) {
 			return fmt.Errorf("deliver.source-address: %q: want one address of IPv4 and one of IPv6 at most", s)
 		}
 		d.sources = append(d.sources, a)

@@ -17,7 +17,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// DKIM is the private key of a domain (RFC 6376), with which this member signs its notices. The key
+// DKIM is the private key of a domain (RFC 6376). This member signs the mail that it writes itself with the key,
+// such as bounces (notices), because receivers may reject unsigned mail. The key
 // is in a file of its own, so that it is neither in the configuration nor in the replicated state.
 // The file is read for each notice, so a new key needs no restart.
 type DKIM struct {
@@ -33,8 +34,10 @@ func (d *Deliver) completeDKIM() error {
 		k := &d.DKIM[i]
 		k.Domain = strings.ToLower(strings.TrimSuffix(k.Domain, "."))
 		name, err := mail.ParseAddress("x@" + k.Selector + "._domainkey." + k.Domain)
-		if err != nil || name.UTF8() || k.Domain == "" || k.KeyFile == "" {
-			return fmt.Errorf("deliver.dkim: want domain, selector and key-file, such as domain = \"example.org\", selector = \"mailraft\", key-file = \"/etc/mailraft/dkim.pem\"")
+		isValidName := err == nil && !name.UTF8()
+		if !isValidName || k.Domain == "" || k.KeyFile == "" {
+			return errors.New("deliver.dkim: want domain, selector and key-file, such as " +
+				`domain = "example.org", selector = "mailraft", key-file = "/etc/mailraft/dkim.pem"`)
 		}
 		if seen[k.Domain] {
 			return fmt.Errorf("deliver.dkim: two keys for %s; a notice has one signature", k.Domain)
@@ -53,19 +56,26 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 	}
 	var best DKIM
 	for _, k := range c.Deliver.DKIM {
-		if strings.HasSuffix("."+strings.ToLower(c.Hostname), "."+k.Domain) && len(k.Domain) > len(best.Domain) {
+		coversHost := strings.HasSuffix("."+strings.ToLower(c.Hostname), "."+k.Domain)
+		if coversHost && len(k.Domain) > len(best.Domain) {
 			best = k
 		}
 	}
 	if best.Domain == "" {
-		return nil, fmt.Errorf("deliver.dkim: notices are not signed, because there is no key for the hostname %s or a domain above it", c.Hostname)
+		return nil, fmt.Errorf("deliver.dkim: notices are not signed, "+
+			"because there is no key for the hostname %s or a domain above it", c.Hostname)
 	}
 	key, err := readPrivateKey(best.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("deliver.dkim: notices are not signed: key-file %s: %w", best.KeyFile, err)
 	}
-	return &dkim.SignOptions{Domain: best.Domain, Selector: best.Selector, Signer: key,
-		HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed}, nil
+	return &dkim.SignOptions{
+		Domain:                 best.Domain,
+		Selector:               best.Selector,
+		Signer:                 key,
+		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
+		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
+	}, nil
 }
 
 // rsaBitsMin is the size below which receivers ignore a signature (RFC 8301 §3.2).
@@ -90,8 +100,8 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		return nil, errors.New("contains no key in PEM format")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	if old, failed := x509.ParsePKCS1PrivateKey(block.Bytes); failed == nil {
-		key, err = old, nil
+	if pkcs1, pkcs1Err := x509.ParsePKCS1PrivateKey(block.Bytes); pkcs1Err == nil {
+		key, err = pkcs1, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("contains no private key without a password: %w", err)
@@ -122,9 +132,12 @@ func FormatRecord(o *dkim.SignOptions) (string, error) {
 		kind = "rsa"
 	}
 	text := "v=DKIM1; k=" + kind + "; p=" + base64.StdEncoding.EncodeToString(public)
+	const stringMax = 255 // the longest string in a TXT record
 	var parts []string
-	for len(text) > 255 { // the longest string in a TXT record
-		parts, text = append(parts, text[:255]), text[255:]
+	for len(text) > stringMax {
+		parts = append(parts, text[:stringMax])
+		text = text[stringMax:]
 	}
-	return fmt.Sprintf("%s._domainkey.%s. TXT \"%s\"", o.Selector, o.Domain, strings.Join(append(parts, text), `" "`)), nil
+	parts = append(parts, text)
+	return fmt.Sprintf("%s._domainkey.%s. TXT \"%s\"", o.Selector, o.Domain, strings.Join(parts, `" "`)), nil
 }

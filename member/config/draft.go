@@ -15,9 +15,11 @@ import (
 
 // ErrNoMember reports a configuration file without the name and the address of the host, as
 // the packages install it.
-var ErrNoMember = errors.New(`this host is not a member yet; run "mailraft boundary init" or "mailraft boundary join", which set name, hostname and cluster.listen`)
+var ErrNoMember = errors.New(`this host is not a member yet; ` +
+	`run "mailraft boundary init" or "mailraft boundary join", which set name, hostname and cluster.listen`)
 
-// Draft is a configuration file in which values may still be missing.
+// Draft is a configuration file in which values may still be missing. "mailraft boundary init" and "join" use it
+// to fill in the file that the package has installed, without losing the comments and settings of the operator.
 type Draft struct {
 	Values Config // as written, without defaults
 	path   string

@@ -12,9 +12,11 @@ import (
 	"mailraft/deliver/inventory"
 )
 
-// IMAP is a master user, with which this member asks mailbox servers which messages a mailbox has. Its password
-// can read all mail. Therefore this file names the servers that may get it, and not the replicated state, which
-// every administrator of the boundary can change.
+// IMAP is a master user, with which this member asks mailbox servers which messages a mailbox has. After a
+// failover, the member then delivers only the missing messages again.
+//
+// The password of a master user can read all mail. So the servers that may get it are listed in the configuration
+// file. They are not in the replicated state, because every administrator of the boundary can change that.
 type IMAP struct {
 	Hosts []string `toml:"hosts"` // as in the IMAP addresses of copies; host:port allows only this port
 	Credential

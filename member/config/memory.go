@@ -10,16 +10,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// memoryMax returns how much memory this process may use: the limit of its control
-// group, or the memory of the machine. It returns 0 if neither is known.
+// memoryMax returns how much memory this process may use: the limit of its control group, or the memory of the
+// machine. It returns 0 if neither is known. This is the default of pressure.memory-max, so that a member in a
+// container rejects new mail before the kernel kills it for lack of memory.
 func memoryMax() int64 {
+	const cgroup1File = "/sys/fs/cgroup/memory/memory.limit_in_bytes"
 	limit := int64(math.MaxInt64)
-	for _, path := range append(cgroupFiles("/proc/self/cgroup", "/sys/fs/cgroup"), "/sys/fs/cgroup/memory/memory.limit_in_bytes") {
+	for _, path := range append(cgroupFiles("/proc/self/cgroup", "/sys/fs/cgroup"), cgroup1File) {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			continue
 		}
-		if n, err := strconv.ParseInt(string(bytes.TrimSpace(b)), 10, 64); err == nil && n > 0 { // "max" means unlimited
+		n, err := strconv.ParseInt(string(bytes.TrimSpace(b)), 10, 64)
+		if err == nil && n > 0 { // the file contains "max" if there is no limit
 			limit = min(limit, n)
 		}
 	}

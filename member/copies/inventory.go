@@ -15,14 +15,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Inventories asks copies which mail they have.
+// Inventories asks the copies of a mailbox database which mail they have. After a failover, the new active copy
+// may lack the latest mail. The answer (an inventory) shows what is missing, so that nothing else is delivered twice.
 type Inventories struct {
 	State  *fsm.FSM
 	Reader *inventory.Reader // remembers for each server why it could not be asked
 }
 
-// Read returns a folder of each message that a mailbox in a copy has, by queue id. It includes all
-// messages that were accepted at since or later.
+// Read returns the messages that a mailbox has in a copy, as a map from the queue ID to a folder with the message.
+// It includes all messages that were accepted at since or later.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)
@@ -96,7 +97,12 @@ func (in *Inventories) findIMAPCopies() (copies []imapCopy) {
 	for d := range v.Databases() {
 		for _, c := range d.Copies {
 			if c.IMAP != "" && v.HealthOf(d, c.Name).Healthy {
-				copies = append(copies, imapCopy{Copy: c, database: d.Name, isActive: c.Name == d.Active, mailboxes: sampleMailboxes(v, d)})
+				copies = append(copies, imapCopy{
+					Copy:      c,
+					database:  d.Name,
+					isActive:  c.Name == d.Active,
+					mailboxes: sampleMailboxes(v, d),
+				})
 			}
 		}
 	}
@@ -109,7 +115,8 @@ func sampleMailboxes(v *tables.View, d tables.Database) (mailboxes []string) {
 	const wanted, deliveriesMax = 3, 30
 	n := 0
 	for x := range v.SafetyNet(d.Name, 0, 0) {
-		if n++; n > deliveriesMax || len(mailboxes) == wanted {
+		n++
+		if n > deliveriesMax || len(mailboxes) == wanted {
 			break
 		}
 		if m, ok := v.Message(x.ID); ok && !slices.Contains(mailboxes, m.Recipients[x.Recipient].Address) {

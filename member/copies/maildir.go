@@ -20,7 +20,8 @@ func MayCreateMaildir(state *fsm.FSM, path string) bool {
 			if c.Addr != maildir.Scheme+":"+path {
 				continue
 			}
-			return !slices.ContainsFunc(v.Health(d.Name), func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.LastHealthy != 0 })
+			wasHealthy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.LastHealthy != 0 }
+			return !slices.ContainsFunc(v.Health(d.Name), wasHealthy)
 		}
 	}
 	return false

@@ -1,5 +1,6 @@
-// Package copies watches the copies of the databases from one member. It tells package resubmit which copies
-// to probe, and sends the findings to the leader. It also checks that each copy can be asked by IMAP.
+// Package copies watches the mailbox servers from one member, so that the boundary can fail over when a server dies.
+// A database is a set of mailboxes, and each server that has it is a copy. The package tells package resubmit which
+// copies to probe, and sends the findings to the leader. It also checks that each copy can be asked by IMAP.
 //
 // The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
 package copies
@@ -65,10 +66,15 @@ func (w *watcher) targets() (list []resubmit.Target) {
 			if _, ok := w.Transports[scheme].(deliver.Prober); !ok {
 				continue
 			}
-			t := resubmit.Target{Database: d.Name, Copy: c.Name, Addr: c.Addr, Active: c.Name == d.Active, TestMailbox: d.TestMailbox}
-			t.NeedsTest = d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
-			t.Signs = signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}]
-			list = append(list, t)
+			list = append(list, resubmit.Target{
+				Database:    d.Name,
+				Copy:        c.Name,
+				Addr:        c.Addr,
+				Active:      c.Name == d.Active,
+				TestMailbox: d.TestMailbox,
+				NeedsTest:   d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest,
+				Signs:       signs[deliver.CopyID{Database: d.Name, Addr: c.Addr}],
+			})
 		}
 	}
 	return list

@@ -19,8 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Archive is a data directory that is not in use, opened for reading. It may be marked as
-// unusable.
+// Archive is a data directory that is not in use, opened for reading. "mailraft salvage" uses it to rescue mail
+// that only this directory has. So it can be opened even if no member may start with it any more.
 type Archive struct {
 	State   tables.Tables  // as if the whole log was applied
 	Content *content.Store // nil if the directory has no content
@@ -50,17 +50,25 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
 		return a, nil
 	}
-	if a.Content, err = content.Open(content.Options{FS: vfs.Default, Dir: path, ReadOnly: true, Logger: log.Named("content")}); err != nil {
+	a.Content, err = content.Open(content.Options{FS: vfs.Default, Dir: path, ReadOnly: true, Logger: log.Named("content")})
+	if err != nil {
 		return nil, err
 	}
 	a.closers = append(a.closers, func() { _ = a.Content.Close() })
 	return a, nil
 }
 
+// openState sets a.State. It also applies entries that may not have been committed, because their messages may
+// exist nowhere else.
 func (a *Archive) openState(dir string) error {
 	var damage error
 	fatal := func(err error) { damage = errors.Join(damage, err) }
-	db, err := state.OpenReadOnly(state.Options{FS: vfs.Default, Dir: filepath.Join(dir, DirState), Fatal: fatal, Logger: hclog.NewNullLogger()})
+	db, err := state.OpenReadOnly(state.Options{
+		FS:     vfs.Default,
+		Dir:    filepath.Join(dir, DirState),
+		Fatal:  fatal,
+		Logger: hclog.NewNullLogger(),
+	})
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,8 @@ import (
 
 // crashFile receives the report of the Go runtime when the process crashes, for
 // example by a panic or because it is out of memory. It stays empty if the process is
-// killed from outside.
+// killed from outside. So the next process can tell a crash, which a message may have caused, from a
+// kill; see InFlight.
 const crashFile = "crash"
 
 // OpenCrashReport makes the runtime write crash reports into dir. If the last process has

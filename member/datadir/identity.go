@@ -30,9 +30,9 @@ type Identity struct {
 	Boundary string        `json:"boundary"`
 	Addr     string        `json:"address"`
 	Starts   uint64        `json:"starts"` // how often the member was started
-	// Generation is the generation of the boundary when this member joined. Until
-	// the member has the state, it uses this number to reject members of earlier
-	// generations.
+	// Generation is the generation of the boundary when this member joined. Each recovery
+	// without a majority begins a new generation. Until the member has the state, it uses
+	// this number to reject members of earlier generations.
 	Generation uint64 `json:"generation,omitempty"`
 	// CAIndex is the log index at which the CA certificates in this directory were
 	// valid. A state that has not reached it contains older CAs, and must not be used
@@ -68,7 +68,8 @@ func IdentityDir(dir string) string { return filepath.Join(dir, "identity") }
 // CheckName returns an error if the identity is not that of the configured member.
 func (id *Identity) CheckName(c *config.Config) error {
 	if id.Name != c.Name {
-		return fmt.Errorf("%w: %s is the directory of %s, but name is %q in the configuration; correct name or dir", ErrOtherMember, c.Dir, id.Name, c.Name)
+		return fmt.Errorf("%w: %s is the directory of %s, but name is %q in the configuration; correct name or dir",
+			ErrOtherMember, c.Dir, id.Name, c.Name)
 	}
 	return nil
 }
@@ -101,10 +102,12 @@ func OpenIdentity(dir string) (*Identity, error) {
 // is none, and ErrUnusable if the directory must not be used.
 func ReadIdentity(dir string) (*Identity, error) {
 	d := IdentityDir(dir)
-	b, err := os.ReadFile(filepath.Join(d, fileMember))
+	path := filepath.Join(d, fileMember)
+	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("%w: %s is missing. If this member has run before, its disk is not mounted, or dir is wrong in the configuration."+
-			" See \"findmnt --target %s\". To set up a new member, see \"mailraft boundary --help\"", ErrNoIdentity, filepath.Join(d, fileMember), dir)
+		return nil, fmt.Errorf("%w: %s is missing."+
+			" If this member has run before, its disk is not mounted, or dir is wrong in the configuration."+
+			" See \"findmnt --target %s\". To set up a new member, see \"mailraft boundary --help\"", ErrNoIdentity, path, dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
@@ -114,7 +117,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 	}
 	id := &Identity{dir: d}
 	if err := json.Unmarshal(b, id); err != nil {
-		return nil, fmt.Errorf("read identity %s: %w", filepath.Join(d, fileMember), err)
+		return nil, fmt.Errorf("read identity %s: %w", path, err)
 	}
 	if id.secret, err = os.ReadFile(id.Path(FileSecret)); err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
@@ -147,7 +150,8 @@ func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 // CheckUnused returns an error if a data directory already belongs to a member.
 func CheckUnused(dir string) error {
 	if _, err := os.Stat(filepath.Join(IdentityDir(dir), fileMember)); err == nil {
-		return fmt.Errorf("data directory %s already belongs to a member: start it, or rename the directory to begin with an empty one", dir)
+		return fmt.Errorf("data directory %s already belongs to a member: "+
+			"start it, or rename the directory to begin with an empty one", dir)
 	}
 	return nil
 }

@@ -12,9 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// InFlight is a file that records which messages are being delivered. If the process crashes, the
-// next one reports them before it delivers anything. So a message that crashes every
-// member that delivers it is set aside soon. See package queue, poison.go.
+// InFlight is a file that records which messages are being delivered. It protects the boundary from a message
+// that crashes every member that delivers it. After a crash, the next process reports a fault for each message in
+// the file before it delivers anything. A message with a fault is a suspect, and is set aside after further
+// faults. See fsm/queue/poison.go.
 //
 // The file is not synced, because it must survive the process, but not the machine.
 // It has records of recordSize bytes: a message ID, and how many faults the message
@@ -42,9 +43,9 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 	if err != nil {
 		return nil, fmt.Errorf("open file of deliveries in flight: %w", err)
 	}
-	i := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1)}
+	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1)}
 	if crashed {
-		i.last, err = readReports(f)
+		fl.last, err = readReports(f)
 	} else {
 		err = f.Truncate(0)
 	}
@@ -52,7 +53,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 		f.Close()
 		return nil, fmt.Errorf("read file of deliveries in flight: %w", err)
 	}
-	return i, nil
+	return fl, nil
 }
 
 // readReports returns a report for each message in the file of a crashed process.
@@ -64,50 +65,52 @@ func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 		}
 		id, faults := mail.ID(record[:recordSize-1]), int(record[recordSize-1])
 		if !id.IsZero() {
-			reports = append(reports, mail.AttemptResult{ID: id, Fault: &mail.Fault{Count: faults, Text: "the member crashed while it delivered this message"}})
+			fault := &mail.Fault{Count: faults, Text: "the member crashed while it delivered this message"}
+			reports = append(reports, mail.AttemptResult{ID: id, Fault: fault})
 		}
 	}
 	return reports, err
 }
 
-// Track implements deliver.Config.Track. If the file cannot be written, the message is
-// delivered all the same.
-func (i *InFlight) Track(id mail.ID, faults int) (done func()) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	n := 0
-	if faults == 1 { // it is not a suspect
-		n = len(i.ids)
-		if free := slices.Index(i.ids[1:], mail.ID{}); free >= 0 {
+// Track records that a delivery begins, and returns the function to call at its end. It implements
+// deliver.Config.Track. If the file cannot be written, the message is delivered all the same.
+func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	n := 0           // number of the record; the first record is for a suspect
+	if faults == 1 { // a crash would be the first fault, so the message is no suspect
+		n = len(fl.ids)
+		if free := slices.Index(fl.ids[1:], mail.ID{}); free >= 0 {
 			n = 1 + free
 		} else {
-			i.ids = append(i.ids, id)
+			fl.ids = append(fl.ids, id)
 		}
 	}
-	i.write(n, id, faults)
+	fl.write(n, id, faults)
 	return func() {
-		i.mu.Lock()
-		defer i.mu.Unlock()
-		if i.ids[n] == id { // otherwise another suspect was started
-			i.write(n, mail.ID{}, 0)
+		fl.mu.Lock()
+		defer fl.mu.Unlock()
+		if fl.ids[n] == id { // otherwise another suspect was started
+			fl.write(n, mail.ID{}, 0)
 		}
 	}
 }
 
-func (i *InFlight) write(n int, id mail.ID, faults int) {
-	i.ids[n] = id
-	if _, err := i.f.WriteAt(append(id[:], byte(faults)), int64(n*recordSize)); err != nil && !errors.Is(err, os.ErrClosed) {
-		i.fail(err)
+func (fl *InFlight) write(n int, id mail.ID, faults int) {
+	fl.ids[n] = id
+	_, err := fl.f.WriteAt(append(id[:], byte(faults)), int64(n*recordSize))
+	if err != nil && !errors.Is(err, os.ErrClosed) {
+		fl.fail(err)
 	}
 }
 
 // Crashed returns a report for each message that the last process was delivering when it
 // crashed.
-func (i *InFlight) Crashed() []mail.AttemptResult { return i.last }
+func (fl *InFlight) Crashed() []mail.AttemptResult { return fl.last }
 
-// Forget removes these messages from the file, after they were reported.
-func (i *InFlight) Forget() error { return i.f.Truncate(0) }
+// Forget removes the messages of the crashed process from the file, after they were reported.
+func (fl *InFlight) Forget() error { return fl.f.Truncate(0) }
 
 // Close clears the file, because a process that stops has not crashed, even if a
 // delivery hangs.
-func (i *InFlight) Close() error { return errors.Join(i.f.Truncate(0), i.f.Close()) }
+func (fl *InFlight) Close() error { return errors.Join(fl.f.Truncate(0), fl.f.Close()) }

@@ -7,7 +7,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Offline is the data directory of a member that is not running.
+// Offline is the data directory of a member that is not running, opened for writing. "mailraft boundary recover"
+// uses it to change the log without Raft. The lock keeps the member from starting meanwhile.
 type Offline struct {
 	*Stores
 	Identity *Identity

@@ -10,7 +10,8 @@ import (
 )
 
 // fileConfig is a copy of the last configuration file with which the member has started. The
-// member uses it if the file was changed and is invalid at the next start.
+// member uses the copy if the file was changed and is invalid at the next start. So a typing error that was
+// distributed to all hosts does not stop the whole boundary.
 const fileConfig = "mailraft.toml.valid"
 
 // SaveConfig keeps a copy of the configuration for LoadSavedConfig.
@@ -21,9 +22,9 @@ func SaveConfig(c *config.Config) error {
 	return files.WriteFile(c.Path(fileConfig), []byte(c.Text()))
 }
 
-// LoadSavedConfig returns the last valid version of a configuration file that is invalid now. It
-// is in the data directory. If both versions do not name the same one, LoadSavedConfig returns an
-// error, because the member must not start with the data of another directory.
+// LoadSavedConfig returns the last valid version of a configuration file that is invalid now. It returns an
+// error if the two versions name different data directories, because the member must not start with the data
+// of another directory.
 func LoadSavedConfig(path string) (config.Config, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

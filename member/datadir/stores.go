@@ -22,7 +22,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Stores are the stores of one member: state, content and log.
+// Stores are the three stores of one member. The Raft log has the commands, the state is the result of applying
+// them, and the content store has the text of the messages. A crash can leave the log and the state out of
+// step, so opening them includes making them agree (reconciling).
 type Stores struct {
 	State   *state.DB
 	FSM     *fsm.FSM // applies the log to State
@@ -86,8 +88,15 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	if err := s.checkFormat(); err != nil {
 		return err
 	}
+	// The record of which content this member has is trusted again only if the content store opens without damage.
 	resumeRepair := repair.SuspendProgress(s.FSM)
-	s.Content, err = content.Open(content.Options{FS: fs, Dir: c.Path(DirContent), Fatal: s.fatal, SpaceMin: c.Disk.Min(), Logger: s.logger.Named("content")})
+	s.Content, err = content.Open(content.Options{
+		FS:       fs,
+		Dir:      c.Path(DirContent),
+		Fatal:    s.fatal,
+		SpaceMin: c.Disk.Min(),
+		Logger:   s.logger.Named("content"),
+	})
 	if err != nil {
 		return err
 	}
@@ -119,7 +128,8 @@ func (s *Stores) Close() (err error) {
 // log entries that follow.
 func (s *Stores) checkFormat() error {
 	if b := s.FSM.Settings().Boundary; b.Format > fsm.Format {
-		return fmt.Errorf("the state has format %d, but this version knows only formats up to %d: %w", b.Format, fsm.Format, ErrTooOld)
+		return fmt.Errorf("the state has format %d, but this version knows only formats up to %d: %w",
+			b.Format, fsm.Format, ErrTooOld)
 	}
 	return nil
 }
@@ -136,7 +146,13 @@ func (s *Stores) OpenLog() (err error) {
 	}
 	var salt [8]byte
 	_, _ = rand.Read(salt[:]) // never fails: crypto/rand ends the process instead
-	s.Log, err = raftlog.Open(raftlog.Options{Path: s.config.Path(DirLog, fileLog), Salt: binary.NativeEndian.Uint64(salt[:]), Hang: logTimeout, Fatal: s.fatal, Logger: s.logger.Named("log")})
+	s.Log, err = raftlog.Open(raftlog.Options{
+		Path:   s.config.Path(DirLog, fileLog),
+		Salt:   binary.NativeEndian.Uint64(salt[:]),
+		Hang:   logTimeout,
+		Fatal:  s.fatal,
+		Logger: s.logger.Named("log"),
+	})
 	return err
 }
 
@@ -159,8 +175,8 @@ func (s *Stores) reconcile() error {
 }
 
 // Reconcile empties the log if it does not contain the last entry of an installed
-// snapshot. l is the log as Raft sees it. Reconcile returns true if Raft must be restarted, because it still relies on
-// entries that are gone.
+// snapshot. l is the log as Raft sees it. Reconcile returns true if Raft must be
+// restarted, because Raft still relies on entries that are gone.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {
@@ -180,8 +196,8 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 
 // FinishRecovery completes a recovery if the process died after writing it to the
 // log. It applies the whole log, because no other member can have a different one any
-// more. This must happen before the member talks to others, because the state says
-// which generation it belongs to.
+// more. This must happen before the member talks to others, because only the state
+// shows them that the boundary was recovered.
 func (s *Stores) FinishRecovery() error {
 	last, err := s.Log.LastIndex()
 	if err != nil {

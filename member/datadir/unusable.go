@@ -20,7 +20,8 @@ var ErrUnusable = errors.New("this data directory must not be used")
 
 // ErrTooOld reports that the boundary uses a format of log entries that this version
 // does not know.
-var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; install the version that the other members run, or a newer one")
+var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; " +
+	"install the version that the other members run, or a newer one")
 
 // fileUnusable contains the reason why a data directory must not be used. Without
 // this file, the member would be restarted again and again. Each start increments the
@@ -36,10 +37,11 @@ func (id *Identity) MarkUnusable(why error) error {
 	return errors.Join(why, id.SetMark(fileUnusable, why.Error()))
 }
 
-// Marks that limit what a member may do, also after a restart. See package peering.
+// A mark is a small file beside the identity. It limits what a member may do, also after a restart.
+// See package peering.
 const (
-	MarkSetBack = "set-back" // it does not vote
-	MarkWaiting = "waiting"  // it connects to no other member
+	MarkSetBack = "set-back" // the disk was restored from an old image, so the member does not vote
+	MarkWaiting = "waiting"  // the boundary was recovered without the member, so it connects to no other member
 	// MarkRollback has the time from which mail may be missing, until the boundary has recorded it.
 	MarkRollback = "rollback"
 )
@@ -49,7 +51,7 @@ func (id *Identity) SetMark(mark, reason string) error {
 	return files.WriteFile(id.Path(mark), []byte(reason+"\n"))
 }
 
-// Mark returns the reason for a mark, and whether it is set. A mark that cannot be read is set.
+// Mark returns the reason for a mark, and whether it is set. For safety, a mark that cannot be read counts as set.
 func (id *Identity) Mark(mark string) (reason string, ok bool) {
 	b, err := os.ReadFile(id.Path(mark))
 	if errors.Is(err, os.ErrNotExist) {
@@ -105,12 +107,13 @@ func checkUsable(identity string) error {
 
 // ExitCode returns the exit status for a fatal error. It is 78 (EX_CONFIG of
 // sysexits.h) if a restart does not help, because the administrator must correct
-// the configuration, or repair or replace the data directory or the binary. Service managers can be configured not to
-// restart a process that exits with this status.
+// the configuration, or repair or replace the data directory or the binary. Service
+// managers can be configured not to restart a process that exits with this status.
 func ExitCode(err error) int {
+	const exitConfig = 78
 	for _, e := range []error{ErrUnusable, ErrTooOld, ErrNoIdentity, ErrOtherMember, files.ErrForeign} {
 		if errors.Is(err, e) {
-			return 78
+			return exitConfig
 		}
 	}
 	return 1
@@ -122,8 +125,10 @@ func ExitCode(err error) int {
 func rejoinHelp(c *config.Config) string {
 	return fmt.Sprintf("To list its undelivered messages, run \"mailraft salvage %[2]s\"."+
 		" To replace this member, run \"mailraft boundary token --replace %[1]s\" on another member."+
-		" Then move %[2]s to %[2]s.old on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token, and start the member."+
-		" Finally, run \"mailraft salvage %[2]s.old --socket %[3]s\" to send the messages that the other members have never received.", c.Name, c.Dir, c.Socket)
+		" Then move %[2]s to %[2]s.old on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
+		" and start the member."+
+		" Finally, run \"mailraft salvage %[2]s.old --socket %[3]s\" to send the messages that the other members have never received.",
+		c.Name, c.Dir, c.Socket)
 }
 
 // AddRemedy adds to an error what to do about a data directory that cannot be used
@@ -136,7 +141,8 @@ func AddRemedy(c *config.Config, err error) error {
 	}
 	for _, e := range []error{state.ErrDamaged, raftlog.ErrDamaged, raftlog.ErrMismatch} {
 		if errors.Is(err, e) {
-			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. %s \"mailraft disk check --dir %s\" shows what is damaged", err, rejoinHelp(c), c.Dir)
+			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. "+
+				"%s \"mailraft disk check --dir %s\" shows what is damaged", err, rejoinHelp(c), c.Dir)
 		}
 	}
 	return err

@@ -7,6 +7,8 @@ import (
 	"mailraft/cluster"
 )
 
+// This file has the background tasks that maintain the stores while a member runs.
+
 // SyncState writes the applied state to disk every second, so that little of the log
 // must be replayed after a crash.
 func (s *Stores) SyncState(ctx context.Context) {
@@ -16,8 +18,9 @@ func (s *Stores) SyncState(ctx context.Context) {
 	s.FSM.Sync()
 }
 
-// CountDeliveries keeps the sums of the Safety Net complete. It must read all deliveries once after the start, and
-// after a snapshot was installed. Because mail is more urgent, it uses at most a fifth of one processor.
+// CountDeliveries maintains the totals of the Safety Net, the delivered mail that is kept in case a mailbox
+// server loses it. The totals are only in memory, so all deliveries must be read once after the start, and after
+// a snapshot was installed. Because mail is more urgent, counting uses at most a fifth of one processor.
 func (s *Stores) CountDeliveries(ctx context.Context) {
 	for cluster.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {
@@ -42,7 +45,8 @@ func (s *Stores) CompactState(ctx context.Context) {
 		interval = time.Minute
 		share    = 256 // bytes that may be rewritten for each content that has lost its last message
 	)
-	for compacted := int64(0); cluster.Sleep(ctx, interval); {
+	var compacted int64 // value of freed at the last compaction
+	for cluster.Sleep(ctx, interval) {
 		freed := s.FSM.Freed()
 		if freed == compacted || s.State.LiveSize() > share*(freed-compacted) {
 			continue

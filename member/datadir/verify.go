@@ -32,7 +32,8 @@ const (
 	DirTracking = "tracking"
 )
 
-// verifier checks a data directory that is not in use.
+// verifier checks a data directory that is not in use, for "mailraft disk check". An operator runs that after a
+// disk error, to decide whether the member can start again or must be replaced.
 type verifier struct {
 	dir      string
 	out      io.Writer
@@ -99,7 +100,12 @@ func (v *verifier) checkIdentity() {
 func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied) {
 	wanted = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }
-	db, err := state.OpenReadOnly(state.Options{FS: vfs.Default, Dir: v.path(DirState), Fatal: bad, Logger: hclog.NewNullLogger()})
+	db, err := state.OpenReadOnly(state.Options{
+		FS:     vfs.Default,
+		Dir:    v.path(DirState),
+		Fatal:  bad,
+		Logger: hclog.NewNullLogger(),
+	})
 	if err != nil {
 		bad(err)
 		return wanted, applied
@@ -108,11 +114,12 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	view := fsm.New(db, bad, hclog.NewNullLogger()).View()
 	defer view.Close()
 	applied = view.Tables.Applied()
-	n := view.Verify(bad)
+	messages := view.Verify(bad)
 	for c := range view.Contents(mail.ContentID{}) {
 		wanted[c.ID] = true
 	}
-	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents", applied.Index, applied.Term, n, len(wanted))
+	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents",
+		applied.Index, applied.Term, messages, len(wanted))
 	return wanted, applied
 }
 
@@ -135,10 +142,11 @@ func (v *verifier) checkLog(applied tables.Applied) {
 // checkContent checks every file with stored content. Missing content is not reported as
 // damage, because the member fetches it from others.
 func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
-	r, err := content.Check(vfs.Default, v.path(DirContent), func(c mail.Content) { delete(wanted, c.ID) },
-		func(err error) { v.reportDamage("content", err) })
+	found := func(c mail.Content) { delete(wanted, c.ID) }
+	bad := func(err error) { v.reportDamage("content", err) }
+	r, err := content.Check(vfs.Default, v.path(DirContent), found, bad)
 	if errors.Is(err, os.ErrNotExist) {
-		v.reportDamage("content", err)
+		bad(err)
 		return nil
 	}
 	if err != nil {
@@ -146,7 +154,8 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	}
 	v.printf("content   %d contents in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
 	if len(wanted) > 0 {
-		v.printf("content   %d more contents are needed, but missing or damaged here; the member will fetch them from other members", len(wanted))
+		v.printf("content   %d more contents are needed, but missing or damaged here; "+
+			"the member will fetch them from other members", len(wanted))
 	}
 	return nil
 }

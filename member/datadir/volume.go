@@ -8,12 +8,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// fileVolume contains a random ID of the content directory. It shows that the
-// directory was replaced, or that it is empty because a disk is not mounted.
+// fileVolume contains a random ID of the content directory. A new ID shows that the directory was replaced, or that
+// it is empty because a disk is not mounted. The member must then check again which content it lacks, instead of
+// trusting the progress that it has recorded for the old directory.
 const fileVolume = "volume"
 
-// readVolumeID returns the ID of a content directory. If there is none, it creates
-// one.
+// readVolumeID returns the ID of a content directory. If there is none, it creates one in a way that survives a crash.
 func readVolumeID(fs vfs.FS, dir string) (id string, err error) {
 	path := fs.PathJoin(dir, fileVolume)
 	f, err := fs.Open(path)

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Problems has the problems that the front ends have reported last.
+// Problems has the problems that the front ends have reported last. Only members report to "mailraft status",
+// so each member passes on the problems of the front ends that are connected to it.
 type Problems struct {
 	mu      sync.Mutex
 	reports map[string]report // by the name of the front end
@@ -21,23 +22,23 @@ type report struct {
 // reportLife is how long a report counts. Front ends send one every second.
 const reportLife = 10 * time.Second
 
-func (f *Problems) record(name string, problems []string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.reports == nil {
-		f.reports = map[string]report{}
+func (p *Problems) record(name string, problems []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.reports == nil {
+		p.reports = map[string]report{}
 	}
-	f.reports[name] = report{at: time.Now(), problems: problems}
+	p.reports[name] = report{at: time.Now(), problems: problems}
 }
 
 // List returns the problems of the front ends that are connected.
-func (f *Problems) List() (list []string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(f.reports)) {
-		r := f.reports[name]
+func (p *Problems) List() (list []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(p.reports)) {
+		r := p.reports[name]
 		if time.Since(r.at) > reportLife {
-			delete(f.reports, name)
+			delete(p.reports, name)
 			continue
 		}
 		for _, text := range r.problems {

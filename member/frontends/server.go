@@ -1,4 +1,5 @@
 // Package frontends answers the requests that front ends send to this member (package frontend/protocol).
+// A front end is a server without a queue. It faces the SMTP clients, and passes their mail to a member.
 //
 // The only changes that a front end can make are to its own certificate, to submissions that it names, and
 // to the records of rejected mail.
@@ -87,8 +88,9 @@ func (s *Server) describeMember(_ context.Context, peer pki.Identity, self proto
 	return st, nil
 }
 
-// settleSubmission returns whether a submission was accepted, or withdraws it. If the
-// result is not known in time, the front end answers its client with 4xx.
+// settleSubmission answers a front end that has sent a message to a member, and has not received the result. It
+// returns whether the message was accepted. If not, it withdraws the submission, so that the message cannot be
+// accepted later. If the result is not known in time, the front end answers its client with 4xx.
 func (s *Server) settleSubmission(ctx context.Context, _ pki.Identity, r protocol.FateRequest) (protocol.Fate, error) {
 	a, err := s.Queue.Withdraw(ctx, r.Submission)
 	if err != nil {

@@ -35,7 +35,7 @@ type Addresses struct {
 
 	mu     sync.Mutex
 	claims map[mail.MemberID]string // named by the members themselves
-	proven map[mail.MemberID]string // addresses at which members were reached last
+	proven map[mail.MemberID]string // addresses at which members were reached last; also kept in a file
 }
 
 // Settings gives the members and the configuration of the boundary.
@@ -49,7 +49,15 @@ type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 // NewAddresses returns the addresses that this member knows. peers are additional ones from the
 // configuration file.
 func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) (*Addresses, error) {
-	a := &Addresses{id: id, state: state, dial: dial, peers: peers, log: log, claims: map[mail.MemberID]string{}, proven: map[mail.MemberID]string{}}
+	a := &Addresses{
+		id:     id,
+		state:  state,
+		dial:   dial,
+		peers:  peers,
+		log:    log,
+		claims: map[mail.MemberID]string{},
+		proven: map[mail.MemberID]string{},
+	}
 	b, err := os.ReadFile(id.Path(datadir.FileAddresses))
 	if errors.Is(err, os.ErrNotExist) {
 		return a, nil
@@ -63,8 +71,8 @@ func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []s
 	return a, nil
 }
 
-// otherTime limits one attempt if there are other addresses.
-const otherTime = 2 * time.Second
+// attemptTime limits the attempt at one address if there are other addresses to try.
+const attemptTime = 2 * time.Second
 
 // Dial connects to the member that has addr in Raft's configuration or in the replicated state,
 // wherever it is now. It connects to addr itself if no member has this address.
@@ -74,13 +82,14 @@ func (a *Addresses) Dial(ctx context.Context, addr, protocol string) (net.Conn, 
 		return a.dial(ctx, addr, protocol)
 	}
 	others := a.others(id, addr)
-	each := otherTime
+	timeout := attemptTime
 	if end, ok := ctx.Deadline(); ok {
-		each = min(each, time.Until(end)/time.Duration(len(others)+1)) // an old address may not answer at all
+		// An old address may not answer at all, so each address gets only its share of the time.
+		timeout = min(timeout, time.Until(end)/time.Duration(len(others)+1))
 	}
 	first, cancel := ctx, context.CancelFunc(func() {})
 	if len(others) > 0 {
-		first, cancel = context.WithTimeout(ctx, each)
+		first, cancel = context.WithTimeout(ctx, timeout)
 	}
 	c, err := a.dialMember(first, addr, protocol, id)
 	cancel()
@@ -88,7 +97,7 @@ func (a *Addresses) Dial(ctx context.Context, addr, protocol string) (net.Conn, 
 		if err == nil || ctx.Err() != nil {
 			break
 		}
-		attempt, cancel := context.WithTimeout(ctx, each)
+		attempt, cancel := context.WithTimeout(ctx, timeout)
 		var otherErr error
 		if c, otherErr = a.dialMember(attempt, other, protocol, id); otherErr == nil {
 			err, addr = nil, other
@@ -148,7 +157,8 @@ func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, other := range append([]string{a.proven[id], a.claims[id]}, a.peers...) {
-		if other != "" && other != addr && other != a.id.Addr && !slices.Contains(list, other) {
+		isCandidate := other != "" && other != addr && other != a.id.Addr
+		if isCandidate && !slices.Contains(list, other) {
 			list = append(list, other)
 		}
 	}
@@ -162,18 +172,18 @@ func (a *Addresses) learn(id mail.MemberID, addr string) {
 	a.claims[id] = addr
 }
 
-// prove records that a member was reached. If its address is a host name, the number is
-// recorded, so that the member can be found while there is no DNS.
-func (a *Addresses) prove(id mail.MemberID, addr, number string) {
+// prove records that a member was reached at addr. It stores remote, the IP address and port of the
+// connection, so that the member can also be found while there is no DNS.
+func (a *Addresses) prove(id mail.MemberID, addr, remote string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.proven[id] == number {
+	if a.proven[id] == remote {
 		return
 	}
 	if recorded := a.recorded(id); recorded != "" && addr != recorded {
 		a.log.Info("a member has moved", "member", id, "from", recorded, "to", addr)
 	}
-	a.proven[id] = number
+	a.proven[id] = remote
 	b, err := json.Marshal(a.proven)
 	if err == nil {
 		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)

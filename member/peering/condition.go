@@ -19,12 +19,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// condition says whether this member takes part in its boundary. It outlasts the process.
+// condition says whether this member takes part in its boundary. The member concludes it from the greetings of the
+// others, because it cannot notice by itself that its disk was restored from an old image, or that the boundary
+// has continued without it. The condition is stored in the data directory, so that a restart does not end it.
 type condition struct {
 	kind   kind
 	reason string
 }
 
+// kind is ordered by severity. review only changes to a more severe kind.
 type kind int
 
 const (
@@ -49,10 +52,10 @@ func (g *Greeter) Limits() (reason string, waits bool) {
 
 func readCondition(id *datadir.Identity) condition {
 	if text, ok := id.Mark(datadir.MarkWaiting); ok {
-		return condition{waiting, text}
+		return condition{kind: waiting, reason: text}
 	}
 	if text, ok := id.Mark(datadir.MarkSetBack); ok {
-		return condition{setBack, text}
+		return condition{kind: setBack, reason: text}
 	}
 	return condition{}
 }
@@ -60,41 +63,46 @@ func readCondition(id *datadir.Identity) condition {
 // member is what decide needs to know about this member.
 type member struct {
 	id         mail.MemberID
-	generation uint64
+	generation uint64          // rises with each recovery of the boundary
 	served     bool            // it has had a quorum lately
 	voters     []mail.MemberID // in the last configuration that it knows
 }
 
-// decide returns the condition that follows from what other members have said recently. One
-// member can stop the votes of this one, because its votes could undo committed entries. To
-// put its data out of use takes a majority of the voters that have a quorum at this moment.
+// decide returns the condition that follows from what other members have said recently.
+//
+// The word of one peer is enough to stop the votes of this member, because these votes could undo committed
+// entries. But a peer may itself be the copy. So this data directory becomes unusable only if a majority of
+// the voters denies it, and each of these voters has a quorum at this moment.
 func decide(self member, peers map[mail.MemberID]peer) condition {
-	var denials, names []string
+	var denials, witnesses []string
 	for _, id := range self.voters {
 		if p := peers[id]; id != self.id && p.denies != "" && p.Serving {
 			denials = append(denials, p.name+": "+p.denies)
 		}
 	}
 	if len(denials) > len(self.voters)/2 {
-		return condition{unusable, "the other members continue without this data directory (" + strings.Join(denials, "; ") + ")"}
+		reason := "the other members continue without this data directory (" + strings.Join(denials, "; ") + ")"
+		return condition{kind: unusable, reason: reason}
 	}
-	// If the majority was at work during the recovery, the recovery was a mistake.
+	// If the majority was at work while one member was recovered alone, the recovery was a mistake.
 	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
-		return p.Served && p.Generation == self.generation && p.denies == "" && p.refused == ""
+		return p.Served && p.Generation == self.generation && p.agrees()
 	})
 	for _, p := range peers {
-		isAlone := p.Voters == 1
-		if p.denies != "" && p.Generation > self.generation && !(majorityWorks && isAlone) {
-			return condition{waiting, "the boundary was recovered on " + p.name + " without this member"}
+		wasRecovered := p.denies != "" && p.Generation > self.generation
+		wasMistake := majorityWorks && p.Voters == 1
+		if wasRecovered && !wasMistake {
+			return condition{kind: waiting, reason: "the boundary was recovered on " + p.name + " without this member"}
 		}
 		if p.knowsMore {
-			names = append(names, p.name)
+			witnesses = append(witnesses, p.name)
 		}
 	}
-	if len(names) > 0 {
-		slices.Sort(names)
-		return condition{setBack, "its disk was set back to an older copy, as " + strings.Join(names, " and ") + " can tell"}
+	if len(witnesses) > 0 {
+		slices.Sort(witnesses)
+		reason := "its disk was set back to an older copy, as " + strings.Join(witnesses, " and ") + " can tell"
+		return condition{kind: setBack, reason: reason}
 	}
 	return condition{}
 }
@@ -117,7 +125,7 @@ func (g *Greeter) review() {
 	}
 	recent := map[mail.MemberID]peer{}
 	for id, p := range g.peers {
-		if time.Since(p.at) < memory {
+		if time.Since(p.at) < greetingLife {
 			recent[id] = p
 		}
 	}
@@ -128,8 +136,8 @@ func (g *Greeter) review() {
 	}
 }
 
-// memory is for how long the word of another member counts.
-const memory = 15 * time.Second
+// greetingLife is for how long the greeting of another member counts.
+const greetingLife = 15 * time.Second
 
 // enter changes the condition. The caller must hold mu.
 func (g *Greeter) enter(next condition) {
@@ -143,20 +151,21 @@ func (g *Greeter) enter(next condition) {
 		g.Fatal(g.Identity.MarkUnusable(fmt.Errorf("%s: %w", next.reason, datadir.ErrUnusable)))
 		return
 	case waiting:
-		g.Logger.Error("this member waits for an operator", "reason", next.reason, "help", "stop this member, then list its undelivered messages with: mailraft salvage "+g.Identity.DataDir())
+		g.Logger.Error("this member waits for an operator", "reason", next.reason,
+			"help", "stop this member, then list its undelivered messages with: mailraft salvage "+g.Identity.DataDir())
 		err = g.Identity.SetMark(datadir.MarkWaiting, next.reason)
 	case setBack:
-		g.unsettled = true
+		g.wasSetBack = true
 		g.Logger.Warn("this member does not vote until it has caught up", "reason", next.reason)
 		err = g.Identity.SetMark(datadir.MarkSetBack, next.reason)
 	}
 	if err != nil {
-		g.Fatal(err) // after a restart, the member would vote
+		g.Fatal(err) // without the file, the member would vote after a restart
 	}
 	go g.Isolate() // ends its leadership, if it leads
 }
 
-// undeliveredMax limits the time for counting messages.
+// undeliveredMax limits how many messages are counted, because counting takes time.
 const undeliveredMax = 1_000_000
 
 // countUndelivered returns the number of messages that this member knows as undelivered.
@@ -174,13 +183,16 @@ func (g *Greeter) countUndelivered() string {
 // after a recovery, these are the voters before, because they may still have a quorum.
 func lastVoters(b *tables.Boundary, self mail.MemberID) []raft.Server {
 	config := b.Config
-	if r := b.Recovery; r != nil && r.Survivor == self && len(b.Voters) == 1 && r.Config != nil {
+	r := b.Recovery
+	continuesAlone := r != nil && r.Survivor == self && len(b.Voters) == 1
+	if continuesAlone && r.Config != nil {
 		config = r.Config
 	}
 	if config == nil {
 		return nil
 	}
-	return slices.DeleteFunc(raft.DecodeConfiguration(config).Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	servers := raft.DecodeConfiguration(config).Servers
+	return slices.DeleteFunc(servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 }
 
 const (
@@ -226,6 +238,7 @@ func (g *Greeter) hasServed() bool {
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
 }
 
+// needsAnswers reports whether this member must greet the voters although it knows a leader.
 func (g *Greeter) needsAnswers() bool {
 	b := &g.State.Settings().Boundary
 	isAlone := b.Recovery != nil && len(b.Voters) == 1
@@ -276,8 +289,10 @@ func (g *Greeter) hasAsked(voters []raft.Server, began time.Time, own greeting) 
 			answers++
 		}
 	}
-	down := g.started.Sub(own.Time.Std()).Abs()
-	return len(g.State.Settings().Boundary.Voters) < 2 || answers >= len(voters)-len(voters)/2 || down < restartTime || time.Since(g.started) > patience
+	isOnlyVoter := len(g.State.Settings().Boundary.Voters) < 2
+	hasEnoughAnswers := answers >= len(voters)-len(voters)/2
+	wasDownBriefly := g.started.Sub(own.Time.Std()).Abs() < restartTime
+	return isOnlyVoter || hasEnoughAnswers || wasDownBriefly || time.Since(g.started) > patience
 }
 
 // Abstains reports whether another member does not vote now, because its disk was set back or it
@@ -286,17 +301,18 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	voters := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	remembering := len(voters)
+	remembering := len(voters) // voters that have forgotten nothing
 	if g.condition.kind == setBack {
 		remembering--
 	}
 	for _, p := range g.peers {
-		if p.SetBack && time.Since(p.at) < memory {
+		if p.SetBack && time.Since(p.at) < greetingLife {
 			remembering--
 		}
 	}
 	p := g.peers[id]
-	return time.Since(p.at) < memory && (p.waits != "" || p.SetBack && remembering > len(voters)/2)
+	abstains := p.waits != "" || p.SetBack && remembering > len(voters)/2
+	return abstains && time.Since(p.at) < greetingLife
 }
 
 // MayMove reports whether this member may record a new address in the state. A copy that was
@@ -305,7 +321,7 @@ func (g *Greeter) MayMove() bool {
 	const returnTime = 5 * time.Minute
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.unsettled || time.Since(g.started) > returnTime
+	return !g.wasSetBack || time.Since(g.started) > returnTime
 }
 
 // greet opens a connection only to exchange greetings.
@@ -336,7 +352,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	if err := g.checkPeer(id); err == nil {
 		return nil
 	}
-	// They have not greeted each other yet, or the last answer came from a copy.
+	// The two members have not greeted each other yet, or the last answer came from a copy.
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
 	defer cancel()
 	g.greet(ctx, id, g.Addresses.recorded(id))

@@ -1,7 +1,8 @@
 // Package peering decides with which members this one exchanges messages, whether it may
 // vote, and whether its data directory may be used at all.
 //
-// Disks are restored from images, copied for tests, and recovered without a majority. Then
+// Raft assumes that a member never forgets what it has written. But operators restore disks from images (the
+// member is then "set back"), copy them for tests, and recover boundaries without a majority. Then
 // a member may lack entries that it has acknowledged, or belong to another history than
 // its peers. Members find this out when they greet each other, which happens before each Raft
 // connection. DESIGN.md has the rules.
@@ -11,4 +12,7 @@
 //	condition.go  what follows from the answers of the others
 //	vote.go       when a member may vote whose disk was set back
 //	addresses.go  finding members whose addresses have changed
+//	introduce.go  recording this member's own address
+//	rollback.go   reporting that mail may be missing
+//	report.go     what the status shows of all this
 package peering

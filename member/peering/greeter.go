@@ -48,22 +48,24 @@ type Node interface {
 	Lease() *cluster.Lease
 }
 
-// Greeter greets other members, and decides what follows from their answers.
+// Greeter protects the boundary from members whose disks were restored from an old image, or copied. Before
+// each Raft connection, the two members exchange a greeting that describes their logs, and a verdict about
+// each other. This file has that conversation. condition.go decides what follows from it.
 type Greeter struct {
 	Config
-	process [16]byte
+	process [16]byte // random, so that others can tell this process from a copy of this member
 	started time.Time
 	node    atomic.Pointer[Node] // nil until Run is called
 	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
 
-	mu        sync.Mutex
-	peers     map[mail.MemberID]peer
-	copies    map[string]refusedCopy // by their description
-	greeted   bool                   // all voters were asked since the start of this process
-	condition condition
-	votes     voteRule
-	unsettled bool      // the disk was set back when this process started, or later
-	rollback  mail.Time // see markRollback; zero if there is nothing to report
+	mu         sync.Mutex
+	peers      map[mail.MemberID]peer
+	copies     map[string]refusedCopy // other processes that used the identity of a running member, by their description
+	greeted    bool                   // all voters were asked since the start of this process
+	condition  condition
+	votes      voteRule
+	wasSetBack bool      // the disk was set back when this process started, or later
+	rollback   mail.Time // see markRollback; zero if there is nothing to report
 }
 
 // peer is what the last conversation with a member has shown.
@@ -71,27 +73,31 @@ type peer struct {
 	greeting
 	at      time.Time
 	name    string
-	denies  string // why it says that this member does not belong to its boundary, or empty
-	refused string // why this member does not accept it, or empty
-	waits   string // why it waits for an operator, or empty
-	// knowsMore means that its history contains that of this member, and that this member had
-	// reported more than it has now.
+	denies  string // why the peer says that this member does not belong to its boundary, or empty
+	refused string // why this member does not accept the peer, or empty
+	waits   string // why the peer waits for an operator, or empty
+	// knowsMore means that the peer has the same history, and knows that this member once had more
+	// log entries than it has now. So the disk of this member was set back.
 	knowsMore bool
 }
+
+// agrees reports whether the peer and this member accept each other.
+func (p peer) agrees() bool { return p.denies == "" && p.refused == "" }
 
 // New returns a greeter.
 func New(c Config) *Greeter {
 	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, copies: map[string]refusedCopy{}}
 	_, _ = rand.Read(g.process[:])
-	g.condition, g.rollback = readCondition(c.Identity), readRollback(c.Identity)
-	g.unsettled = g.condition.kind == setBack
+	g.condition = readCondition(c.Identity)
+	g.rollback = readRollback(c.Identity)
+	g.wasSetBack = g.condition.kind == setBack
 	return g
 }
 
 // errQuestion ends a connection whose other side only wanted an answer.
 var errQuestion = errors.New("the other side only asked")
 
-// Dialled implements transport.Greeter.
+// Dialled greets the member to which this member has connected. It implements transport.Greeter.
 func (g *Greeter) Dialled(c net.Conn) error {
 	who := identityOf(c)
 	theirs, err := exchange(c, g.newGreeting())
@@ -113,7 +119,7 @@ func exchange(c net.Conn, own greeting) (theirs answer, err error) {
 	return theirs, readMessage(c, &theirs)
 }
 
-// Accepted implements transport.Greeter.
+// Accepted answers the greeting of a member that has connected. It implements transport.Greeter.
 func (g *Greeter) Accepted(c net.Conn) error {
 	who := identityOf(c)
 	var theirs greeting
@@ -124,10 +130,11 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	isCopy := false
 	if !theirs.Question {
 		if addr := g.findOther(who, &theirs); addr != "" {
-			isCopy, mine.Denied = true, fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
+			isCopy = true
+			mine.Denied = fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
 		}
 	}
-	if err := sendMessage(c, answer{g.newGreeting(), mine}); err != nil {
+	if err := sendMessage(c, answer{Greeting: g.newGreeting(), Verdict: mine}); err != nil {
 		return err
 	}
 	switch {
@@ -148,21 +155,25 @@ func (g *Greeter) Accepted(c net.Conn) error {
 func (g *Greeter) newGreeting() greeting {
 	own := greeting{Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
-	if err != nil && err.Error() != "not found" {
+	if err != nil && err.Error() != "not found" { // package raft recognizes a missing key by this text too
 		g.Logger.Error("cannot read the current term", "error", err)
 		term = math.MaxUint64 // no other member relies on this greeting then
 	}
 	own.Term = term
-	last, l := g.readLastEntry()
+	last, lastEntry := g.readLastEntry()
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	at := v.Tables.Applied()
-	own.Generation, own.Voters, own.History, own.Time = b.Generation, len(b.Voters), v.Position(), at.Time
-	own.Last, own.LastTerm = max(last, at.Index), max(l.Term, at.Term)
+	own.Generation = b.Generation
+	own.Voters = len(b.Voters)
+	own.History = v.Position()
+	own.Time = at.Time
+	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
 	if n := g.node.Load(); n != nil {
 		leader, _ := (*n).Leader()
-		own.Leads, own.Serving = leader == g.Identity.ID, (*n).Lease().Valid()
+		own.Leads = leader == g.Identity.ID
+		own.Serving = (*n).Lease().Valid()
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -170,8 +181,8 @@ func (g *Greeter) newGreeting() greeting {
 	return own
 }
 
-// readLastEntry returns the end of the log, or zero if it is empty. Raft may cut off the end
-// between the two steps.
+// readLastEntry returns the end of the log, or zero if the log is empty. It tries again if Raft cuts off the
+// end of the log between reading the index and reading the entry.
 func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	for {
 		last, err := g.Log.LastIndex()
@@ -188,7 +199,7 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	}
 }
 
-// judge returns what this member says about another one.
+// judge returns this member's verdict about the member that has sent a greeting.
 func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	serving := g.isServing()
 	g.mu.Lock()
@@ -202,21 +213,22 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	row, _ := v.Member(who.Member)
 	mine.Commit = row.Commit
 	fork, known := v.FindFork(theirs.History)
-	f, was := v.Former(who.Member)
+	former, isFormer := v.Former(who.Member)
+	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery begins a generation
 	switch {
-	case was:
-		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, f.Cause, f.At)
+	case isFormer:
+		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
 	case fork != 0:
 		mine.Denied = fmt.Sprintf("it has another history since entry %d", fork)
-	case serving && theirs.Generation > b.Generation && b.Generation != 0:
+	case serving && hasNewerGeneration:
 		mine.Denied = "it was recovered alone, while the boundary continued"
 	}
 	mine.Behind = !known
 	return mine
 }
 
-// findOther returns the address of a member that has connected, if another process answers
-// there. Then the caller is a copy, because a member is the process that answers at its
+// findOther finds out whether the process that has connected is a copy of a running member. The real member is
+// the process that answers at the recorded address. If another process answers there, findOther returns that
 // address. If no process answers there, the member may have moved, and findOther returns "".
 func (g *Greeter) findOther(who pki.Identity, theirs *greeting) string {
 	g.mu.Lock()
@@ -256,12 +268,19 @@ func (g *Greeter) ask(ctx context.Context, addr string, id mail.MemberID) (greet
 // conclude remembers the result of a conversation. It returns an error if the two members
 // must not exchange messages.
 func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict) error {
-	p := peer{greeting: theirs, at: time.Now(), name: who.Name, denies: back.Denied, refused: mine.Denied, waits: back.Waiting}
-	if mine.Behind && back.Behind {
+	p := peer{
+		greeting: theirs,
+		at:       time.Now(),
+		name:     who.Name,
+		denies:   back.Denied,
+		refused:  mine.Denied,
+		waits:    back.Waiting,
+	}
+	if mine.Behind && back.Behind { // neither history contains the other
 		p.denies, p.refused = "this member has another history", "it has another history"
 	}
 	own := g.newGreeting()
-	p.knowsMore = p.denies == "" && p.refused == "" && back.Commit > own.Last
+	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {
 		g.Addresses.learn(who.Member, theirs.Address)
 	}

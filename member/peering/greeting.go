@@ -11,17 +11,18 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// greeting is what a member tells another one about itself.
+// greeting is what a member tells another member about itself before each Raft connection. From the greetings,
+// the members find out whether one of them runs on a disk that was copied, or restored from an old image.
 type greeting struct {
-	Process    [16]byte        `cbor:"1,keyasint"` // random, different for each process
-	Address    string          `cbor:"2,keyasint"` // at which others reach it
-	Generation uint64          `cbor:"3,keyasint"` // of the boundary; zero if the member has no state yet
-	Voters     int             `cbor:"4,keyasint"` // number of voters in its configuration
-	History    tables.Position `cbor:"5,keyasint"`
-	Time       mail.Time       `cbor:"6,keyasint"` // state machine time
-	Term       uint64          `cbor:"7,keyasint"` // highest term in which it may have voted
-	LastTerm   uint64          `cbor:"8,keyasint"` // term of its last log entry
-	Last       uint64          `cbor:"9,keyasint"`
+	Process    [16]byte        `cbor:"1,keyasint"`  // random, different for each process
+	Address    string          `cbor:"2,keyasint"`  // at which other members reach the sender
+	Generation uint64          `cbor:"3,keyasint"`  // rises with each recovery of the boundary; zero if the sender has no state yet
+	Voters     int             `cbor:"4,keyasint"`  // number of voters in its configuration
+	History    tables.Position `cbor:"5,keyasint"`  // identifies the entries that it has applied
+	Time       mail.Time       `cbor:"6,keyasint"`  // state machine time
+	Term       uint64          `cbor:"7,keyasint"`  // highest term in which it may have voted
+	LastTerm   uint64          `cbor:"8,keyasint"`  // term of its last log entry
+	Last       uint64          `cbor:"9,keyasint"`  // index of its last log entry
 	Serving    bool            `cbor:"10,keyasint"` // it has contact with a majority of its voters
 	Served     bool            `cbor:"14,keyasint"` // it has had contact with a majority lately
 	Leads      bool            `cbor:"11,keyasint"`
@@ -35,15 +36,15 @@ func (g *greeting) isOlder(other *greeting) bool {
 	return g.LastTerm < other.LastTerm || g.LastTerm == other.LastTerm && g.Last < other.Last
 }
 
-// verdict is what a member says about another one, after it has seen its greeting.
+// verdict is what the sender says about the receiver, after it has seen the receiver's greeting.
 type verdict struct {
-	// Denied is the reason why the other one does not belong to the boundary, or empty.
+	// Denied is the reason why the receiver does not belong to the boundary, or empty.
 	Denied string `cbor:"1,keyasint,omitempty"`
-	// Behind means that the sender is behind, so that only the other one can compare their
-	// histories.
+	// Behind means that the sender's history does not reach the receiver's position, so that only the
+	// receiver can compare their histories.
 	Behind bool `cbor:"2,keyasint,omitempty"`
-	// Commit is the highest log index that the other one has reported as committed, according
-	// to the state of the sender. Its log must never end before.
+	// Commit is the highest log index that the receiver has reported as committed, according to the
+	// state of the sender. If the receiver's log ends before that index, its disk was set back.
 	Commit uint64 `cbor:"3,keyasint,omitempty"`
 	// Waiting is the reason why the sender connects to no member, or empty.
 	Waiting string `cbor:"4,keyasint,omitempty"`

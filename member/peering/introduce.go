@@ -30,12 +30,14 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	if !g.MayMove() {
 		addr = self.Addr
 	}
-	if !ok || self.Settings() == settings && self.Addr == addr {
-		return ok && addr == g.Identity.Addr
+	isRecorded := self.Settings() == settings && self.Addr == addr
+	if !ok || isRecorded {
+		return ok && addr == g.Identity.Addr // otherwise try again when this member may move
 	}
 	ctx, cancel := p.WithCommitTimeout(ctx)
 	defer cancel()
-	a, err := p.Propose(ctx, command.KindMemberSet, command.MemberSet{Member: g.Identity.ID, Addr: addr, Settings: &settings})
+	change := command.MemberSet{Member: g.Identity.ID, Addr: addr, Settings: &settings}
+	a, err := p.Propose(ctx, command.KindMemberSet, change)
 	if err != nil {
 		g.Logger.Debug("cannot record this member's configuration, will retry", "error", err)
 		return false

@@ -13,6 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A member that is refused, or that does not vote, looks like one that is down. This file tells the operator
+// the real reason in "mailraft status", and what to do.
+
 // copyReported is for how long a refused copy of a member is reported. The copy stops at once, but
 // an operator should find the reason.
 const copyReported = time.Hour
@@ -51,17 +54,19 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
 	if !g.greeted && time.Since(g.started) > 2*surveyTime {
-		add(g.Identity.ID, g.Identity.Name, "waits up to a minute for the other members before it votes, because it was down for long")
+		add(g.Identity.ID, g.Identity.Name,
+			"waits up to a minute for the other members before it votes, because it was down for long")
 	}
 	for id, p := range g.peers {
-		isRecent := time.Since(p.at) < memory
-		recorded := ""
+		isRecent := time.Since(p.at) < greetingLife
+		recorded := "" // the address in the state; empty if the peer is no member any more
 		if m := g.State.Settings().Member(id); m != nil && m.Retired == 0 {
 			recorded = m.Addr
 		}
 		switch {
 		case recorded != "" && p.refused != "":
-			add(id, p.name, "is refused: "+p.refused+"; replace it, and salvage the mail on its disk: mailraft boundary token --replace "+p.name)
+			add(id, p.name, "is refused: "+p.refused+
+				"; replace it, and salvage the mail on its disk: mailraft boundary token --replace "+p.name)
 		case p.refused != "" && isRecent:
 			add(id, p.name, "is refused: "+p.refused)
 		case isRecent && p.denies != "":
@@ -71,7 +76,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		case isRecent && p.SetBack:
 			add(id, p.name, describe(setBack, "its disk was set back to an older copy"))
 		case recorded != "" && p.Address != "" && p.Address != recorded:
-			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; if this does not change, check advertise in [cluster] of its configuration")
+			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
+				"if this does not change, check advertise in [cluster] of its configuration")
 		}
 	}
 	for key, c := range g.copies {

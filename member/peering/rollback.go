@@ -8,8 +8,12 @@ import (
 	"mailraft/member/datadir"
 )
 
-// markRollback remembers that a majority of the members was set back, so that mail may be missing that
-// was accepted after a time. It is on disk before the members elect a leader. The caller must hold mu.
+// If a majority of the members was restored from older disk images (a rollback), mail that was accepted after
+// the newest image may be lost, and the operator must learn that. The members notice the rollback before they have a
+// leader, so they cannot write it to the replicated state yet. They keep it in a file until they can.
+
+// markRollback records on disk that mail may be missing that was accepted after a time. It is called before the
+// members elect a leader. The caller must hold mu.
 func (g *Greeter) markRollback(from mail.Time) {
 	if g.rollback != 0 {
 		return
@@ -28,8 +32,8 @@ func readRollback(id *datadir.Identity) mail.Time {
 	return mail.Time(from)
 }
 
-// reportRollback tells the boundary about the mail that may be missing. Without success, it is called
-// again.
+// reportRollback tells the boundary about the mail that may be missing, and then removes the file. If that
+// fails, Run calls it again.
 func (g *Greeter) reportRollback(ctx context.Context) {
 	g.mu.Lock()
 	from := g.rollback

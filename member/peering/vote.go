@@ -12,20 +12,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// voteRule is what a member whose disk was set back may do.
+// voteRule says when a member may vote whose disk was set back, that is, restored from an old image.
 //
-// It has forgotten entries that it acknowledged, and votes that it gave. Its vote could elect
-// a leader that lacks committed entries, or a second leader of the same term.
+// Such a member has forgotten entries that it acknowledged, and votes that it gave. Its vote could elect
+// a leader that lacks committed entries, or a second leader of the same term. So it does not vote until it has
+// caught up, with one exception. DESIGN.md has the proof.
 type voteRule struct {
-	// If the other voters are no majority, no leader can be elected without this member. If all
-	// voters answer, candidates has the addresses of those with the newest log. The vote must be in a
-	// term after all that any voter knows.
-	candidates []string
-	after      uint64
-	until      time.Time
+	// The exception: if so many members were set back that the rest is no majority, no leader can be elected
+	// without them. They may vote if all voters have answered, and only for a member with the newest log.
+	candidates []string  // addresses of the members with the newest log
+	after      uint64    // the highest term that any voter knows; the vote must be in a later term
+	until      time.Time // when the answers are too old
 
-	// The member may vote again when it has applied the entry catchUp of a leader that a
-	// majority follows without it.
+	// The member has caught up when it has applied the entry catchUp, which was the last entry of the
+	// leader of this term.
 	term    uint64
 	catchUp uint64
 }
@@ -34,7 +34,7 @@ type voteRule struct {
 // before the start of this process counts.
 const candidacyMax = 10 * time.Second
 
-// MayVote implements cluster.Config.MayVote.
+// MayVote returns an error if this member must not give a vote. It implements cluster.Config.MayVote.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -62,7 +62,8 @@ func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greetin
 	for _, s := range voters {
 		id, _ := mail.ParseMemberID(string(s.ID))
 		p, ok := g.peers[id]
-		if id == g.Identity.ID || !ok || p.at.Before(began) || p.refused != "" || p.denies != "" {
+		hasAnswered := ok && !p.at.Before(began)
+		if id == g.Identity.ID || !hasAnswered || !p.agrees() {
 			continue
 		}
 		answers = append(answers, p.greeting)
@@ -71,13 +72,14 @@ func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greetin
 		}
 	}
 	all := len(answers) == len(voters)
-	// A candidate that none of them knows cannot have a majority, not even with a forgotten vote.
+	// With so many answers, a candidate that none of these voters knows cannot have a majority, not even with a
+	// vote that this member has forgotten.
 	enough := remembering >= len(voters)-len(voters)/2
 	if all || enough {
 		g.reviewLeader(answers, own)
 	}
 	g.votes.candidates = nil
-	if all && remembering <= len(voters)/2 {
+	if all && remembering <= len(voters)/2 { // the exception, see voteRule
 		if !enough && !slices.ContainsFunc(answers, func(a greeting) bool { return a.Leads }) {
 			g.markRollback(newestOf(answers).Time)
 		}
@@ -91,7 +93,8 @@ func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greetin
 func (g *Greeter) reviewLeader(answers []greeting, own greeting) {
 	var leader greeting
 	for _, a := range answers {
-		if a.Term > leader.Term || a.Term == leader.Term && a.Leads {
+		leadsSameTerm := a.Term == leader.Term && a.Leads
+		if a.Term > leader.Term || leadsSameTerm {
 			leader = a
 		}
 	}

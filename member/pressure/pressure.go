@@ -1,8 +1,8 @@
 // Package pressure measures the back pressure on a member: how much disk space is free, how
 // much memory is in use, and how many messages are waiting.
 //
-// It does not act on it. While the level is medium, package resubmit pauses requests; while
-// it is high, the queue of the member accepts no new mail.
+// The package only measures. While the level is medium, package resubmit pauses the repeated delivery of old
+// mail. While the level is high, the queue of the member accepts no new mail.
 package pressure
 
 import (
@@ -23,6 +23,7 @@ import (
 const (
 	interval   = 2 * time.Second
 	countShare = 200 // counting the queue may take 1/200 of the time
+	unknown    = -1  // a resubmit.Meter takes a negative value as unknown
 )
 
 // Config contains what a Gauge needs from its member.
@@ -35,7 +36,7 @@ type Config struct {
 	Logger hclog.Logger
 }
 
-// Gauge measures the back pressure. Only Run uses the meters.
+// Gauge measures the back pressure. Only Run uses the meters, so they need no lock.
 type Gauge struct {
 	Config
 	disk   resubmit.Meter
@@ -69,15 +70,15 @@ func New(c Config) *Gauge {
 // Last returns the back pressure as it was measured last.
 func (g *Gauge) Last() resubmit.Pressure { return *g.last.Load() }
 
-// Run measures until ctx ends. The longer it takes to count the queue, the
-// less often it is counted.
+// Run measures until ctx ends. Counting a long queue is costly, so the longer a count takes, the
+// later the next count follows.
 func (g *Gauge) Run(ctx context.Context) {
 	var queue resubmit.Resource
-	var next time.Time
+	var nextCount time.Time
 	for {
-		if begin := time.Now(); !begin.Before(next) {
+		if begin := time.Now(); !begin.Before(nextCount) {
 			queue = g.queue.Read(g.Active(g.queue.High))
-			next = begin.Add(countShare * time.Since(begin))
+			nextCount = begin.Add(countShare * time.Since(begin))
 		}
 		now := resubmit.PressureOf(g.disk.Read(g.Free()), g.memory.Read(g.liveHeap()), queue)
 		was := g.last.Swap(&now)
@@ -95,7 +96,7 @@ func (g *Gauge) Run(ctx context.Context) {
 	}
 }
 
-// liveHeap returns the bytes of heap in use, or -1 if unknown. The last garbage
+// liveHeap returns the bytes of heap in use, or unknown. The last garbage
 // collection may be minutes ago, and much of the heap may be free since. So if the
 // heap seems too large, liveHeap collects garbage first. Otherwise mail would be
 // rejected without need.
@@ -106,7 +107,7 @@ func (g *Gauge) liveHeap() int64 {
 		live, _ = g.readHeap()
 	}
 	if live == 0 {
-		return -1 // there was no garbage collection yet
+		return unknown // there was no garbage collection yet
 	}
 	return live
 }

@@ -35,7 +35,7 @@ type Proposer struct {
 }
 
 // New returns a proposer.
-func New(n Node, s State) *Proposer { return &Proposer{n, s} }
+func New(n Node, s State) *Proposer { return &Proposer{node: n, state: s} }
 
 // Propose sends a command to the leader and returns the answer of the state machine.
 // This member may not have applied the command yet; see WaitApplied.
@@ -64,9 +64,9 @@ func RefusalAsError(a command.Answer, err error) (command.Answer, error) {
 // Then it tries again later.
 const backgroundTimeout = 10 * time.Second
 
-// ProposeAndApply proposes a command, and returns when this member has applied it.
-// Background work that looks for things to do in the state does not find the same
-// thing again. It waits for ten seconds at most.
+// ProposeAndApply proposes a command, and returns when this member has applied it. It is for background work
+// that looks in the state for things to do, and would otherwise find the same thing again. It waits for ten
+// seconds at most.
 func (p *Proposer) ProposeAndApply(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
 	defer cancel()

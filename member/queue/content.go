@@ -12,8 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Open implements deliver.Source. It opens this member's copy of the content. If that
-// copy is missing or damaged, it fetches the content from another member first.
+// Open opens the text (content) of a message for delivery. It implements deliver.Source. Several members have a
+// copy, so a bad disk need not stop the delivery: if this member's copy is missing or damaged, Open fetches the
+// content from another member first.
 func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	r, err := q.Content.Open(id)
 	if err == nil {

@@ -8,6 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Each message has a primary server, which delivers it, and a shadow server, which takes over if the primary
+// fails. When the primary has finished, it leaves a discard status for the shadow server in the replicated state.
+// This file is the shadow server's side: it acknowledges these statuses. The terms are those of Microsoft Exchange.
+
 // runShadowHeartbeat acknowledges discards at the interval of the parameter
 // shadow-heartbeat-frequency. It reads the parameter every second, because the interval can be a
 // day, and a new value must take effect at once.
@@ -31,7 +35,8 @@ func (q *Queue) acknowledgeDiscards() {
 		v := q.State.View()
 		var ids []mail.ID
 		for id := range v.Discards(q.Self) {
-			if ids = append(ids, id); len(ids) == idsMax {
+			ids = append(ids, id)
+			if len(ids) == idsMax {
 				break
 			}
 		}
@@ -39,11 +44,13 @@ func (q *Queue) acknowledgeDiscards() {
 		if len(ids) == 0 {
 			return
 		}
-		if _, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, command.Discard{Member: q.Self, IDs: ids}); err != nil {
+		discard := command.Discard{Member: q.Self, IDs: ids}
+		if _, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard); err != nil {
 			q.Logger.Debug("cannot acknowledge discards, will retry", "messages", len(ids), "error", err)
 			return
 		}
-		if len(ids) < idsMax || !cluster.Sleep(q.ctx, time.Since(began)) { // new mail goes first
+		// Pause for as long as the command took, so that new mail gets its turn.
+		if len(ids) < idsMax || !cluster.Sleep(q.ctx, time.Since(began)) {
 			return
 		}
 	}

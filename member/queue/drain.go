@@ -14,6 +14,7 @@ import (
 const (
 	handOverMax   = 250 // messages in one command
 	drainInterval = 500 * time.Millisecond
+	checkInterval = drainInterval / 5 // shortest time between two looks at the state
 	// finishTime is how long a draining member delivers messages that no other
 	// member could take over. Then it tries again to hand them over.
 	finishTime = 10 * time.Second
@@ -27,9 +28,9 @@ type Deliverer interface {
 	InFlight(mail.ID) bool
 }
 
-// DrainSelf hands this member's messages over to other members while it is being
-// drained. New deliveries are held meanwhile, because a message must not be delivered
-// here after another member has taken it over.
+// DrainSelf hands this member's messages over to other members while an operator drains it, for example before
+// maintenance. New deliveries are held meanwhile, because a message must not be delivered here after another
+// member has taken it over. DrainSelf runs until the member stops.
 //
 // The caller must have called d.Hold(true). DrainSelf allows deliveries as soon as the
 // lease is valid and the state shows that the member is not being drained.
@@ -39,8 +40,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 		changed := q.State.Changed() // before the state is read, so that no change is missed
 		switch self, fresh := q.ownRow(lease); {
 		case !fresh && held:
-			cluster.Sleep(q.ctx, drainInterval/5)
-			if q.ctx.Err() != nil {
+			if !cluster.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
@@ -49,7 +49,8 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 				d.Hold(false)
 				held = false
 			}
-			if q.waitForChange(changed); q.ctx.Err() != nil {
+			q.waitForChange(changed)
+			if q.ctx.Err() != nil {
 				return
 			}
 			continue
@@ -61,7 +62,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {
 				held = false
-				d.Hold(false) // no other member can take these, so deliver them here
+				d.Hold(false) // no other member can take the remaining messages, so deliver them here
 				if !cluster.Sleep(q.ctx, finishTime) {
 					return
 				}
@@ -91,7 +92,7 @@ func (q *Queue) waitForChange(changed <-chan struct{}) {
 	case <-changed:
 	case <-q.ctx.Done():
 	}
-	cluster.Sleep(q.ctx, drainInterval/5)
+	cluster.Sleep(q.ctx, checkInterval)
 }
 
 // handOver offers all messages that are not in flight to other members. It returns
@@ -106,16 +107,16 @@ func (q *Queue) handOver(d Deliverer) (left int, err error) {
 		}
 	}
 	v.Close()
-	after := self.HandOverNumber
+	number := self.HandOverNumber // the state machine accepts each number once
 	for some := range slices.Chunk(ids, handOverMax) {
 		if q.ctx.Err() != nil {
 			break
 		}
-		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, Number: after})
+		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, Number: number})
 		if err != nil {
 			return 0, err
 		}
-		after++
+		number++
 		left += len(some) - n
 	}
 	return left, nil

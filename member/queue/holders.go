@@ -8,8 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Holders decides which members must have stored the content of a message before the
-// message is proposed. The state machine applies the same rules, and rejects the
+// Holders decides which members must have stored the content of a message before the message is proposed.
+// The content does not pass through the Raft log, so Raft alone does not protect it. A member that has stored it
+// is a holder. Usually a majority must be holders, and one holder must be able to be the shadow server, which
+// delivers the message if this member fails. The state machine applies the same rules, and rejects the
 // message otherwise.
 type Holders struct {
 	self  mail.MemberID
@@ -22,7 +24,7 @@ type Settings interface {
 }
 
 // NewHolders returns the rules for messages that the member self receives.
-func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self, s} }
+func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self: self, state: s} }
 
 // Peers returns the other members, for content replication. It returns none until this
 // member has applied its own joining, because its state may list members that have
@@ -59,8 +61,10 @@ func (h *Holders) Min(voters int) int {
 // for this only briefly.
 func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	s := h.state.Settings()
-	return !s.Params.ShadowRedundancyEnabled ||
-		isMajority(s, holders) && h.hasShadow(s, holders, false) && h.hasShadow(s, holders, true)
+	if !s.Params.ShadowRedundancyEnabled {
+		return true
+	}
+	return isMajority(s, holders) && h.hasShadow(s, holders, anySite) && h.hasShadow(s, holders, otherSite)
 }
 
 // Enough reports whether the state machine accepts a message that the
@@ -72,12 +76,17 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return true
 	}
-	return (s.Boundary.NextVotersIndex == 0 || isMajority(s, holders)) && h.hasShadow(s, holders, false)
+	// Min has already required a majority of the present voters.
+	votersAreChanging := s.Boundary.NextVotersIndex != 0
+	return (!votersAreChanging || isMajority(s, holders)) && h.hasShadow(s, holders, anySite)
 }
 
 func isMajority(s *tables.Settings, holders []mail.MemberID) bool {
 	return s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
+
+// Values for the argument remote of hasShadow.
+const anySite, otherSite = false, true
 
 // hasShadow reports whether a holder can be the shadow server of this member's
 // messages. With remote, only members at other sites count. It also returns true if

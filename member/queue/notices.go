@@ -12,7 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// pendingNotices returns the reports that the sender of a message must still receive,
+// A sender gets a notice (a delivery status notification, RFC 3461) when a message is delayed, and on request
+// when it was delivered. This file finds the delayed messages, and lists the notices that package deliver must write.
+
+// pendingNotices returns the notices that the sender of a message must still receive,
 // except those of failures.
 func pendingNotices(m *tables.Message) (list []deliver.PendingNotice) {
 	for i := range m.Recipients {
@@ -21,16 +24,22 @@ func pendingNotices(m *tables.Message) (list []deliver.PendingNotice) {
 			if r.PendingNotices&event == 0 {
 				continue
 			}
-			t := deliver.PendingNotice{Recipient: deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, InGroup: len(r.Via) > 0, Asked: m.Asked(r)},
-				Event: event, Relayed: r.State == tables.Relayed, Remote: r.Remote, LastTime: r.Done}
-			if r.Reply != nil {
-				t.Reply = *r.Reply
+			notice := deliver.PendingNotice{
+				Recipient: recipientOf(m, i),
+				Event:     event,
+				Relayed:   r.State == tables.Relayed,
+				Remote:    r.Remote,
+				LastTime:  r.Done,
 			}
-			list = append(list, t)
+			if r.Reply != nil {
+				notice.Reply = *r.Reply
+			}
+			list = append(list, notice)
 		}
 	}
 	for _, i := range m.Expanded {
-		list = append(list, deliver.PendingNotice{Recipient: deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], Asked: m.Envelope.DSNParamsOf(i)}})
+		group := deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], Asked: m.Envelope.DSNParamsOf(i)}
+		list = append(list, deliver.PendingNotice{Recipient: group})
 	}
 	return list
 }
@@ -42,8 +51,8 @@ const (
 )
 
 // reportDelays finds messages that have been queued for too long, and has their
-// senders notified. IDs are in the order of acceptance, so it continues where it
-// ended, and begins again every half hour.
+// senders notified. IDs are in the order of acceptance, so each search continues where the last
+// search ended. Every half hour it begins again with the oldest message.
 func (q *Queue) reportDelays() {
 	var from mail.ID
 	_, began := q.State.Applied()
@@ -69,12 +78,14 @@ func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
 	defer v.Close()
 	p, now := v.Params(), v.Tables.Applied().Time
 	next = from
-	for x := range v.ActiveFrom(q.Self, from) {
-		if x.ID.Time() > now.Add(-p.DelayNotificationTimeout) || len(ids) == delaysMax {
-			return ids, x.ID
+	for m := range v.ActiveFrom(q.Self, from) {
+		isTooYoung := m.ID.Time() > now.Add(-p.DelayNotificationTimeout)
+		if isTooYoung || len(ids) == delaysMax {
+			return ids, m.ID
 		}
-		if next = x.ID; queue.NeedsDelayNotice(x, &p, now) {
-			ids = append(ids, x.ID)
+		next = m.ID
+		if queue.NeedsDelayNotice(m, &p, now) {
+			ids = append(ids, m.ID)
 		}
 	}
 	return ids, next

@@ -1,7 +1,7 @@
 // Package queue is the mail queue as SMTP and delivery see it. It receives messages,
 // and has their content stored on enough members before the client is answered. It
 // lists the messages that this member must deliver, opens their content, and records
-// the results. While this member is being drained, it hands them over to others.
+// the results. While this member is being drained for maintenance, it hands its messages over to other members.
 //
 // The state machine decides whether a message is accepted, who delivers it, and when
 // (package fsm/queue). This package proposes commands, and acts on the state that
@@ -41,12 +41,12 @@ type Config struct {
 	// before the call.
 	CatchUp  func(context.Context) error
 	Pressure func() resubmit.Pressure // on this member
-	Refetch  func(error)              // has the content fetched again that a content.Damage in the error names
+	Refetch  func(error)              // replaces a damaged content; the error must contain a content.Damage that names it
 	Go       func(func())             // starts background work; the member waits for it when it stops
 	Logger   hclog.Logger
 }
 
-// Lease reports whether this member has contact to a quorum.
+// Lease reports whether this member has had contact to a quorum so recently that its state is up to date.
 type Lease interface {
 	Valid() bool
 }
@@ -70,8 +70,8 @@ func New(ctx context.Context, c Config) *Queue {
 	return &Queue{Config: c, ctx: ctx, moved: make(chan []mail.ID, 1)}
 }
 
-// Start starts the background work. It acknowledges discards, finds delayed messages
-// whose senders must be notified, and reroutes messages when the directory changes.
+// Start starts the background work. It releases this member's spare copies of delivered messages, finds
+// delayed messages whose senders must be notified, and reroutes messages when the directory changes.
 func (q *Queue) Start() {
 	q.Go(q.rerouteMoved)
 	q.Go(q.followDirectory)
@@ -102,7 +102,9 @@ func (q *Queue) Ready() error {
 	if !s.Boundary.Opened {
 		return reply.NoVoters.Reply()
 	}
-	if self := s.Member(q.Self); self == nil || !self.Up || self.Draining || !s.Voter(q.Self) {
+	self := s.Member(q.Self)
+	inService := self != nil && self.Up && !self.Draining
+	if !inService || !s.Voter(q.Self) {
 		return reply.NotAccepting.Reply()
 	}
 	return nil
@@ -132,9 +134,9 @@ func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
 	return q.checkUnderLease(check)
 }
 
-// checkUnderLease returns the result of check. A permanent rejection needs a valid lease, and the state
-// is checked again after the lease: a member without contact to the others may not know a new mailbox
-// yet. Most recipients exist, so most calls need neither.
+// checkUnderLease returns the result of check, but a permanent rejection only if the lease is valid. A member
+// without contact to the others may not know a new mailbox yet. check is repeated after the lease was seen, so that
+// it reads a state that is at least as new as the lease. Most recipients exist, so most calls need only one check.
 func (q *Queue) checkUnderLease(check func() error) error {
 	err := check()
 	if !isPermanent(err) {

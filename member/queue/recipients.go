@@ -14,6 +14,10 @@ import (
 	"mailraft/member/proposal"
 )
 
+// The directory need not list every mailbox. For an unlisted recipient, the member can ask the mailbox server
+// during RCPT, so that mail to unknown users is rejected and not bounced later. Package deliver/callout asks.
+// This file gives it what it needs from the replicated state.
+
 // Directory implements smtpd.Directory. The directory decides first, so that its mailboxes, aliases and
 // groups need no answer of a mailbox server.
 type Directory struct {
@@ -22,11 +26,12 @@ type Directory struct {
 }
 
 // Verify returns an error if the directory or the mailbox server refuses a recipient.
-func (r Directory) Verify(ctx context.Context, a mail.Address, relay bool) error {
-	if err := r.Queue.Verify(ctx, a, relay); err != nil {
+func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool) error {
+	if err := d.Queue.Verify(ctx, a, relay); err != nil {
 		return err
 	}
-	return r.ConfirmRefusal(ctx, func() error { return r.Verifier.Verify(ctx, a) }) // the directory may list the recipient now
+	// A refusal is confirmed with the newest state, because the directory may list the recipient by now.
+	return d.ConfirmRefusal(ctx, func() error { return d.Verifier.Verify(ctx, a) })
 }
 
 // FindRecipient returns a recipient whose mailbox server must be asked. For a database, that is its
@@ -54,13 +59,15 @@ func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool
 	return r, true
 }
 
-// FindOtherRecipients returns up to n recipients of the same domain that their server accepted last time.
-// It begins after the given one, so that different recipients lead to different ones. If there are none,
-// it returns recipients of other domains with the same server, because many domains have only one user.
+// FindOtherRecipients returns up to n other recipients of the server that has refused r. If the server refuses
+// them too, it has probably lost its list of users, and its refusal of r must not be believed.
+// The result comes from the first of these sources that has any:
 //
-// For a new recipient, it returns refused ones if there are no others, because the server may have lost its
-// users. After an hour, they are forgotten. The last choice are the recipients to which the database has
-// delivered last. The directory may list them.
+//  1. Recipients of the same domain that the server accepted last time. The search begins after r, so
+//     that different recipients are compared with different others.
+//  2. Such recipients of other domains, because many domains have only one user.
+//  3. If r is new, recipients that the server has refused. After an hour, they are forgotten.
+//  4. The recipients to which the database has delivered last. The directory may list them.
 func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
 	a, err := mail.ParseAddress(r.Address)
 	if err != nil {
@@ -72,7 +79,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	add := func(known iter.Seq[directory.Recipient], refused bool) {
 		rows := 100 // so that a search without a result is fast
 		for x := range known {
-			if rows--; rows < 0 || len(list) == n {
+			rows--
+			if rows < 0 || len(list) == n {
 				return
 			}
 			other, err := mail.ParseAddress(x.Address)
@@ -102,8 +110,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	return list
 }
 
-// findLastRecipients returns up to n recipients in the Safety Net to whom a database has delivered last,
-// without the one with the given key.
+// findLastRecipients returns up to n recipients to whom a database has delivered last, without the recipient
+// whose key is except. It finds them in the Safety Net, which keeps delivered mail for some time.
 func findLastRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
 	end := mail.Time(math.MaxInt64)
 	for range 20 { // so that a search without a result is fast
@@ -124,7 +132,7 @@ func findLastRecipients(v *tables.View, database, except string, n int) (list []
 	return list
 }
 
-// ShareAnswers records answers in the replicated state.
+// ShareAnswers records the answers of mailbox servers in the replicated state, so that all members know them.
 func (q *Queue) ShareAnswers(ctx context.Context, answers []callout.Verification) error {
 	var c command.RecipientAnswers
 	for _, a := range answers {

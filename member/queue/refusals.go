@@ -8,7 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// results counts the messages that Commit has accepted and refused in the last minute.
+// results counts the messages that Commit has accepted and refused in the last minute. A member can pass all
+// readiness checks and still refuse most mail, for example because other members store content too slowly.
+// These counts let the status report that.
 type results struct {
 	mu      sync.Mutex
 	slots   [6]resultSlot // guarded by mu
@@ -49,7 +51,8 @@ func (r *results) add(now time.Time, err error) {
 func (r *results) findRefusal(now time.Time) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	balance, oldest := int64(0), now.UnixNano()/int64(slotTime)-int64(len(r.slots))
+	oldest := now.UnixNano()/int64(slotTime) - int64(len(r.slots))
+	var balance int64
 	for _, s := range r.slots {
 		if s.period > oldest {
 			balance += s.accepted - s.refused

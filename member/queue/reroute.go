@@ -10,10 +10,13 @@ import (
 	"mailraft/member/proposal"
 )
 
+// A message gets its destination when it is accepted. If an administrator then moves the mailbox or changes a
+// route in the directory, the queued message must follow. This file finds such messages, and proposes to reroute them.
+
 const (
 	rerouteInterval   = time.Second
-	rerouteRecipients = 500  // of the messages in one command, at most one message more
-	reroutePage       = 5000 // messages read from one view, which keeps old state on the disk
+	rerouteRecipients = 500  // a command is full when its messages have so many recipients
+	reroutePage       = 5000 // messages read from one view, because an open view keeps old state on the disk
 )
 
 // Reroute has messages rerouted in the background. It returns at once. If it is busy, it
@@ -25,7 +28,7 @@ func (q *Queue) Reroute(ids []mail.ID) {
 	}
 }
 
-// rerouteMoved reroutes due messages, which are not attempted before.
+// rerouteMoved reroutes the messages that were passed to Reroute. They are due, and their delivery waits for this.
 func (q *Queue) rerouteMoved() {
 	for {
 		select {
@@ -38,13 +41,16 @@ func (q *Queue) rerouteMoved() {
 	}
 }
 
-// followDirectory reroutes the other messages after each change of the directory: those
+// followDirectory reroutes the messages that are not due, after each change of the directory: those
 // that wait for a later attempt, for a dead server, or for the end of a suspension. It pauses
 // ten times as long as it has searched, so that many changes do not keep it busy.
 func (q *Queue) followDirectory() {
-	done, pause := int64(-1), rerouteInterval
+	const never = -1
+	done := int64(never) // number of changes of the directory at the last complete search
+	pause := rerouteInterval
 	for cluster.Sleep(q.ctx, pause) {
-		changes, began := q.State.DirectoryChanges(), time.Now()
+		changes := q.State.DirectoryChanges()
+		began := time.Now()
 		if changes == done || !q.Lease.Valid() {
 			continue
 		}
@@ -61,7 +67,8 @@ func (q *Queue) rerouteAll() bool {
 	var from mail.ID
 	for more := true; more; {
 		var moved []mail.ID
-		if moved, from, more = q.findMoved(from); len(moved) > 0 && !q.proposeReroute(moved) {
+		moved, from, more = q.findMoved(from)
+		if len(moved) > 0 && !q.proposeReroute(moved) {
 			return false
 		}
 	}
@@ -75,7 +82,8 @@ func (q *Queue) findMoved(from mail.ID) (moved []mail.ID, next mail.ID, more boo
 	defer v.Close()
 	seen, recipients := 0, 0
 	for m := range v.ActiveFrom(q.Self, from) {
-		if seen++; seen > reroutePage || recipients >= rerouteRecipients {
+		seen++
+		if seen > reroutePage || recipients >= rerouteRecipients {
 			return moved, m.ID, true
 		}
 		for i := range m.Recipients {
@@ -92,7 +100,8 @@ func (q *Queue) findMoved(from mail.ID) (moved []mail.ID, next mail.ID, more boo
 func (q *Queue) proposeReroute(ids []mail.ID) bool {
 	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
 	if err != nil {
-		q.Logger.Debug("cannot reroute messages after a change of the directory, will retry", "messages", len(ids), "error", err)
+		q.Logger.Debug("cannot reroute messages after a change of the directory, will retry",
+			"messages", len(ids), "error", err)
 		return false
 	}
 	q.Logger.Info("messages were rerouted, because the directory has changed", "messages", a.Count)

@@ -14,15 +14,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Schedule implements deliver.Queue. It selects the messages that this member must
-// deliver now.
+// Schedule selects the messages that this member must deliver now. It implements deliver.Queue: it reads the
+// replicated state, and turns its rows into the jobs that package deliver understands.
 type Schedule struct {
 	self   mail.MemberID
 	state  *fsm.FSM
-	last   mail.QueueKey // destination at which the last call of Due reached its limit
-	starts tables.Starts
-	early  int64 // result of fsm.Early when starts was last emptied
-	moved  func([]mail.ID)
+	last   mail.QueueKey   // destination at which the last call of Due reached its limit
+	starts tables.Starts   // where the search of each destination can begin; only saves time
+	early  int64           // result of fsm.Early when starts was last emptied
+	moved  func([]mail.ID) // see NewSchedule
 
 	// since is the state time of the first call of Due. Messages that are older may have been
 	// delivered by an earlier process of this member, which could not report it.
@@ -42,7 +42,7 @@ func NewSchedule(self mail.MemberID, state *fsm.FSM, moved func([]mail.ID)) *Sch
 }
 
 // Changed implements deliver.Queue.
-func (d *Schedule) Changed() <-chan struct{} { return d.state.Changed() }
+func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 
 // Due implements deliver.Queue.
 //
@@ -50,36 +50,49 @@ func (d *Schedule) Changed() <-chan struct{} { return d.state.Changed() }
 // deferred messages does not slow down the others. If the limit is reached, the next
 // call continues with the next destination. Otherwise the destinations that come
 // first in the alphabet would use all connections. Resubmitted messages come last.
-func (d *Schedule) Due(now mail.Time, room func(deliver.Destination) int, taken func(mail.ID, deliver.Destination) bool, limit int) ([]deliver.Job, mail.Time, error) {
-	if early := d.state.Early(); d.starts == nil || early != d.early || len(d.starts) > startsMax {
-		d.starts, d.early = tables.Starts{}, early
+func (s *Schedule) Due(
+	now mail.Time, room func(deliver.Destination) int, taken func(mail.ID, deliver.Destination) bool, limit int,
+) (jobs []deliver.Job, next mail.Time, err error) {
+	early := s.state.Early() // changes when a message may be due before the remembered starts
+	if s.starts == nil || early != s.early || len(s.starts) > startsMax {
+		s.starts, s.early = tables.Starts{}, early
 	}
-	v := d.state.View()
+	v := s.state.View()
 	defer v.Close()
 	stateTime := v.Tables.Applied().Time
-	if d.since == 0 {
-		d.since = stateTime
+	if s.since == 0 {
+		s.since = stateTime
 	}
-	q := dueQuery{v: v, starts: d.starts, since: d.since, stateTime: stateTime, self: d.self, now: now, taken: taken, params: v.Params()}
+	q := dueQuery{
+		v:         v,
+		starts:    s.starts,
+		since:     s.since,
+		stateTime: stateTime,
+		self:      s.self,
+		now:       now,
+		taken:     taken,
+		params:    v.Params(),
+	}
 	q.retry = q.params.Schedule()
 	settings := v.Settings()
 	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
 	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
-		keys = rotateDestinations(d.starts.Destinations(v.Tables, d.self), d.last)
+		keys = rotateDestinations(s.starts.Destinations(v.Tables, s.self), s.last)
 	}
-	d.last = ""
+	s.last = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
 		if !ok || settings.IsSuspended(key) {
 			continue
 		}
-		if q.collectJobs(to, min(room(to), limit-len(q.jobs))); len(q.jobs) >= limit {
-			d.last = key
+		q.collectJobs(to, min(room(to), limit-len(q.jobs)))
+		if len(q.jobs) >= limit {
+			s.last = key
 			break
 		}
 	}
 	if len(q.moved) > 0 {
-		d.moved(q.moved)
+		s.moved(q.moved)
 	}
 	return q.jobs, q.next, nil
 }
@@ -99,8 +112,8 @@ func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKe
 }
 
 // Current implements deliver.Queue.
-func (d *Schedule) Current(to deliver.Destination) bool {
-	v := d.state.View()
+func (s *Schedule) Current(to deliver.Destination) bool {
+	v := s.state.View()
 	defer v.Close()
 	now, ok := ResolveDestination(v, to.Key)
 	return ok && now == to
@@ -119,8 +132,11 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	if !ok || d.ActiveCopy() == nil {
 		return to, false
 	}
-	to.Database, to.Copy, to.Activation = d.Name, d.Active, d.Activation
-	to.Addr, to.IMAP = d.ActiveCopy().Addr, d.ActiveCopy().IMAP
+	to.Database = d.Name
+	to.Copy = d.Active
+	to.Activation = d.Activation
+	to.Addr = d.ActiveCopy().Addr
+	to.IMAP = d.ActiveCopy().IMAP
 	return to, true
 }
 
@@ -132,11 +148,11 @@ type dueQuery struct {
 	stateTime mail.Time
 	self      mail.MemberID
 	now       mail.Time
-	taken     func(mail.ID, deliver.Destination) bool
+	taken     func(mail.ID, deliver.Destination) bool // reports whether the deliverer has this job already
 	params    params.Params
 	retry     []time.Duration
 	jobs      []deliver.Job
-	next      mail.Time
+	next      mail.Time // when the next message becomes due; zero if none was seen
 	moved     []mail.ID // messages that must be rerouted first
 }
 
@@ -172,37 +188,64 @@ func (q *dueQuery) collectJobs(to deliver.Destination, n int) {
 
 // needsReroute reports whether the directory has another destination for a recipient of a job.
 func (q *dueQuery) needsReroute(m *tables.Message, j *deliver.Job) bool {
-	return slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return queue.NeedsReroute(q.v.Tables, m, r.Index) })
+	return slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool {
+		return queue.NeedsReroute(q.v.Tables, m, r.Index)
+	})
 }
 
 // newJob returns the job that delivers a message to those of its recipients that are
 // due at the destination.
 func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job {
-	j := deliver.Job{ID: m.ID, Content: m.Content, ReversePath: m.Envelope.ReversePath, EightBit: m.Envelope.EightBit, UTF8: m.Envelope.UTF8,
-		EnvelopeID: m.Envelope.EnvelopeID, Return: m.Envelope.Return, Trace: m.Trace, Fields: m.Fields, Overlay: m.Overlay,
-		Accepted: m.Accepted, Expires: m.Accepted.Add(q.params.MessageExpirationTimeout),
-		Retry: q.retry, Destination: to, Bounce: m.Bounce(), Faults: m.Faults, All: m.Envelope.Recipients}
-	if m.Request != 0 {
+	j := deliver.Job{
+		ID:          m.ID,
+		Content:     m.Content,
+		ReversePath: m.Envelope.ReversePath,
+		EightBit:    m.Envelope.EightBit,
+		UTF8:        m.Envelope.UTF8,
+		EnvelopeID:  m.Envelope.EnvelopeID,
+		Return:      m.Envelope.Return,
+		Trace:       m.Trace,
+		Fields:      m.Fields,
+		Overlay:     m.Overlay,
+		Accepted:    m.Accepted,
+		Expires:     m.Accepted.Add(q.params.MessageExpirationTimeout),
+		Retry:       q.retry,
+		Destination: to,
+		Bounce:      m.Bounce(),
+		Faults:      m.Faults,
+		All:         m.Envelope.Recipients,
+	}
+	if m.Request != 0 { // the message is delivered again for a resubmit request
 		request, _ := q.v.Request(m.Request)
-		j.Quiet, j.Header = true, m.Marks()
-		j.Request, j.Requested, j.Again = m.Request, request.Created, request.Again
+		j.Quiet = true
+		j.Header = m.Marks()
+		j.Request = m.Request
+		j.Requested = request.Created
+		j.Again = request.Again
 	}
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
 	}
-	after := map[int][]int{} // for each recipient, those that were redirected to it: their deliveries must end first
+	// For each recipient, after has the recipients that were redirected to it. Their deliveries must end first.
+	after := map[int][]int{}
 	for i := range m.Recipients {
+		// RedirectedTo counts positions from 1. Zero ends the chain.
 		for n := m.Recipients[i].RedirectedTo; n > 0; n = m.Recipients[n-1].RedirectedTo {
 			after[n-1] = append(after[n-1], i)
 		}
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		if r.State != tables.Pending || r.Next > q.now || r.Destination() != to.Key {
+		isDue := r.State == tables.Pending && r.Next <= q.now
+		if !isDue || r.Destination() != to.Key {
 			continue
 		}
-		dr := deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, InGroup: len(r.Via) > 0, Attempts: r.Attempts, Asked: m.Asked(r), After: after[i],
-			Repeated: m.Accepted <= q.since || m.MayHaveArrived(r), InDoubt: r.InDoubt, DeliveredBefore: r.DeliveredBefore}
+		dr := recipientOf(m, i)
+		dr.Attempts = r.Attempts
+		dr.After = after[i]
+		dr.Repeated = m.Accepted <= q.since || m.MayHaveArrived(r)
+		dr.InDoubt = r.InDoubt
+		dr.DeliveredBefore = r.DeliveredBefore
 		if r.Database != "" && len(r.Via) == 0 {
 			dr.Detail = directory.Detail(q.v, r.Original, r.Address)
 		}
@@ -213,6 +256,12 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		j.Recipients = append(j.Recipients, dr)
 	}
 	return j
+}
+
+// recipientOf returns what both deliveries and notices need to know about the recipient at a position.
+func recipientOf(m *tables.Message, i int) deliver.Recipient {
+	r := &m.Recipients[i]
+	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, InGroup: len(r.Via) > 0, Asked: m.Asked(r)}
 }
 
 // NextHop returns the settings for an address. Domains that are delivered by MX

@@ -17,6 +17,10 @@ import (
 	"mailraft/smtpd"
 )
 
+// This file accepts a message in two steps. First its content is uploaded to a majority of the members, outside
+// of the Raft log. Then a small Accept command goes through the log. The client gets 250 only after both steps. If
+// the result of the command is unknown, the client gets 4xx, and the submission is withdrawn to avoid a duplicate.
+
 // notAfterTime is how long an Accept command may still be applied after its content
 // was uploaded. It is measured in state machine time, from what this member has
 // applied (fsm/DESIGN.md).
@@ -47,7 +51,11 @@ func (q *Queue) checkPressure() error {
 // shortageReply returns the SMTP reply for a resource that is short: "disk", "memory"
 // or "queue".
 func (q *Queue) shortageReply(resource string) *mail.Reply {
-	what := map[string]*reply.Entry{resubmit.Disk: reply.DiskFull, resubmit.Memory: reply.MemoryLow, resubmit.Queue: reply.QueueFull}
+	what := map[string]*reply.Entry{
+		resubmit.Disk:   reply.DiskFull,
+		resubmit.Memory: reply.MemoryLow,
+		resubmit.Queue:  reply.QueueFull,
+	}
 	return what[resource].Reply(q.Hostname)
 }
 
@@ -104,7 +112,8 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
 	defer func() {
-		if err == nil || u.q.Lease.Valid() { // without a quorum, it is enough to wait for one
+		// A failure without a quorum is not counted, because the status reports the missing quorum itself.
+		if err == nil || u.q.Lease.Valid() {
 			u.q.results.add(time.Now(), err)
 		}
 	}()
@@ -114,11 +123,13 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	if err != nil {
 		return mail.ID{}, err
 	}
-	s := &accept.Submission
-	s.Content, s.Primary, s.Holders = c, u.q.Self, holders
+	accept.Submission.Content = c
+	accept.Submission.Primary = u.q.Self
+	accept.Submission.Holders = holders
 	a, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
-	if nq := new(cluster.NoQuorumError); errors.As(err, &nq) {
-		if nq.Unknown {
+	var noQuorum *cluster.NoQuorumError
+	if errors.As(err, &noQuorum) {
+		if noQuorum.Unknown {
 			u.q.withdrawLater(u.id)
 		}
 		return mail.ID{}, reply.CommitTimeout.Reply()
@@ -172,13 +183,14 @@ func (q *Queue) withdrawLater(id mail.ContentID) {
 		a, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
 		if err == nil && !a.ID.IsZero() {
 			q.tooLate.Add(1)
-			q.Logger.Warn("message was accepted after its client had been told to try again, it may arrive twice", "id", a.ID.String())
+			q.Logger.Warn("message was accepted after its client had been told to try again, it may arrive twice",
+				"id", a.ID.String())
 		}
 	})
 }
 
-// Salvage accepts a message from a data directory that is out of use. The command has the size
-// of the content.
+// Salvage accepts a message that "mailraft salvage" has read from a data directory that is out of use. It
+// returns an error if the content does not have the size that the command names.
 func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error) {
 	if err := q.checkPressure(); err != nil {
 		return mail.ID{}, err

@@ -30,8 +30,8 @@ type RecoverOrder struct {
 	Reason  string // stored in the state
 }
 
-// ErrConsent reports that Recover needs the consent of the operator. Its text follows
-// the reason.
+// ErrConsent reports that Recover needs the consent of the operator. It is wrapped in an error that
+// says why.
 var ErrConsent = errors.New("nothing was changed")
 
 // Recover makes this member the only member of its boundary, after a majority of the
@@ -107,7 +107,14 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 		return nil, fmt.Errorf("read the last index of the log: %w", err)
 	}
 	last = max(last, at.Index)
-	p := &recoveryPlan{report: Recovery{Member: dir.Identity.Name, MemberID: dir.Identity.ID, AppliedIndex: at.Index, AppliedTime: at.Time, appliedTerm: at.Term, LastIndex: last}}
+	p := &recoveryPlan{report: Recovery{
+		Member:       dir.Identity.Name,
+		MemberID:     dir.Identity.ID,
+		AppliedIndex: at.Index,
+		AppliedTime:  at.Time,
+		appliedTerm:  at.Term,
+		LastIndex:    last,
+	}}
 	if p.report.LastTerm, err = termOf(dir.Log, last, at); err != nil {
 		return nil, err
 	}
@@ -136,11 +143,22 @@ func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error)
 // the new generation. They must be written in one transaction, because the first ones
 // have no meaning without the last.
 func (p *recoveryPlan) newEntries(o RecoverOrder) ([]*raft.Log, error) {
-	e := newSoleMemberLog(p.self, p.report.LastTime)
-	err := errors.Join(e.markLost(p.report.unheldIDs(), o.By, "the boundary was recovered on "+p.self.Name),
-		e.addCommand(command.KindRecover, command.Recover{Generation: p.report.Generation + 1, Survivor: p.self.ID, CertainIndex: p.report.CertainIndex, By: o.By, Reason: o.Reason,
-			Nonce: rand.Uint64(), Config: p.report.config, LastIndex: p.report.LastIndex}))
-	return e.logs, err
+	begin := command.Recover{
+		Generation:   p.report.Generation + 1,
+		Survivor:     p.self.ID,
+		CertainIndex: p.report.CertainIndex,
+		By:           o.By,
+		Reason:       o.Reason,
+		Nonce:        rand.Uint64(),
+		Config:       p.report.config,
+		LastIndex:    p.report.LastIndex,
+	}
+	log := newSoleMemberLog(p.self, p.report.LastTime)
+	err := errors.Join(
+		log.markLost(p.report.unheldIDs(), o.By, "the boundary was recovered on "+p.self.Name),
+		log.addCommand(command.KindRecover, begin),
+	)
+	return log.logs, err
 }
 
 // probeTimeout limits how long to wait for another member to answer.
@@ -167,7 +185,8 @@ func (r *Recovery) probeMembers() {
 func (r *Recovery) checkConsent(o RecoverOrder) error {
 	for _, l := range r.Lost {
 		if l.Answers && !o.Alive && !o.DryRun {
-			return fmt.Errorf("%s answers at %s: %w. If it is still running, try to start the other members instead of recovering; if the boundary must go on without it, stop it first."+
+			return fmt.Errorf("%s answers at %s: %w. If it is still running, try to start the other members instead of recovering;"+
+				" if the boundary must go on without it, stop it first."+
 				" If another program answers at this address, add --force", l.Name, l.Address, ErrConsent)
 		}
 	}
@@ -175,7 +194,8 @@ func (r *Recovery) checkConsent(o RecoverOrder) error {
 	case o.DryRun:
 		return fmt.Errorf("dry run: %w", ErrConsent)
 	case o.Consent != r.Name:
-		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add --consent %q, the name of the boundary", ErrConsent, r.Name)
+		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add --consent %q, the name of the boundary",
+			ErrConsent, r.Name)
 	}
 	return nil
 }
@@ -190,7 +210,7 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 		return errors.New("this member has not received the state of the boundary yet: recover on another member")
 	case !ok || row.Retired != 0:
 		return fmt.Errorf("this member was removed or replaced: %w", datadir.ErrUnusable)
-	case !slices.Equal(b.Voters, []mail.MemberID{self}):
+	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to give up
 	case b.Recovery != nil && b.Recovery.Survivor == self:
 		p.report.Done = true
 	default:
@@ -201,16 +221,24 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 
 // lostMembers returns the other members, which will be given up.
 func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost []LostMember) {
-	for f := range p.state.Members() {
-		if f.ID == self || f.Retired != 0 {
+	for other := range p.state.Members() {
+		if other.ID == self || other.Retired != 0 {
 			continue
 		}
-		l := LostMember{Name: f.Name, ID: f.ID, Address: f.Addr, Voter: slices.Contains(b.Voters, f.ID), Up: f.Up, CommitIndex: f.Commit, CompleteIndex: f.Complete}
-		for e := range p.state.Active(f.ID) {
-			l.Active++
-			l.ActiveBytes += e.Content.Size
+		member := LostMember{
+			Name:          other.Name,
+			ID:            other.ID,
+			Address:       other.Addr,
+			Voter:         slices.Contains(b.Voters, other.ID),
+			Up:            other.Up,
+			CommitIndex:   other.Commit,
+			CompleteIndex: other.Complete,
 		}
-		lost = append(lost, l)
+		for m := range p.state.Active(other.ID) {
+			member.Active++
+			member.ActiveBytes += m.Content.Size
+		}
+		lost = append(lost, member)
 	}
 	return lost
 }

@@ -9,12 +9,12 @@ import (
 	"mailraft/member/datadir"
 )
 
-// Recovery reports what is known about a boundary that is to be recovered, and what
-// may be lost. It is based on this member's disk only.
+// Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
+// reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // ID
 	Name       string        `json:"name"`
-	Generation uint64        `json:"generation"` // before the recovery
+	Generation uint64        `json:"generation"` // before the recovery, which increments it
 	Member     string        `json:"member"`     // the member that remains
 	MemberID   mail.MemberID `json:"queue_database_id"`
 	Done       bool          `json:"done"` // the boundary has been recovered
@@ -125,10 +125,12 @@ func (r *Recovery) unheldIDs() []mail.ID {
 
 // Warnings returns what the operator should know in addition to the figures.
 func (r *Recovery) Warnings() (text []string) {
-	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) is lost: accepted messages, and changes by administrators; messages delivered since then are delivered again",
+	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) is lost: "+
+		"accepted messages, and changes by administrators; messages delivered since then are delivered again",
 		r.LastIndex, r.LastTerm, r.LastTime))
 	if n := r.LastIndex - r.CertainIndex; n > 0 {
-		text = append(text, fmt.Sprintf("%d entries with %d messages may not have been committed, but are in the log of %s; they count as committed, so a message may be delivered although its client was answered 4xx",
+		text = append(text, fmt.Sprintf("%d entries with %d messages may not have been committed, but are in the log of %s; "+
+			"they count as committed, so a message may be delivered although its client was answered 4xx",
 			n, r.Uncertain, r.Member))
 	}
 	return text

@@ -67,7 +67,8 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 	if err != nil {
 		return r, err
 	}
-	first, err := (&restorer{c, stores}).restoreStores(in, o, &r)
+	rs := &restorer{config: c, Stores: stores}
+	first, err := rs.restoreStores(in, o, &r)
 	logCloseError(log, stores.Close())
 	if err != nil {
 		return r, err
@@ -82,7 +83,8 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 // files of an unfinished restore.
 func clearForRestore(c *config.Config) error {
 	if _, err := os.Stat(datadir.IdentityDir(c.Dir)); err == nil {
-		return fmt.Errorf("data directory %s already belongs to a member, or to a host that is joining: choose another dir, or remove this one if its queues may be lost", c.Dir)
+		return fmt.Errorf("data directory %s already belongs to a member, or to a host that is joining: "+
+			"choose another dir, or remove this one if its queues may be lost", c.Dir)
 	}
 	if _, err := os.Stat(c.Path(fileRestoring)); err != nil {
 		for _, name := range restoredDirs {
@@ -137,13 +139,17 @@ func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) 
 	return rs.foundRestored(o, r)
 }
 
-// restoreContents stores all content of the backup on disk.
+// restoreContents stores all content of the backup on disk. It does not wait for the sync of each content before
+// it reads the next, because that would be slow.
 func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head, int64, int64)) error {
 	const pendingMax = 256 // contents that wait for the disk at the same time
 	pending := make(chan error, pendingMax)
-	var w *content.Writer
-	open := 0
-	wait := func() error { open--; return <-pending }
+	var w *content.Writer // of the content that is being read; nil between two contents
+	open := 0             // contents that wait for the disk
+	wait := func() error {
+		open--
+		return <-pending
+	}
 	take := func(c mail.Content, p []byte) (err error) {
 		if w == nil {
 			if w, err = rs.Content.Create(c.ID); err != nil {
@@ -186,7 +192,8 @@ func (rs *restorer) checkRestored(h backup.Head) error {
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	if at := v.Tables.Applied(); at.Index != h.Index || at.Term != h.Term || b.Boundary != h.Boundary {
+	at := v.Tables.Applied()
+	if at.Index != h.Index || at.Term != h.Term || b.Boundary != h.Boundary {
 		return errInconsistent("its state is of entry %d of term %d of boundary %s, and should be of entry %d of term %d of %s",
 			at.Index, at.Term, b.Boundary, h.Index, h.Term, h.Boundary)
 	}
@@ -201,7 +208,18 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	if err != nil {
 		return nil, err
 	}
-	logs, err := rs.firstEntries(command.Refound{Boundary: f.Identity.Boundary, Name: o.Name, CA: f.CA, CAKey: f.CAKey, First: f.Row, Index: r.Of.Index, By: o.By, Reason: o.Reason, Nonce: rand.Uint64()}, r)
+	refound := command.Refound{
+		Boundary: f.Identity.Boundary,
+		Name:     o.Name,
+		CA:       f.CA,
+		CAKey:    f.CAKey,
+		First:    f.Row,
+		Index:    r.Of.Index,
+		By:       o.By,
+		Reason:   o.Reason,
+		Nonce:    rand.Uint64(),
+	}
+	logs, err := rs.firstEntries(refound, r)
 	if err != nil {
 		return nil, err
 	}
@@ -218,8 +236,10 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	if b.Boundary != f.Identity.Boundary {
 		return nil, errInconsistent("its state cannot become that of a new boundary")
 	}
-	r.Boundary, r.Name, r.Member, r.MemberID = b.Boundary, b.Name, f.Identity.Name, f.Identity.ID
-	f.Identity.Generation, f.Identity.CAIndex = b.Generation, v.Tables.Applied().Index
+	r.Boundary, r.Name = b.Boundary, b.Name
+	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
+	f.Identity.Generation = b.Generation
+	f.Identity.CAIndex = v.Tables.Applied().Index
 	return f, nil
 }
 
@@ -237,9 +257,12 @@ func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log
 		}
 	}
 	r.Unheld = len(missing)
-	e := newSoleMemberLog(f.First, r.Of.Time)
-	err := errors.Join(e.markLost(missing, f.By, "it was not in the backup"), e.addCommand(command.KindRefound, f))
-	return e.logs, err
+	log := newSoleMemberLog(f.First, r.Of.Time)
+	err := errors.Join(
+		log.markLost(missing, f.By, "it was not in the backup"),
+		log.addCommand(command.KindRefound, f),
+	)
+	return log.logs, err
 }
 
 // errInconsistent returns an error about a backup whose parts are intact, but do not

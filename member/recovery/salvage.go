@@ -19,8 +19,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Salvage sends the undelivered messages of a data directory that is out of use to the boundary, if the
-// boundary has never received them. The directory is only read. The boundary decides which messages are
+// Salvage rescues mail that exists only in a data directory that is out of use, for example because the
+// boundary was recovered without this member. It sends the undelivered messages to the boundary, if the boundary
+// has never received them. The directory is only read. The boundary decides which messages are
 // accepted, and accepts each message once. So a salvage can be interrupted and repeated.
 type Salvage struct {
 	archive  *datadir.Archive
@@ -52,26 +53,26 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Salvage{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
-	d.boundary, _ = a.State.Boundary()
+	sv := &Salvage{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
+	sv.boundary, _ = a.State.Boundary()
 	for m := range a.State.AllActive() {
 		if isUndelivered(m) {
-			d.messages[m.ID] = m
+			sv.messages[m.ID] = m
 		}
 	}
-	return d, nil
+	return sv, nil
 }
 
 // Close closes the directory.
-func (d *Salvage) Close() { d.archive.Close() }
+func (sv *Salvage) Close() { sv.archive.Close() }
 
 // End returns index, term and time of the last log entry in the directory.
-func (d *Salvage) End() (index, term uint64, at mail.Time) {
-	return d.end.Index, d.end.Term, d.end.Time
+func (sv *Salvage) End() (index, term uint64, at mail.Time) {
+	return sv.end.Index, sv.end.Term, sv.end.Time
 }
 
-// isUndelivered reports whether a message must be sent. The pieces of an expansion that is not
-// complete are not, because the whole message is sent instead.
+// isUndelivered reports whether a message must be sent. A message to large groups is expanded into several pieces.
+// If that was not complete, the whole message is sent, and its pieces are not.
 func isUndelivered(m *tables.Message) bool {
 	switch m.Status {
 	case tables.StatusPiece:
@@ -94,9 +95,10 @@ func pendingRecipients(m *tables.Message) (list []int) {
 }
 
 // All returns all undelivered messages, the oldest first. The boundary may have received some.
-func (d *Salvage) All() (list []SalvagedMessage) {
-	for _, m := range d.messages {
-		list = append(list, d.describe(m, api.StrandedMessage{Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}}))
+func (sv *Salvage) All() (list []SalvagedMessage) {
+	for _, m := range sv.messages {
+		stranded := tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}
+		list = append(list, sv.describe(m, api.StrandedMessage{Stranded: stranded}))
 	}
 	slices.SortFunc(list, func(a, b SalvagedMessage) int { return bytes.Compare(a.ID[:], b.ID[:]) })
 	return list
@@ -104,10 +106,18 @@ func (d *Salvage) All() (list []SalvagedMessage) {
 
 // Find returns the messages that the boundary of a running member has never received, and the
 // name of this boundary. Unless it is a dry run, they can be sent afterwards.
-func (d *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []SalvagedMessage, err error) {
-	order := api.SalvageOrder{Order: o, Boundary: d.boundary.Boundary, Terms: slices.Collect(d.archive.State.Terms()), End: d.end.Index}
-	for _, m := range d.messages {
-		e := api.StrandedEntry{Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}, Root: m.ID.Index()}
+func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []SalvagedMessage, err error) {
+	order := api.SalvageOrder{
+		Order:    o,
+		Boundary: sv.boundary.Boundary,
+		Terms:    slices.Collect(sv.archive.State.Terms()),
+		End:      sv.end.Index,
+	}
+	for _, m := range sv.messages {
+		e := api.StrandedEntry{
+			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
+			Root:     m.ID.Index(),
+		}
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())
@@ -121,19 +131,26 @@ func (d *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name st
 		return "", nil, err
 	}
 	for _, s := range reply.Messages {
-		list = append(list, d.describe(d.messages[s.ID], s))
+		list = append(list, sv.describe(sv.messages[s.ID], s))
 	}
 	return reply.Name, list, nil
 }
 
-func (d *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
-	missing := d.archive.Content == nil
+func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
+	missing := sv.archive.Content == nil
 	if !missing {
-		_, ok := d.archive.Content.Stat(m.Content.ID)
+		_, ok := sv.archive.Content.Stat(m.Content.ID)
 		missing = !ok
 	}
-	return SalvagedMessage{ID: m.ID, Accepted: m.Accepted, Sender: m.Envelope.ReversePath, Recipients: newEnvelope(m, s.Recipients).Recipients,
-		Size: m.Content.Size, Missing: missing, stranded: s}
+	return SalvagedMessage{
+		ID:         m.ID,
+		Accepted:   m.Accepted,
+		Sender:     m.Envelope.ReversePath,
+		Recipients: newEnvelope(m, s.Recipients).Recipients,
+		Size:       m.Content.Size,
+		Missing:    missing,
+		stranded:   s,
+	}
 }
 
 // newEnvelope returns the envelope for the recipients at the given positions. Their addresses are
@@ -156,25 +173,33 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 
 // Send sends a message to a running member. If the boundary refuses it for good, Refused is
 // set. After an error, the command can be repeated.
-func (d *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
-	old := d.messages[m.ID]
-	r, err := d.archive.Content.Open(old.Content.ID)
+func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
+	old := sv.messages[m.ID]
+	r, err := sv.archive.Content.Open(old.Content.ID)
 	if err != nil {
 		return fmt.Errorf("read content of %s: %w", m.ID, err)
 	}
 	defer r.Close()
-	s := mail.Submission{Content: old.Content, Envelope: newEnvelope(old, m.stranded.Recipients), Trace: old.Trace, Fields: old.Fields, Overlay: old.Overlay}
+	s := mail.Submission{
+		Content:  old.Content,
+		Envelope: newEnvelope(old, m.stranded.Recipients),
+		Trace:    old.Trace,
+		Fields:   old.Fields,
+		Overlay:  old.Overlay,
+	}
 	if old.Hold != nil { // it stays suspended
 		s.Quarantine = cmp.Or(old.Hold.Text, "suspended in the old data directory")
 	}
-	head, err := tables.Enc.Marshal(command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}})
+	accept := command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}}
+	head, err := tables.Enc.Marshal(accept)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", m.ID, err)
 	}
 	var reply api.Salvaged
 	err = c.Upload(ctx, api.PathSalvaged, io.MultiReader(bytes.NewReader(head), r), &reply)
-	if p := (*api.Problem)(nil); errors.As(err, &p) && p.Code/100 == 5 {
-		m.Refused = p.Text
+	var problem *api.Problem
+	if errors.As(err, &problem) && problem.Code/100 == 5 {
+		m.Refused = problem.Text
 		return nil
 	}
 	m.NewID = reply.ID

@@ -46,7 +46,16 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		return errors.New("this member has not received the state of the boundary yet: run the backup on another member")
 	}
 	at := v.Tables.Applied()
-	head := backup.Head{Boundary: b.Boundary, Name: b.Name, Generation: b.Generation, Member: s.Member, Version: s.Version, Index: at.Index, Term: at.Term, Time: at.Time}
+	head := backup.Head{
+		Boundary:   b.Boundary,
+		Name:       b.Name,
+		Generation: b.Generation,
+		Member:     s.Member,
+		Version:    s.Version,
+		Index:      at.Index,
+		Term:       at.Term,
+		Time:       at.Time,
+	}
 	for c := range v.Contents(mail.ContentID{}) {
 		head.Contents++
 		head.Bytes += c.Size
@@ -136,7 +145,8 @@ func countMessages(v *tables.View) backup.Counts {
 		of(d.Name)
 	}
 	for m := range v.Messages(mail.ID{}) {
-		if c.Messages++; c.Messages == 1 {
+		c.Messages++
+		if c.Messages == 1 {
 			c.Oldest = m.Accepted
 		}
 		c.Newest = m.Accepted

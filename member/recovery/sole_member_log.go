@@ -10,9 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// soleMemberLog contains the log entries with which one member becomes the only
-// member of a boundary: a Raft configuration with this member only, and commands.
-// They are written in one transaction.
+// soleMemberLog contains the log entries with which one member becomes the only member of a boundary: a Raft
+// configuration with this member only, and commands. Recover and Restore have no quorum that could commit these
+// entries, so they build them here, and write them directly to the log in one transaction.
 type soleMemberLog struct {
 	at   mail.Time // state machine time of all commands
 	logs []*raft.Log
@@ -20,24 +20,26 @@ type soleMemberLog struct {
 
 func newSoleMemberLog(member tables.Member, at mail.Time) *soleMemberLog {
 	servers := []raft.Server{{ID: raft.ServerID(member.ID.String()), Address: raft.ServerAddress(member.Addr)}}
-	return &soleMemberLog{at: at, logs: []*raft.Log{{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(raft.Configuration{Servers: servers})}}}
+	config := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
+	return &soleMemberLog{at: at, logs: []*raft.Log{{Type: raft.LogConfiguration, Data: config}}}
 }
 
-func (o *soleMemberLog) addCommand(k command.Kind, body any) error {
+func (l *soleMemberLog) addCommand(k command.Kind, body any) error {
 	e, err := command.Encode(k, body)
 	if err != nil {
 		return err
 	}
-	command.Stamp(e, o.at)
-	o.logs = append(o.logs, &raft.Log{Type: raft.LogCommand, Data: e})
+	command.Stamp(e, l.at) // sets the time, as the leader does for other commands
+	l.logs = append(l.logs, &raft.Log{Type: raft.LogCommand, Data: e})
 	return nil
 }
 
 // markLost adds commands that mark messages as lost, because no member has their
 // content.
-func (o *soleMemberLog) markLost(ids []mail.ID, by, reason string) error {
+func (l *soleMemberLog) markLost(ids []mail.ID, by, reason string) error {
 	for some := range slices.Chunk(ids, command.ContentLostMax) {
-		if err := o.addCommand(command.KindContentLost, command.ContentLost{IDs: some, By: by, Reason: reason}); err != nil {
+		lost := command.ContentLost{IDs: some, By: by, Reason: reason}
+		if err := l.addCommand(command.KindContentLost, lost); err != nil {
 			return err
 		}
 	}

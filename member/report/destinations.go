@@ -16,9 +16,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Outflows returns the destinations to which this member delivers at present, and those that
-// accept no mail from it, sorted by name. Domains of strangers that accept no mail are left out, unless
-// no DNS resolver answers.
+// Outflows returns the destinations to which this member delivers at present, and those that accept no
+// mail from it, sorted by name. The status shows them as the flow of mail out of the boundary.
+//
+// Domains that are found by MX records count as one destination. Some of them are always down, which is not
+// the operator's problem. So this destination is down only if no DNS resolver answers.
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
@@ -27,11 +29,12 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 			continue
 		}
 		f := flows[queue]
-		f.Queue, f.Rate = queue, f.Rate+d.PerSecond
-		switch lookedUp := queue != d.Key; {
-		case lookedUp && !dnsFailingSince.IsZero() && d.Failures > 0:
+		f.Queue = queue
+		f.Rate += d.PerSecond
+		switch byMX := queue != d.Key; {
+		case byMX && !dnsFailingSince.IsZero() && d.Failures > 0:
 			f.State, f.Note = api.FlowDown, "no DNS resolver answers"
-		case lookedUp:
+		case byMX:
 		case d.Failures > 0:
 			f.State, f.Note = api.FlowDown, d.Reply.String()
 		case d.Refusing != 0:
@@ -48,9 +51,9 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 	return list
 }
 
-// unfoundMin is the number of domains without reachable DNS records from which status
+// failingDomainsMin is the number of domains without reachable DNS records from which status
 // reports a problem. There are always some domains whose DNS is broken.
-const unfoundMin = 5
+const failingDomainsMin = 5
 
 // UnusableDestinations returns the next hops and databases that accept no mail
 // although this member has mail for them. Domains whose MX records cannot be found
@@ -66,10 +69,11 @@ func UnusableDestinations(
 		if d.Failures > 0 && (since == 0 || d.Since < since) {
 			since = d.Since
 		}
-		lookedUp := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
+		byMX := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
+		isOurProblem := since != 0 && (!byMX || !dnsFailingSince.IsZero())
 		switch {
-		case since == 0 || lookedUp && dnsFailingSince.IsZero() || !hasMail(v, self, d.Key):
-		case lookedUp:
+		case !isOurProblem || !hasMail(v, self, d.Key):
+		case byMX:
 			domains++
 		default:
 			list = append(list, api.UnusableDestination{
@@ -80,8 +84,11 @@ func UnusableDestinations(
 			})
 		}
 	}
-	if domains >= unfoundMin {
-		list = append(list, api.UnusableDestination{Name: fmt.Sprintf("%d domains (no DNS resolver answers)", domains), Since: mail.At(dnsFailingSince)})
+	if domains >= failingDomainsMin {
+		list = append(list, api.UnusableDestination{
+			Name:  fmt.Sprintf("%d domains (no DNS resolver answers)", domains),
+			Since: mail.At(dnsFailingSince),
+		})
 	}
 	return list
 }

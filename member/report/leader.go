@@ -10,7 +10,9 @@ import (
 	"mailraft/resubmit"
 )
 
-// LeaderView returns what this member knows because it is the leader.
+// LeaderView returns the part of the status that only the leader knows. The leader decides about failovers, so
+// it knows which databases cannot fail over. It receives the heartbeats of all members, so it knows how far each
+// member has applied the log, and how much its clock differs.
 func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	ahead, trusted := node.Trusted()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
@@ -27,7 +29,8 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		if at, ok := node.LastGrant(r.Member); ok {
 			p.LastLease = mail.Duration((now - at).Milliseconds())
 		}
-		offset := r.Wall.Add(now - r.At).Sub(mail.At(cluster.WallTime()))
+		memberClock := r.Wall.Add(now - r.At) // advanced by the time since the heartbeat
+		offset := memberClock.Sub(mail.At(cluster.WallTime()))
 		p.ClockOffset = mail.Duration(max(offset, -offset).Milliseconds())
 		lv.Progress = append(lv.Progress, p)
 	}
@@ -35,6 +38,7 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	return lv
 }
 
+// stuckView describes a database whose active copy is dead, and that cannot be activated elsewhere.
 func stuckView(x resubmit.Stuck) api.StuckDatabase {
 	why := x.Reason
 	if x.Text != "" {

@@ -15,13 +15,15 @@ import (
 	"mailraft/smtpd/milter"
 )
 
-// Checks returns the conditions under which this member accepts mail.
+// Checks returns the conditions under which this member accepts mail. /readyz shows them to load balancers
+// and operators. A check that fails has a reason, and a command with which the operator can continue.
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	self, _ := v.Member(q.Self)
-	free, pressure := q.Content.Stats().Free, q.Pressure()
+	free := q.Content.Stats().Free
+	pressure := q.Pressure()
 	settings := q.State.Settings()
 	worst, _ := pressure.Worst()
 	checks := []api.Check{
@@ -71,7 +73,8 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 
 const listMembers = "mailraft boundary members"
 
-// checkQuorum checks that this member has a lease, and finds the most likely reason if it has none.
+// checkQuorum checks that this member has a lease, which proves recent contact with a majority. It finds the
+// most likely reason if the member has none.
 func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	c := api.Check{
 		Name:    api.CheckQuorum,
@@ -87,8 +90,8 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	return c
 }
 
-// canBeShadowed reports whether the messages of a member can have a shadow server, or
-// need none.
+// canBeShadowed reports whether the messages of a member can have a shadow server, or need none. A shadow
+// server is a second member that keeps a message, and delivers it if the first member fails.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.ShadowRedundancyEnabled || !s.Params.RejectMessageOnShadowFailure ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })

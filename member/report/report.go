@@ -50,7 +50,15 @@ func Pressure(p resubmit.Pressure) api.Pressure {
 func Milters(milters []*milter.Filter) (views []api.Milter) {
 	for _, f := range milters {
 		s := f.State()
-		v := api.Milter{Name: s.Name, Address: s.Address, WhenAway: s.WhenAway.String(), Away: s.Away, Error: s.Error, Connections: s.Open, Verdicts: s.Verdicts}
+		v := api.Milter{
+			Name:        s.Name,
+			Address:     s.Address,
+			WhenAway:    s.WhenAway.String(),
+			Away:        s.Away,
+			Error:       s.Error,
+			Connections: s.Open,
+			Verdicts:    s.Verdicts,
+		}
 		if s.Away {
 			v.AwayFor = mail.Duration(time.Since(s.Since).Milliseconds())
 		}

@@ -1,6 +1,6 @@
 // Package statehash collects the hashes of the replicated state from all members, so that an
-// administrator can see whether the states are equal. Each member calculates its hash when it applies a
-// mark in the log.
+// administrator can see whether the states are equal. The state changes all the time, so the hashes must be taken at
+// the same point of the log. For that, the log gets a special entry (a mark), and each member hashes its state there.
 package statehash
 
 import (

@@ -13,6 +13,10 @@ import (
 	"mailraft/store/tracking"
 )
 
+// Each member writes its tracking records from the replicated state. A member that is new, or was down for long,
+// has never seen the messages that left the state meanwhile. That period is a gap. This file fills it with
+// the records of other members.
+
 // copyRequest asks another member for the records of a gap, the newest first.
 type copyRequest struct {
 	Gap gap `cbor:"1,keyasint"`
@@ -48,8 +52,8 @@ func (t *Tracker) HandleCopy(request []byte) ([]byte, error) {
 	var r copyReply
 	size := 0
 	err := t.Store.Search(tracking.Query{Since: q.Gap.Since, Before: q.Gap.Before}, func(x tracking.Record) bool {
-		if !isRejection(x.ID) {
-			r.Records = append(r.Records, copiedRecord{x.ID, x.Body})
+		if !isRejection(x.ID) { // records of rejected mail stay on the member that has rejected it
+			r.Records = append(r.Records, copiedRecord{ID: x.ID, Body: x.Body})
 			size += len(x.Body)
 		}
 		return size < copyBytesMax
@@ -89,7 +93,7 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 		return
 	}
 	if c.gap != missing {
-		*c = copier{missing, map[mail.MemberID]bool{}}
+		*c = copier{gap: missing, asked: map[mail.MemberID]bool{}}
 	}
 	waiting := false
 	for id, addr := range t.Peers() {
@@ -166,7 +170,8 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 		if err != nil {
 			return err
 		}
-		if own != nil && (!own.Active() || copied.Status < tables.StatusFinished) {
+		isNewer := own == nil || own.Active() && copied.Status >= tables.StatusFinished
+		if !isNewer {
 			continue
 		}
 		r, err := copied.record(p.TrackingSubjects)

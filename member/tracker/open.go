@@ -25,7 +25,8 @@ func Open(c Config, dir string) (*Tracker, error) {
 	if err == nil {
 		return t, nil
 	}
-	c.Logger.Error("cannot open the tracking records; new ones are kept in memory until this member is restarted", "error", err)
+	c.Logger.Error("cannot open the tracking records; new ones are kept in memory until this member is restarted",
+		"error", err)
 	c.SizeMax = func(int64) int64 { return sizeMin }
 	c.MayCopy = func() bool { return false }
 	return openStore(c, vfs.NewMem(), dir)

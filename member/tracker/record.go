@@ -15,8 +15,9 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// NewRecord returns the tracking record of a message. It has the fields that describe what
-// happened, and nothing about content, copies and protection.
+// NewRecord returns the tracking record of a message. Records are kept much longer than messages, so a record has
+// only the fields that describe what happened, and the terms by which a search finds it. It has nothing about
+// the content, or about the members that store the content.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
@@ -86,7 +87,7 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	return tracking.Record{ID: k.id, Terms: termsOf(&m), Body: body}, nil
 }
 
-// The kinds of terms.
+// A term is a key in the index of the records. It begins with one of these prefixes, which says what kind of value follows.
 const (
 	termID        = "i:" // not stored, because the store finds a record by its ID
 	termSender    = "s:"
@@ -149,6 +150,7 @@ func subjectWords(subject string) []string {
 	if text, err := decoder.DecodeHeader(subject); err == nil {
 		subject = text
 	}
-	words := strings.FieldsFunc(strings.ToLower(subject), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
 	return words[:min(len(words), subjectWordsMax)]
 }

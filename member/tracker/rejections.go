@@ -15,8 +15,9 @@ import (
 	"mailraft/store/tracking"
 )
 
-// Limits of the records about rejected mail, so that a flood of attempts does not displace the
-// records of accepted mail.
+// "mailraft track" also finds mail that was rejected, so that an operator can tell a sender why it did not arrive.
+// Attempts are counted in one record for each hour, client and sender. These limits keep a flood of attempts
+// from displacing the records of accepted mail.
 const (
 	rejectedClientsMax    = 10_000 // clients with records of their own in one hour; all others share one
 	rejectedSendersMax    = 20     // senders of a client with a record of their own; all others share one
@@ -49,7 +50,7 @@ type rejections struct {
 
 	mu      sync.Mutex // guards the fields below; SMTP sessions wait for it
 	hour    mail.Time
-	count   uint64
+	count   uint64                // records that were created, for their IDs
 	records map[origin]*rejection // also those of earlier hours that must still be written
 	senders map[string]int        // number of records in the present hour, by the address of the client
 	further int                   // records in the present hour that are not the first one of their client
@@ -67,7 +68,8 @@ type rejection struct {
 	changed bool // since it was written
 }
 
-// Reject counts rejected mail in memory, so that an SMTP reply never waits for the disk. Run and Close write the records.
+// Reject counts rejected mail in memory, so that an SMTP reply never waits for the disk. Run and Close
+// write the records.
 func (t *Tracker) Reject(now mail.Time, all ...Rejection) {
 	r := &t.rejected
 	r.mu.Lock()
@@ -92,7 +94,7 @@ func (r *rejections) beginHour(hour mail.Time) {
 // recordOf returns the record in which attempts are counted. If there are too many clients or senders, it replaces
 // those of x by OtherClients and otherSenders. The caller must hold mu.
 func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
-	if c := r.records[origin{r.hour, x.Client.Address, x.Envelope.ReversePath}]; c != nil {
+	if c := r.find(x); c != nil {
 		return c
 	}
 	switch senders := r.senders[x.Client.Address]; {
@@ -101,28 +103,40 @@ func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
 	case senders >= rejectedSendersMax, senders > 0 && r.further >= rejectedFurtherMax:
 		x.Envelope.ReversePath = otherSenders
 	}
-	if c := r.records[origin{r.hour, x.Client.Address, x.Envelope.ReversePath}]; c != nil {
+	if c := r.find(x); c != nil {
 		return c
 	}
 	r.count++
-	return r.addRecord(tables.Message{ID: rejectionID(now, r.self, r.count), Accepted: now, Status: tables.StatusAcknowledged, Primary: r.self,
-		Trace: x.Client, Envelope: mail.Envelope{ReversePath: x.Envelope.ReversePath}})
+	return r.addRecord(tables.Message{
+		ID:       rejectionID(now, r.self, r.count),
+		Accepted: now,
+		Status:   tables.StatusAcknowledged,
+		Primary:  r.self,
+		Trace:    x.Client,
+		Envelope: mail.Envelope{ReversePath: x.Envelope.ReversePath},
+	})
+}
+
+// find returns the record of the present hour for the client and the sender of x, or nil. The caller must hold mu.
+func (r *rejections) find(x *Rejection) *rejection {
+	return r.records[origin{hour: r.hour, client: x.Client.Address, sender: x.Envelope.ReversePath}]
 }
 
 // addRecord adds a record of the present hour. The caller must hold mu.
 func (r *rejections) addRecord(m tables.Message) *rejection {
 	c := &rejection{message: m}
-	r.records[origin{r.hour, m.Trace.Address, m.Envelope.ReversePath}] = c
-	if r.senders[m.Trace.Address]++; r.senders[m.Trace.Address] > 1 {
+	r.records[origin{hour: r.hour, client: m.Trace.Address, sender: m.Envelope.ReversePath}] = c
+	r.senders[m.Trace.Address]++
+	if r.senders[m.Trace.Address] > 1 {
 		r.further++
 	}
 	return c
 }
 
 // add adds attempts to the record. records is the number of all records in memory.
-func (c *rejection) add(now mail.Time, x Rejection, records int) {
-	c.changed = true
-	c.message.Trace, c.message.Finished = x.Client, now
+func (rej *rejection) add(now mail.Time, x Rejection, records int) {
+	rej.changed = true
+	rej.message.Trace, rej.message.Finished = x.Client, now
 	recipients, limit := x.Envelope.Recipients, rejectedRecipientsMax
 	if len(recipients) == 0 {
 		recipients = []string{""}
@@ -131,14 +145,14 @@ func (c *rejection) add(now mail.Time, x Rejection, records int) {
 		limit = crowdRecipientsMax
 	}
 	for _, address := range recipients {
-		c.count(now, address, x.Reply, limit, x.Attempts)
+		rej.count(now, address, x.Reply, limit, x.Attempts)
 	}
 }
 
 // count counts attempts for a recipient. If the record has limit recipients or more, attempts for
 // all further ones count for the empty address.
-func (c *rejection) count(now mail.Time, address, reply string, limit, times int) {
-	all := c.message.Recipients
+func (rej *rejection) count(now mail.Time, address, reply string, limit, times int) {
+	all := rej.message.Recipients
 	isSame := func(r tables.Recipient) bool { return r.Address == address }
 	if len(all) >= limit && !slices.ContainsFunc(all, isSame) {
 		address = ""
@@ -150,9 +164,14 @@ func (c *rejection) count(now mail.Time, address, reply string, limit, times int
 	}
 	code, text, _ := strings.Cut(reply, " ")
 	number, _ := strconv.Atoi(code)
-	all[i].Attempts, all[i].Done, all[i].Reply = all[i].Attempts+times, now, &mail.Reply{Code: number, Text: tables.Short(text)}
-	c.message.Recipients = all
+	all[i].Attempts += times
+	all[i].Done = now
+	all[i].Reply = &mail.Reply{Code: number, Text: tables.Short(text)}
+	rej.message.Recipients = all
 }
+
+// Values for the argument all of writeRejections and flush.
+const changedRecords, allRecords = false, true
 
 // writeRejections writes the records that have changed. With all, it also writes the others.
 func (t *Tracker) writeRejections(all bool) error {
@@ -222,12 +241,14 @@ func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error
 	return NewRecord(&m, subjects)
 }
 
-// resumeRejections continues to count in the records of the hour in which this member has rejected mail last.
+// resumeRejections loads the records of the last hour in which this member has rejected mail. So a restart within
+// that hour continues to count in the same records.
 func (t *Tracker) resumeRejections() error {
 	r := &t.rejected
 	r.records, r.senders = map[origin]*rejection{}, map[string]int{}
 	var damaged error
-	err := t.Store.Search(tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}, func(x tracking.Record) bool {
+	rejected := tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}
+	err := t.Store.Search(rejected, func(x tracking.Record) bool {
 		hour := hourOf(x.ID.Time())
 		if len(r.records) == 0 {
 			r.hour = hour
@@ -245,10 +266,13 @@ func (t *Tracker) resumeRejections() error {
 	return errors.Join(err, damaged)
 }
 
-// rejectionID returns the ID of a record about rejected mail. No message has its log index and its
-// position in the entry, and it is different on each member.
+// rejectionID returns the ID of a record about rejected mail. The ID of a message contains a log index. Here that
+// field has rejectionBit, which no real index reaches, then 24 bits of the member's ID and 24 bits of a counter. So
+// the ID differs from those of all messages, and from those of other members.
 func rejectionID(now mail.Time, self mail.MemberID, count uint64) mail.ID {
-	return mail.NewID(now, rejectionBit|uint64(self)%(1<<24)<<24|count%(1<<24), math.MaxUint16)
+	const bits, mask = 24, 1<<24 - 1
+	index := rejectionBit | (uint64(self)&mask)<<bits | count&mask
+	return mail.NewID(now, index, math.MaxUint16)
 }
 
 const rejectionBit = 1 << 55

@@ -14,15 +14,17 @@ import (
 	"mailraft/store/tracking"
 )
 
-// Search returns the messages that a query selects, the newest first. If more messages match than
-// q.Limit allows, it returns one more. A message that is selected by its ID comes with its
-// resubmissions. If tracking-subjects is false, no subject is found or returned, although messages in the queue and
-// the Safety Net, and older records, still have theirs.
+// Search returns the messages that a query of "mailraft track" selects, the newest first. The newest messages
+// have no record yet, so Search reads the replicated state first, and then the records of this member.
+//
+// If more messages match than q.Limit allows, it returns one more. A message that is selected by its ID comes
+// with its resubmissions. If tracking-subjects is false, no subject is found or returned, although messages in
+// the state, and older records, still have theirs.
 func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tables.Message, err error) {
 	v := t.State.View()
 	defer v.Close()
-	// Otherwise the latest attempts would be missing for a minute. They are missing while the disk is full, and Run reports that.
-	_ = t.writeRejections(false)
+	// Write the latest rejections first, so that they are found. If that fails, flushRegularly reports the error.
+	_ = t.writeRejections(changedRecords)
 	wanted, patterns, err := conditionsOf(q)
 	if err != nil {
 		return nil, err
@@ -50,7 +52,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 	t.mu.Unlock()
 	pending := slices.Equal(q.States, []api.State{api.StatePending})
 	if pending {
-		recorded = mail.ID{} // only messages in the queue are pending, although each had such a record
+		recorded = mail.ID{} // all pending messages are in the state, so read all of the state and no records
 	}
 	if before.IsZero() || before.Time() > recorded.Time() {
 		for m := range v.MessagesBack(recorded, before) {
@@ -66,8 +68,9 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		return found, nil
 	}
 	var damaged error
-	err = t.searchStore(q.ID, tracking.Query{Terms: wanted, Since: hourOf(q.Start), Before: before}, func(r tracking.Record) bool {
-		m, ok := v.Message(r.ID) // its record may be older
+	query := tracking.Query{Terms: wanted, Since: hourOf(q.Start), Before: before}
+	err = t.searchStore(q.ID, query, func(r tracking.Record) bool {
+		m, ok := v.Message(r.ID) // prefer the state, because the record may be older
 		if ok && bytes.Compare(r.ID[:], recorded[:]) > 0 {
 			return true // recorded a moment ago, so it was found above
 		}
@@ -93,7 +96,8 @@ func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.
 		wantsMore = r.ID == id || yield(r) // another term of the record can have the same hash
 		return wantsMore
 	})
-	if err != nil || !wantsMore || !q.Before.IsZero() && bytes.Compare(id[:], q.Before[:]) >= 0 {
+	isTooNew := !q.Before.IsZero() && bytes.Compare(id[:], q.Before[:]) >= 0
+	if err != nil || !wantsMore || isTooNew {
 		return err
 	}
 	body, err := t.Store.Get(id)
@@ -118,8 +122,8 @@ type pattern struct {
 	text  *regexp.Regexp
 }
 
-// conditionsOf returns lists of terms, and patterns. A message must have at least one term of each list, and
-// match each pattern.
+// conditionsOf translates a query into lists of terms, which are the keys of the index, and patterns. A message
+// must have at least one term of each list, and match each pattern.
 func conditionsOf(q api.TrackingQuery) (all [][]string, patterns []pattern, err error) {
 	add := func(value string, terms ...string) {
 		if value != "" {
@@ -177,14 +181,18 @@ func (p pattern) matches(term string) bool {
 	})
 }
 
+// meetsAll reports whether a message has at least one term of each list.
 func meetsAll(m *tables.Message, wanted [][]string) bool {
 	if len(wanted) == 0 {
 		return true
 	}
 	terms := append(termsOf(m), termID+m.ID.String())
-	return !slices.ContainsFunc(wanted, func(alternatives []string) bool {
-		return !slices.ContainsFunc(alternatives, func(term string) bool { return slices.Contains(terms, term) })
-	})
+	for _, alternatives := range wanted {
+		if !slices.ContainsFunc(alternatives, func(term string) bool { return slices.Contains(terms, term) }) {
+			return false
+		}
+	}
+	return true
 }
 
 // Oldest returns the time from which on there are records, or zero if there are none.

@@ -38,16 +38,19 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (api.Track
 		t.Logger.Debug("cannot search the tracking records of a member", "member", names.Name(id), "error", err)
 		found.Unreachable = append(found.Unreachable, names.Name(id))
 	}
-	var complete mail.ID // from here on, the results of all members are complete
+	// A member that has more results has sent only the newest ones. Older results of the other members are
+	// dropped, because the list would have holes there. complete is the oldest ID up to which no result is missing.
+	var complete mail.ID
+	isBeforeComplete := func(m api.Message) bool { return slices.Compare(m.ID[:], complete[:]) < 0 }
 	for _, other := range replies {
-		if n := len(other.Items); other.More && n > 0 && slices.Compare(other.Items[n-1].ID[:], complete[:]) > 0 {
+		if n := len(other.Items); other.More && n > 0 && !isBeforeComplete(other.Items[n-1]) {
 			complete = other.Items[n-1].ID
 		}
 		found.Items = append(found.Items, other.Items...)
 		found.More = found.More || other.More
 	}
 	slices.Sort(found.Unreachable)
-	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(x api.Message) bool { return slices.Compare(x.ID[:], complete[:]) < 0 })
+	found.Items = slices.DeleteFunc(mergeTracked(found.Items), isBeforeComplete)
 	if len(found.Items) > q.Limit {
 		found.Items, found.More = found.Items[:q.Limit], true
 	}

@@ -1,8 +1,8 @@
 // Package tracker records on this member's disk what became of each message. It keeps the
 // records for tracking-hold-time, long after the boundary has deleted the messages.
 //
-// The records follow the replicated state, so accepting and delivering mail never waits for them:
-// the Safety Net keeps each message long enough to record its outcome. If this member was down for
+// The records follow the replicated state, so accepting and delivering mail never waits for them. The state keeps
+// delivered messages for a while (the Safety Net), which is long enough to record their outcomes. If this member was down for
 // so long that messages have expired meanwhile, it copies their records from other members.
 // Rejected mail is not in the replicated state, so only the member that rejected it has a record.
 //
@@ -55,13 +55,14 @@ type Tracker struct {
 	at position // guarded by mu
 }
 
-// position is stored with the records. After a crash, the records and the position are those of
-// the same earlier moment.
+// position says how far the records have followed the state. It is stored with the records, so that after
+// a crash, the records and the position are those of the same earlier moment.
 type position struct {
 	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // every message up to this one has a record
 	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // time of the state whose outcomes the records have
 	Missing gap       `cbor:"3,keyasint,omitzero"`
-	Active  mail.Time `cbor:"4,keyasint,omitempty"` // all messages that were active at Seen were accepted at this time or later; zero: unknown
+	// Active is a time before which no message was accepted that was still active at Seen. It is zero if unknown.
+	Active mail.Time `cbor:"4,keyasint,omitempty"`
 }
 
 // gap is a part of the history for which this member may lack records.
@@ -123,15 +124,16 @@ func (t *Tracker) Run(ctx context.Context) {
 // minutes after a downtime, and because that loop pauses after an error.
 func (t *Tracker) flushRegularly(ctx context.Context) {
 	for cluster.Sleep(ctx, flushEvery) {
-		if err := t.flush(false); err != nil {
+		if err := t.flush(changedRecords); err != nil {
 			t.Logger.Warn("cannot write the tracking records to disk, will retry", "error", err, "in", flushEvery)
 		}
 	}
 }
 
-// Close writes all records to disk, and closes the store. Call it after the last Reject, and before the state is closed.
+// Close writes all records to disk, and closes the store. Call it after the last Reject, and before the
+// state is closed.
 func (t *Tracker) Close() error {
-	return errors.Join(t.writeRejections(false), t.Store.Close())
+	return errors.Join(t.writeRejections(changedRecords), t.Store.Close())
 }
 
 // flush writes all records to disk. With all, this includes the records of rejected mail that have not changed.
@@ -150,7 +152,7 @@ func (t *Tracker) replaceDamaged() error {
 		return err
 	}
 	t.Logger.Error("the tracking records were damaged; began new ones, and will copy them from other members")
-	return t.flush(true)
+	return t.flush(allRecords)
 }
 
 // renew deletes all records, and begins at the start of the state.
@@ -169,9 +171,9 @@ func (t *Tracker) trim() error {
 	v := t.State.View()
 	now, keep := v.Tables.Applied().Time, v.Params().TrackingHoldTime
 	v.Close()
-	if keep == 0 {
+	if keep == 0 { // tracking is switched off, so today's records are deleted too
 		t.rejected.forget()
-		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0)) // also today's
+		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0))
 	}
 	used, err := t.Store.Size()
 	if err != nil {
@@ -229,7 +231,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	w := writer{tracker: t, view: v, ctx: ctx, subjects: p.TrackingSubjects, began: time.Now()}
 	for id := range v.FinishedBetween(at.Seen, now) {
 		if bytes.Compare(id[:], at.Created[:]) > 0 {
-			continue // follows below
+			continue // addCreated adds it
 		}
 		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
 	}

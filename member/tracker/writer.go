@@ -11,12 +11,16 @@ import (
 	"mailraft/store/tracking"
 )
 
-// writer writes the records of one state in batches.
+// writer brings the tracking records up to date with one view of the replicated state, for Tracker.Follow. Its
+// add methods find the messages that are new or have a new outcome, and it writes their records in batches.
+//
+// The state has an index of the messages that finished in a period. A message leaves that index if it is pinned,
+// that is, kept beyond its hold time because a resubmit request needs it. addPinned and addAged cover these cases.
 type writer struct {
 	tracker  *Tracker
 	view     *tables.View
 	ctx      context.Context
-	subjects bool
+	subjects bool      // the parameter tracking-subjects
 	began    time.Time // of the present batch
 	batch    []tracking.Record
 	added    map[mail.ID]bool // the messages that addOnce has added lately
@@ -30,7 +34,9 @@ const (
 
 // addCreated adds the messages that were created after at.Created, and returns the new position.
 func (w *writer) addCreated(at position) position {
-	for key, row := range w.view.Scan(tables.Tab(tables.TabMessage).Id(at.Created), tables.Tab(tables.TabMessage).End()) {
+	messages := tables.Tab(tables.TabMessage)
+	end := messages.End()
+	for key, row := range w.view.Scan(messages.Id(at.Created), end) {
 		if tables.LastID(key) == at.Created {
 			continue
 		}
@@ -40,7 +46,7 @@ func (w *writer) addCreated(at position) position {
 			break
 		}
 		if isNotice := m.Request == 0 && !m.Origin.IsZero(); isNotice {
-			w.addOnce(m.Origin, at) // it has a new event, which can be after its last outcome
+			w.addOnce(m.Origin, at) // the original message has a new event, which can be after its last outcome
 		}
 	}
 	return at
@@ -75,7 +81,8 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 		return nil
 	}
 	r.IsFirst = isFirst
-	if w.batch = append(w.batch, r); len(w.batch) >= batchMax {
+	w.batch = append(w.batch, r)
+	if len(w.batch) >= batchMax {
 		w.write(at)
 		w.err = cmp.Or(w.err, yieldProcessor(w.ctx, w.began))
 		w.began = time.Now()
