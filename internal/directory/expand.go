@@ -4,6 +4,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file expands distribution groups: it replaces each group among the recipients of a message by its
+// members. A group can be too large for one log entry. So the expansion runs in steps of limited size, and
+// its progress is stored with the message as a list of GroupRef.
+
 const (
 	viaMax    = 16     // groups in Resolved.Via
 	groupsMax = 10_000 // groups of one message, because they are stored with it
@@ -16,11 +20,12 @@ const (
 type GroupRef struct {
 	Address  string `cbor:"1,keyasint"`           // key of the group
 	Version  uint64 `cbor:"2,keyasint,omitempty"` // version that is being expanded; 0 after that
-	Next     int    `cbor:"3,keyasint,omitempty"` // position of the next member; negative if the group is expanded
+	Next     int    `cbor:"3,keyasint,omitempty"` // position of the next member, or the constant expanded
 	Original string `cbor:"4,keyasint"`           // recipient in the envelope
 	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has led to a recipient
 }
 
+// expanded is the value of GroupRef.Next after the last member.
 const expanded = -1
 
 // Expanded reports whether all members of the group were added, so that its version is not needed
@@ -42,12 +47,12 @@ type expansion struct {
 	lookup  Lookup
 	seen    func(key string) bool // reports whether an earlier step has returned a recipient
 	found   map[string]bool       // keys of the recipients in now
-	now     []Resolved
-	stack   []GroupRef          // not expanded completely; the last one is next
-	done    []GroupRef          // expanded
-	begun   map[string]string   // by group key: the envelope recipient for which it was expanded
-	reached map[string]bool     // envelope recipients that have led to a recipient
-	lists   map[string][]string // by group key: members of the groups on the stack
+	now     []Resolved            // recipients that this step has found
+	stack   []GroupRef            // not expanded completely; the last one is next
+	done    []GroupRef            // expanded
+	begun   map[string]string     // by group key: the envelope recipient for which it was expanded
+	reached map[string]bool       // envelope recipients that have led to a recipient
+	lists   map[string][]string   // by group key: members of the groups on the stack
 }
 
 func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion {
@@ -72,7 +77,9 @@ func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion 
 // makeMaps creates the maps about groups, unless there are none, as in most messages.
 func (x *expansion) makeMaps(groups []GroupRef) {
 	if len(groups) > 0 {
-		x.begun, x.reached, x.lists = map[string]string{}, map[string]bool{}, map[string][]string{}
+		x.begun = map[string]string{}
+		x.reached = map[string]bool{}
+		x.lists = map[string][]string{}
 	}
 }
 
@@ -98,33 +105,39 @@ func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
 	if ref.Next == 0 {
 		if owner, ok := x.begun[ref.Address]; ok {
-			// The group is in the envelope, and in an earlier group.
+			// The envelope names this group, but it was already expanded as a member of an earlier group.
 			x.noteRepeated(ref.Original, owner)
-			x.removeTop(false)
+			x.removeTop()
 			return 0
 		}
 		x.begun[ref.Address] = ref.Original
 	}
 	members, ok := x.readMembers(ref)
 	if !ok {
-		x.add(Resolved{Original: ref.Original, Address: ref.Address, Kind: Failed, Via: x.groupsAbove(len(x.stack) - 1),
-			Reply: mail.Replyf(550, "5.1.1", "the group was deleted")})
+		x.add(Resolved{
+			Original: ref.Original,
+			Address:  ref.Address,
+			Kind:     Failed,
+			Via:      x.groupsAbove(len(x.stack) - 1),
+			Reply:    mail.Replyf(550, "5.1.1", "the group was deleted"),
+		})
 		x.reached[ref.Original] = true
 	}
 	via := x.groupsAbove(len(x.stack))
-	looked := 0
-	for ref.Next < len(members) && looked < limit {
+	count := 0
+	for ref.Next < len(members) && count < limit {
 		m := members[ref.Next]
 		ref.Next++
-		looked++
+		count++
 		if x.addMember(m, ref.Original, via) {
-			return looked
+			return count
 		}
 	}
 	if ref.Next >= len(members) {
-		x.removeTop(true)
+		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
+		x.removeTop()
 	}
-	return looked
+	return count
 }
 
 // addMember adds a member of a group to the recipients. If it is a group itself, addMember puts it
@@ -132,7 +145,7 @@ func (x *expansion) expandTop(limit int) int {
 func (x *expansion) addMember(text, original string, via []string) bool {
 	r := Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
 	if a, err := mail.ParseAddress(text); err == nil {
-		if owner, ok := x.begun[Key(a)]; ok { // first, because a lookup reads all members
+		if owner, ok := x.begun[Key(a)]; ok { // checked before the lookup, which would read all members
 			x.noteRepeated(original, owner)
 			return false
 		}
@@ -153,26 +166,24 @@ func (x *expansion) addMember(text, original string, via []string) bool {
 	return false
 }
 
-// noteRepeated notes that an envelope recipient leads to a group that was already expanded for
-// another one, called owner. Then it has reached the same recipients. If it is the owner itself,
-// the group contains itself, and leads to nobody new.
+// noteRepeated handles an envelope recipient, original, that leads to a group whose expansion has already
+// begun for the envelope recipient owner. If owner has reached recipients, original counts as having reached
+// them too, and does not fail. If original is owner, the group leads to no new recipient.
 func (x *expansion) noteRepeated(original, owner string) {
 	if owner != original && x.reached[owner] {
 		x.reached[original] = true
 	}
 }
 
-// removeTop removes the last group of the stack. If it was the last one of an envelope recipient
-// that has led to no recipient, that one fails.
-func (x *expansion) removeTop(keep bool) {
+// removeTop removes the last group of the stack. If this ends the expansion of an envelope recipient
+// that has led to no recipient at all, the envelope recipient fails, so that the sender gets a bounce.
+func (x *expansion) removeTop() {
 	i := len(x.stack) - 1
 	ref := x.stack[i]
 	x.stack = x.stack[:i]
 	delete(x.lists, ref.Address)
-	if keep {
-		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
-	}
-	if i > 0 && x.stack[i-1].Original == ref.Original || x.reached[ref.Original] {
+	isNested := i > 0 && x.stack[i-1].Original == ref.Original
+	if isNested || x.reached[ref.Original] {
 		return
 	}
 	x.add(Resolved{Original: ref.Original, Address: ref.Address, Kind: Failed,
@@ -187,7 +198,7 @@ func (x *expansion) readMembers(ref *GroupRef) ([]string, bool) {
 	}
 	g, ok := x.lookup.Group(ref.Address, ref.Version)
 	if !ok {
-		if g, ok = x.lookup.Group(ref.Address, 0); !ok {
+		if g, ok = x.lookup.Group(ref.Address, CurrentVersion); !ok {
 			return nil, false
 		}
 		ref.Version, ref.Next = g.Version, 0

@@ -9,13 +9,17 @@ import (
 	"mailraft/internal/mail"
 )
 
+// One address can be written in many ways: in upper or lower case, in different forms of Unicode, and with
+// an international domain as Unicode or as "xn--…". The directory stores and finds addresses by a key, which
+// is the same for all these spellings.
+
 // lookupProfile converts domain names for lookups (UTS #46). It is not transitional, so
 // straße.example and strasse.example are different domains.
 var lookupProfile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.Transitional(false), idna.VerifyDNSLength(true))
 
 // Key returns the form of an address by which it is stored and found: the local part in lower case
-// and composed (NFC), and the domain as DomainKey returns it. Only the host of a mailbox may
-// ignore the case of the local part (RFC 5321 §2.4).
+// and composed (NFC), and the domain as DomainKey returns it. Use it only for our own mailboxes, because
+// only the host of a mailbox may ignore the case of the local part (RFC 5321 §2.4).
 //
 // New versions of Go know more characters. So members with different versions may compute
 // different keys for characters that one of them does not know.

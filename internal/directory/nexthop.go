@@ -13,6 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A next hop is a server to which the members send mail. This file has the settings that an administrator
+// can choose for such a server, such as TLS and a login, and rejects settings that are contradictory or unsafe.
+
 // MX is the scheme of next hops that are found by MX records: those of a given domain with
 // "mx:example.org", or those of the recipient's domain with "mx:".
 const MX = "mx"
@@ -41,7 +44,8 @@ type NextHop struct {
 	RecipientsMax int    `cbor:"8,keyasint,omitempty" json:"recipients_max,omitempty"` // in one transaction; 0: no limit
 	MessagesMax   int    `cbor:"9,keyasint,omitempty" json:"messages_max,omitempty"`   // on one connection; 0: as configured on the member
 	Hello         string `cbor:"10,keyasint,omitempty" json:"hello,omitempty"`         // name in EHLO; empty: as configured on the member
-	NoDSN         bool   `cbor:"11,keyasint,omitempty" json:"no_dsn,omitempty"`        // do not use the DSN extension (RFC 3461), even if it is offered
+	// NoDSN means that the DSN extension (RFC 3461) is not used, even if the server offers it.
+	NoDSN bool `cbor:"11,keyasint,omitempty" json:"no_dsn,omitempty"`
 }
 
 // Settings returns everything except the address, as an operator writes it in a command. Settings
@@ -111,6 +115,7 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 	return fmt.Errorf("tls: %q is none of off, may, required and verified; dane is not offered", b)
 }
 
+// ports has the default port of each scheme.
 var ports = map[string]string{"smtp": "25", "smtps": "465", "lmtp": "24", "lmtps": "24"}
 
 // NextHopKey returns the form of an address by which settings are stored and found: with a port,
@@ -163,7 +168,7 @@ func (h NextHop) Validate() error {
 	if err := checkHopAddress(h.Address); err != nil {
 		return fmt.Errorf("address: %w", err)
 	}
-	p := h.Policy()
+	policy := h.Policy()
 	switch {
 	case h.IPVersion != 0 && h.IPVersion != 4 && h.IPVersion != 6:
 		return fmt.Errorf("ip_version: %d is neither 4 nor 6", h.IPVersion)
@@ -171,11 +176,11 @@ func (h NextHop) Validate() error {
 		return errors.New("recipients_max and messages_max: want 0 or more")
 	case h.Hello != "" && (!isValidDomain(h.Hello) || !strings.Contains(h.Hello, ".")):
 		return fmt.Errorf("hello: %q is not a full host name such as mx1.example.org", h.Hello)
-	case int(p) >= len(tlsPolicies):
-		return fmt.Errorf("tls: there is no policy %d", p)
-	case h.Implicit() && p < TLSRequired:
+	case int(policy) >= len(tlsPolicies):
+		return fmt.Errorf("tls: there is no policy %d", policy)
+	case h.Implicit() && policy < TLSRequired:
 		return fmt.Errorf("tls: %s is encrypted from its first byte: required or verified", h.scheme())
-	case (h.CA != "" || h.TLSName != "") && p != TLSVerified:
+	case (h.CA != "" || h.TLSName != "") && policy != TLSVerified:
 		return errors.New("tls: a CA and a name are for verified")
 	case len(h.CA) > caMax || h.CA != "" && !strings.HasPrefix(h.CA, "-----BEGIN CERTIFICATE-----"):
 		return fmt.Errorf("ca: want certificates in PEM, %d bytes at most", caMax)
@@ -183,7 +188,7 @@ func (h NextHop) Validate() error {
 		return fmt.Errorf("tls_name: %q is no name of a host", h.TLSName)
 	case h.Credential != "" && h.scheme() == MX:
 		return errors.New("credential: for one server, not for those that MX records name")
-	case h.Credential != "" && p < TLSRequired:
+	case h.Credential != "" && policy < TLSRequired:
 		return errors.New("tls: a password is sent encrypted only: required or verified")
 	case h.Credential != "":
 		return checkName("credential", h.Credential)
@@ -191,16 +196,21 @@ func (h NextHop) Validate() error {
 	return nil
 }
 
-// checkAddress returns an error if an address cannot have settings.
+// checkHopAddress returns an error if an address cannot have settings.
 func checkHopAddress(s string) error {
 	if domain, ok := strings.CutPrefix(s, MX+":"); ok {
 		return checkMX(domain)
 	}
 	u, err := url.Parse(s)
-	if err != nil || ports[u.Scheme] == "" || u.Hostname() == "" || u.String() != u.Scheme+"://"+u.Host {
+	if err != nil || ports[u.Scheme] == "" || !isOnlyHost(u) {
 		return fmt.Errorf("%q is none of smtp://, smtps://, lmtp:// and lmtps://host:port, mx: and mx:DOMAIN", s)
 	}
 	return checkPort(s, u)
+}
+
+// isOnlyHost reports whether a URL has a host, and nothing else except scheme and port.
+func isOnlyHost(u *url.URL) bool {
+	return u.Hostname() != "" && u.String() == u.Scheme+"://"+u.Host
 }
 
 func checkMX(domain string) error {
@@ -226,7 +236,7 @@ func checkNextHop(s string) error {
 		return nil
 	}
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "smtp" && u.Scheme != "smtps" || u.Hostname() == "" || u.String() != u.Scheme+"://"+u.Host {
+	if err != nil || u.Scheme != "smtp" && u.Scheme != "smtps" || !isOnlyHost(u) {
 		return fmt.Errorf("next_hop: %q is none of smtp://host:port, smtps://host:port, mx: and mx:DOMAIN", s)
 	}
 	if err := checkPort(s, u); err != nil {
@@ -235,8 +245,8 @@ func checkNextHop(s string) error {
 	return nil
 }
 
-// nextHopOf returns the next hop for an address. Each domain that is found by MX records has its own,
-// so that domains do not wait for each other.
+// nextHopOf returns the next hop for an address. Each domain that is found by MX records has its own next
+// hop, and so its own queue, so that a slow domain does not delay other domains.
 func (d Domain) nextHopOf(a mail.Address) string {
 	switch domain, ok := strings.CutPrefix(d.NextHop, MX+":"); {
 	case ok && domain == "":

@@ -1,5 +1,5 @@
-// Package directory is the categorizer: it finds out where the mail for each recipient goes. That
-// is a mailbox database, the next hop to another mail system, or nowhere.
+// Package directory finds out where the mail for each recipient goes: to a mailbox database, to the
+// next hop (a server of another mail system), or nowhere.
 //
 // It defines domains, mailboxes, groups and next hops, but does not store them: callers provide a
 // Lookup. It runs while a log entry is applied, so it uses no clock, no I/O, no random numbers
@@ -18,8 +18,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// DomainKind is the role of the boundary for a domain. The numbers are stored, so they must not
-// change.
+// DomainKind is the role that the boundary, our cluster of members, has for a domain. The numbers are
+// stored, so they must not change.
 type DomainKind uint8
 
 // The kinds of domain.
@@ -68,7 +68,8 @@ type Domain struct {
 	// Database has the mailboxes of an accepted domain that are not listed: all with AnyMailbox,
 	// otherwise only postmaster, which must always exist (RFC 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
-	NextHop  string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"` // relay: smtp:// or smtps://host:port, mx:, mx:DOMAIN
+	// NextHop gets the mail of a relay domain: smtp://host:port, smtps://host:port, mx: or mx:DOMAIN.
+	NextHop string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
 	// Verify means that the mailbox server, or the next hop, is asked whether a recipient exists that
 	// the directory does not list. The domain then needs no list.
 	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
@@ -79,15 +80,18 @@ type Mailbox struct {
 	Address  string   `cbor:"1,keyasint" json:"address"` // address to which its mail is delivered
 	Database string   `cbor:"2,keyasint" json:"database"`
 	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // further addresses
-	Sources  []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"` // imports that contain it; empty if an administrator has created it
+	// Sources are the imports that contain the mailbox. It is empty if an administrator has created the mailbox.
+	Sources []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
 // Group is one version of a distribution group. If its members change, it gets a new version.
 type Group struct {
-	Address string   `cbor:"1,keyasint" json:"address"`
-	Version uint64   `cbor:"2,keyasint" json:"version"`
-	Members []string `cbor:"3,keyasint" json:"members"`                     // addresses of mailboxes, groups, and recipients in other domains
-	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"` // imports that contain it; empty if an administrator has created it
+	Address string `cbor:"1,keyasint" json:"address"`
+	Version uint64 `cbor:"2,keyasint" json:"version"`
+	// Members are addresses of mailboxes, groups, and recipients in other domains.
+	Members []string `cbor:"3,keyasint" json:"members"`
+	// Sources are the imports that contain the group. It is empty if an administrator has created the group.
+	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
 // Key returns the name by which the domain is stored and found.
@@ -184,7 +188,8 @@ func CheckHome(find func(key string) (Domain, bool), address string) error {
 	}
 	switch d, ok := find(DomainKey(a.Domain)); {
 	case !ok || a.Domain == DefaultRoute:
-		return fmt.Errorf("%s is not a domain of this boundary; add it first: mailraft directory domain add %s --database NAME", DomainKey(a.Domain), DomainKey(a.Domain))
+		return fmt.Errorf("%s is not a domain of this boundary; add it first: mailraft directory domain add %s --database NAME",
+			DomainKey(a.Domain), DomainKey(a.Domain))
 	case d.Kind == Relay:
 		return fmt.Errorf("mail for domain %s is relayed to %s, so it has no mailboxes and groups here", d.Name, d.NextHop)
 	}
@@ -209,9 +214,9 @@ func checkName(field, s string) error {
 	if s == "" || len(s) > nameMax {
 		return fmt.Errorf("%s: a name of 1 to %d characters is needed", field, nameMax)
 	}
-	for i := range len(s) {
-		c := s[i]
-		if c != '-' && c != '_' && c != '.' && (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') {
+	for _, c := range []byte(s) {
+		isAlphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+		if !isAlphanumeric && c != '-' && c != '_' && c != '.' {
 			return fmt.Errorf("%s: %q has characters other than letters, digits, dot, - and _", field, s)
 		}
 	}

@@ -4,22 +4,28 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Recipient is what the members remember about a recipient that the directory does not list, and that
-// its mailbox server has accepted. Refusals are remembered only for such recipients, because anybody
-// can invent others.
+// Recipient is what the members remember about a recipient that the directory does not list. In a verified
+// domain, a member asks the mailbox server whether such a recipient exists. With the remembered answer, mail
+// for the recipient is accepted even while that server is down.
+//
+// Refusals are remembered only for recipients that the server has accepted before, because anybody can invent
+// any number of other addresses.
 type Recipient struct {
-	Address  string    `cbor:"1,keyasint" json:"address"`                     // as the server was asked
-	Since    mail.Time `cbor:"2,keyasint,omitempty" json:"since,omitzero"`    // when the server accepted it first; zero: never
-	Accepted mail.Time `cbor:"3,keyasint,omitempty" json:"accepted,omitzero"` // when it was accepted last, with an accuracy of a day
-	Refused  mail.Time `cbor:"4,keyasint,omitempty" json:"refused,omitzero"`  // begin of the present refusals; zero: the last answer was positive
+	Address string `cbor:"1,keyasint" json:"address"` // as the server was asked
+	// Since is when the server first accepted the recipient. It is zero if the server never did.
+	Since mail.Time `cbor:"2,keyasint,omitempty" json:"since,omitzero"`
+	// Accepted is when the server last accepted the recipient, with an accuracy of a day.
+	Accepted mail.Time `cbor:"3,keyasint,omitempty" json:"accepted,omitzero"`
+	// Refused is when the present series of refusals began. It is zero if the last answer was positive.
+	Refused  mail.Time `cbor:"4,keyasint,omitempty" json:"refused,omitzero"`
 	Repeated mail.Time `cbor:"5,keyasint,omitempty" json:"repeated,omitzero"` // last of these refusals
 	Reply    string    `cbor:"6,keyasint,omitempty" json:"reply,omitempty"`   // text of the last refusal
 	// Forgotten is when an operator discarded all answers, including those that only one member has.
 	Forgotten mail.Time `cbor:"7,keyasint,omitempty" json:"forgotten,omitzero"`
 }
 
-// RecipientKey returns the key under which the answer for an address is remembered. All details of a
-// user have the same one, "user+@domain", because strangers can invent details.
+// RecipientKey returns the key under which the answer for an address is remembered. All addresses
+// user+detail@domain of a user have the same key, "user+@domain", because strangers can invent details.
 func RecipientKey(a mail.Address) string {
 	a, _ = ReplaceDetail(a, "")
 	return Key(a)

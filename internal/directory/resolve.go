@@ -8,12 +8,19 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file finds the destination of each recipient when a message is accepted: a mailbox database, the
+// next server of another mail system, or none. Start at Resolve. Every member runs this code when it applies
+// the log entry, so the result may depend only on the directory: the list of domains, mailboxes and groups.
+
 // Lookup finds the objects of the directory, as of one log index.
 type Lookup interface {
 	Domain(key string) (Domain, bool)
 	Mailbox(key string) (Mailbox, bool)                  // by its address or one of its aliases
-	Group(key string, version uint64) (g Group, ok bool) // version 0 is the current one
+	Group(key string, version uint64) (g Group, ok bool) // version may be CurrentVersion
 }
+
+// CurrentVersion asks Lookup.Group for the current version of a group.
+const CurrentVersion = 0
 
 // Kind is the kind of destination of a recipient.
 type Kind uint8
@@ -47,10 +54,11 @@ type Resolved struct {
 	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
 }
 
-// Key identifies a recipient within its message: recipients with the same key get one copy. In other
-// domains, the case of the local part may matter (RFC 5321 §2.4). Their keys differ from those of
-// mailboxes, because a mailbox may have the same address as a recipient elsewhere if its domain
-// has moved.
+// Key identifies a recipient within its message: recipients with the same key get one copy.
+//
+// The key of a relayed recipient keeps the case of the local part, because the other mail system may
+// distinguish it (RFC 5321 §2.4). That key also begins with ">", because after a domain has moved, a
+// mailbox and a relayed recipient may have the same address.
 func (r Resolved) Key() string {
 	if a, err := mail.ParseAddress(r.Address); err == nil && r.Kind == ToRelay {
 		return ">" + mail.Address{Local: a.Local, Domain: DomainKey(a.Domain)}.String()
@@ -60,14 +68,14 @@ func (r Resolved) Key() string {
 
 // Resolve finds the destinations of the recipients in an envelope. It expands groups up to limit
 // members. If rest is not empty, continue with Expand. relay means that recipients in the envelope
-// may be in other domains, which use the default route. Otherwise they fail.
+// may be in other domains, which use the default route. Without relay, such recipients fail.
 //
 // Each recipient is returned once. If it is in the envelope and in a group, it belongs to the
-// envelope. If it is in several groups, it belongs to the first one.
+// envelope. If it is in several groups, it belongs to the first group.
 func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
 	x := newExpansion(l, nil, nil)
 	var groups []GroupRef
-	named := map[string]bool{}
+	named := map[string]bool{} // keys of the groups that the envelope has named so far
 	for _, original := range recipients {
 		a, err := mail.ParseAddress(original)
 		if err != nil {
@@ -75,8 +83,9 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 				Reply: mail.Replyf(553, "5.1.3", "invalid address")})
 			continue
 		}
-		// Groups are large, so each is read only once, however many details a client invents.
-		if base, ok := removeDetail(a); named[Key(a)] || ok && named[Key(base)] && !isListed(l, a) {
+		// Groups are large, so each is read only once, however many addresses group+detail a client invents.
+		base, hasDetail := removeDetail(a)
+		if named[Key(a)] || hasDetail && named[Key(base)] && !isListed(l, a) {
 			continue
 		}
 		r, g := resolveAddress(l, a)
@@ -129,7 +138,7 @@ func resolveAccepted(l Lookup, a mail.Address, d Domain) (Resolved, *Group) {
 		if m, ok := l.Mailbox(key); ok {
 			return newMailboxResult(mail.NormalizeAddress(m.Address), m.Database), nil
 		}
-		if g, ok := l.Group(key, 0); ok {
+		if g, ok := l.Group(key, CurrentVersion); ok {
 			return Resolved{}, &g
 		}
 	}
@@ -138,8 +147,7 @@ func resolveAccepted(l Lookup, a mail.Address, d Domain) (Resolved, *Group) {
 	if d.AnyMailbox || d.Verify || isPostmaster(a) {
 		return newMailboxResult(keys[0], d.Database), nil
 	}
-	return Resolved{Address: a.String(), Kind: Failed,
-		Reply: reply.NoMailbox.Reply()}, nil
+	return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}, nil
 }
 
 func isPostmaster(a mail.Address) bool { return strings.EqualFold(a.Local, "postmaster") }
@@ -167,9 +175,10 @@ func removeDetail(a mail.Address) (mail.Address, bool) {
 	return mail.Address{Local: a.Local[:i], Domain: a.Domain}, true
 }
 
-// Detail returns the "detail" of user+detail@domain if the address leads to the given mailbox
-// because it belongs to user. Otherwise it returns "". It also does so if the detail would turn
-// the address of the mailbox into that of another one.
+// Detail returns the "detail" of an address user+detail@domain, so that a delivery can pass it on to the
+// mailbox server, which may choose a folder by it. It returns "" unless the address leads to the given
+// mailbox because user@domain does. It also returns "" if the address of the mailbox with this detail is
+// the address of a listed mailbox, which would then get the mail.
 func Detail(l Lookup, address, mailbox string) string {
 	a, err := mail.ParseAddress(address)
 	to, err2 := mail.ParseAddress(mailbox)
@@ -178,10 +187,10 @@ func Detail(l Lookup, address, mailbox string) string {
 		return ""
 	}
 	detail := a.Local[len(base.Local):]
-	of, listed := l.Mailbox(Key(base))
-	_, itself := l.Mailbox(Key(a))
-	_, other := l.Mailbox(Key(mail.Address{Local: to.Local + detail, Domain: to.Domain}))
-	if !listed || itself || other || of.Key() != Key(to) {
+	owner, isBaseListed := l.Mailbox(Key(base))
+	_, isAddressListed := l.Mailbox(Key(a))
+	_, isResultListed := l.Mailbox(Key(mail.Address{Local: to.Local + detail, Domain: to.Domain}))
+	if !isBaseListed || isAddressListed || isResultListed || owner.Key() != Key(to) {
 		return ""
 	}
 	return detail[1:]

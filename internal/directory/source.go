@@ -2,18 +2,21 @@ package directory
 
 import "slices"
 
-// Source is an import that contains a mailbox. An import removes only what no administrator and no
-// other import has added.
+// Source records that an import has added a mailbox or some of its aliases. An import is a named list of
+// addresses, for example from another mail system, which an administrator loads again whenever it has
+// changed. The import must then remove what is no longer in the list, but nothing that an administrator or
+// another import has added. Therefore each mailbox remembers its sources.
 type Source struct {
-	// Name is the name of the import. It is empty for an administrator who has created the mailbox,
-	// if an import has added aliases to it.
-	Name    string   `cbor:"1,keyasint,omitempty" json:"name"`
-	Aliases []string `cbor:"2,keyasint,omitempty" json:"aliases,omitempty"` // aliases that the import contains, except those that an administrator has added
+	// Name is the name of the import. A Source without a name stands for the administrator who has created
+	// the mailbox. It exists only if an import has added aliases to that mailbox.
+	Name string `cbor:"1,keyasint,omitempty" json:"name"`
+	// Aliases are the aliases that the import contains, except those that an administrator has added.
+	Aliases []string `cbor:"2,keyasint,omitempty" json:"aliases,omitempty"`
 }
 
 // MergeImport returns the mailbox after an import that contains it as m. old is the mailbox before,
-// and exists is false if there was none. The result keeps the aliases that others have added. If
-// m.Aliases is nil, the import says nothing about aliases, and they stay as they are.
+// and exists is false if there was none. The result keeps the aliases that administrators and other imports
+// have added. If m.Aliases is nil, the import says nothing about aliases, and they stay as they are.
 func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 	if !exists {
 		m.Sources = []Source{{Name: source, Aliases: m.Aliases}}
@@ -21,7 +24,7 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 	}
 	sources := slices.Clone(old.Sources)
 	if sources == nil {
-		sources = []Source{{}}
+		sources = []Source{{}} // an administrator has created the mailbox
 	}
 	i := slices.IndexFunc(sources, func(s Source) bool { return s.Name == source })
 	if i < 0 {
@@ -32,7 +35,12 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 		byHand := slices.DeleteFunc(slices.Clone(old.Aliases), func(a string) bool { return isImported(old.Sources, a) })
 		sources[i].Aliases = slices.DeleteFunc(slices.Clone(m.Aliases), func(a string) bool { return containsAddress(byHand, a) })
 	}
-	return Mailbox{Address: m.Address, Database: m.Database, Aliases: mergeAliases(old, sources), Sources: simplifySources(sources)}
+	return Mailbox{
+		Address:  m.Address,
+		Database: m.Database,
+		Aliases:  mergeAliases(old, sources),
+		Sources:  simplifySources(sources),
+	}
 }
 
 // DropImport returns the mailbox after an import that does not contain it any more. It returns false
@@ -52,7 +60,8 @@ func (m Mailbox) DropImport(source string) (Mailbox, bool) {
 func (m Mailbox) KeepSources(old Mailbox) Mailbox {
 	m.Sources = slices.Clone(old.Sources)
 	for i, s := range m.Sources {
-		m.Sources[i].Aliases = slices.DeleteFunc(slices.Clone(s.Aliases), func(a string) bool { return !containsAddress(m.Aliases, a) })
+		isRemoved := func(alias string) bool { return !containsAddress(m.Aliases, alias) }
+		m.Sources[i].Aliases = slices.DeleteFunc(slices.Clone(s.Aliases), isRemoved)
 	}
 	m.Sources = simplifySources(m.Sources)
 	return m

@@ -7,9 +7,12 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Verify returns nil if RCPT can accept an address, and a *mail.Reply otherwise. It uses the same
-// rules as Resolve. So an accepted address fails later only if the directory has changed, or if
-// it is a group without valid members. relay means that the client may send to other domains.
+// Verify decides whether an SMTP session accepts a recipient, so that mail for unknown addresses is
+// refused at RCPT and does not have to be bounced later. It returns nil or a *mail.Reply.
+//
+// Verify uses the same rules as Resolve, which finds the destination when the message is complete. So an
+// accepted address fails later only if the directory has changed, or if it is a group without valid
+// members. relay means that the client may send to other domains.
 func Verify(l Lookup, a mail.Address, relay bool) error {
 	d, ok := findDomain(l, a)
 	switch {
@@ -30,7 +33,7 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 
 // FindUnlisted returns the destination of a recipient whose mailbox server must be asked whether it
 // exists. It returns false if the directory knows the answer, because the recipient has a mailbox, an
-// alias or a group there, or if its domain is not verified.
+// alias or a group there, or if its domain does not have Domain.Verify set.
 func FindUnlisted(l Lookup, a mail.Address) (r Resolved, ok bool) {
 	d, ok := findDomain(l, a)
 	if !ok || !d.Verify {
@@ -70,6 +73,6 @@ func isRouted(a mail.Address) bool { return strings.ContainsAny(a.Local, "%!@") 
 func isListed(l Lookup, a mail.Address) bool {
 	key := Key(a)
 	_, mailbox := l.Mailbox(key)
-	_, group := l.Group(key, 0)
+	_, group := l.Group(key, CurrentVersion)
 	return mailbox || group
 }

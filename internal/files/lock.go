@@ -14,16 +14,16 @@ import (
 // ErrForeign means that a data directory belongs to another user.
 var ErrForeign = errors.New("the directory belongs to another user")
 
-// LockDir locks a data directory for this process until release is called. It creates a
-// missing directory.
+// LockDir locks a data directory for this process until release is called, because two processes
+// would destroy each other's data. It creates a missing directory.
 func LockDir(dir string) (release func(), err error) {
 	if err := MakeDir(dir); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(lockFile(dir), os.O_CREATE|os.O_RDWR, 0o600)
 	if errors.Is(err, fs.ErrPermission) {
-		if whose := ownerOf(lockFile(dir)); whose >= 0 { // root has used the directory before
-			return nil, newForeignError(dir, whose)
+		if owner := ownerOf(lockFile(dir)); owner != noOwner { // root has used the directory before
+			return nil, newForeignError(dir, owner)
 		}
 		return nil, newForeignError(dir, ownerOf(dir))
 	}
@@ -46,22 +46,29 @@ func MakeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make data directory: %w", err)
 	}
-	if whose := ownerOf(dir); os.Geteuid() == 0 && whose > 0 && ownerOf(lockFile(dir)) != 0 {
-		return newForeignError(dir, whose)
+	owner := ownerOf(dir)
+	isForeign := owner != rootUID && owner != noOwner
+	if os.Geteuid() == rootUID && isForeign && ownerOf(lockFile(dir)) != rootUID {
+		return newForeignError(dir, owner)
 	}
 	return nil
 }
 
-func newForeignError(dir string, whose int) error {
+func newForeignError(dir string, owner int) error {
 	return fmt.Errorf("data directory %s: %w: its owner is %s, but this process runs as %s; run it as the owner (sudo -u), or change the owner of all files (chown -R)",
-		dir, ErrForeign, userName(whose), userName(os.Geteuid()))
+		dir, ErrForeign, userName(owner), userName(os.Geteuid()))
 }
 
-// ownerOf returns the user id of the owner of a file, or -1 if the file does not exist.
+const (
+	rootUID = 0
+	noOwner = -1
+)
+
+// ownerOf returns the user id of the owner of a file, or noOwner if the file does not exist.
 func ownerOf(path string) int {
 	info, err := os.Stat(path)
 	if err != nil {
-		return -1
+		return noOwner
 	}
 	return int(info.Sys().(*syscall.Stat_t).Uid)
 }

@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 )
 
-// WriteFile replaces a small file atomically, and syncs it.
+// WriteFile replaces a small file, so that a power failure leaves either the old or the new contents.
+// The new contents are durable when it returns.
 func WriteFile(path string, b []byte) error {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
@@ -25,7 +26,8 @@ func WriteFile(path string, b []byte) error {
 	return SyncDir(filepath.Dir(path))
 }
 
-// SyncDir syncs the names in a directory.
+// SyncDir makes the names in a directory durable. Without it, a power failure can undo the creation or
+// the renaming of a file, even if the file itself was synced.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package fixedport reserves local addresses for servers that must keep their port
-// while they restart, or that read their port from a configuration file.
+// Package fixedport reserves local addresses for the servers of tests and of the demo, which must
+// keep their port while they restart, or read their port from a configuration file.
 //
 // A port that the system picks is not suitable, because the system can assign it to
 // an outgoing connection while the server is stopped. Therefore this package uses

@@ -1,5 +1,5 @@
-// Package ledger sends test mail and records every acknowledged message. Afterwards
-// it compares the mailboxes with this record.
+// Package ledger lets tests and the demo prove that no mail is lost. It sends test mail and records
+// every acknowledged message. Afterwards it compares the mailboxes with this record.
 //
 // Each message has a marker and random content, so that missing, changed and
 // duplicate messages are found. Like a mail server, the sender retries messages that
@@ -64,7 +64,9 @@ func (l *Ledger) countAttempt(e *Entry) {
 func (l *Ledger) recordAck(e *Entry, target, id string, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e.Acked, e.Target, e.QueueID = at, target, id
+	e.Acked = at
+	e.Target = target
+	e.QueueID = id
 	l.acks = append(l.acks, at)
 }
 
@@ -102,7 +104,7 @@ func (l *Ledger) FirstAck(t time.Time) (time.Time, bool) {
 	return first, !first.IsZero()
 }
 
-// LongestGap returns the longest time between two acknowledgements, from one time to another.
+// LongestGap returns the longest time without an acknowledgement between from and to.
 func (l *Ledger) LongestGap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,7 +113,8 @@ func (l *Ledger) LongestGap(from, to time.Time) time.Duration {
 		if a.Before(from) || a.After(to) {
 			continue
 		}
-		longest, last = max(longest, a.Sub(last)), a
+		longest = max(longest, a.Sub(last))
+		last = a
 	}
 	return longest
 }
@@ -135,11 +138,12 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 	var a Audit
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			folder := filepath.Base(filepath.Dir(path))
-			if errors.Is(err, fs.ErrNotExist) || err == nil && (!d.Type().IsRegular() || folder != "new" && folder != "cur") {
+			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			if err != nil {
+			folder := filepath.Base(filepath.Dir(path))
+			isInMaildir := folder == "new" || folder == "cur"
+			if err != nil || !d.Type().IsRegular() || !isInMaildir {
 				return err
 			}
 			marker, sum, err := read(path)
@@ -221,7 +225,8 @@ func Read(in io.Reader) (marker string, sum [sha256.Size]byte, err error) {
 	h := sha256.New()
 	for {
 		line, err := r.ReadBytes('\n')
-		if line = bytes.Replace(line, []byte("\r\n"), []byte("\n"), 1); marker == "" {
+		line = bytes.Replace(line, []byte("\r\n"), []byte("\n"), 1)
+		if marker == "" {
 			if len(line) <= 1 {
 				return "", sum, nil // end of the header
 			}

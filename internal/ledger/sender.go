@@ -17,7 +17,9 @@ import (
 	"time"
 )
 
-// Sender sends test messages in several concurrent sessions.
+// Sender sends test messages in several concurrent SMTP sessions, and records in a Ledger which of them were
+// acknowledged, so that a test can check later that none of these is lost. Like a real mail server, it
+// retries a message at the next target until a server acknowledges it.
 type Sender struct {
 	Ledger     *Ledger
 	Targets    []string // host:port of each server; after a failure the next one is tried
@@ -26,15 +28,17 @@ type Sender struct {
 	Size       func(n int) int // approximate body size of message n in bytes
 	Count      int             // number of messages; 0 sends until the context ends
 	Sessions   int             // concurrent sessions
-	PerSession int             // messages on one connection; the minimum is 20
+	PerSession int             // messages on one connection; at least perSessionMin
 	Timeout    time.Duration   // for one transaction; 0 means one minute
 	Pause      time.Duration   // before a retry
 	Every      time.Duration   // minimum interval between the messages of a session
 	Progress   func(accepted int)
 
-	next atomic.Int64
-	run  string
+	next atomic.Int64 // number of the next message
+	run  string       // random; makes the markers of different runs differ
 }
+
+const perSessionMin = 20
 
 // Run sends until Count messages are acknowledged, or ctx ends. Messages without an
 // acknowledgement stay in the ledger.
@@ -66,14 +70,15 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 	}
 }
 
-// sendUntilAccepted sends one message and retries it until a server acknowledges it.
+// sendUntilAccepted sends message n and retries it until a server acknowledges it. It returns the connection
+// for the next message, which may be nil.
 func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *int) *conn {
 	text, e := s.compose(n)
 	s.Ledger.add(e)
 	for ctx.Err() == nil {
 		addr := s.Targets[*target%len(s.Targets)]
 		var err error
-		if c == nil || c.addr != addr || c.sent >= max(s.PerSession, 20) {
+		if c == nil || c.addr != addr || c.sent >= max(s.PerSession, perSessionMin) {
 			c.close()
 			c, err = s.dial(ctx, addr)
 		}
@@ -86,8 +91,9 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 			}
 			return c
 		}
-		if p := (*textproto.Error)(nil); errors.As(err, &p) && p.Code >= 500 {
-			s.Ledger.recordRefusal(p.Error())
+		var refusal *textproto.Error
+		if errors.As(err, &refusal) && refusal.Code >= 500 {
+			s.Ledger.recordRefusal(refusal.Error())
 		}
 		c.close()
 		c = nil
@@ -129,7 +135,7 @@ func (s *Sender) compose(n int) ([]byte, *Entry) {
 		b.WriteString("\r\n")
 		body = body[76:]
 	}
-	b.WriteString(body + "\r\n.dot\r\n..dots\r\n")
+	b.WriteString(body + "\r\n.dot\r\n..dots\r\n") // lines that begin with a dot test SMTP's dot-stuffing
 	sum := sha256.Sum256(bytes.ReplaceAll(b.Bytes(), []byte("\r\n"), []byte("\n")))
 	return b.Bytes(), &Entry{Marker: marker, Sum: sum, Size: b.Len()}
 }

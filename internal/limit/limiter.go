@@ -19,10 +19,9 @@ const NetworksMax = 50_000
 
 // Limiter enforces a rate for each network.
 //
-// It forgets a network as soon as its bucket is full again, because a new bucket is full
-// too. Above NetworksMax it also forgets the network that was seen longest ago. That does
-// not help an attacker with so many networks, because each of them starts with a full
-// bucket anyway.
+// To bound its memory, it forgets a network as soon as the bucket of the network is full again, because
+// a new bucket is full too. Above NetworksMax it also forgets the network that was seen longest ago. That
+// does not help an attacker with so many networks, because each network starts with a full bucket anyway.
 type Limiter struct {
 	rate Rate
 

@@ -8,7 +8,8 @@ import (
 // meterSeconds is the time over which a Meter measures.
 const meterSeconds = 10
 
-// Meter measures how often something happens at present. The zero Meter is ready for use.
+// Meter measures how often something happens at present, such as deliveries per second, for the status
+// that administrators see. It keeps one count for each of the last seconds. The zero Meter is ready for use.
 type Meter struct {
 	mu     sync.Mutex
 	second int64                 // Unix time of the newest count
@@ -35,12 +36,13 @@ func (m *Meter) PerSecond() float64 {
 	return float64(sum) / meterSeconds
 }
 
-// advance clears the counts of seconds that are over for too long. If the clock was set back, it clears
-// all of them. The caller holds mu.
+// advance moves the meter to the current second, and clears the counts that have become too old. If the
+// clock was set back, it clears all counts. The caller holds mu.
 func (m *Meter) advance() {
 	now := time.Now().Unix()
 	if now < m.second || now-m.second > int64(len(m.counts)) {
-		m.counts, m.second = [meterSeconds + 1]int{}, now
+		clear(m.counts[:])
+		m.second = now
 	}
 	for m.second < now {
 		m.second++

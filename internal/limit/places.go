@@ -10,19 +10,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Places limits how many connections use a resource at the same time.
+// Places limits how many connections use a resource, such as an SMTP server, at the same time. Each
+// connection needs a place. With a plain limit, an attacker could keep everybody else out by opening
+// connections and doing nothing. Therefore:
 //
-// Some places are reserved for known clients, such as our own users. If there is no free
-// place for a new connection, it takes the place of the one that wastes the most time; see
-// Place.waste. A connection that is being served keeps its place, because its client would
-// otherwise send its request again.
+//   - Some places are reserved for known clients, such as our own users. All other clients are strangers.
+//   - If no place is free, a new connection takes the place of the connection that wastes the most time;
+//     see Place.waste. A connection that is being served keeps its place, because its client would
+//     otherwise send its request again.
 type Places struct {
 	max, reserved int
 
-	mu       sync.Mutex
-	clients  [2]*list.List // of *Place: strangers and known clients, in the order of their arrival
-	networks map[netip.Prefix]*neighbours
-	shortage Shortage
+	mu                sync.Mutex
+	strangers, knowns list.List // of *Place, in the order of their arrival
+	networks          map[netip.Prefix]*neighbours
+	shortage          Shortage
 }
 
 // neighbours counts the places of a network.
@@ -35,10 +37,10 @@ type neighbours struct {
 // nothing.
 type Place struct {
 	of      *Places
-	known   int // index in Places.clients
-	element *list.Element
+	isKnown bool
+	element *list.Element // in the list of strangers or knowns; nil after the place was lost or given back
 	state   state
-	revoke  func()
+	revoke  func()      // closes the connection
 	network *neighbours // nil if it is not known
 	// progress is the time of the last request that has succeeded. While a request is being
 	// received, it advances with the received bytes.
@@ -48,9 +50,9 @@ type Place struct {
 type state int
 
 const (
-	idle      state = iota
-	receiving       // a request has begun, and is not complete
-	serving
+	idle      state = iota // waits for the client's next request
+	receiving              // a request has begun, and is not complete
+	serving                // the client waits for our reply
 )
 
 const (
@@ -60,14 +62,16 @@ const (
 	// manyPlaces is the number of connections from a network at which an unfinished request
 	// counts like an idle connection.
 	manyPlaces = 10
+	// protected is the result of waste for a place that cannot be taken.
+	protected time.Duration = -1
 )
 
-// waste returns the time that the connection has wasted, or -1 if its place cannot be taken.
+// waste returns the time that the connection has wasted, or protected if its place cannot be taken.
 //
-// The client of an unfinished request would have to send it again. So its time counts less if
-// its network has few connections, and its place is never taken if there are no others. But if
-// the network has many connections, the time counts more, so that a few clients with slow
-// requests cannot keep others out.
+// The client of an unfinished request would have to send the request again. So its time counts less
+// if its network has few connections, and its place is never taken if the network has no other
+// connection. But if the network has many connections, the time counts more, so that a few clients
+// with slow requests cannot keep other clients out.
 func (pl *Place) waste(now time.Time) time.Duration {
 	wasted := now.Sub(pl.progress)
 	switch {
@@ -76,7 +80,7 @@ func (pl *Place) waste(now time.Time) time.Duration {
 	case pl.state == receiving && pl.network != nil && pl.network.places > 1:
 		return wasted * time.Duration(pl.network.places) / manyPlaces
 	}
-	return -1
+	return protected
 }
 
 // Shortage describes the last period in which new connections found no free place.
@@ -91,17 +95,25 @@ func (s Shortage) String() string {
 	if s.Last.IsZero() {
 		return ""
 	}
-	return fmt.Sprintf("since %s, %d idle or slow connections were closed for new ones, and %d new ones were refused", mail.At(s.Since), s.Closed, s.Refused)
+	return fmt.Sprintf("since %s, %d idle or slow connections were closed for new ones, and %d new ones were refused",
+		mail.At(s.Since), s.Closed, s.Refused)
 }
 
-// shortageTime is the time without a new connection that lacks a place after which a
-// shortage is over.
+// shortageTime is how long all new connections must find a free place before a shortage is over.
 const shortageTime = 10 * time.Minute
 
 // NewPlaces returns places for most connections. Some of them are reserved for known
 // clients.
 func NewPlaces(most, reserved int) *Places {
-	return &Places{max: most, reserved: reserved, clients: [2]*list.List{list.New(), list.New()}, networks: map[netip.Prefix]*neighbours{}}
+	return &Places{max: most, reserved: reserved, networks: map[netip.Prefix]*neighbours{}}
+}
+
+// list returns the list to which the place belongs.
+func (pl *Place) list() *list.List {
+	if pl.isKnown {
+		return &pl.of.knowns
+	}
+	return &pl.of.strangers
 }
 
 // Enter returns a place for a new connection, or nil if there is none. revoke is called if
@@ -117,11 +129,8 @@ func (p *Places) Enter(known bool, revoke func()) *Place {
 func (p *Places) enter(known bool, revoke func()) (place *Place, revoked func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	place = &Place{of: p, revoke: revoke, progress: time.Now()}
-	if known {
-		place.known = 1
-	}
-	strangers, knowns := p.clients[0], p.clients[1]
+	place = &Place{of: p, isKnown: known, revoke: revoke, progress: time.Now()}
+	strangers, knowns := &p.strangers, &p.knowns
 	switch {
 	case !known && strangers.Len() >= p.max-p.reserved:
 		revoked = p.revokeSlowest(strangers)
@@ -129,13 +138,13 @@ func (p *Places) enter(known bool, revoke func()) (place *Place, revoked func())
 		// Strangers never use reserved places, so known clients have at least their share.
 		revoked = p.revokeSlowest(knowns, strangers)
 	default:
-		place.element = p.clients[place.known].PushBack(place)
+		place.element = place.list().PushBack(place)
 		return place, nil
 	}
 	if revoked == nil {
 		return nil, nil
 	}
-	place.element = p.clients[place.known].PushBack(place)
+	place.element = place.list().PushBack(place)
 	return place, revoked
 }
 
@@ -160,7 +169,7 @@ func (p *Places) revokeSlowest(lists ...*list.List) (revoked func()) {
 
 // findSlowest returns the place that wastes the most time, or nil if none can be taken.
 func findSlowest(l *list.List, now time.Time) (slowest *Place) {
-	most := time.Duration(-1)
+	most := protected
 	for e := l.Front(); e != nil; e = e.Next() {
 		place := e.Value.(*Place)
 		if wasted := place.waste(now); wasted > most {
@@ -175,7 +184,7 @@ func (p *Places) Close() {
 	p.mu.Lock()
 	p.max, p.reserved = 0, 0
 	var revoked []func()
-	for _, l := range p.clients {
+	for _, l := range []*list.List{&p.strangers, &p.knowns} {
 		for l.Len() > 0 {
 			place := l.Front().Value.(*Place)
 			place.remove()
@@ -192,7 +201,7 @@ func (p *Places) Close() {
 func (p *Places) Len() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.clients[0].Len() + p.clients[1].Len()
+	return p.strangers.Len() + p.knowns.Len()
 }
 
 // Shortage returns the present shortage. It is zero if there is none.
@@ -270,7 +279,7 @@ func (pl *Place) RecordInput(bytes int) {
 }
 
 // IsKnown reports whether the place counts as that of a known client.
-func (pl *Place) IsKnown() bool { return pl != nil && pl.known == 1 }
+func (pl *Place) IsKnown() bool { return pl != nil && pl.isKnown }
 
 // SetKnown is called when a stranger has turned out to be a known client.
 func (pl *Place) SetKnown() {
@@ -279,10 +288,10 @@ func (pl *Place) SetKnown() {
 	}
 	pl.of.mu.Lock()
 	defer pl.of.mu.Unlock()
-	if pl.element != nil && pl.known == 0 {
+	if pl.element != nil && !pl.isKnown {
 		pl.remove()
-		pl.known = 1
-		pl.element = pl.of.clients[1].PushBack(pl)
+		pl.isKnown = true
+		pl.element = pl.list().PushBack(pl)
 	}
 }
 
@@ -301,10 +310,11 @@ func (pl *Place) remove() {
 	if pl.element == nil {
 		return
 	}
-	pl.of.clients[pl.known].Remove(pl.element)
+	pl.list().Remove(pl.element)
 	pl.element = nil
 	if n := pl.network; n != nil {
-		if n.places--; n.places == 0 {
+		n.places--
+		if n.places == 0 {
 			delete(pl.of.networks, n.prefix)
 		}
 		pl.network = nil

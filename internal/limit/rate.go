@@ -9,8 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Rate allows Count events in the time Per. They may all happen at once. The zero Rate
-// means no limit.
+// Rate is a limit that an administrator configures, such as 600 messages per minute from one client. It
+// allows Count events in the time Per. The events may all happen at once. The zero Rate means no limit.
 type Rate struct {
 	Count int
 	Per   time.Duration

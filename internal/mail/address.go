@@ -6,7 +6,9 @@ import (
 	"unicode/utf8"
 )
 
-// Address is the address of a mailbox.
+// Address is the address of a mailbox, as in MAIL and RCPT. Addresses come from clients that we do not
+// trust, and are later written into commands to other servers. So ParseAddress rejects what is not safe
+// there, and String adds the quotes that are needed.
 type Address struct {
 	Local  string // decoded: without enclosing quotes and escapes
 	Domain string // without a dot at the end; empty only for postmaster (RFC 5321 §4.5.1)
@@ -20,6 +22,7 @@ var ErrAddress = errors.New("malformed address")
 const (
 	domainMax = 255
 	pathMax   = 254 // 256 with the angle brackets
+	labelMax  = 63  // one part of a domain (RFC 1035 §2.3.4)
 )
 
 // ParseAddress parses an address without angle brackets. It accepts quoted local parts, address
@@ -68,6 +71,7 @@ func NormalizeAddress(s string) string {
 // UTF8 reports whether the address needs SMTPUTF8.
 func (a Address) UTF8() bool { return !IsASCII(a.Local) || !IsASCII(a.Domain) }
 
+// parseLocal decodes the local part at the beginning of s, and returns the rest of s.
 func parseLocal(s string) (local, rest string, ok bool) {
 	if !strings.HasPrefix(s, `"`) {
 		i := strings.IndexByte(s, '@')
@@ -125,16 +129,18 @@ func isValidDomain(d string) bool {
 	if d == "" || len(d) > domainMax {
 		return false
 	}
-	if d[0] == '[' {
-		return len(d) > 2 && d[len(d)-1] == ']' && IsASCII(d) && !strings.ContainsAny(d[1:len(d)-1], "[]\\ <>@\"") && IsPrintable(d)
+	if literal, ok := strings.CutPrefix(d, "["); ok { // such as [192.0.2.1]
+		literal, ok = strings.CutSuffix(literal, "]")
+		isPlain := IsASCII(literal) && IsPrintable(literal) && !strings.ContainsAny(literal, "[]\\ <>@\"")
+		return ok && literal != "" && isPlain
 	}
 	for label := range strings.SplitSeq(d, ".") {
-		if label == "" || len(label) > 63 || label[0] == '-' || label[len(label)-1] == '-' {
+		if label == "" || len(label) > labelMax || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
 		}
-		for i := 0; i < len(label); i++ {
-			c := label[i]
-			if c < 0x80 && c != '-' && c != '_' && (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') {
+		for _, c := range []byte(label) {
+			isAlphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+			if c < utf8.RuneSelf && !isAlphanumeric && c != '-' && c != '_' {
 				return false
 			}
 		}

@@ -13,8 +13,9 @@ import (
 // terminals.
 func IsControl(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) }
 
-// EscapingWriter writes control characters as escapes such as \u009b, which are valid in JSON.
-// Tabs and line ends stay. Each call of Write must contain whole characters.
+// EscapingWriter makes text from other hosts safe for logs and terminals. It writes control characters as
+// escapes such as \u009b, which are valid in JSON. Tabs and line ends stay. Each call of Write must
+// contain whole characters.
 type EscapingWriter struct{ io.Writer }
 
 // Write implements io.Writer.

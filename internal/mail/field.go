@@ -9,6 +9,10 @@ import (
 	"strings"
 )
 
+// This file finds the fields in the header of a message, and checks the fields that are added to it.
+// Changes to a header (see Overlay) refer to fields by their numbers. So the code that receives a message
+// and the code that delivers it must agree on what a field is, even if the header is malformed.
+
 // FieldPart is the kind of a part of a message, see FieldScanner.
 type FieldPart uint8
 
@@ -26,7 +30,7 @@ const (
 // (RFC 5322 §2.1). It buffers at most the beginning of one line. All code that numbers
 // the fields of a stored header uses it, because an Overlay refers to these numbers.
 type FieldScanner struct {
-	Omit        []string // names of fields to leave out, in any case
+	Omit        []string // names of fields to leave out, in upper or lower case
 	Fields      int      // fields found so far, without those left out
 	Unseparated bool     // the body has begun without an empty line before it
 
@@ -42,10 +46,10 @@ const lineStartMax = 256
 // Next returns the first part of p and its kind. Call it again with the rest. PartNone means
 // that more input is needed. The part is valid until the next call.
 func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
-	if s.inBody || len(p) == 0 {
-		if len(p) == 0 {
-			return PartNone, nil, nil
-		}
+	if len(p) == 0 {
+		return PartNone, nil, nil
+	}
+	if s.inBody {
 		return PartBody, p, nil
 	}
 	line := p
@@ -61,7 +65,8 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	}
 	n := min(len(line), lineStartMax-len(s.lineStart))
 	s.lineStart = append(s.lineStart, line[:n]...)
-	if line = s.lineStart; !endsLine(line) && !isDecided(line) {
+	line = s.lineStart
+	if !endsLine(line) && !isDecided(line) {
 		return PartNone, nil, nil
 	}
 	s.lineStart = s.lineStart[:0]
@@ -108,7 +113,7 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 }
 
 // mboxLine matches the line that separates messages in an mbox file. Some programs send
-// it above the header. It is left out, because it would end the header there, and mail
+// this line above the header. It is left out, because it would end the header there, and mail
 // programs would show the fields below it as text.
 var mboxLine = regexp.MustCompile(`^>*From .* \w{3} \w{3} [ \d]\d \d\d:\d\d.* \d{4}\r?\n$`)
 
@@ -131,6 +136,7 @@ func isDecided(line []byte) bool {
 	for i > 0 && i < len(line) && isBlank(line[i]) {
 		i++
 	}
+	// The byte after the name decides. Only a CR at the very beginning does not, because LF may follow.
 	return i < len(line) && (line[i] != '\r' || i > 0)
 }
 
@@ -166,7 +172,8 @@ const addedLineMax = 998
 func FormatField(name, value string) (string, error) {
 	value = strings.TrimRight(strings.ReplaceAll(value, "\r\n", "\n"), "\n")
 	text := name + ":" + strings.ReplaceAll(value, "\n", "\r\n") + "\r\n"
-	if len(name) == 0 || len(name) > lineStartMax/2 || fieldNameLength([]byte(text)) != len(name) || text[len(name)] != ':' {
+	hasValidLength := len(name) > 0 && len(name) <= lineStartMax/2
+	if !hasValidLength || fieldNameLength([]byte(text)) != len(name) || text[len(name)] != ':' {
 		return "", fmt.Errorf("name %.40q: %w", name, ErrField)
 	}
 	if n, err := countFields(text); err != nil || n != 1 {
@@ -183,7 +190,7 @@ func countFields(text string) (n int, err error) {
 		switch {
 		case !ok || len(line) > addedLineMax || strings.ContainsAny(line, "\r\n\x00"):
 			return n, ErrField
-		case n > 0 && line != "" && isBlank(line[0]) && strings.Trim(line, " \t") != "":
+		case n > 0 && line != "" && isBlank(line[0]) && strings.Trim(line, " \t") != "": // continues a field
 		case fieldNameLength([]byte(line)) > 0:
 			n++
 		default:

@@ -2,8 +2,9 @@ package mail
 
 import "strings"
 
-// ExpungedFolder is the folder in which a mailbox server keeps the mail that a user has deleted for some days, so
-// that such mail is not taken for missing.
+// ExpungedFolder is the IMAP folder in which a mailbox server keeps deleted mail for some days. After a
+// failover, members search the mailboxes and send missing mail again. This folder lets them tell mail that
+// the user has deleted from mail that the server has lost.
 const ExpungedFolder = "Expunged"
 
 // IsExpungedFolder reports whether a folder is ExpungedFolder, with or without a prefix such as "INBOX.".

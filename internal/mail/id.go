@@ -9,8 +9,11 @@ import (
 	"strconv"
 )
 
-// ID is the queue id of a message. It is unique in the boundary, and ids in byte order are in
-// the order of time. It is not the Message-ID of the header.
+// This file defines the ids of messages, of their stored bytes, and of members.
+
+// ID is the queue id of a message, which the client gets with the reply 250. It is unique in the
+// boundary, the cluster of members that share one queue, and ids in byte order are in the order of
+// time. It is not the Message-ID of the header.
 //
 // It consists of the state machine's time in milliseconds (6 bytes), the index of the log entry
 // that created the message (7 bytes), and the position within the entry (2 bytes), all big
@@ -87,8 +90,8 @@ func (id *ID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// ContentID identifies stored content. Every submission has its own, so an Accept command that
-// is repeated takes effect only once.
+// ContentID identifies stored content, the bytes of a message. Every submission has its own id. So the
+// state machine recognizes a repeated Accept command, and creates the message only once.
 //
 // The first 6 bytes are the clock of the member in milliseconds, so that ids of the same time
 // are together in indexes. The clock need not be right. The rest is random.
@@ -132,9 +135,10 @@ func (id *ContentID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// MemberID is the queue database id of a member, and its Raft server id. It is a random number
-// that belongs to the data directory. So a member that has lost its directory returns with the
-// same name and a new id. Zero means no member.
+// MemberID identifies a member by its data directory. It is a random number, which Raft uses as the
+// server id, and which administrators see as the "queue database id". A member that has lost its
+// directory returns with the same name and a new id, so no other member expects it to have the old
+// data. Zero means no member.
 type MemberID uint64
 
 // NewMemberID returns a random id that is not zero.

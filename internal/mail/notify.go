@@ -2,13 +2,16 @@ package mail
 
 import "strings"
 
+// This file has the SMTP parameters with which a sender controls delivery status notifications (DSN,
+// RFC 3461). They are stored with the message, because a notification may be due days later.
+
 // Notify is a set of events about which the sender wants to be notified (RFC 3461 §4.1). Zero
 // means the defaults, see Wants. The numbers are stored, so they must not change.
 type Notify uint8
 
 // The events.
 const (
-	NotifyNever Notify = 1 << iota // only without others
+	NotifyNever Notify = 1 << iota // must not be combined with other events
 	NotifySuccess
 	NotifyFailure
 	NotifyDelay
@@ -16,8 +19,8 @@ const (
 
 var notifyNames = []string{"NEVER", "SUCCESS", "FAILURE", "DELAY"}
 
-// ParseNotify parses the keywords of a NOTIFY parameter. It returns false if one is unknown or
-// repeated, or if NEVER is combined with others.
+// ParseNotify parses the keywords of a NOTIFY parameter. It returns false if a keyword is unknown or
+// repeated, or if NEVER is combined with another keyword.
 func ParseNotify(words []string) (n Notify, ok bool) {
 	for _, w := range words {
 		bit := Notify(0)
@@ -106,4 +109,4 @@ type DSNParams struct {
 }
 
 // IsZero reports whether RCPT had neither parameter.
-func (a DSNParams) IsZero() bool { return a == DSNParams{} }
+func (p DSNParams) IsZero() bool { return p == DSNParams{} }

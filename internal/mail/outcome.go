@@ -1,5 +1,8 @@
 package mail
 
+// This file describes what a delivery attempt has achieved. The member that has made the attempt puts an
+// AttemptResult into the Raft log, so that all members know which recipients are done.
+
 // Result is the result of an attempt to deliver to one recipient. The numbers are stored, so
 // they must not change.
 type Result uint8
@@ -13,7 +16,13 @@ const (
 	Expired   Result = 5 // failed, because message-expiration-timeout has passed
 )
 
-var resultNames = map[Result]string{Delivered: "delivered", Relayed: "relayed", Deferred: "deferred", Failed: "failed", Expired: "expired"}
+var resultNames = map[Result]string{
+	Delivered: "delivered",
+	Relayed:   "relayed",
+	Deferred:  "deferred",
+	Failed:    "failed",
+	Expired:   "expired",
+}
 
 // String returns the result in lower case.
 func (r Result) String() string { return resultNames[r] }
@@ -29,9 +38,9 @@ type Outcome struct {
 	Recipient  int    `cbor:"1,keyasint"` // position in the message
 	Result     Result `cbor:"2,keyasint"`
 	Reply      Reply  `cbor:"3,keyasint"`           // last reply of the server, or of this member
-	Remote     string `cbor:"4,keyasint,omitempty"` // that has replied: a server with its address, or a Maildir
-	Copy       string `cbor:"5,keyasint,omitempty"` // copy of the mailbox database
-	Activation uint64 `cbor:"6,keyasint,omitempty"` // activation number of that copy when the attempt began
+	Remote     string `cbor:"4,keyasint,omitempty"` // the server that has replied, with its address, or a Maildir
+	Copy       string `cbor:"5,keyasint,omitempty"` // the copy of the mailbox database, that is, one of its servers
+	Activation uint64 `cbor:"6,keyasint,omitempty"` // of that copy when the attempt began; rises with each failover
 	Next       Time   `cbor:"7,keyasint,omitempty"` // of a deferred recipient: time of the next attempt
 	Duplicate  bool   `cbor:"8,keyasint,omitempty"` // delivered, but the mailbox already had the message
 	Took       int64  `cbor:"9,keyasint,omitempty"` // duration of the attempt in milliseconds
@@ -56,10 +65,11 @@ type Outcome struct {
 	Encrypted bool `cbor:"16,keyasint,omitempty"`
 }
 
-// Doubt describes why a server's refusal of a recipient does not count yet. It is stored with the recipient,
-// so that the next attempt knows it, even after a takeover. The zero value means that there is no doubt.
+// Doubt describes why a server's refusal of a recipient does not cause a bounce yet. It is stored with the
+// recipient, so that the next attempt knows it, even if another member makes that attempt. The zero value means
+// that there is no doubt.
 type Doubt struct {
-	// Since is the first refusal in a series after which it stayed unknown whether the recipient exists.
+	// Since is the time of the first in a series of refusals that left open whether the recipient exists.
 	Since Time `cbor:"1,keyasint,omitempty"`
 	// RecipientExists means that the server has accepted the recipient right after it refused the message.
 	RecipientExists bool `cbor:"2,keyasint,omitempty"`
@@ -67,12 +77,14 @@ type Doubt struct {
 
 // AttemptResult contains the results of one attempt to deliver a message.
 type AttemptResult struct {
-	ID       ID          `cbor:"1,keyasint"`
-	Outcomes []Outcome   `cbor:"2,keyasint"`
-	DSN      *Submission `cbor:"3,keyasint,omitempty"` // notice about failed and expired recipients; accepted with the outcomes, or not at all
+	ID       ID        `cbor:"1,keyasint"`
+	Outcomes []Outcome `cbor:"2,keyasint"`
+	// DSN is the notice to the sender about failed and expired recipients. It is accepted together with the
+	// outcomes or not at all, so that no recipient fails without its notice.
+	DSN *Submission `cbor:"3,keyasint,omitempty"`
 
-	// Notified are the other pending events that this report ends. Notice is about them. It is
-	// nil if no notice can be written or sent.
+	// Notified lists the other events, such as delays, about which the sender no longer has to be notified.
+	// Notice is the message about these events. It is nil if no notice can be written or sent.
 	Notified []NoticeEvent `cbor:"4,keyasint,omitempty"`
 	Notice   *Submission   `cbor:"5,keyasint,omitempty"`
 

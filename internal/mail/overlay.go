@@ -9,26 +9,28 @@ import (
 	"strings"
 )
 
-// Overlay describes how the header of a message differs from the stored content,
-// which never changes. It is applied whenever the message is delivered, resubmitted,
-// exported or quoted in a report.
+// Overlay has the changes to the header of a message, such as those that mail filters have requested.
+// They cannot be made in the stored content, because the members store the content while it arrives,
+// and it never changes afterwards. Instead, the overlay is applied whenever the message is delivered,
+// resubmitted, exported or quoted in a report.
 //
 // An overlay also inserts the empty line between header and body if the content
 // has none. A message that needs nothing else has an overlay without edits.
 type Overlay struct {
-	Edits []Edit `cbor:"1,keyasint"`           // ordered by position, at most one at each
-	Grown int64  `cbor:"2,keyasint,omitempty"` // bytes that the overlay adds to the message; negative if it removes more
+	Edits []Edit `cbor:"1,keyasint"`           // ordered by position, at most one at each position
+	Grown int64  `cbor:"2,keyasint,omitempty"` // bytes that the overlay adds; negative if it removes more
 
-	// Omit names the fields that are left out, in any case. Edits do not count them.
+	// Omit names the fields that are left out, in upper or lower case. Edit.At does not count these fields.
 	Omit []string `cbor:"3,keyasint,omitempty"`
 }
 
 // Edit is a change at one position of the header.
 type Edit struct {
-	At   int    `cbor:"1,keyasint,omitempty"` // number of a received field, from 0; the number of fields means below the last one
-	Drop bool   `cbor:"2,keyasint,omitempty"` // that field is left out
-	Text string `cbor:"3,keyasint,omitempty"` // whole fields with CRLF: before that field, or in its place
-	Cut  int    `cbor:"4,keyasint,omitempty"` // that field, which is longer, is shortened to this many bytes and CRLF; 0: it is not
+	// At is the number of a received field, from 0. The number of all fields means below the last field.
+	At   int    `cbor:"1,keyasint,omitempty"`
+	Drop bool   `cbor:"2,keyasint,omitempty"` // the field is left out
+	Text string `cbor:"3,keyasint,omitempty"` // whole fields with CRLF, inserted before the field or in its place
+	Cut  int    `cbor:"4,keyasint,omitempty"` // if not 0, the field is shortened to this many bytes and CRLF
 }
 
 // OverlayMax is the maximum size of an overlay in bytes. It is small, because overlays are part of
@@ -50,7 +52,8 @@ func (o *Overlay) Check() error {
 	size, last := 0, -1
 	for _, e := range o.Edits {
 		size += editSize + len(e.Text)
-		if e.At <= last || size > OverlayMax || e.Cut < 0 || e.Cut > 0 && e.Drop {
+		isCutValid := e.Cut == 0 || e.Cut > 0 && !e.Drop
+		if e.At <= last || size > OverlayMax || !isCutValid {
 			return fmt.Errorf("%d bytes at field %d: %w", size, e.At, ErrOverlay)
 		}
 		if _, err := countFields(e.Text); err != nil {
@@ -125,6 +128,7 @@ func (o *Overlay) Apply(content io.ReadSeeker) io.ReadSeeker {
 	return &overlayReader{source: content, overlay: o, edits: o.Edits, scanner: FieldScanner{Omit: o.Omit}}
 }
 
+// overlayReader applies an overlay while the message is read, so that the message need not be in memory.
 type overlayReader struct {
 	source  io.ReadSeeker
 	overlay *Overlay
@@ -164,13 +168,15 @@ func (r *overlayReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// fill reads the next bytes of the source. At the end of the source, it also completes the header.
 func (r *overlayReader) fill() {
 	if r.buf == nil {
 		r.buf = make([]byte, overlayBufferSize)
 	}
 	n, err := r.source.Read(r.buf)
 	r.in = r.buf[:n]
-	if r.err = err; err != io.EOF {
+	r.err = err
+	if err != io.EOF {
 		return
 	}
 	for len(r.in) > 0 && r.scanner.InHeader() {
@@ -245,6 +251,12 @@ func (r *overlayReader) Seek(offset int64, whence int) (int64, error) {
 	if _, err := r.source.Seek(0, io.SeekStart); err != nil {
 		return 0, err
 	}
-	*r = overlayReader{source: r.source, overlay: r.overlay, edits: r.overlay.Edits, scanner: FieldScanner{Omit: r.overlay.Omit}, buf: r.buf}
+	*r = overlayReader{
+		source:  r.source,
+		overlay: r.overlay,
+		edits:   r.overlay.Edits,
+		scanner: FieldScanner{Omit: r.overlay.Omit},
+		buf:     r.buf,
+	}
 	return 0, nil
 }

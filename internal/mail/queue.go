@@ -2,8 +2,9 @@ package mail
 
 import "strings"
 
-// QueueKey names a queue, such as "db/DB1" or "relay/smtp://mx.example.org". It is stored in the
-// replicated state, and administrators use it in commands.
+// QueueKey names a queue, such as "db/DB1" or "relay/smtp://mx.example.org". Recipients wait in a separate
+// queue for each destination: a mailbox database, or a next hop, which is a server of another mail system.
+// The key is stored in the replicated state, and administrators use it in commands.
 type QueueKey string
 
 // The queues that lead to no server.
@@ -20,7 +21,7 @@ const (
 	NoticeQueue QueueKey = "notice"
 )
 
-// EveryQueue stands for all queues in a suspension.
+// EveryQueue stands for all queues when an administrator suspends delivery.
 const EveryQueue QueueKey = ""
 
 // QueueKind is the part of a QueueKey before the slash.
@@ -29,7 +30,7 @@ type QueueKind string
 // The kinds of queues that lead to a server.
 const (
 	QueueDatabase QueueKind = "db"       // new mail for a mailbox database
-	QueueResubmit QueueKind = "resubmit" // resubmitted mail for a mailbox database
+	QueueResubmit QueueKind = "resubmit" // mail that is sent again, because a mailbox database may have lost it
 	QueueRelay    QueueKind = "relay"    // mail for a next hop
 )
 

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// Reply is an SMTP or LMTP reply, to a client or from a server. A function that returns it as an
-// error determines the reply to the client. Any other error must result in a temporary reply.
+// Reply is an SMTP or LMTP reply, to a client or from a server. It is also an error, so that code far
+// from the SMTP session can choose the reply to the client by returning it. Any other error must result
+// in a temporary reply, so that the client keeps the message.
 type Reply struct {
 	Code     int    `cbor:"1,keyasint,omitempty" json:"code"`          // RFC 5321 §4.2
 	Enhanced string `cbor:"2,keyasint,omitempty" json:"enhanced_code"` // RFC 3463, "4.3.2"; may be empty

@@ -6,6 +6,8 @@ import (
 	"strings"
 )
 
+// sizeUnits are the units in which administrators read and write sizes. ParseSize and FormatSize use the
+// first unit that fits, so larger units come first, and "B" comes last.
 var sizeUnits = []struct {
 	name  string
 	bytes int64

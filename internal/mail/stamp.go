@@ -8,6 +8,22 @@ import (
 	"strings"
 )
 
+// Stamp identifies a message in a mailbox. After a mailbox database has failed over to its copy on another
+// server, members send recent mail again. Stamps show which of this mail a mailbox already has, so that the
+// user does not get it twice. Each delivery to a mailbox database has a stamp in its header:
+//
+//	X-Mailraft-Id: QUEUE-ID; activation=3; repeated
+//
+// No other field can identify a message. Senders choose the Message-ID, and mailbox servers quote the
+// sender's address in their Received field. If a message has several stamps, only the topmost counts.
+type Stamp struct {
+	ID         ID     // of the message as it was accepted, also when it is sent again
+	Activation uint64 // of the copy that got this delivery; rises each time another copy becomes the active one
+	// Repeated means that the mailbox may already have the message from an earlier delivery.
+	// If it has, this delivery is not needed.
+	Repeated bool
+}
+
 // Names of the header fields that only mailraft writes. Members remove them from incoming mail, so that a
 // sender cannot forge them.
 const (
@@ -15,24 +31,11 @@ const (
 	ResubmitField = "X-Mailraft-Resubmit"
 )
 
-// TwinKeyword is the IMAP keyword of a delivery that mailraft has put away because the user has another
-// delivery of the message. It is no proof that a mailbox server has the message, or that the user has deleted it.
-// The spare copies that it makes before a synchronization have the same keyword.
+// TwinKeyword is the IMAP keyword for mail that mailraft itself has put into ExpungedFolder: a twin, which
+// is a second delivery of a message to the same mailbox, or a spare copy that was made before two servers
+// were synchronized. Mail with this keyword proves neither that the user has the message, nor that the user
+// has deleted it.
 const TwinKeyword = "$MailraftTwin"
-
-// Stamp identifies a message in a mailbox. Each delivery to a mailbox database has one in its header:
-//
-//	X-Mailraft-Id: QUEUE-ID; activation=3; repeated
-//
-// No other field can identify a message. Senders choose the Message-ID, and mailbox servers quote the
-// sender's address in their Received field. If a message has several stamps, only the topmost counts.
-type Stamp struct {
-	ID         ID     // of the message as it was accepted, also in a resubmission
-	Activation uint64 // activation number of the copy that got this delivery
-	// Repeated means that the mailbox may already have the message from an earlier delivery.
-	// If it has, this delivery is not needed.
-	Repeated bool
-}
 
 // Field returns the header field with its CRLF.
 func (s Stamp) Field() []byte {
@@ -43,7 +46,8 @@ func (s Stamp) Field() []byte {
 	return append(field, "\r\n"...)
 }
 
-// headerMax is more than the stamp and the fields that a delivery writes above it can have, in bytes.
+// headerMax is how many bytes ReadStamp reads. The stamp and the fields that a delivery writes above it
+// are always shorter.
 const headerMax = 16 << 10
 
 // ReadStamp returns the topmost stamp in the header of a delivered message. It returns false if there is none.

@@ -1,6 +1,9 @@
 package mail
 
-// StorageSign is a recent delivery that tells whether a copy of a mailbox database stores mail.
+// StorageSign is a recent delivery that shows whether a mailbox server stores mail. A server can accept
+// connections and still store nothing, for example because its disk is full. The health check uses these
+// signs to decide whether a mailbox database must fail over to its copy on another server.
+//
 // Replies that concern only one mailbox or one message, such as "mailbox full", are no sign.
 type StorageSign struct {
 	At        Time   `json:"at"`

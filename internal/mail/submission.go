@@ -1,12 +1,16 @@
 package mail
 
+// This file describes a received message in the form in which it goes into the Raft log: see Submission.
+// The bytes of the message, its content, are not in the log. The members store them first, and the log
+// entry only refers to them.
+
 // Content identifies the bytes of a message as received, without the dots that SMTP adds.
 type Content struct {
 	ID   ContentID `cbor:"1,keyasint,omitzero"`
 	Size int64     `cbor:"2,keyasint"` // bytes
 	Sum  uint64    `cbor:"3,keyasint"` // XXH64 of all bytes, seed 0
-	// NotAfter is the time until which a message must refer to the content. After that, an
-	// Accept command with it is refused, and content without a message can be deleted.
+	// NotAfter is the deadline for the log entry that accepts the message. A later entry is refused, so
+	// after this time a member can safely delete content to which no message refers.
 	NotAfter Time `cbor:"4,keyasint,omitempty"`
 }
 
@@ -57,14 +61,14 @@ type Fields struct {
 	Subject   string `cbor:"3,keyasint,omitempty"`
 }
 
-// Submission is a message that the queue accepts, by an Accept command or as a notice in a
-// report.
+// Submission is a message that the queue is asked to accept: mail from a client in an Accept command, or
+// a notice to a sender in an AttemptResult.
 type Submission struct {
 	Content  Content    `cbor:"1,keyasint"`
 	Envelope Envelope   `cbor:"2,keyasint"`
 	Trace    Trace      `cbor:"3,keyasint"`
 	Fields   Fields     `cbor:"4,keyasint"`
-	Primary  MemberID   `cbor:"5,keyasint"`
+	Primary  MemberID   `cbor:"5,keyasint"` // the member that will deliver the message
 	Holders  []MemberID `cbor:"6,keyasint"` // members that have confirmed the synced content
 
 	// Results of mail filters:

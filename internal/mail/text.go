@@ -5,6 +5,9 @@ import (
 	"unicode"
 )
 
+// This file checks and cleans texts from other hosts, before they go into SMTP commands or to an
+// administrator. It also has xtext, the encoding for values of SMTP parameters.
+
 // IsASCII reports whether s has only ASCII characters.
 func IsASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Time is a time in milliseconds since the Unix epoch. Zero means no time.
+// Time is a time in milliseconds since the Unix epoch. Zero means no time. Log entries and the replicated
+// state use it instead of time.Time, because a plain number is small and the same on every member.
 type Time int64
 
 // At converts a time.Time.
@@ -61,8 +62,9 @@ var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.
 // LocalizeTimes rewrites the times in a text for a reader in a time zone. It works on text, because members
 // also put times into sentences, and do not know the zone of the reader.
 //
-// A time keeps its offset from UTC, so that it means the same in a flag on any host. It is rounded down to the
-// second, because --start and --data-through then select more mail, and never less.
+// A reader may copy a time into a flag of a command. So a time shows its offset from UTC, and means the same
+// on any host. It is rounded down to the second, because the flags that say from when on mail is sent again
+// (--start, --data-through) then select more mail, and never less.
 func LocalizeTimes(text string, zone *time.Location) string {
 	return timeInText.ReplaceAllStringFunc(text, func(match string) string {
 		parts := timeInText.FindStringSubmatch(match)

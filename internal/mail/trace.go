@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Received returns the Received field (RFC 5321 §4.4) of a message, with CRLF. It names the
-// recipient only if there is one, because recipients must not learn about each other.
+// Received returns the Received field (RFC 5321 §4.4), with CRLF, that records how a member got the message.
+// The field is added at each delivery, because the stored message never changes. It names the recipient only
+// if there is exactly one, because recipients must not learn about each other.
 func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	var b strings.Builder
 	b.WriteString("Received: from ")
@@ -27,8 +28,8 @@ func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 }
 
 // cleanWord removes characters with a meaning in a Received field, so that a client cannot add a
-// line, a comment or a clause with its HELO. If nothing is left, it returns a default.
-func cleanWord(s, empty string) string {
+// line, a comment or a clause with its HELO. If nothing is left, it returns fallback.
+func cleanWord(s, fallback string) string {
 	if len(s) > domainMax {
 		s = s[:domainMax]
 	}
@@ -39,7 +40,7 @@ func cleanWord(s, empty string) string {
 		return r
 	}, s)
 	if s == "" {
-		return empty
+		return fallback
 	}
 	return s
 }

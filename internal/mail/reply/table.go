@@ -9,7 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Entry defines a reply.
+// Entry defines a reply that the SMTP server can send. All replies are entries of one table, so that
+// docs/smtp.md can list them all, and so that a reply that was sent can be traced back to its entry.
 type Entry struct {
 	Code     int    // RFC 5321 §4.2
 	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354
@@ -20,8 +21,8 @@ type Entry struct {
 	// Limit is the setting that this reply enforces, or empty. The metrics count replies by
 	// this name.
 	Limit string
-	// Library has the beginnings of the texts for which clients get this reply instead of that
-	// of the SMTP library. A code before the text is that of the library, if it differs.
+	// Library lists the replies of the SMTP library (go-smtp) that this reply replaces, each by the
+	// beginning of its text. If the library uses another code, that code comes first: "502 Missing".
 	Library []string
 }
 
@@ -78,13 +79,16 @@ func Find(line string) (*Entry, bool) {
 	return found, found != nil
 }
 
+// pattern matches the replies that an entry produces, without their code.
 type pattern struct {
 	entry *Entry
 	text  *regexp.Regexp
 }
 
+// verb matches a verb of fmt, such as %s.
 var verb = regexp.MustCompile(`%[a-z]`)
 
+// patterns returns the patterns of all entries by their codes.
 var patterns = sync.OnceValue(func() map[int][]pattern {
 	all := map[int][]pattern{}
 	for _, e := range table {
@@ -95,7 +99,7 @@ var patterns = sync.OnceValue(func() map[int][]pattern {
 			}
 			return `.*`
 		})
-		all[e.Code] = append(all[e.Code], pattern{e, regexp.MustCompile(`\A` + text + `\z`)})
+		all[e.Code] = append(all[e.Code], pattern{entry: e, text: regexp.MustCompile(`\A` + text + `\z`)})
 	}
 	return all
 })
@@ -127,7 +131,7 @@ var libraryTexts = sync.OnceValue(func() map[int][]libraryText {
 					code, text = n, rest
 				}
 			}
-			all[code] = append(all[code], libraryText{text, e})
+			all[code] = append(all[code], libraryText{text: text, entry: e})
 		}
 	}
 	return all
