@@ -20,7 +20,11 @@ var (
 )
 
 func loadFlag() cli.Flag {
-	return &cli.StringFlag{Name: "load", Value: "10KB:50", Usage: "`SIZE:SESSIONS`: size of the messages, and number of sessions at the same time"}
+	return &cli.StringFlag{
+		Name:  "load",
+		Value: "10KB:50",
+		Usage: "`SIZE:SESSIONS`: size of the messages, and number of sessions at the same time",
+	}
 }
 
 func roundsFlag(n int) cli.Flag {
@@ -38,7 +42,15 @@ func warmFlag() cli.Flag {
 func benchCommand() *cli.Command {
 	return &cli.Command{
 		Name: "bench", Usage: "measure how fast mailraft accepts mail",
-		Subcommands: []*cli.Command{benchSMTPCommand(), benchFrontEndCommand(), benchRoundsCommand(), benchRelayCommand(), benchReportCommand(), benchGrowthCommand(), benchTrackingCommand()},
+		Subcommands: []*cli.Command{
+			benchSMTPCommand(),
+			benchFrontEndCommand(),
+			benchRoundsCommand(),
+			benchRelayCommand(),
+			benchReportCommand(),
+			benchGrowthCommand(),
+			benchTrackingCommand(),
+		},
 	}
 }
 
@@ -73,8 +85,10 @@ func runBenchSMTP(c *cli.Context) error {
 		}}
 	r := l.Run(c.Context)
 	fmt.Fprintf(c.App.ErrWriter, "\r%30s\r", "")
-	fmt.Fprintf(c.App.Writer, "%d messages in %s: %.0f/s, %.1f MB/s; latency p10 %s, p50 %s, p90 %s, p99 %s, longest %s; %d errors\n", r.Messages, r.Time,
-		r.Rate(), r.Rate()*float64(cell.Size)/1e6, r.Percentile(10), r.Percentile(50), r.Percentile(90), r.Percentile(99), r.Percentile(100), r.Errors)
+	fmt.Fprintf(c.App.Writer, "%d messages in %s: %.0f/s, %.1f MB/s; latency p10 %s, p50 %s, p90 %s, p99 %s, longest %s; %d errors\n",
+		r.Messages, r.Time,
+		r.Rate(), r.Rate()*float64(cell.Size)/1e6,
+		r.Percentile(10), r.Percentile(50), r.Percentile(90), r.Percentile(99), r.Percentile(100), r.Errors)
 	if r.Err != nil {
 		return fmt.Errorf("first error: %w", r.Err)
 	}
@@ -171,7 +185,13 @@ func benchReportCommand() *cli.Command {
 			exeFlag, dirFlag,
 		},
 		Action: func(c *cli.Context) error {
-			p := bench.Plan{Postfix: true, Rounds: c.Int("rounds"), Warm: 500 * time.Millisecond, Time: c.Duration("time"), Out: c.App.Writer}
+			p := bench.Plan{
+				Postfix: true,
+				Rounds:  c.Int("rounds"),
+				Warm:    500 * time.Millisecond,
+				Time:    c.Duration("time"),
+				Out:     c.App.Writer,
+			}
 			for _, size := range []int{10 << 10, 75 << 10, 1 << 20} {
 				for _, sessions := range []int{1, 50, 100} {
 					p.Cells = append(p.Cells, bench.Cell{Size: size, Sessions: sessions})
@@ -193,7 +213,14 @@ func benchFrontEndCommand() *cli.Command {
 		Action: func(c *cli.Context) error {
 			var p bench.Plan
 			return runPlan(c, &p, func() error {
-				return bench.FrontEnd{Exe: p.Exes[0], Dir: p.Dir, Rounds: c.Int("rounds"), Time: c.Duration("time"), Idle: c.Int("idle"), Out: c.App.Writer}.Run(c.Context)
+				return bench.FrontEnd{
+					Exe:    p.Exes[0],
+					Dir:    p.Dir,
+					Rounds: c.Int("rounds"),
+					Time:   c.Duration("time"),
+					Idle:   c.Int("idle"),
+					Out:    c.App.Writer,
+				}.Run(c.Context)
 			})
 		},
 	}

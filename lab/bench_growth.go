@@ -16,7 +16,11 @@ func benchGrowthCommand() *cli.Command {
 		Name: "growth", Usage: "measure how the speed depends on the number of stored messages, and write the results",
 		Description: "It creates, measures and removes a boundary for each number. A million messages of 2 KB need 15 GB of disk space and about half an hour.",
 		Flags: []cli.Flag{
-			&cli.IntSliceFlag{Name: "held", Value: cli.NewIntSlice(10_000, 100_000, 1_000_000), Usage: "number `N` of messages in the Safety Net; can be repeated"},
+			&cli.IntSliceFlag{
+				Name:  "held",
+				Value: cli.NewIntSlice(10_000, 100_000, 1_000_000),
+				Usage: "number `N` of messages in the Safety Net; can be repeated",
+			},
 			&cli.StringFlag{Name: "size", Value: "2KiB", Usage: "`SIZE` of each message"},
 			roundsFlag(3), timeFlag(4 * time.Second),
 			&cli.StringFlag{Name: "write", Value: "docs/benchmarks-growth.md", Usage: "`FILE` for the results"},
@@ -43,7 +47,11 @@ func benchTrackingCommand() *cli.Command {
 		Name: "tracking", Usage: "measure the size and the speed of tracking records, and write the results",
 		Description: "20 million records need 8 GB of disk space and about half an hour. It requires root, to drop cached files.",
 		Flags: []cli.Flag{
-			&cli.IntSliceFlag{Name: "records", Value: cli.NewIntSlice(1_000_000, 5_000_000, 20_000_000), Usage: "number `N` of records; can be repeated"},
+			&cli.IntSliceFlag{
+				Name:  "records",
+				Value: cli.NewIntSlice(1_000_000, 5_000_000, 20_000_000),
+				Usage: "number `N` of records; can be repeated",
+			},
 			&cli.StringFlag{Name: "write", Value: "docs/benchmarks-tracking.md", Usage: "`FILE` for the results"},
 			dirFlag,
 		},

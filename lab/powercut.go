@@ -20,13 +20,22 @@ func powercutCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "powercut",
 		Usage: "cut the power of members under load on this host; then check that no mail is lost",
-		Description: `Each member has its own disk with a volatile write cache: after a power cut, any part of the data that was not flushed can be missing.
+		Description: `Each member has its own disk with a volatile write cache:
+after a power cut, any part of the data that was not flushed can be missing.
 This requires root, FUSE and loop devices. Without them, the test is skipped, and the exit code is 0.
 Exit code: 0 if every check passed, 1 if one failed. Then the data directories stay.`,
 		Flags: []cli.Flag{
 			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the power cuts; default: a new one for each run"},
-			&cli.DurationFlag{Name: "time", Value: 10 * time.Minute, Usage: "how long power is cut; recovery and checks take additional time"},
-			&cli.StringSliceFlag{Name: "fs", Value: cli.NewStringSlice("ext4", "xfs"), Usage: "file `SYSTEMS` of the members, used in turn"},
+			&cli.DurationFlag{
+				Name:  "time",
+				Value: 10 * time.Minute,
+				Usage: "how long power is cut; recovery and checks take additional time",
+			},
+			&cli.StringSliceFlag{
+				Name:  "fs",
+				Value: cli.NewStringSlice("ext4", "xfs"),
+				Usage: "file `SYSTEMS` of the members, used in turn",
+			},
 		},
 		Action: runPowercut,
 	}
@@ -76,7 +85,14 @@ func runPowercut(c *cli.Context) error {
 	if !c.IsSet("seed") {
 		seed = uint64(time.Now().UnixNano()) % 1_000_000
 	}
-	r, err := powercut.Run(c.Context, powercut.Options{Exe: exe, Dir: dir, Seed: seed, Time: c.Duration("time"), Formats: formats, Out: c.App.Writer})
+	r, err := powercut.Run(c.Context, powercut.Options{
+		Exe:     exe,
+		Dir:     dir,
+		Seed:    seed,
+		Time:    c.Duration("time"),
+		Formats: formats,
+		Out:     c.App.Writer,
+	})
 	if err != nil {
 		return fmt.Errorf("%w; data and logs are in %s", err, dir)
 	}

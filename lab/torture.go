@@ -23,12 +23,16 @@ func tortureCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "torture",
 		Usage: "run a boundary under load on this host while members, disks, links and clocks fail; then check that no mail is lost",
-		Description: `The seed determines the order of the faults. Only root can cut links and fill disks; this happens in namespaces of their own.
-The output lists the faults that are left out.
+		Description: `The seed determines the order of the faults. Only root can cut links and fill disks;
+this happens in namespaces of their own. The output lists the faults that are left out.
 Exit code: 0 if every check passed, 1 if one failed. Then the output has the command that repeats the run, and the data directories stay.`,
 		Flags: []cli.Flag{
 			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the order of faults; default: a new one for each run"},
-			&cli.DurationFlag{Name: "time", Value: 10 * time.Minute, Usage: "how long faults are caused; recovery and checks take additional time"},
+			&cli.DurationFlag{
+				Name:  "time",
+				Value: 10 * time.Minute,
+				Usage: "how long faults are caused; recovery and checks take additional time",
+			},
 			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs; default: a temporary one"},
 		},
 		Action: runTorture,

@@ -67,8 +67,13 @@ func New(t *testing.T) *Boundary {
 	t.Cleanup(func() { b.f.Close(); db.Close() })
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: api.RaftLeader, Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30,
-		Pressure: api.Pressure{Level: api.PressureNormal, Resources: []api.Resource{{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
-			{Name: "memory", Unknown: true, Level: api.PressureNormal}}},
+		Pressure: api.Pressure{
+			Level: api.PressureNormal,
+			Resources: []api.Resource{
+				{Name: "disk", Value: 5 << 30, Level: api.PressureNormal, Medium: 2 << 30, High: 1 << 30, Headroom: 3 << 30},
+				{Name: "memory", Unknown: true, Level: api.PressureNormal},
+			},
+		},
 		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour)}
 	b.LeaderView = api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
@@ -77,7 +82,11 @@ func New(t *testing.T) *Boundary {
 }
 
 func (b *Boundary) createBoundary() {
-	b.Must(command.KindFound, command.Found{Boundary: "b1", Name: "test", First: tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"}})
+	b.Must(command.KindFound, command.Found{
+		Boundary: "b1",
+		Name:     "test",
+		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
+	})
 	var c raft.Configuration
 	for _, id := range []mail.MemberID{M1, M2, M3} {
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id.String()), Address: "x"})
@@ -87,10 +96,22 @@ func (b *Boundary) createBoundary() {
 	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M2, Name: "m2"}})
 	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M3, Name: "m3"}})
 	for i, id := range []mail.MemberID{M1, M2, M3} {
-		b.Must(command.KindMemberUp, command.MemberChange{Member: id, Addr: fmt.Sprintf("127.0.0.1:%d", i+1), SMTP: "127.0.0.1:2525", Host: fmt.Sprintf("mx%d.test", i+1), Site: "north"})
+		b.Must(command.KindMemberUp, command.MemberChange{
+			Member: id,
+			Addr:   fmt.Sprintf("127.0.0.1:%d", i+1),
+			SMTP:   "127.0.0.1:2525",
+			Host:   fmt.Sprintf("mx%d.test", i+1),
+			Site:   "north",
+		})
 	}
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Add, Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
-	b.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{
+		Op:     ops.Add,
+		Name:   "DB1",
+		Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}},
+	})
+	b.Must(command.KindDirectory, command.Directory{
+		Domains: []api.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}},
+	})
 }
 
 func (b *Boundary) apply(l *raft.Log) command.Answer {

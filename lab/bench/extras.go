@@ -28,7 +28,11 @@ const (
 func (p Plan) extras(ctx context.Context) (b extras, missing gaps) {
 	fmt.Fprintln(p.Out, "with slow syncs")
 	slow := p
-	slow.after, slow.SyncTime, slow.Rounds, slow.Cells, slow.Dir = nil, slowTime, slowRounds, []Cell{extrasCell, {Size: 10 << 10, Sessions: 1}}, filepath.Join(p.Dir, "slow")
+	slow.after = nil
+	slow.SyncTime = slowTime
+	slow.Rounds = slowRounds
+	slow.Cells = []Cell{extrasCell, {Size: 10 << 10, Sessions: 1}}
+	slow.Dir = filepath.Join(p.Dir, "slow")
 	var errs []error
 	b.slow, errs = slow.Run(ctx)
 	missing.add("with slow syncs", errs...)

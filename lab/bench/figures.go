@@ -55,7 +55,9 @@ func (p Plan) measureFailover(ctx context.Context, f *Figures) error {
 			err = fmt.Errorf("kill the leader: %w", err)
 			break // keep the results so far
 		}
-		leader, takeover, protected = append(leader, k.leader.Seconds()), append(takeover, k.takeover.Seconds()), append(protected, k.protected.Seconds())
+		leader = append(leader, k.leader.Seconds())
+		takeover = append(takeover, k.takeover.Seconds())
+		protected = append(protected, k.protected.Seconds())
 	}
 	f.Leader = time.Duration(median(leader) * float64(time.Second))
 	f.Takeover = time.Duration(median(takeover) * float64(time.Second))
@@ -203,7 +205,8 @@ func (f Figures) write(w io.Writer) {
 	memory(f.IdleRSS, "memory of a new member with %d idle sessions", f.Idle)
 	memory(f.Loaded, "memory of a member after all load tests")
 	took(f.Leader, "time until a new leader after kill -9 of the leader, median of %d", kills)
-	took(f.Takeover, "time until the other members have taken over its messages (about %d, shadow-resubmit-time-span 5s), median of %d", f.Owned, kills)
+	took(f.Takeover, "time until the other members have taken over its messages (about %d, shadow-resubmit-time-span 5s), median of %d",
+		f.Owned, kills)
 	took(f.Protected, "time until these messages are redundant again")
 	took(f.Stopped, "start of a member with %d messages after a clean stop", f.Rows)
 	took(f.Killed, "start of a member with %d messages after kill -9", f.Rows)

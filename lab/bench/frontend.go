@@ -127,7 +127,8 @@ func (p FrontEnd) compareRates(ctx context.Context, f *loopback.FrontEnd, direct
 		rates = append(rates, t.Rate()/d.Rate())
 		cpu = append(cpu, float64((usageOf([]int{f.PID()}).cpu-before).Microseconds())/float64(t.Messages))
 	}
-	fmt.Fprintf(p.Out, "%d sessions of %d bytes in a closed loop: %.2f of the direct rate, %.0f µs of CPU per message in the front end\n", l.Sessions, l.Size, median(rates), median(cpu))
+	fmt.Fprintf(p.Out, "%d sessions of %d bytes in a closed loop: %.2f of the direct rate, %.0f µs of CPU per message in the front end\n",
+		l.Sessions, l.Size, median(rates), median(cpu))
 	return nil
 }
 

@@ -78,7 +78,13 @@ func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
 		return err
 	}
 	steps := []func(context.Context, *safetyNet, *system) error{
-		g.measureStart, g.measureAcceptance, g.measureDelivery, g.measureResubmission, g.measureOverview, g.measureBackup, g.measureReplacement,
+		g.measureStart,
+		g.measureAcceptance,
+		g.measureDelivery,
+		g.measureResubmission,
+		g.measureOverview,
+		g.measureBackup,
+		g.measureReplacement,
 	}
 	for _, step := range steps {
 		if err := step(ctx, &p, s); err != nil {
@@ -152,7 +158,8 @@ func (g *Growth) measureAcceptance(ctx context.Context, p *safetyNet, s *system)
 		row.Runs = append(row.Runs, run)
 	}
 	g.note("messages of 10 KB accepted in 50 sessions", "per second", false, row.Median(Run.Rate))
-	g.note("processor time of all members per message", "µs", false, row.Median(func(r Run) float64 { return float64(r.CPU.Microseconds()) }))
+	g.note("processor time of all members per message", "µs", false,
+		row.Median(func(r Run) float64 { return float64(r.CPU.Microseconds()) }))
 	return nil
 }
 
@@ -232,8 +239,9 @@ func hasContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) (
 func (g *Growth) write(w io.Writer, began time.Time) {
 	fmt.Fprintf(w, `# Benchmarks: number of stored messages
 
-This page shows how results depend on the number of messages in the Safety Net. `+"`mailraft-lab bench growth`"+` writes it. The benchmark fills the
-stores of three stopped members with delivered messages of %d bytes, and starts the members. Measurements marked *all* read or write all messages,
+This page shows how results depend on the number of messages in the Safety Net.
+`+"`mailraft-lab bench growth`"+` writes it. The benchmark fills the stores of three stopped members with delivered messages
+of %d bytes, and starts the members. Measurements marked *all* read or write all messages,
 so they may grow in proportion. All others may grow at most logarithmically.
 
 %s, %s.

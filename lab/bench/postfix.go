@@ -18,13 +18,15 @@ const postfixLimit = 120 // smtpd processes, and so sessions
 // and holds all mail, so that only the cost of accepting is measured. Otherwise it relays
 // all mail to the given SMTP server.
 func startPostfix(ctx context.Context, dir, relay string, wrap []string) (*system, error) {
-	o := postfix.Options{Dir: dir, Wrap: wrap, Main: fmt.Sprintf(postfixMain, postfixLimit) + "smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetworks, reject\n"}
+	common := fmt.Sprintf(postfixMain, postfixLimit)
+	o := postfix.Options{Dir: dir, Wrap: wrap}
+	o.Main = common + "smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetworks, reject\n"
 	if relay != "" {
 		host, port, err := net.SplitHostPort(relay)
 		if err != nil {
 			return nil, err
 		}
-		o.Main = fmt.Sprintf(postfixMain, postfixLimit) + "smtpd_recipient_restrictions = permit_mynetworks, reject\nrelayhost = [" + host + "]:" + port + "\n"
+		o.Main = common + "smtpd_recipient_restrictions = permit_mynetworks, reject\nrelayhost = [" + host + "]:" + port + "\n"
 		o.Services = "smtp unix - - n - - smtp\n"
 	}
 	p, err := postfix.Start(ctx, o)
@@ -34,7 +36,13 @@ func startPostfix(ctx context.Context, dir, relay string, wrap []string) (*syste
 	if err != nil {
 		return nil, err
 	}
-	return &system{name: "Postfix", targets: []string{p.Addr}, members: 1, pids: func() []int { return descendants(p.PID) }, stop: p.Stop}, nil
+	return &system{
+		name:    "Postfix",
+		targets: []string{p.Addr},
+		members: 1,
+		pids:    func() []int { return descendants(p.PID) },
+		stop:    p.Stop,
+	}, nil
 }
 
 const postfixMain = `mydestination = example.test

@@ -49,7 +49,8 @@ func (p Plan) Relays(ctx context.Context, n int, c Cell) ([]Relay, error) {
 			if err != nil {
 				return all, err
 			}
-			fmt.Fprintf(p.Out, "round %d  %d messages of %s, %d sessions  %-10s %8.0f msg/s accepted, %8.0f msg/s relayed\n", round+1, n, sizeText(c.Size), c.Sessions,
+			fmt.Fprintf(p.Out, "round %d  %d messages of %s, %d sessions  %-10s %8.0f msg/s accepted, %8.0f msg/s relayed\n",
+				round+1, n, sizeText(c.Size), c.Sessions,
 				r.System, float64(n)/r.Accepted.Seconds(), r.Rate())
 			all = append(all, r)
 		}
@@ -70,7 +71,13 @@ func RelayRatio(all []Relay) float64 {
 // relayTime limits the duration of one run.
 const relayTime = 3 * time.Minute
 
-func (p Plan) measureRelay(ctx context.Context, dir string, start func(context.Context, string, *smtpSink) (*system, error), n int, c Cell) (Relay, error) {
+func (p Plan) measureRelay(
+	ctx context.Context,
+	dir string,
+	start func(context.Context, string, *smtpSink) (*system, error),
+	n int,
+	c Cell,
+) (Relay, error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTime)
 	defer cancel()
 	to, err := startSink()

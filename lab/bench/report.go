@@ -62,7 +62,8 @@ func (p Plan) Report(ctx context.Context, version, file string) error {
 		return errors.Join(append(missing, errNothing)...)
 	}
 	Table(p.Out, rows)
-	host := fmt.Sprintf("%s; mailraft %s (%s), Postfix %s; %s", machine(p.Dir), version, runtime.Version(), cmp.Or(postfix.Version(), "not installed"),
+	host := fmt.Sprintf("%s; mailraft %s (%s), Postfix %s; %s",
+		machine(p.Dir), version, runtime.Version(), cmp.Or(postfix.Version(), "not installed"),
 		began.UTC().Format(time.DateOnly))
 	if err := p.save(file, host, rows, f, more, missing); err != nil {
 		return errors.Join(append(missing, err)...)
@@ -151,18 +152,19 @@ writes this page. It needs root and Debian's package postfix. The Postfix of the
 const method = `
 ## Accepting mail
 
-All programs run on one machine, with their data on the same disk. mailraft syncs three copies of each message and shares the processors with the load
-generator. Postfix syncs one copy.
+All programs run on one machine, with their data on the same disk. mailraft syncs three copies of each message and
+shares the processors with the load generator. Postfix syncs one copy.
 
-- Load: each session sends a message, waits for the reply, and sends the next one on the same connection. MAIL, RCPT and DATA are pipelined. The content
-  is random. The sessions are distributed over the three members.
+- Load: each session sends a message, waits for the reply, and sends the next one on the same connection. MAIL, RCPT and
+  DATA are pipelined. The content is random. The sessions are distributed over the three members.
 - Postfix: accepts and holds all mail (HOLD), with one copy and default sync settings.
-- mailraft: three voters with default settings, TLS between the members, and suspended queues. It replies 250 after two members have synced the content and
-  the log entry is committed and applied.
-- Rounds: %d. The systems take turns, in reverse order in every other round. Each measurement starts with synced disks, warms up for %s and lasts %s.
-  The table shows medians. The ratio is the median of the ratios of each round, because single results depend on the machine.
-- written/content: bytes written for each byte of content and member (write_bytes in /proc/PID/io, without file system metadata). Space that mailraft
-  fills with zeroes in advance counts twice.
+- mailraft: three voters with default settings, TLS between the members, and suspended queues. It replies 250 after two
+  members have synced the content and the log entry is committed and applied.
+- Rounds: %d. The systems take turns, in reverse order in every other round. Each measurement starts with synced disks,
+  warms up for %s and lasts %s. The table shows medians. The ratio is the median of the ratios of each round, because
+  single results depend on the machine.
+- written/content: bytes written for each byte of content and member (write_bytes in /proc/PID/io, without file system
+  metadata). Space that mailraft fills with zeroes in advance counts twice.
 - CPU: processor time of all processes of a system for each message. For mailraft this is the sum of three members.
 
 `

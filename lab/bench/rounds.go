@@ -212,7 +212,12 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 	}
 	startMailraft := func(name, exe, parameter string) {
 		dir := filepath.Join(p.Dir, fmt.Sprintf("boundary%d", len(all)+len(missing)+1))
-		s, err := startBoundary(ctx, loopback.Options{Dir: dir, Exe: exe, Pprof: p.Profiles != "", Wrap: func(int) []string { return wrap }})
+		s, err := startBoundary(ctx, loopback.Options{
+			Dir:   dir,
+			Exe:   exe,
+			Pprof: p.Profiles != "",
+			Wrap:  func(int) []string { return wrap },
+		})
 		if err == nil && parameter != "" {
 			if _, err = s.boundary.CLI(ctx, "config", "set", parameter); err != nil {
 				s.stop()

@@ -35,7 +35,10 @@ func (p *safetyNet) boundary(ctx context.Context, name string) (*system, error) 
 		return nil, err
 	}
 	s.name = name
-	commands := [][]string{{"database", "copy", "add", "DB1", "s=" + p.mail.addr()}, {"database", "activate", "DB1", "--copy", "s", "--reason", "measuring"}}
+	commands := [][]string{
+		{"database", "copy", "add", "DB1", "s=" + p.mail.addr()},
+		{"database", "activate", "DB1", "--copy", "s", "--reason", "measuring"},
+	}
 	for i := range databases {
 		name := databaseName(i)
 		commands = append(commands, []string{"database", "add", name, "--copy", "a=" + p.mail.addr()},

@@ -34,10 +34,13 @@ func Table(w io.Writer, rows []Row) {
 		if errors > 0 {
 			ratio += fmt.Sprintf(" (%d errors)", errors)
 		}
-		fmt.Fprintf(w, "| %s | %d | %s | %.0f (%.0f to %.0f) | %.1f | %.1f | %.1f | %.0f | %.2f | %s |\n", sizeText(r.Cell.Size), r.Cell.Sessions,
+		fmt.Fprintf(w, "| %s | %d | %s | %.0f (%.0f to %.0f) | %.1f | %.1f | %.1f | %.0f | %.2f | %s |\n",
+			sizeText(r.Cell.Size), r.Cell.Sessions,
 			r.System, rate, low, high, rate*float64(r.Cell.Size)/1e6,
-			r.Median(func(x Run) float64 { return ms(x.Percentile(50)) }), r.Median(func(x Run) float64 { return ms(x.Percentile(99)) }),
-			r.Median(func(x Run) float64 { return float64(x.CPU.Microseconds()) }), r.Median(func(x Run) float64 { return x.Written }), ratio)
+			r.Median(func(x Run) float64 { return ms(x.Percentile(50)) }),
+			r.Median(func(x Run) float64 { return ms(x.Percentile(99)) }),
+			r.Median(func(x Run) float64 { return float64(x.CPU.Microseconds()) }),
+			r.Median(func(x Run) float64 { return x.Written }), ratio)
 	}
 }
 

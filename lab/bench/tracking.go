@@ -93,8 +93,10 @@ func (t *Tracking) writePage(file string) error {
 	}
 	fmt.Fprintf(out, `# Benchmarks: tracking records
 
-This page shows how much space the [tracking records](operate.md#find-out-what-became-of-a-message) need, and how long a member takes to find the newest 50 records.
-`+"`mailraft-lab bench tracking`"+` writes it. One of %d messages is to the same address. Each search is the first one after a start, without cached files, and its time is the median of %d.
+This page shows how much space the [tracking records](operate.md#find-out-what-became-of-a-message) need,
+and how long a member takes to find the newest 50 records.
+`+"`mailraft-lab bench tracking`"+` writes it. One of %d messages is to the same address.
+Each search is the first one after a start, without cached files, and its time is the median of %d.
 The largest number of records is from %d days, and the smaller ones are from the first of these days.
 
 %s, %s.
@@ -153,14 +155,41 @@ func (t *Tracking) message(i, n int) *tables.Message {
 	owner := mail.MemberID(t.rng.IntN(3) + 1)
 	saved := &mail.Reply{Code: 250, Enhanced: "2.0.0", Text: fmt.Sprintf("<%s> %x Saved", to, t.rng.Uint64())}
 	return &tables.Message{
-		ID: mail.NewID(at, uint64(3*i+1000), 0), Accepted: at, Finished: at.Add(300 * time.Millisecond), Status: tables.StatusAcknowledged, Primary: owner,
-		Content:    mail.Content{Size: int64(t.rng.IntN(100_000))},
-		Envelope:   mail.Envelope{ReversePath: word() + "." + word() + "@" + domain, Recipients: []string{to}},
-		Trace:      mail.Trace{Address: fmt.Sprintf("198.51.100.%d", t.host.Uint64()%250), Name: "mail." + domain, Protocol: "ESMTPS", Session: fmt.Sprintf("%x", t.rng.Uint64())},
-		Fields:     mail.Fields{MessageID: fmt.Sprintf("<%x.%x@%s>", t.rng.Uint64(), t.rng.Uint32(), domain), Subject: strings.Join(subject, " ")},
-		Recipients: []tables.Recipient{{Address: to, Database: "DB1", State: tables.Delivered, Done: at.Add(300 * time.Millisecond), Attempts: 1, Copy: "a", Activation: 1, Remote: "192.0.2.31:24", Reply: saved}},
-		Events: []tables.Event{{Kind: tables.EventReceive, At: at, Member: owner}, {Kind: tables.EventRedirect, At: at, Member: owner}, {Kind: tables.EventShadow, At: at, Member: owner%3 + 1},
-			{Kind: tables.EventDeliver, At: at.Add(300 * time.Millisecond), Member: owner, Recipient: to, Text: saved.String()}, {Kind: tables.EventDiscard, At: at.Add(5 * time.Second), Member: owner%3 + 1}},
+		ID:       mail.NewID(at, uint64(3*i+1000), 0),
+		Accepted: at,
+		Finished: at.Add(300 * time.Millisecond),
+		Status:   tables.StatusAcknowledged,
+		Primary:  owner,
+		Content:  mail.Content{Size: int64(t.rng.IntN(100_000))},
+		Envelope: mail.Envelope{ReversePath: word() + "." + word() + "@" + domain, Recipients: []string{to}},
+		Trace: mail.Trace{
+			Address:  fmt.Sprintf("198.51.100.%d", t.host.Uint64()%250),
+			Name:     "mail." + domain,
+			Protocol: "ESMTPS",
+			Session:  fmt.Sprintf("%x", t.rng.Uint64()),
+		},
+		Fields: mail.Fields{
+			MessageID: fmt.Sprintf("<%x.%x@%s>", t.rng.Uint64(), t.rng.Uint32(), domain),
+			Subject:   strings.Join(subject, " "),
+		},
+		Recipients: []tables.Recipient{{
+			Address:    to,
+			Database:   "DB1",
+			State:      tables.Delivered,
+			Done:       at.Add(300 * time.Millisecond),
+			Attempts:   1,
+			Copy:       "a",
+			Activation: 1,
+			Remote:     "192.0.2.31:24",
+			Reply:      saved,
+		}},
+		Events: []tables.Event{
+			{Kind: tables.EventReceive, At: at, Member: owner},
+			{Kind: tables.EventRedirect, At: at, Member: owner},
+			{Kind: tables.EventShadow, At: at, Member: owner%3 + 1},
+			{Kind: tables.EventDeliver, At: at.Add(300 * time.Millisecond), Member: owner, Recipient: to, Text: saved.String()},
+			{Kind: tables.EventDiscard, At: at.Add(5 * time.Second), Member: owner%3 + 1},
+		},
 	}
 }
 

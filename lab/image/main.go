@@ -76,7 +76,11 @@ func write(out io.Writer, dir, architecture, version string, created time.Time) 
 	if err != nil {
 		return err
 	}
-	m := manifest{Config: fmt.Sprintf("%x.json", sha256.Sum256(description)), RepoTags: []string{"mailraft:" + version, "mailraft:latest"}, Layers: []string{"layer.tar"}}
+	m := manifest{
+		Config:   fmt.Sprintf("%x.json", sha256.Sum256(description)),
+		RepoTags: []string{"mailraft:" + version, "mailraft:latest"},
+		Layers:   []string{"layer.tar"},
+	}
 	list, err := json.Marshal([]manifest{m})
 	if err != nil {
 		return err

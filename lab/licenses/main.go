@@ -120,8 +120,12 @@ func readLicenses(files map[string]string, dir string) error {
 
 // kinds are the names of licenses, and a phrase that only their texts have.
 var kinds = []struct{ name, phrase string }{
-	{"Apache-2.0", "Apache License"}, {"MPL-2.0", "Mozilla Public License"}, {"BSD", "Redistribution and use in source and binary forms"},
-	{"MIT", "Permission is hereby granted, free of charge"}, {"ISC", "Permission to use, copy, modify, and"}, {"public domain", "public domain"},
+	{"Apache-2.0", "Apache License"},
+	{"MPL-2.0", "Mozilla Public License"},
+	{"BSD", "Redistribution and use in source and binary forms"},
+	{"MIT", "Permission is hereby granted, free of charge"},
+	{"ISC", "Permission to use, copy, modify, and"},
+	{"public domain", "public domain"},
 }
 
 // describe names the licenses of a module. It returns an error if there is none that it knows.

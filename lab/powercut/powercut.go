@@ -144,8 +144,16 @@ func editConfig(_ int, text string) string {
 func (r *run) cutUnderLoad() error {
 	load, stop := context.WithCancel(r.ctx)
 	sizes := []int{300, 3000, 40_000, 300_000}
-	s := &ledger.Sender{Ledger: r.ledger, From: "sender@example.org", Sessions: 4, Every: 20 * time.Millisecond, Pause: 50 * time.Millisecond, Timeout: 45 * time.Second,
-		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) }, Size: func(n int) int { return sizes[n%len(sizes)] }}
+	s := &ledger.Sender{
+		Ledger:    r.ledger,
+		From:      "sender@example.org",
+		Sessions:  4,
+		Every:     20 * time.Millisecond,
+		Pause:     50 * time.Millisecond,
+		Timeout:   45 * time.Second,
+		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) },
+		Size:      func(n int) int { return sizes[n%len(sizes)] },
+	}
 	for _, m := range r.b.Members {
 		s.Targets = append(s.Targets, m.SMTP)
 	}

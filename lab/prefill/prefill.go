@@ -92,7 +92,11 @@ func (h *memberStores) open(dir string) (err error) {
 	if _, err := rand.Read(salt[:]); err != nil {
 		return err
 	}
-	h.log, err = raftlog.Open(raftlog.Options{Path: filepath.Join(dir, "raft", "raft.db"), Salt: binary.NativeEndian.Uint64(salt[:]), Fatal: fatal})
+	h.log, err = raftlog.Open(raftlog.Options{
+		Path:  filepath.Join(dir, "raft", "raft.db"),
+		Salt:  binary.NativeEndian.Uint64(salt[:]),
+		Fatal: fatal,
+	})
 	if err != nil {
 		return err
 	}
@@ -190,7 +194,14 @@ func (h *memberStores) addMessages(from, n int) error {
 	}
 	reports := map[mail.MemberID][]mail.AttemptResult{}
 	for i, a := range answers {
-		o := mail.Outcome{Result: mail.Delivered, Reply: *mail.Replyf(250, "2.1.5", "delivered"), Remote: "192.0.2.9:24", Copy: "a", Activation: 1, Took: 3}
+		o := mail.Outcome{
+			Result:     mail.Delivered,
+			Reply:      *mail.Replyf(250, "2.1.5", "delivered"),
+			Remote:     "192.0.2.9:24",
+			Copy:       "a",
+			Activation: 1,
+			Took:       3,
+		}
 		reports[subs[i].Primary] = append(reports[subs[i].Primary], mail.AttemptResult{ID: a.ID, Outcomes: []mail.Outcome{o}})
 	}
 	var bodies []any
@@ -217,8 +228,13 @@ func (h *memberStores) storeContent(from, n int) ([]mail.Submission, error) {
 	now := h.now()
 	for i := range subs {
 		to := h.Recipients[(from+i)%len(h.Recipients)]
-		f := mail.Fields{MessageID: fmt.Sprintf("<20260101100000.%012d@sender.example>", from+i), Date: "Thu, 1 Jan 2026 10:00:00 +0000", Subject: "Report of the northern branch"}
-		text := fmt.Appendf(nil, "Date: %s\r\nFrom: <anna.svensson@sender.example>\r\nTo: <%s>\r\nSubject: %s\r\nMessage-ID: %s\r\n\r\n", f.Date, to, f.Subject, f.MessageID)
+		f := mail.Fields{
+			MessageID: fmt.Sprintf("<20260101100000.%012d@sender.example>", from+i),
+			Date:      "Thu, 1 Jan 2026 10:00:00 +0000",
+			Subject:   "Report of the northern branch",
+		}
+		text := fmt.Appendf(nil, "Date: %s\r\nFrom: <anna.svensson@sender.example>\r\nTo: <%s>\r\nSubject: %s\r\nMessage-ID: %s\r\n\r\n",
+			f.Date, to, f.Subject, f.MessageID)
 		text = append(append(text, h.Text()...)[:max(h.Size-2, len(text))], "\r\n"...)
 		id, err := mail.NewContentID(now, rand.Reader)
 		if err != nil {
@@ -233,7 +249,14 @@ func (h *memberStores) storeContent(from, n int) ([]mail.Submission, error) {
 		}
 		subs[i] = mail.Submission{Content: mail.Content{ID: id, Size: w.Size(), Sum: w.Sum(), NotAfter: now.Add(time.Minute)},
 			Envelope: mail.Envelope{ReversePath: "anna.svensson@sender.example", Recipients: []string{to}}, Fields: f,
-			Trace:   mail.Trace{Helo: "mx7.sender.example", Name: "mx7.sender.example", Address: "192.0.2.77", By: "m1.example.test", Protocol: "ESMTPS", Session: id.String()[:16]},
+			Trace: mail.Trace{
+				Helo:     "mx7.sender.example",
+				Name:     "mx7.sender.example",
+				Address:  "192.0.2.77",
+				By:       "m1.example.test",
+				Protocol: "ESMTPS",
+				Session:  id.String()[:16],
+			},
 			Primary: h.voters[(from+i)%len(h.voters)], Holders: h.voters}
 		w.Commit(subs[i].Content.NotAfter, func(err error) { done <- err })
 	}

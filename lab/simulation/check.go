@@ -237,7 +237,8 @@ func (w *world) checkMessages(p *process) {
 	}
 	for field, s := range subs {
 		if m := rows[field]; s.outcome == acked && (m == nil || m.ID != s.id) && !w.isPastHoldTime(s, now, hold) {
-			w.violate("%s: %s was acknowledged as %s, but is missing and was not delivered before the hold time", p.machine.name, field, s.id)
+			w.violate("%s: %s was acknowledged as %s, but is missing and was not delivered before the hold time",
+				p.machine.name, field, s.id)
 		}
 	}
 	if p.machine.i == 0 {

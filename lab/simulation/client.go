@@ -107,7 +107,12 @@ func (w *world) client(n int, stop <-chan struct{}) {
 		message, rcpts := n*1_000_000+seq, recipients(rng)
 		for attempt := 1; ; attempt++ {
 			m := w.machines[rng.IntN(len(w.machines))]
-			s := &submission{message: message, field: fmt.Sprintf("<%d.%d@simulation>", message, attempt), sum: xxhash.Sum64(body), rcpts: rcpts}
+			s := &submission{
+				message: message,
+				field:   fmt.Sprintf("<%d.%d@simulation>", message, attempt),
+				sum:     xxhash.Sum64(body),
+				rcpts:   rcpts,
+			}
 			if w.submit(m, s, body) {
 				break
 			}

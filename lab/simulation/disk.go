@@ -78,7 +78,8 @@ func (d *disk) open(gone <-chan struct{}, fatal func(error)) (vfs.FS, *logHandle
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h := &handle{disk: d, gone: gone, fatal: fatal}
-	return &faulty{FS: errorfs.Wrap(d.fs, errorfs.InjectorFunc(h.injectFault)), handle: h}, &logHandle{logDisk: d.log, handle: h, fatal: fatal}
+	files := &faulty{FS: errorfs.Wrap(d.fs, errorfs.InjectorFunc(h.injectFault)), handle: h}
+	return files, &logHandle{logDisk: d.log, handle: h, fatal: fatal}
 }
 
 // handle is the access of one process to a disk.

@@ -96,7 +96,8 @@ var lifecycle = porcupine.Model{
 		text := [...]string{"submit", "withdraw", "take over", "settle", "discard", "expire", "read"}[o.kind]
 		switch r := output.(type) {
 		case observation:
-			return fmt.Sprintf("%s: %v, owner %v after %d takeovers, settled %b, discarded %v", text, r.id, r.owner, r.takeovers, r.settled, r.discarded)
+			return fmt.Sprintf("%s: %v, owner %v after %d takeovers, settled %b, discarded %v",
+				text, r.id, r.owner, r.takeovers, r.settled, r.discarded)
 		case result:
 			return fmt.Sprintf("%s (%v, %d): %s %v", text, o.by, o.n, [...]string{"unknown", "yes", "no"}[r.outcome], r.id)
 		}
@@ -113,7 +114,9 @@ func (l messageState) step(o op, output any) (possible bool, after messageState)
 			l.phase = rejected
 		}
 		r := output.(result)
-		return r.outcome == unknown || r.outcome == refused && l.phase == rejected || r.outcome == acked && l.phase >= present && r.id == l.id, l
+		isRefused := r.outcome == refused && l.phase == rejected
+		isAcked := r.outcome == acked && l.phase >= present && r.id == l.id
+		return r.outcome == unknown || isRefused || isAcked, l
 	case takeOver:
 		possible = l.phase == present && l.settled != l.all && l.takeovers == o.n-1
 		l.takeovers, l.owner = o.n, o.by

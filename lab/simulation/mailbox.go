@@ -121,7 +121,11 @@ func (p *process) Probe(ctx context.Context, _ string) error {
 func answers(a *deliver.Attempt, code int, enhanced string, down bool) []deliver.RecipientResult {
 	all := make([]deliver.RecipientResult, len(a.Recipients))
 	for i := range all {
-		all[i] = deliver.RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "reply of the mailbox server"}, Remote: "mailbox", Down: down}
+		all[i] = deliver.RecipientResult{
+			Reply:  mail.Reply{Code: code, Enhanced: enhanced, Text: "reply of the mailbox server"},
+			Remote: "mailbox",
+			Down:   down,
+		}
 	}
 	return all
 }
@@ -219,7 +223,8 @@ func (r referee) checkOwner(p *process, a *deliver.Attempt) {
 		owner, at := q.owner(a.ID)
 		q.leave()
 		if own, mine := p.owner(a.ID); owner != 0 && owner != p.id && at >= mine {
-			r.w.violate("%s delivers %s, which member %v owns at index %d (own state: index %d, owner %v)", p.machine.name, a.ID, owner, at, mine, own)
+			r.w.violate("%s delivers %s, which member %v owns at index %d (own state: index %d, owner %v)",
+				p.machine.name, a.ID, owner, at, mine, own)
 		}
 	}
 }

@@ -28,7 +28,12 @@ type network struct {
 }
 
 func newNetwork(seed int64) *network {
-	return &network{rng: rand.New(rand.NewPCG(uint64(seed), 0)), cuts: map[[2]int]bool{}, changed: make(chan struct{}), conns: map[*conn]struct{}{}}
+	return &network{
+		rng:     rand.New(rand.NewPCG(uint64(seed), 0)),
+		cuts:    map[[2]int]bool{},
+		changed: make(chan struct{}),
+		conns:   map[*conn]struct{}{},
+	}
 }
 
 // delay draws the latency of one message: usually below a millisecond, and up to
@@ -178,7 +183,12 @@ func (r *raftNet) call(id raft.ServerID, target raft.ServerAddress, rpc func(*ra
 	return err
 }
 
-func (r *raftNet) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (r *raftNet) AppendEntries(
+	id raft.ServerID,
+	to raft.ServerAddress,
+	req *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) error {
 	return r.call(id, to, func(t *raft.InmemTransport) error { return t.AppendEntries(id, to, req, resp) })
 }
 
@@ -186,7 +196,12 @@ func (r *raftNet) RequestVote(id raft.ServerID, to raft.ServerAddress, req *raft
 	return r.call(id, to, func(t *raft.InmemTransport) error { return t.RequestVote(id, to, req, resp) })
 }
 
-func (r *raftNet) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (r *raftNet) RequestPreVote(
+	id raft.ServerID,
+	to raft.ServerAddress,
+	req *raft.RequestPreVoteRequest,
+	resp *raft.RequestPreVoteResponse,
+) error {
 	return r.call(id, to, func(t *raft.InmemTransport) error { return t.RequestPreVote(id, to, req, resp) })
 }
 
@@ -194,7 +209,13 @@ func (r *raftNet) TimeoutNow(id raft.ServerID, to raft.ServerAddress, req *raft.
 	return r.call(id, to, func(t *raft.InmemTransport) error { return t.TimeoutNow(id, to, req, resp) })
 }
 
-func (r *raftNet) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (r *raftNet) InstallSnapshot(
+	id raft.ServerID,
+	to raft.ServerAddress,
+	req *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	err := r.call(id, to, func(t *raft.InmemTransport) error { return t.InstallSnapshot(id, to, req, resp, data) })
 	if err == nil && resp.Success {
 		r.p.machine.world.count.snapshots.Add(1)

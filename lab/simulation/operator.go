@@ -138,7 +138,13 @@ func (o *operator) join(m *machine, replaced string) {
 	time.Sleep(pause)
 	token := [32]byte{2, byte(o.lastID.Load())}
 	o.retry("token for "+m.name, func() error {
-		_, err := o.propose(command.KindToken, command.TokenAdd{Hash: token, Role: tables.RoleMember, Until: mail.At(time.Now().Add(1000 * days)), Uses: 1, Replace: replaced})
+		_, err := o.propose(command.KindToken, command.TokenAdd{
+			Hash:    token,
+			Role:    tables.RoleMember,
+			Until:   mail.At(time.Now().Add(1000 * days)),
+			Uses:    1,
+			Replace: replaced,
+		})
 		return err
 	})
 	o.retry("joining of "+m.name, func() error {

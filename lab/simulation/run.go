@@ -97,7 +97,8 @@ func (r Result) String() string {
 		}
 	}
 	return fmt.Sprintf("%v virtual, %d acknowledged, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d notices, %d marks, %d reads; duplicates: %s",
-		r.Virtual.Round(time.Second), r.Acked, r.Delivered, faults, strings.Join(done, ", "), r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Notices, r.Marks, r.Reads, strings.Join(duplicates, ", "))
+		r.Virtual.Round(time.Second), r.Acked, r.Delivered, faults, strings.Join(done, ", "),
+		r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Notices, r.Marks, r.Reads, strings.Join(duplicates, ", "))
 }
 
 // Run simulates one boundary. It must be called in a testing/synctest bubble.
@@ -120,8 +121,21 @@ func Run(o Options) Result {
 	w.tasks.Wait()
 	w.net.tasks.Wait()
 	c := &w.count
-	return Result{Virtual: time.Since(w.began), Acked: c.acked.Load(), Delivered: c.delivered.Load(), Crashes: c.crashes.Load(), Stops: c.stops.Load(),
-		Marks: c.marks.Load(), Takeovers: c.takeovers.Load(), Snapshots: c.snapshots.Load(), Notices: c.notices.Load(), Reads: c.reads.Load(), Faults: c.faults, Duplicates: c.duplicates, Violations: w.violations}
+	return Result{
+		Virtual:    time.Since(w.began),
+		Acked:      c.acked.Load(),
+		Delivered:  c.delivered.Load(),
+		Crashes:    c.crashes.Load(),
+		Stops:      c.stops.Load(),
+		Marks:      c.marks.Load(),
+		Takeovers:  c.takeovers.Load(),
+		Snapshots:  c.snapshots.Load(),
+		Notices:    c.notices.Load(),
+		Reads:      c.reads.Load(),
+		Faults:     c.faults,
+		Duplicates: c.duplicates,
+		Violations: w.violations,
+	}
 }
 
 // runClients runs clients, readers and checks while faults are injected.

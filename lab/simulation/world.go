@@ -68,8 +68,16 @@ func newWorld(o Options) *world {
 	if o.Log == nil {
 		o.Log = hclog.NewNullLogger()
 	}
-	w := &world{Options: o, log: o.Log, began: time.Now(), dir: o.Dir, net: newNetwork(o.Seed + 1), mailbox: newMailbox(), ledger: newLedger(),
-		rng: rand.New(rand.NewPCG(uint64(o.Seed+2), 0))}
+	w := &world{
+		Options: o,
+		log:     o.Log,
+		began:   time.Now(),
+		dir:     o.Dir,
+		net:     newNetwork(o.Seed + 1),
+		mailbox: newMailbox(),
+		ledger:  newLedger(),
+		rng:     rand.New(rand.NewPCG(uint64(o.Seed+2), 0)),
+	}
 	w.referee, w.history = referee{w}, newHistory(w.began)
 	w.ops = operator{world: w, rng: rand.New(rand.NewPCG(uint64(o.Seed+3), 0))}
 	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0
@@ -212,7 +220,8 @@ func (w *world) createBoundary() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	err := first.process().engine.Node().Bootstrap(ctx, []raft.Server{{ID: raft.ServerID(first.id.String()), Address: raft.ServerAddress(first.name)}})
+	server := raft.Server{ID: raft.ServerID(first.id.String()), Address: raft.ServerAddress(first.name)}
+	err := first.process().engine.Node().Bootstrap(ctx, []raft.Server{server})
 	if err != nil {
 		return err
 	}
@@ -221,11 +230,21 @@ func (w *world) createBoundary() error {
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
 		w.step(command.KindFound, command.Found{Boundary: "simulated", Name: "simulated", First: first.row(), Set: map[string]string{
-			"min-voters": fmt.Sprint(len(w.machines)), "safety-net-hold-time": mail.FormatDuration(w.hold), "message-expiration-timeout": mail.FormatDuration(expiration), "commit-timeout": "10s",
-			"shadow-heartbeat-frequency": "2s", "shadow-resubmit-time-span": mail.FormatDuration(w.span)}}),
+			"min-voters":                 fmt.Sprint(len(w.machines)),
+			"safety-net-hold-time":       mail.FormatDuration(w.hold),
+			"message-expiration-timeout": mail.FormatDuration(expiration),
+			"commit-timeout":             "10s",
+			"shadow-heartbeat-frequency": "2s",
+			"shadow-resubmit-time-span":  mail.FormatDuration(w.span),
+		}}),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
-		w.step(command.KindToken, command.TokenAdd{Hash: token, Role: tables.RoleMember, Until: mail.At(time.Now().Add(time.Hour)), Uses: len(w.machines)}),
+		w.step(command.KindToken, command.TokenAdd{
+			Hash:  token,
+			Role:  tables.RoleMember,
+			Until: mail.At(time.Now().Add(time.Hour)),
+			Uses:  len(w.machines),
+		}),
 	}
 	for _, m := range w.machines[1:] {
 		steps = append(steps, w.step(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token}), m.start)

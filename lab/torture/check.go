@@ -122,7 +122,8 @@ func (r *run) checkMail() {
 			continue
 		}
 		if len(active.deliveries(e.Marker)) == 0 {
-			r.violation("message %s (%s), acknowledged by %s at %s, is not in the active copy %s", e.Marker, e.QueueID, e.Target, e.Acked.Format(time.TimeOnly), active.name)
+			r.violation("message %s (%s), acknowledged by %s at %s, is not in the active copy %s",
+				e.Marker, e.QueueID, e.Target, e.Acked.Format(time.TimeOnly), active.name)
 		}
 		r.checkState(c, e)
 	}
@@ -180,7 +181,8 @@ func (r *run) explainDuplicate(s *sink, e ledger.Entry, first, again time.Time) 
 			return
 		}
 	}
-	r.violation("message %s (%s) was delivered to %s at %s and again at %s, but no fault explains it", e.Marker, e.QueueID, s.name, first.Format(time.TimeOnly), again.Format(time.TimeOnly))
+	r.violation("message %s (%s) was delivered to %s at %s and again at %s, but no fault explains it",
+		e.Marker, e.QueueID, s.name, first.Format(time.TimeOnly), again.Format(time.TimeOnly))
 }
 
 // checkLog reports a violation if a member has panicked.

@@ -25,7 +25,12 @@ func (r *run) damageDisk(s Step) {
 	}
 	r.damagedAt[s.Member] = time.Now()
 	rng := rand.New(rand.NewPCG(s.Draw, 1))
-	pattern := map[Fault]string{FlipMail: "content/*.seg", CutMail: "content/*.seg", FlipLog: "raft/raft.*", FlipRows: "state/[0-9]*"}[s.Fault]
+	pattern := map[Fault]string{
+		FlipMail: "content/*.seg",
+		CutMail:  "content/*.seg",
+		FlipLog:  "raft/raft.*",
+		FlipRows: "state/[0-9]*",
+	}[s.Fault]
 	files, err := filepath.Glob(filepath.Join(m.Dir, pattern))
 	if err == nil && len(files) == 0 {
 		r.log("%s has no %s yet", m.Name, pattern)

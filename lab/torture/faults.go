@@ -177,7 +177,8 @@ func (r *run) fill(s Step) (end func()) {
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		for err = syscall.ENOSPC; errors.Is(err, syscall.ENOSPC) && size > 0; size -= 64 << 10 { // retry with less, because the member keeps writing
+		// Retry with less, because the member keeps writing.
+		for err = syscall.ENOSPC; errors.Is(err, syscall.ENOSPC) && size > 0; size -= 64 << 10 {
 			err = syscall.Fallocate(int(f.Fd()), 0, 0, size)
 		}
 		f.Close()

@@ -41,7 +41,8 @@ var faults = []struct {
 	weight int
 }{
 	{Kill, 6}, {KillTwo, 3}, {KillAll, 2}, {Freeze, 4}, {Restart, 2}, {Isolate, 4}, {Deaf, 3}, {Mute, 3}, {Lossy, 3}, {Full, 2}, {Tight, 2},
-	{SlowDisk, 3}, {BadDisk, 3}, {Clock, 2}, {Wipe, 3}, {FlipMail, 3}, {CutMail, 2}, {FlipLog, 2}, {FlipRows, 2}, {Failover, 4}, {Activate, 2}, {Lead, 2},
+	{SlowDisk, 3}, {BadDisk, 3}, {Clock, 2}, {Wipe, 3},
+	{FlipMail, 3}, {CutMail, 2}, {FlipLog, 2}, {FlipRows, 2}, {Failover, 4}, {Activate, 2}, {Lead, 2},
 }
 
 // secondFaults lists the faults that can happen at the same time as another one.

@@ -78,8 +78,16 @@ func Run(ctx context.Context, o Options) (Result, error) {
 		return r.report, err
 	}
 	defer r.b.Stop()
-	s := &ledger.Sender{Ledger: r.ledger, From: "sender@example.org", Sessions: sessions, Every: every, Pause: 100 * time.Millisecond, Timeout: 45 * time.Second,
-		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) }, Size: func(n int) int { return 300 + n*7919%24_000 }}
+	s := &ledger.Sender{
+		Ledger:    r.ledger,
+		From:      "sender@example.org",
+		Sessions:  sessions,
+		Every:     every,
+		Pause:     100 * time.Millisecond,
+		Timeout:   45 * time.Second,
+		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) },
+		Size:      func(n int) int { return 300 + n*7919%24_000 },
+	}
 	for _, m := range r.b.Members {
 		s.Targets = append(s.Targets, m.SMTP)
 	}
@@ -112,9 +120,22 @@ func (r *run) setUp() (err error) {
 	if r.disks, err = mountDisks(r.Dir); err != nil {
 		return err
 	}
-	o := loopback.Options{Exe: r.Exe, Dir: r.Dir, Members: members, Domain: "example.test", Wait: time.Minute, Edit: r.editConfig, Wrap: r.wrapCommand,
-		Params: map[string]string{"shadow-resubmit-time-span": "5s", "shadow-heartbeat-frequency": "1s", "failover-after": "3s",
-			"unresponsive-primary-timeout": "5s", "resubmit-rate": "200/s"}}
+	o := loopback.Options{
+		Exe:     r.Exe,
+		Dir:     r.Dir,
+		Members: members,
+		Domain:  "example.test",
+		Wait:    time.Minute,
+		Edit:    r.editConfig,
+		Wrap:    r.wrapCommand,
+		Params: map[string]string{
+			"shadow-resubmit-time-span":    "5s",
+			"shadow-heartbeat-frequency":   "1s",
+			"failover-after":               "3s",
+			"unresponsive-primary-timeout": "5s",
+			"resubmit-rate":                "200/s",
+		},
+	}
 	if r.net != nil {
 		o.Host = hostAddr
 	}
@@ -177,7 +198,12 @@ func (r *run) addMailboxServers() error {
 		r.sinks = append(r.sinks, s)
 		args = append(args, "--copy", name+"=lmtp://"+addr)
 	}
-	for _, words := range [][]string{args, {"directory", "domain", "remove", "example.test"}, {"directory", "domain", "add", "example.test", "--any-mailbox", "--database", "DB2"}} {
+	commands := [][]string{
+		args,
+		{"directory", "domain", "remove", "example.test"},
+		{"directory", "domain", "add", "example.test", "--any-mailbox", "--database", "DB2"},
+	}
+	for _, words := range commands {
 		if _, err := r.b.CLI(r.ctx, words...); err != nil {
 			return err
 		}
