@@ -79,14 +79,11 @@ func (e *BoundaryEvents) isFrequent() bool {
 
 // BoundaryEvents iterates over the events of log entries after the given index, the newest first.
 func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
-	return func(yield func(BoundaryEvents) bool) {
-		for k, b := range t.ScanBack(KeyAfter(Tab(tabEvents).U64(after)), Tab(tabEvents).End()) {
-			e := BoundaryEvents{Index: LastU64(k)}
-			if t.Decode(k, b, &e); !yield(e) {
-				return
-			}
-		}
-	}
+	return convertRows(t.ScanBack(KeyAfter(Tab(tabEvents).U64(after)), Tab(tabEvents).End()), func(k, b []byte) BoundaryEvents {
+		e := BoundaryEvents{Index: LastU64(k)}
+		t.Decode(k, b, &e)
+		return e
+	})
 }
 
 // HasExpiredEvents reports whether there are events from before the given time.

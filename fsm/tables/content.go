@@ -35,16 +35,11 @@ func (t Tables) Contents(from mail.ContentID) iter.Seq[mail.Content] {
 // ContentRows is like Contents, with the number of messages.
 func (t Tables) ContentRows(from mail.ContentID) iter.Seq[contentRow] {
 	low := Tab(tabContent)
-	return func(yield func(contentRow) bool) {
-		for k, b := range t.Scan(slices.Clone(low).Bytes(from[:]), low.End()) {
-			var c contentRow
-			t.Decode(k, b, &c)
-			c.Content.ID = mail.ContentID(k[len(low):])
-			if !yield(c) {
-				return
-			}
-		}
-	}
+	return convertRows(t.Scan(slices.Clone(low).Bytes(from[:]), low.End()), func(k, b []byte) (row contentRow) {
+		t.Decode(k, b, &row)
+		row.Content.ID = mail.ContentID(k[len(low):])
+		return row
+	})
 }
 
 // Submitted is the answer to a submission. It is final: when the submission is

@@ -36,23 +36,12 @@ func (t Tables) KnownRecipients(domain, after string) iter.Seq[directory.Recipie
 	if after != "" {
 		low = KeyAfter(recipientRow(after))
 	}
-	return t.scanRecipients(low, base.End())
+	return rowsBetween[directory.Recipient](t, low, base.End())
 }
 
 // KnownRecipientsAfter iterates over the remembered recipients of the domains after the given one.
 func (t Tables) KnownRecipientsAfter(domain string) iter.Seq[directory.Recipient] {
-	return t.scanRecipients(Tab(tabRecipient).Str(domain).End(), Tab(tabRecipient).End())
-}
-
-func (t Tables) scanRecipients(low, high Key) iter.Seq[directory.Recipient] {
-	return func(yield func(directory.Recipient) bool) {
-		for k, b := range t.Scan(low, high) {
-			var r directory.Recipient
-			if t.Decode(k, b, &r); !yield(r) {
-				return
-			}
-		}
-	}
+	return rowsBetween[directory.Recipient](t, Tab(tabRecipient).Str(domain).End(), Tab(tabRecipient).End())
 }
 
 // RecipientTotals returns the row about the table of remembered recipients.

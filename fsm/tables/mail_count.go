@@ -27,15 +27,7 @@ func (c MailCount) key() Key { return Tab(tabMailCount).Time(c.Minute).U64(uint6
 
 // MailCounts iterates over the rows of the minutes that began in [from, until), oldest first.
 func (t Tables) MailCounts(from, until mail.Time) iter.Seq[MailCount] {
-	return func(yield func(MailCount) bool) {
-		for k, b := range t.Scan(Tab(tabMailCount).Time(from), Tab(tabMailCount).Time(until)) {
-			var c MailCount
-			t.Decode(k, b, &c)
-			if !yield(c) {
-				return
-			}
-		}
-	}
+	return rowsBetween[MailCount](t, Tab(tabMailCount).Time(from), Tab(tabMailCount).Time(until))
 }
 
 // PutMailCount writes the row of a count.

@@ -26,13 +26,7 @@ func (t Tables) MessageOf(k, b []byte) *Message {
 
 // Messages iterates over the messages with IDs of at least from, in ascending order.
 func (t Tables) Messages(from mail.ID) iter.Seq[*Message] {
-	return func(yield func(*Message) bool) {
-		for k, b := range t.Scan(Tab(TabMessage).Id(from), Tab(TabMessage).End()) {
-			if !yield(t.MessageOf(k, b)) {
-				return
-			}
-		}
-	}
+	return convertRows(t.Scan(Tab(TabMessage).Id(from), Tab(TabMessage).End()), t.MessageOf)
 }
 
 // MessagesBack iterates over the messages with IDs in [low, high), in descending
@@ -42,13 +36,7 @@ func (t Tables) MessagesBack(low, high mail.ID) iter.Seq[*Message] {
 	if !high.IsZero() {
 		end = Tab(TabMessage).Id(high)
 	}
-	return func(yield func(*Message) bool) {
-		for k, b := range t.ScanBack(Tab(TabMessage).Id(low), end) {
-			if !yield(t.MessageOf(k, b)) {
-				return
-			}
-		}
-	}
+	return convertRows(t.ScanBack(Tab(TabMessage).Id(low), end), t.MessageOf)
 }
 
 // Active iterates over the active messages of a primary server by ID.
@@ -89,13 +77,7 @@ func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 // FinishedBetween iterates over the messages for which an outcome was applied in [from, to], by time. A
 // message can come several times, and may still be active.
 func (t Tables) FinishedBetween(from, to mail.Time) iter.Seq[mail.ID] {
-	return func(yield func(mail.ID) bool) {
-		for k := range t.Scan(Tab(TabExpiry).Time(from), Tab(TabExpiry).Time(to+1)) {
-			if !yield(LastID(k)) {
-				return
-			}
-		}
-	}
+	return t.idsBetween(Tab(TabExpiry).Time(from), Tab(TabExpiry).Time(to+1))
 }
 
 // Resubmissions iterates over the resubmissions of a message.

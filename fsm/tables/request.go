@@ -213,15 +213,7 @@ func (t Tables) Request(id uint64) (r Request, ok bool) {
 
 // Requests iterates over all requests with a number of at least from.
 func (t Tables) Requests(from uint64) iter.Seq[Request] {
-	return func(yield func(Request) bool) {
-		for k, b := range t.Scan(Tab(tabRequest).U64(from), Tab(tabRequest).End()) {
-			var r Request
-			t.Decode(k, b, &r)
-			if !yield(r) {
-				return
-			}
-		}
-	}
+	return rowsBetween[Request](t, Tab(tabRequest).U64(from), Tab(tabRequest).End())
 }
 
 // OpenRequests iterates over the requests that have not ended, by number.
@@ -237,13 +229,7 @@ func (t Tables) OpenRequests() iter.Seq[Request] {
 
 // OpenIDs iterates over the numbers of the requests that have not ended.
 func (t Tables) OpenIDs() iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		for k := range t.Scan(Tab(tabRequestOpen), Tab(tabRequestOpen).End()) {
-			if !yield(LastU64(k)) {
-				return
-			}
-		}
-	}
+	return convertRows(t.Scan(Tab(tabRequestOpen), Tab(tabRequestOpen).End()), func(k, _ []byte) uint64 { return LastU64(k) })
 }
 
 // Indexes returns the index keys of a request. They must depend on nothing but the

@@ -11,7 +11,6 @@ import (
 
 // Delivery is one delivery in the Safety Net that can be resubmitted.
 type Delivery struct {
-	Database  string
 	At        mail.Time
 	ID        mail.ID
 	Recipient int
@@ -25,15 +24,7 @@ func (t Tables) SafetyNet(database string, start, end mail.Time) iter.Seq[Delive
 	if end != 0 {
 		high = slices.Clone(low).Time(max(end, 0))
 	}
-	return func(yield func(Delivery) bool) {
-		for k := range t.Scan(low.Time(max(start, 0)), high) {
-			d := DeliveryOf(k)
-			d.Database = database
-			if !yield(d) {
-				return
-			}
-		}
-	}
+	return convertRows(t.Scan(low.Time(max(start, 0)), high), func(k, _ []byte) Delivery { return DeliveryOf(k) })
 }
 
 // LastDelivery returns the latest delivery to a database in [start, end), or false
@@ -41,9 +32,7 @@ func (t Tables) SafetyNet(database string, start, end mail.Time) iter.Seq[Delive
 func (t Tables) LastDelivery(database string, start, end mail.Time) (d Delivery, ok bool) {
 	low := HeldPrefix(database)
 	for k := range t.ScanBack(slices.Clone(low).Time(max(start, 0)), low.Time(max(end, 0))) {
-		d = DeliveryOf(k)
-		d.Database = database
-		return d, true
+		return DeliveryOf(k), true
 	}
 	return d, false
 }
@@ -70,8 +59,7 @@ func (m *Message) DeliverySuffix(i int) Key {
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).Id(m.ID).u16(i)
 }
 
-// DeliveryOf returns the delivery that a key in TabSafetyNet or TabWaiting ends
-// with. It leaves Database empty.
+// DeliveryOf returns the delivery that a key in TabSafetyNet or TabWaiting ends with.
 func DeliveryOf(k []byte) Delivery {
 	tail := k[len(k)-8-len(mail.ID{})-2:]
 	return Delivery{
@@ -105,14 +93,4 @@ func (r *HeldRecipient) Held() bool {
 
 // HeldRows iterates over all message rows by ID. This takes a third of the time that
 // it would take to look up the message of each key in TabSafetyNet.
-func (t Tables) HeldRows() iter.Seq[*HeldRow] {
-	return func(yield func(*HeldRow) bool) {
-		for k, b := range t.Scan(Tab(TabMessage), Tab(TabMessage).End()) {
-			row := new(HeldRow) // not reused: a field that is missing in a row would keep its old value
-			t.Decode(k, b, row)
-			if !yield(row) {
-				return
-			}
-		}
-	}
-}
+func (t Tables) HeldRows() iter.Seq[*HeldRow] { return Rows[*HeldRow](t, Tab(TabMessage)) }

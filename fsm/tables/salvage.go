@@ -28,13 +28,8 @@ func (t Tables) SalvagedTo(n Term) (index uint64) {
 
 // Stranded returns the messages of another history that can still be salvaged. They were
 // accepted in the term n, from the index from to the index to.
-func (t Tables) Stranded(n Term, from, to uint64) (list []Stranded) {
-	for k, b := range t.Scan(salvageKey(tabStranded, n).U64(from), salvageKey(tabStranded, n).U64(to+1)) {
-		var s Stranded
-		t.Decode(k, b, &s)
-		list = append(list, s)
-	}
-	return list
+func (t Tables) Stranded(n Term, from, to uint64) []Stranded {
+	return slices.Collect(rowsBetween[Stranded](t, salvageKey(tabStranded, n).U64(from), salvageKey(tabStranded, n).U64(to+1)))
 }
 
 // IsStranded reports whether a message of another history can still be salvaged.

@@ -47,12 +47,21 @@ func (t Tables) Decode(k, b []byte, v any) {
 }
 
 // Rows iterates over the rows whose keys begin with k, in key order.
-func Rows[T any](t Tables, k Key) iter.Seq[T] {
+func Rows[T any](t Tables, k Key) iter.Seq[T] { return rowsBetween[T](t, k, k.End()) }
+
+// rowsBetween iterates over the rows whose keys are in [low, high), in key order.
+func rowsBetween[T any](t Tables, low, high Key) iter.Seq[T] {
+	return convertRows(t.Scan(low, high), func(k, b []byte) (row T) {
+		t.Decode(k, b, &row)
+		return row
+	})
+}
+
+// convertRows iterates over what convert returns for the key and the value of each row.
+func convertRows[T any](rows iter.Seq2[[]byte, []byte], convert func(k, b []byte) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
-		for rk, b := range t.Scan(k, k.End()) {
-			var v T
-			t.Decode(rk, b, &v)
-			if !yield(v) {
+		for k, b := range rows {
+			if !yield(convert(k, b)) {
 				return
 			}
 		}
@@ -73,26 +82,17 @@ func (t Tables) Any(k Key) bool {
 	return false
 }
 
-// texts iterates over what follows k in the keys that begin with it.
-func (t Tables) texts(k Key) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for rk := range t.Scan(k, k.End()) {
-			if !yield(string(rk[len(k):])) {
-				return
-			}
-		}
-	}
+// texts iterates over what follows the prefix in the keys that begin with it.
+func (t Tables) texts(prefix Key) iter.Seq[string] {
+	return convertRows(t.Scan(prefix, prefix.End()), func(k, _ []byte) string { return string(k[len(prefix):]) })
 }
 
 // Ids iterates over the message IDs at the end of the keys that begin with k.
-func (t Tables) Ids(k Key) iter.Seq[mail.ID] {
-	return func(yield func(mail.ID) bool) {
-		for k := range t.Scan(k, k.End()) {
-			if !yield(LastID(k)) {
-				return
-			}
-		}
-	}
+func (t Tables) Ids(k Key) iter.Seq[mail.ID] { return t.idsBetween(k, k.End()) }
+
+// idsBetween iterates over the message IDs at the end of the keys in [low, high).
+func (t Tables) idsBetween(low, high Key) iter.Seq[mail.ID] {
+	return convertRows(t.Scan(low, high), func(k, _ []byte) mail.ID { return LastID(k) })
 }
 
 // Applied is the position of the state: the last entry that it includes.
