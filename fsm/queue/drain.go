@@ -63,17 +63,13 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	}
 	m.HandOverNumber++
 	t.PutMember(m)
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil || !e.Active() || e.Primary != m.ID || findPrimary(t, e.Message, m.ID) == 0 {
-			continue
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+		canMove := e.Active() && e.Primary == m.ID && findPrimary(t, e.Message, m.ID) != 0
+		if canMove {
+			replacePrimary(t, e.Message, m.ID)
 		}
-		replacePrimary(t, e.Message, m.ID)
-		t.Save(e)
-		n++
-	}
-	return command.Answer{Count: n}
+		return canMove
+	})
 }
 
 // drainMessages looks at the next messages of a pass, in the order of their ids, and gives

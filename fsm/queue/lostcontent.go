@@ -15,18 +15,14 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if c.FoundOn != 0 {
 		return addFinder(t, c)
 	}
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil || e.Lost() {
-			continue
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+		if e.Lost() {
+			return false
 		}
 		e.ContentLost, e.Holders = true, nil
 		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: "its content was marked as lost: " + c.Reason})
-		t.Save(e)
-		n++
-	}
-	return command.Answer{Count: n}
+		return true
+	})
 }
 
 // addFinder records that a member has found the content of lost messages. Protect then finds
@@ -35,15 +31,11 @@ func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.FoundOn)
 	}
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil || !e.ContentLost || slices.Contains(e.Holders, c.FoundOn) {
-			continue
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+		if !e.ContentLost || slices.Contains(e.Holders, c.FoundOn) {
+			return false
 		}
 		e.Holders = append(e.Holders, c.FoundOn)
-		t.Save(e)
-		n++
-	}
-	return command.Answer{Count: n}
+		return true
+	})
 }

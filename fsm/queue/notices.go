@@ -33,14 +33,8 @@ func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 
 // Delays applies the command Delays.
 func Delays(t *tables.Tx, c command.Delays) command.Answer {
-	n := 0
-	for _, id := range c.IDs {
-		if e := t.Open(id); e != nil && oweDelays(e.Message, t.Now().Add(-t.Params().DelayNotificationTimeout)) {
-			t.Save(e)
-			n++
-		}
-	}
-	return command.Answer{Count: n}
+	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return oweDelays(e.Message, acceptedBy) })
 }
 
 // NeedsDelayNotice reports whether the command Delays would change the message.

@@ -71,18 +71,26 @@ func Message(t *tables.Tx, c command.MessageChange) command.Answer {
 			return command.Answer{Refused: refusal}
 		}
 	}
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil || !e.Active() || !change(t, e, c) {
-			continue
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+		if !e.Active() || !change(t, e, c) {
+			return false
 		}
 		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: string(c.Op) + describeOrder(c)})
 		finishMessage(t, e.Message)
-		t.Save(e)
-		n++
+		return true
+	})
+}
+
+// changeMessages calls change for each of the messages that still exists, and saves the message if change
+// returns true. Answer.Count is the number of saved messages.
+func changeMessages(t *tables.Tx, ids []mail.ID, change func(*tables.Edit) bool) (a command.Answer) {
+	for _, id := range ids {
+		if e := t.Open(id); e != nil && change(e) {
+			t.Save(e)
+			a.Count++
+		}
 	}
-	return command.Answer{Count: n}
+	return a
 }
 
 // describeOrder returns the name of the operator and the reason, such as " by ann: disk full".

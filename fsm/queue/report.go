@@ -275,16 +275,12 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 // Discard applies the command Discard: the finished messages move into the Shadow Safety Net
 // of their shadow server.
 func Discard(t *tables.Tx, c command.Discard) command.Answer {
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil || e.Status != tables.StatusFinished || e.Shadow != c.Member {
-			continue
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+		if e.Status != tables.StatusFinished || e.Shadow != c.Member {
+			return false
 		}
 		e.Status = tables.StatusAcknowledged
 		e.Note(tables.Event{Kind: tables.EventDiscard, At: t.Now(), Member: c.Member})
-		t.Save(e)
-		n++
-	}
-	return command.Answer{Count: n}
+		return true
+	})
 }

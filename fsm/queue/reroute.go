@@ -20,22 +20,12 @@ import (
 
 // Reroute applies the command Reroute.
 func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
-	n := 0
-	for _, id := range c.IDs {
-		e := t.Open(id)
-		if e == nil {
-			continue
-		}
-		moved := false
+	return changeMessages(t, c.IDs, func(e *tables.Edit) (moved bool) {
 		for i := range e.Recipients {
 			moved = rerouteRecipient(t, e.Message, i) || moved
 		}
-		if moved {
-			t.Save(e)
-			n++
-		}
-	}
-	return command.Answer{Count: n}
+		return moved
+	})
 }
 
 // NeedsReroute reports whether the command Reroute would change recipient i of a message.
