@@ -32,9 +32,7 @@ func removeCAKeys(t tables.Tables, v []byte) []byte {
 	t.Decode(tables.BoundaryKey, v, &b)
 	b.CAKey = nil
 	if b.Rotation != nil {
-		r := *b.Rotation
-		r.CAKey = nil
-		b.Rotation = &r
+		b.Rotation.CAKey = nil
 	}
 	out, err := tables.Enc.Marshal(b)
 	if err != nil {
@@ -82,9 +80,9 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: why})
 		}
 	}
-	m := c.First
-	m.Joined, m.Since, m.Up, m.Draining, m.Phase, m.TakeoverCursor, m.Token = t.Now(), t.Now(), false, false, tables.PhaseDone, nil, nil
-	m.Complete, m.CompleteActive = t.At.Index, 0 // missing content was given up in earlier entries
+	m := resetFirstMember(c.First, t.Now())
+	m.Since = t.Now()
+	m.Complete = t.At.Index // earlier entries have marked all missing content as lost
 	t.PutMember(m)
 	inheritLostName(t, m)
 	t.DeleteTokens() // they contain the pin of the old CA

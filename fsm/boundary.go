@@ -26,11 +26,20 @@ func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0 // before there were members there were no leases and no deliveries
 	b.Boundary, b.Name, b.Generation, b.CA, b.CAKey, b.Created = c.Boundary, c.Name, 1, c.CA, c.CAKey, t.Now()
 	t.PutBoundary(b)
-	c.First.Joined, c.First.Up, c.First.Draining, c.First.Complete = t.Now(), false, false, 0
-	c.First.Phase, c.First.TakeoverCursor, c.First.Token, c.First.CompleteActive = tables.PhaseDone, nil, nil, 0
-	t.PutMember(c.First)
+	t.PutMember(resetFirstMember(c.First, t.Now()))
 	openBoundary(t)
 	return command.Answer{}
+}
+
+// resetFirstMember returns the row for the first member of a boundary: it has just joined, is not up yet,
+// and has reported no content.
+func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
+	m.Joined = now
+	m.Token = nil
+	m.Up, m.Draining = false, false
+	m.Phase, m.TakeoverCursor = tables.PhaseDone, nil
+	m.Complete, m.CompleteActive = 0, 0
+	return m
 }
 
 // startTerm applies TermStart.
@@ -89,13 +98,8 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	slices.Sort(b.Learners)
 	t.PutBoundary(b)
 	openBoundary(t)
-	var retired []tables.Member
-	for m := range t.Members() {
-		if m.Retired != 0 {
-			retired = append(retired, m)
-		}
-	}
-	for _, m := range retired {
+	// The new configuration may have been the last reference to a removed member.
+	for _, m := range slices.Collect(t.Members()) {
 		queue.DeleteRetired(t, m)
 	}
 }

@@ -3,7 +3,6 @@ package fsm
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -34,20 +33,15 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
 			return command.Refuse(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
 		}
-		advanceCA(&b, c.Op, t.Now())
+		if c.Op == ops.Finish {
+			b.Rotation = nil
+			break
+		}
+		// The two CAs change places. The old key is deleted, because it must not sign anything any more.
+		b.CA, r.CA = r.CA, b.CA
+		b.CAKey, r.CAKey = r.CAKey, nil
+		r.NewCASigns, r.Since = true, t.Now()
 	}
 	t.PutBoundary(b)
 	return command.Answer{Count: 1}
-}
-
-// advanceCA carries out the step ops.Use or ops.Finish.
-func advanceCA(b *tables.Boundary, op ops.Op, now mail.Time) {
-	r := *b.Rotation
-	if op == ops.Finish {
-		b.Rotation = nil
-		return
-	}
-	b.CA, b.CAKey, r.CA, r.CAKey = r.CA, r.CAKey, b.CA, nil // the old key is deleted, because it must not sign anything any more
-	r.NewCASigns, r.Since = true, now
-	b.Rotation = &r
 }

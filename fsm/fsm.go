@@ -166,9 +166,14 @@ func (f *FSM) commit(t *tables.Tx) {
 	if t.Starts == nil {
 		f.forgetStarts() // after the commit, but before others learn of it through Changed
 	}
+	f.setPosition(t.At)
+}
+
+// setPosition records the position of the committed state, and wakes the goroutines that wait for Changed.
+func (f *FSM) setPosition(at tables.Applied) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.applied = t.At
+	f.applied = at
 	close(f.changed)
 	f.changed = make(chan struct{})
 }

@@ -31,11 +31,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.forgetStarts()
 	f.coverage.Reset()
 	f.routes.Add(1)
-	f.mu.Lock()
-	f.applied = at
-	close(f.changed)
-	f.changed = make(chan struct{})
-	f.mu.Unlock()
+	f.setPosition(at)
 	if f.install != nil {
 		if err := f.install(at.Index, at.Term); err != nil {
 			return err

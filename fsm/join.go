@@ -18,7 +18,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
 		}
 		old, ok := t.MemberNamed(c.Replace)
-		if !ok && !isLostName(t.Tables, c.Replace) {
+		if !ok && len(findLostNamed(t, c.Replace)) == 0 {
 			return command.Refuse(550, "5.1.0", "there is no member %s to replace", c.Replace)
 		}
 		row.Replace, row.Uses = old.ID, 1 // old.ID is zero if the member was lost before a recovery, which makes its name free
@@ -83,13 +83,21 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	}
 	k.Uses--
 	t.PutToken(k)
-	m := c.Member
-	// The new member must not set the fields that only the state machine changes.
-	m.Up, m.Draining, m.Since, m.Joined, m.Complete, m.Phase, m.TakeoverCursor = false, false, t.Now(), t.Now(), 0, tables.PhaseDone, nil
-	m.Retired, m.Leaving, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = 0, false, 0, 0, 0, nil
-	m.HandOverNumber, m.By, m.Reason, m.Commit, m.Starts, m.CompleteActive, m.TakenOver = 0, "", "", 0, 0, 0, 0
-	m.TrustedCA, m.SigningCA, m.InvitedBy = "", "", k.By
-	m.Token = &c.Token
+	// Only these fields come from the command, because the host must not set those of the state machine.
+	m := tables.Member{
+		ID:         c.Member.ID,
+		Name:       c.Member.Name,
+		Site:       c.Member.Site,
+		Addr:       c.Member.Addr,
+		SMTP:       c.Member.SMTP,
+		Host:       c.Member.Host,
+		Serial:     c.Member.Serial,
+		JoinedFrom: c.Member.JoinedFrom,
+		Since:      t.Now(),
+		Joined:     t.Now(),
+		InvitedBy:  k.By,
+		Token:      &c.Token,
+	}
 	t.PutMember(m)
 	inheritLostName(t, m)
 	return command.Answer{}
@@ -149,27 +157,21 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 	return command.Answer{}
 }
 
-// isLostName reports whether a member with that name was lost before the boundary
-// was recovered or restored, and no new member has the name yet.
-func isLostName(t tables.Tables, name string) bool {
+// findLostNamed returns the members with this name that were lost before the boundary was recovered or
+// restored, and that have no successor yet.
+func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 	for f := range t.Formers() {
 		if f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, name) {
-			return true
+			lost = append(lost, f)
 		}
 	}
-	return false
+	return lost
 }
 
 // inheritLostName makes a new member the successor of the lost members with its name, so
 // that the gap in their Primary Safety Net is shown as its own.
 func inheritLostName(t *tables.Tx, m tables.Member) {
-	var lost []tables.FormerMember
-	for f := range t.Formers() {
-		if f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, m.Name) {
-			lost = append(lost, f)
-		}
-	}
-	for _, f := range lost {
+	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID
 		t.PutFormer(f)
 	}

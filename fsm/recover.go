@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
@@ -38,8 +39,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	t.PutBoundary(b)
 	beginHistory(t, c.LastIndex+1, c.Nonce)
 	if self.Draining { // no other member could take over its messages
-		self.Draining, self.Leaving, self.Drained, self.Remaining, self.RemainingInPass, self.DrainCursor = false, false, 0, 0, 0, nil
-		self.HandOverNumber++
+		queue.StopDrain(&self)
 		t.PutMember(self)
 	}
 	for _, m := range slices.Collect(t.Members()) {

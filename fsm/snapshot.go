@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"mailraft/fsm/tables"
 
@@ -23,10 +24,11 @@ type Snapshots struct {
 	f   *FSM
 	dir string // for received snapshots that are not installed yet
 
+	streams atomic.Int32 // streams of the live state that are being read
+
 	mu       sync.Mutex
 	received map[string]raft.SnapshotMeta // guarded by mu
 	n        int                          // guarded by mu; received snapshots so far
-	streams  int                          // guarded by mu; streams of the live state that are being read
 }
 
 // NewSnapshots returns the snapshot store of f. The directory dir is for snapshots
@@ -87,7 +89,7 @@ func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 		if at, _ := k.s.f.Applied(); at < k.meta.Index {
 			return fmt.Errorf("the state ends at entry %d, and does not include entry %d yet", at, k.meta.Index)
 		}
-		if n := k.s.openStreams(); n > 0 {
+		if n := k.s.streams.Load(); n > 0 {
 			return fmt.Errorf("the state is being sent to %d members", n)
 		}
 	}
@@ -175,9 +177,12 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 }
 
 func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.addStreams(1) // before the view is opened, so that the log after it is kept
+	s.streams.Add(1) // before the view is opened, so that the log after it is kept
 	v := s.f.View()
-	end := func() { v.Close(); s.addStreams(-1) }
+	end := func() {
+		v.Close()
+		s.streams.Add(-1)
+	}
 	m, ok := snapshotMeta(v)
 	if !ok {
 		end()
@@ -190,19 +195,6 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 		_ = w.CloseWithError(writeStream(w, v.Tables))
 	})
 	return &m, r, nil
-}
-
-// openStreams returns how many streams of the live state are being read.
-func (s *Snapshots) openStreams() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.streams
-}
-
-func (s *Snapshots) addStreams(n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.streams += n
 }
 
 // receivedFile is a received snapshot. It is deleted after it was read, because it

@@ -32,18 +32,9 @@ func announceVoters(t *tables.Tx, c command.VotersChange) command.Answer {
 }
 
 // countDifferences returns how many IDs are in only one of the two sets.
-func countDifferences(a, b []mail.MemberID) (n int) {
-	for _, id := range a {
-		if !slices.Contains(b, id) {
-			n++
-		}
-	}
-	for _, id := range b {
-		if !slices.Contains(a, id) {
-			n++
-		}
-	}
-	return n
+func countDifferences(a, b []mail.MemberID) int {
+	common := tables.Count(a, func(id mail.MemberID) bool { return slices.Contains(b, id) })
+	return len(a) + len(b) - 2*common
 }
 
 // cancelVoters applies VotersAbort. It must be from the present term, because an

@@ -156,10 +156,8 @@ func completeThrough(t *tables.Tx, d tables.Database) mail.Time {
 // lacks. The request includes the mail that requests of earlier activations have not sent,
 // because this copy may lack that, too.
 func createRequest(t *tables.Tx, d tables.Database, start Start, c command.Activate) tables.Request {
-	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start.At, End: t.Now() + 1, Reason: c.Reason, By: c.By}
-	if g, ok := safetynet.ExpiredPart(t.Tables, r, t.Now()); ok {
-		r.Gaps = append(r.Gaps, g)
-	}
+	r := safetynet.NewActivationRequest(t.Tables, d, start.At, t.Now())
+	r.By, r.Reason = c.By, c.Reason
 	safetynet.TakeOverRequests(t, &r)
 	return safetynet.AddRequest(t, r)
 }

@@ -155,7 +155,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Name, d.Name)
 	case c.Name == "" || strings.ContainsAny(c.Name, "/ \x00"):
 		return mail.Replyf(501, "5.5.4", "copy name %q of database %s: it must not be empty, or contain spaces or slashes", c.Name, d.Name)
-	case !isCopyAddr(c.Addr):
+	case !copyAddr.MatchString(c.Addr):
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:", c.Name, d.Name, c.Addr)
 	case lag > lagMax:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above 14d", c.Name, d.Name, mail.FormatDuration(lag))
@@ -169,8 +169,10 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 	return checkDataThrough(d.Name, c.Name, c.DataThrough, t.Now())
 }
 
-// imapAddr matches the IMAP address of a copy, and hostInAddr the beginning of any address. The first group is the host.
 var (
+	copyAddr = regexp.MustCompile(`^(lmtps?://|smtp://|maildir:)[^ \r\n\x00]+$`) // where a copy gets its mail
+
+	// The first group of these two is the host.
 	imapAddr   = regexp.MustCompile(`^imaps?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?$`)
 	hostInAddr = regexp.MustCompile(`^\w+://(\[[^]]+\]|[^:/]+)`)
 )
@@ -192,15 +194,6 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: another copy has the IMAP address %s", c.Name, d.Name, c.IMAP)
 	}
 	return nil
-}
-
-func isCopyAddr(a string) bool {
-	for _, scheme := range []string{"lmtp://", "lmtps://", "smtp://", "maildir:"} {
-		if rest, ok := strings.CutPrefix(a, scheme); ok {
-			return rest != "" && !strings.ContainsAny(rest, " \r\n\x00")
-		}
-	}
-	return false
 }
 
 // aheadMax is how far the clock of the system that reports a data-through time may be

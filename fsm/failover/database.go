@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 
 	"mailraft/fsm/command"
@@ -17,7 +18,7 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	switch {
 	case c.Op == ops.Add && ok:
 		return command.Refuse(550, "5.5.0", "database %s already exists", d.Name)
-	case c.Op == ops.Add && !isDatabaseName(c.Name):
+	case c.Op == ops.Add && !databaseName.MatchString(c.Name):
 		return command.Refuse(501, "5.5.4", "database name %q: use 1 to 64 letters, digits, dots, - or _", c.Name)
 	case c.Op != ops.Add && !ok:
 		return command.Refuse(550, "5.1.0", "there is no database %q", c.Name)
@@ -45,17 +46,9 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	return command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
 }
 
-// isDatabaseName reports whether a database can have this name, which becomes part of
-// keys, queue names and paths.
-func isDatabaseName(s string) bool {
-	for i := range len(s) {
-		c := s[i]
-		if c != '-' && c != '_' && c != '.' && (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') {
-			return false
-		}
-	}
-	return s != "" && len(s) <= 64
-}
+// databaseName matches the valid names of databases. They are restricted because they become part of keys,
+// queue names and paths.
+var databaseName = regexp.MustCompile(`^[\w.-]{1,64}$`)
 
 func isTestMailbox(address string) bool {
 	a, err := mail.ParseAddress(address)

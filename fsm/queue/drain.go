@@ -31,9 +31,8 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 		return command.Answer{}
 	}
 	if c.Stop {
-		m.Draining, m.Leaving, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = false, false, 0, 0, 0, nil
+		StopDrain(&m)
 		m.By, m.Reason = "", ""
-		m.HandOverNumber++
 	} else {
 		m.By, m.Reason = c.By, c.Reason
 		BeginDrain(t, &m)
@@ -46,9 +45,22 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 // the member.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
 	if !m.Draining {
-		m.Draining, m.Drained, m.Remaining, m.RemainingInPass, m.DrainCursor = true, 0, 0, 0, nil
-		m.HandOverNumber++
+		m.Draining = true
+		resetDrain(m)
 	}
+}
+
+// StopDrain ends the drain of a member, and cancels its removal. The caller saves the member.
+func StopDrain(m *tables.Member) {
+	m.Draining, m.Leaving = false, false
+	resetDrain(m)
+}
+
+// resetDrain forgets the progress of a drain, and makes each HandOver invalid that is still in flight.
+func resetDrain(m *tables.Member) {
+	m.Drained = 0
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
+	m.HandOverNumber++
 }
 
 // HandOver applies the command HandOver. A message stays with the draining member if no

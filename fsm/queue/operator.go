@@ -33,10 +33,8 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 // Until then all its destinations are suspended.
 func markResumed(t *tables.Tx) {
 	b, _ := t.Boundary()
-	if b.Restored != nil && b.Restored.Resumed == 0 {
-		r := *b.Restored
-		r.Resumed = t.Now()
-		b.Restored = &r
+	if b.Restored.Suspended() {
+		b.Restored.Resumed = t.Now()
 		t.PutBoundary(b)
 	}
 }

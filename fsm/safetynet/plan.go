@@ -40,9 +40,6 @@ func PlanRequest(t tables.Tables, c command.RequestAdd, now mail.Time, stop func
 	if refusal != nil {
 		return Plan{}, refusal
 	}
-	if g, ok := ExpiredPart(t, r, now); ok {
-		r.Gaps = append(r.Gaps, g)
-	}
 	return planRequest(t, r, now, stop)
 }
 
@@ -52,13 +49,18 @@ func PlanActivation(t tables.Tables, d tables.Database, start, now mail.Time, st
 	return planRequest(t, RequestOfActivation(t, d, start, now), now, stop)
 }
 
+// NewActivationRequest returns a request for all mail that was delivered to a database from start until
+// now. It belongs to the next activation of the database.
+func NewActivationRequest(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
+	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
+	r.Gaps = expiredGaps(t, r, now)
+	return r
+}
+
 // RequestOfActivation returns the request that an activation of another copy would create. It takes over the
 // unsent mail of earlier activations' requests, so it may begin before start.
 func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
-	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
-	if g, ok := ExpiredPart(t, r, now); ok {
-		r.Gaps = append(r.Gaps, g)
-	}
+	r := NewActivationRequest(t, d, start, now)
 	for old := range t.OpenRequests() {
 		gaps := slices.Clone(old.Gaps)
 		for _, id := range old.Children {

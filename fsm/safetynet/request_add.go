@@ -22,9 +22,6 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if n := countOpen(t.Tables); n >= requestsOpenMax {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
-	if g, ok := ExpiredPart(t.Tables, r, t.Now()); ok {
-		r.Gaps = append(r.Gaps, g)
-	}
 	r = AddRequest(t, r)
 	t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryRequest, Object: ops.Request, Name: r.Name(), To: describeSelection(c), By: tables.Short(r.By), Reason: tables.Short(r.Reason)})
 	return command.Answer{Count: 1, Text: r.Name()}
@@ -122,6 +119,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
+	r.Gaps = expiredGaps(t, r, now)
 	return r, nil
 }
 
@@ -236,13 +234,14 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	return parts
 }
 
-// ExpiredPart returns the beginning of a request's interval if the Safety Net does
-// not hold it any more. A request without a start asks for all that is held, so
-// nothing of it has expired.
-func ExpiredPart(t tables.Tables, r tables.Request, now mail.Time) (g tables.RequestGap, ok bool) {
-	g = tables.RequestGap{
-		Start: max(r.Start, t.Settings().Boundary.Created),
-		End:   min(HeldSince(t, now), r.End),
+// expiredGaps returns a gap for the beginning of a request's interval if the Safety Net does not hold that
+// mail any more, and otherwise nil. A request without a start asks for all that is held, so it has no such
+// gap.
+func expiredGaps(t tables.Tables, r tables.Request, now mail.Time) []tables.RequestGap {
+	start := max(r.Start, t.Settings().Boundary.Created)
+	end := min(HeldSince(t, now), r.End)
+	if r.Start == 0 || start >= end {
+		return nil
 	}
-	return g, r.Start != 0 && g.Start < g.End
+	return []tables.RequestGap{{Start: start, End: end}}
 }

@@ -38,7 +38,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 	// If r has something unsent that its scan has passed, and was created before
 	// the hold time began, that part may have expired.
 	if unsent < r.Position() && r.Created < HeldSince(t, now) {
-		if g, ok := ExpiredPart(t, tables.Request{Start: unsent, End: r.End}, now); ok {
+		for _, g := range expiredGaps(t, tables.Request{Start: unsent, End: r.End}, now) {
 			addGap(g)
 		}
 		return

@@ -284,11 +284,7 @@ func (d *decider) selectResubmitTo(c *choice) {
 		return
 	}
 	c.selected = c.matched
-	rc := tables.Recipient{Address: to.Address, Database: to.Database}
-	if to.Original != to.Address {
-		rc.Original = to.Original
-	}
-	c.addRecipient(rc, d.now)
+	c.addRecipient(resubmissionTo(to), d.now)
 }
 
 // selectFromEnvelope sends the message to the recipients that its original envelope
