@@ -16,7 +16,7 @@ func boundaryCommand() *cli.Command {
 	return &cli.Command{
 		Name: "boundary", Usage: "manage members and the access of other hosts",
 		Subcommands: []*cli.Command{
-			{Name: "members", Usage: "list the members", Flags: withMemberFlags(), Action: askMember(0, 0, listMembers)},
+			{Name: "members", Usage: "list the members", Flags: memberFlags(), Action: askMember(0, 0, listMembers)},
 			boundaryRatesCommand(),
 			boundaryEventsCommand(),
 			boundaryInitCommand(),
@@ -27,14 +27,14 @@ func boundaryCommand() *cli.Command {
 			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal", nil),
 			memberChange(ops.Remove, "remove a member permanently; a running member is drained first", []cli.Flag{
 				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
-				&cli.BoolFlag{Name: "dead", Usage: "remove the member only if it is down; if it is running, change nothing"},
+				boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
 				consentFlag("member", "content is lost that only this member has")}),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
 				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
-			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: withMemberFlags(), Action: askMember(0, 0, listFormerMembers)},
-			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: withMemberFlags(changeFlags()), Action: askMember(0, 1, transferLeader)},
+			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: memberFlags(), Action: askMember(0, 0, listFormerMembers)},
+			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: memberChangeFlags(), Action: askMember(0, 1, transferLeader)},
 			boundaryTurnCommand(),
-			{Name: "confirm-loss", Usage: "end the warning that mail may be missing after all members were restored from disk images", Flags: withMemberFlags(changeFlags()),
+			{Name: "confirm-loss", Usage: "end the warning that mail may be missing after all members were restored from disk images", Flags: memberChangeFlags(),
 				Action: askMember(0, 0, func(s *session) error { return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder()) })},
 			boundaryRecoverCommand(), boundaryReinstateCommand(),
 			boundaryCACommand(),
@@ -44,13 +44,13 @@ func boundaryCommand() *cli.Command {
 }
 
 func boundaryTokenCommand() *cli.Command {
-	return &cli.Command{Name: "token", Usage: "create a token that lets another host join", Flags: withMemberFlags([]cli.Flag{
-		&cli.StringFlag{Name: "replace", Usage: "`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"},
+	return &cli.Command{Name: "token", Usage: "create a token that lets another host join", Flags: memberChangeFlags(
+		stringFlag("replace", "`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
 		&cli.StringFlag{Name: "role", Value: "member", Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
 			"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)"},
 		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
 		&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
-	}, changeFlags()), Action: askMember(0, 0, createToken)}
+	), Action: askMember(0, 0, createToken)}
 }
 
 func createToken(s *session) error {

@@ -83,7 +83,7 @@ func boundaryEnrollCommand() *cli.Command {
 		ArgsUsage: "HOST:PORT", Description: joinDescription,
 		Flags: []cli.Flag{tokenFlag,
 			&cli.StringFlag{Name: "name", Value: currentUser() + "@" + host, DefaultText: "USER@HOST", Usage: "`NAME` that is recorded with your changes"},
-			&cli.StringFlag{Name: "identity", Usage: "`DIR` for the certificate"}},
+			stringFlag("identity", "`DIR` for the certificate")},
 		Action: func(c *cli.Context) error {
 			token, err := readToken(c)
 			if err != nil {

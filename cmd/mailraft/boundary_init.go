@@ -18,7 +18,7 @@ func boundaryInitCommand() *cli.Command {
 		Usage:       "create a boundary with this host as its first member",
 		Description: setupDescription,
 		Flags: append(setupFlags(), &cli.StringFlag{Name: "name", Value: "mailraft", Usage: "`NAME` of the boundary"},
-			&cli.StringSliceFlag{Name: "set", Usage: "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"}),
+			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated")),
 		Action: initBoundary,
 	}
 }

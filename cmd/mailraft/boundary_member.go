@@ -19,7 +19,7 @@ import (
 // memberChange returns a command that changes one member.
 func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: withMemberFlags(own, changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: memberChangeFlags(own...),
 		Action: askMember(1, 1, func(s *session) error {
 			order := api.MemberOrder{
 				Order:   s.newOrder(),

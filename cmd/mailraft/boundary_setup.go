@@ -23,9 +23,9 @@ const setupDescription = "With systemd, run it as root: it also starts the servi
 
 func setupFlags() []cli.Flag {
 	return []cli.Flag{configFlag(),
-		&cli.StringFlag{Name: "address", Usage: "`ADDRESS` of this host that the other members use; required in scripts if it has several"},
-		&cli.StringFlag{Name: "hostname", Usage: "full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"},
-		&cli.StringFlag{Name: "smtp-listen", Usage: "`HOST:PORT` for mail, if another mail server keeps port 25"},
+		stringFlag("address", "`ADDRESS` of this host that the other members use; required in scripts if it has several"),
+		stringFlag("hostname", "full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"),
+		stringFlag("smtp-listen", "`HOST:PORT` for mail, if another mail server keeps port 25"),
 	}
 }
 

@@ -23,7 +23,7 @@ func consoleCommand() *cli.Command {
 			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n" +
 			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n" +
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		Flags: append([]cli.Flag{&cli.IntFlag{Name: "port", Usage: "`PORT` on the loopback interface; default: the system chooses a free one"}}, connectionFlags()...),
+		Flags: append([]cli.Flag{intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one")}, connectionFlags()...),
 		Action: func(c *cli.Context) error {
 			if err := checkArguments(c, 0, 0); err != nil {
 				return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -12,11 +13,11 @@ import (
 )
 
 func databaseCommand() *cli.Command {
-	copies := &cli.StringSliceFlag{Name: "copy", Usage: "`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated"}
-	address := &cli.StringFlag{Name: "address", Usage: "new `ADDRESS`, such as lmtp://mbx1:24"}
-	verify := &cli.BoolFlag{Name: "verify", Usage: "ask the active copy whether recipients exist that the directory does not list, for all domains of the database"}
-	testMailbox := &cli.StringFlag{Name: "test-mailbox",
-		Usage: "`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it"}
+	copies := listFlag("copy", "`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
+	address := stringFlag("address", "new `ADDRESS`, such as lmtp://mbx1:24")
+	verify := boolFlag("verify", "ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
+	testMailbox := stringFlag("test-mailbox",
+		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
 	return &cli.Command{
 		Name: "database", Usage: "manage mailbox databases, their copies and failover",
 		Subcommands: append([]*cli.Command{
@@ -24,22 +25,22 @@ func databaseCommand() *cli.Command {
 				Description: "--replication and --replication-slack apply to all copies. " +
 					"If there are several, set their other properties with \"database copy set\".\n" +
 					example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
-				Flags: withMemberFlags([]cli.Flag{copies, verify, testMailbox}, copyFlags(), changeFlags()), Action: askMember(1, 1, addDatabase)},
+				Flags: memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...), Action: askMember(1, 1, addDatabase)},
 			{Name: "set", Usage: "set the test mailbox, or whether the server is asked about recipients", ArgsUsage: "NAME",
 				Description: example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
-				Flags:       withMemberFlags([]cli.Flag{verify, testMailbox}, changeFlags()), Action: askMember(1, 1, setDatabase)},
-			{Name: "list", Usage: "list databases and their copies", Flags: withMemberFlags(), Action: askMember(0, 0, func(s *session) error {
+				Flags:       memberChangeFlags(verify, testMailbox), Action: askMember(1, 1, setDatabase)},
+			{Name: "list", Usage: "list databases and their copies", Flags: memberFlags(), Action: askMember(0, 0, func(s *session) error {
 				return printList(s, apiPath("databases"), nil, databaseListing())
 			})},
-			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: withMemberFlags(), Action: askMember(1, 1, showDatabase)},
+			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: memberFlags(), Action: askMember(1, 1, showDatabase)},
 			verifyDatabaseCommand(),
-			{Name: "remove", Usage: "remove a database that no domain and no mailbox uses", ArgsUsage: "NAME", Flags: withMemberFlags(changeFlags()),
+			{Name: "remove", Usage: "remove a database that no domain and no mailbox uses", ArgsUsage: "NAME", Flags: memberChangeFlags(),
 				Action: askMember(1, 1, func(s *session) error { return changeDatabase(s, ops.Remove, nil) })},
 			{Name: "copy", Usage: "add, change or remove copies of a database", Subcommands: []*cli.Command{
-				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: withMemberFlags(copyFlags(), changeFlags()), Action: askMember(2, 3, addCopy)},
+				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: memberChangeFlags(copyFlags()...), Action: askMember(2, 3, addCopy)},
 				{Name: "set", Usage: "change the given properties of a copy", ArgsUsage: "DATABASE COPY",
-					Flags: withMemberFlags([]cli.Flag{address}, copyFlags(), changeFlags()), Action: askMember(2, 2, setCopy)},
-				{Name: "remove", Usage: "remove copies that are not active", ArgsUsage: "DATABASE COPY…", Flags: withMemberFlags(changeFlags()), Action: askMember(2, -1, removeCopies)},
+					Flags: memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...), Action: askMember(2, 2, setCopy)},
+				{Name: "remove", Usage: "remove copies that are not active", ArgsUsage: "DATABASE COPY…", Flags: memberChangeFlags(), Action: askMember(2, -1, removeCopies)},
 			}},
 		}, activationCommands()...),
 	}
@@ -50,13 +51,13 @@ const dataThroughUsage = "the copy has all mail delivered before `TIME`, such as
 // copyFlags describe one copy.
 func copyFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "imap", Usage: "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"},
-		&cli.StringFlag{Name: "site", Usage: "`SITE` of the copy"},
-		&cli.StringFlag{Name: "lag", Usage: "replay lag of the copy: `TIME`, at most 14d"},
-		&cli.IntFlag{Name: "preference", Usage: "activation preference `N`; the lowest is activated first"},
-		&cli.StringFlag{Name: "replication-slack", Usage: "safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"},
-		&cli.StringFlag{Name: "data-through", Usage: dataThroughUsage},
-		&cli.StringFlag{Name: "replication", Usage: "`MODE`: live if the copy has all mail while it is healthy, otherwise none"},
+		stringFlag("imap", "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"),
+		stringFlag("site", "`SITE` of the copy"),
+		stringFlag("lag", "replay lag of the copy: `TIME`, at most 14d"),
+		intFlag("preference", "activation preference `N`; the lowest is activated first"),
+		stringFlag("replication-slack", "safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"),
+		stringFlag("data-through", dataThroughUsage),
+		stringFlag("replication", "`MODE`: live if the copy has all mail while it is healthy, otherwise none"),
 	}
 }
 

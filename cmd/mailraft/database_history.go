@@ -12,17 +12,17 @@ import (
 
 // activationCommands show and change which copy of a database is active.
 func activationCommands() []*cli.Command {
-	optional := &cli.StringFlag{Name: "copy", Usage: "`NAME` of a copy; default: the whole database"}
+	optional := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	dataThrough := func(required bool) cli.Flag {
 		return &cli.StringFlag{Name: "data-through", Usage: dataThroughUsage, Required: required}
 	}
 	return []*cli.Command{
 		{Name: "activate", Usage: "activate another copy, and send it the mail that it lacks", ArgsUsage: "[DATABASE]",
-			Flags: withMemberFlags([]cli.Flag{
-				&cli.StringFlag{Name: "copy", Usage: "`NAME` of the copy"}, dataThrough(false),
-				&cli.StringFlag{Name: "away-from", Usage: "move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"},
-				&cli.StringFlag{Name: "back-to", Usage: "move the databases back that have left `HOST`, also after a failover"},
-			}, changeFlags()),
+			Flags: memberChangeFlags(
+				stringFlag("copy", "`NAME` of the copy"), dataThrough(false),
+				stringFlag("away-from", "move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
+				stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
+			),
 			Action: askMember(0, 1, activateCopy),
 			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
@@ -33,19 +33,19 @@ func activationCommands() []*cli.Command {
 				"A failover then sends less mail again. A copy never counts as more complete than its source.\n" +
 				"If the database has only two copies, --copy and --from may be left out.\n" +
 				example("mailraft database report DB1 --copy b --from a --data-through 2026-03-01T09:00:00Z"),
-			Flags: withMemberFlags([]cli.Flag{
-				&cli.StringFlag{Name: "copy", Usage: "`NAME` of the copy that was filled"},
-				&cli.StringFlag{Name: "from", Usage: "`NAME` of the copy that it was filled from"}, dataThrough(true),
-			}, changeFlags()),
+			Flags: memberChangeFlags(
+				stringFlag("copy", "`NAME` of the copy that was filled"),
+				stringFlag("from", "`NAME` of the copy that it was filled from"), dataThrough(true),
+			),
 			Action: askMember(1, 1, reportCopy)},
 		{Name: "suspend-activation", Usage: "suspend the automatic activation of another copy when the active one fails", ArgsUsage: "DATABASE",
-			Flags: withMemberFlags([]cli.Flag{optional}, changeFlags()), Action: askMember(1, 1, activationChange(ops.SuspendActivation))},
+			Flags: memberChangeFlags(optional), Action: askMember(1, 1, activationChange(ops.SuspendActivation))},
 		{Name: "resume-activation", Usage: "resume the automatic activation of copies", ArgsUsage: "[DATABASE]",
-			Flags:  withMemberFlags([]cli.Flag{optional, &cli.StringFlag{Name: "host", Usage: "`HOST` from which the databases were moved away; they stay where they are"}}, changeFlags()),
+			Flags:  memberChangeFlags(optional, stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")),
 			Action: askMember(0, 1, resumeActivation)},
 		{Name: "history", Usage: "show the reports about the copies, and the reasoning of each activation", ArgsUsage: "DATABASE",
 			Description: "Use it to find out why a failover has sent mail again from a certain time. Changes of the copies are shown too.",
-			Flags:       withMemberFlags(), Action: askMember(1, 1, databaseHistory)},
+			Flags:       memberFlags(), Action: askMember(1, 1, databaseHistory)},
 	}
 }
 

@@ -14,10 +14,10 @@ import (
 
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
-		&cli.StringFlag{Name: "copy", Usage: "`NAME` of the copy; default: the active one"},
-		&cli.StringFlag{Name: "recipient", Usage: "only the mailbox with this `ADDRESS`"},
-		&cli.StringFlag{Name: "start", Usage: "only mail delivered at `TIME` or later, such as " + momentForms},
-		&cli.BoolFlag{Name: "restore", Usage: "send the mail again that is not found; only for the active copy"},
+		stringFlag("copy", "`NAME` of the copy; default: the active one"),
+		stringFlag("recipient", "only the mailbox with this `ADDRESS`"),
+		stringFlag("start", "only mail delivered at `TIME` or later, such as "+momentForms),
+		boolFlag("restore", "send the mail again that is not found; only for the active copy"),
 		reasonFlag, outputFlag("table", "jsonl"),
 	}
 	return &cli.Command{

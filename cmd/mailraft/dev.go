@@ -27,7 +27,7 @@ func devCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` for data, mail and logs"},
 			&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members: 1, 3 or 5"},
-			&cli.BoolFlag{Name: "front-end", Usage: "run a front end too, on the port after those of the members"},
+			boolFlag("front-end", "run a front end too, on the port after those of the members"),
 			&cli.IntFlag{Name: "smtp-port", Value: 2525, Usage: "SMTP `PORT` of the first member; the others use the following ports"},
 			&cli.StringFlag{Name: "domain", Value: "example.test", Usage: "`DOMAIN` for which mail is accepted"},
 			outputFlag("table", "json"),

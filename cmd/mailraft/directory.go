@@ -20,10 +20,10 @@ func directoryCommand() *cli.Command {
 		Subcommands: []*cli.Command{
 			objectCommand(domainKind()), objectCommand(mailboxKind()), objectCommand(groupKind()), objectCommand(nextHopKind()),
 			{Name: "resolve", Usage: "show where mail for addresses would be delivered", ArgsUsage: "ADDRESS…|-",
-				Flags: withMemberFlags(), Action: askMember(1, -1, resolveAddresses)},
+				Flags: memberFlags(), Action: askMember(1, -1, resolveAddresses)},
 			{Name: "forget", Usage: "discard the remembered answers of mailbox servers about recipients", ArgsUsage: "ADDRESS…|-",
 				Description: "If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
-				Flags:       withMemberFlags(changeFlags()), Action: askMember(1, -1, forgetRecipients)},
+				Flags:       memberChangeFlags(), Action: askMember(1, -1, forgetRecipients)},
 			directoryExportCommand(), directoryImportCommand(),
 		},
 	}
@@ -51,14 +51,14 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 		Name: k.name, Usage: "manage " + k.plural, Description: k.usage,
 		Subcommands: []*cli.Command{
 			{Name: "add", Usage: "add a " + k.list.noun, ArgsUsage: k.argument, Description: example("mailraft directory " + k.name + " add " + k.example),
-				Flags: withMemberFlags(k.flags, changeFlags()), Action: askMember(1, 1, put(ops.Add))},
+				Flags: memberChangeFlags(k.flags...), Action: askMember(1, 1, put(ops.Add))},
 			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
-				Flags: withMemberFlags(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")}, changeFlags()), Action: askMember(1, 1, put(ops.Set))},
+				Flags: memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...), Action: askMember(1, 1, put(ops.Set))},
 			{Name: "list", Usage: "list " + k.plural + ", or only the given one", ArgsUsage: "[" + k.argument + "]",
-				Flags:  withMemberFlags([]cli.Flag{limitFlag("")}),
+				Flags:  memberFlags(limitFlag("")),
 				Action: askMember(0, 1, func(s *session) error { return listObjects(s, k) })},
 			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
-				Flags:  withMemberFlags([]cli.Flag{forceFlag("they are in use")}, changeFlags()),
+				Flags:  memberChangeFlags(forceFlag("they are in use")),
 				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
 		},
 	}
@@ -123,10 +123,10 @@ func domainKind() objectKind[api.Domain] {
 		name: "domain", plural: "domains", api: "domains", argument: "DOMAIN", example: "example.org --database DB1 --any-mailbox",
 		usage: "A domain has its mailboxes here, or a next hop to another mail system. The domain * is the default route for all other domains.",
 		flags: []cli.Flag{
-			&cli.StringFlag{Name: "database", Usage: "`NAME` of the mailbox database for addresses that are not in the directory"},
-			&cli.BoolFlag{Name: "any-mailbox", Usage: "accept every local part as a mailbox"},
-			&cli.BoolFlag{Name: "verify", Usage: "ask the mailbox server or next hop whether a recipient exists that the directory does not list"},
-			&cli.StringFlag{Name: "next-hop", Usage: "`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"},
+			stringFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
+			boolFlag("any-mailbox", "accept every local part as a mailbox"),
+			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
+			stringFlag("next-hop", "`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},
 		fill: func(s *session, name string, d *api.Domain) error {
 			if d.Name == "" {
@@ -169,10 +169,10 @@ func mailboxKind() objectKind[api.Mailbox] {
 	return objectKind[api.Mailbox]{
 		name: "mailbox", plural: "mailboxes", api: "mailboxes", argument: "ADDRESS", example: "anna@example.org --database DB1 --alias a.smith@example.org",
 		flags: []cli.Flag{
-			&cli.StringFlag{Name: "database", Usage: "`NAME` of the mailbox database"},
-			&cli.StringSliceFlag{Name: "alias", Usage: "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"},
-			&cli.StringSliceFlag{Name: "add-alias", Usage: "`ADDRESS` of an additional alias"},
-			&cli.StringSliceFlag{Name: "remove-alias", Usage: "`ADDRESS` of an alias to remove"},
+			stringFlag("database", "`NAME` of the mailbox database"),
+			listFlag("alias", "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"),
+			listFlag("add-alias", "`ADDRESS` of an additional alias"),
+			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),
 		},
 		fill: func(s *session, name string, m *api.Mailbox) error {
 			if m.Address == "" {
@@ -199,9 +199,9 @@ func groupKind() objectKind[api.AddressGroup] {
 	return objectKind[api.AddressGroup]{
 		name: "group", plural: "distribution groups", api: "groups", argument: "ADDRESS", example: "sales@example.org --member anna@example.org --member bob@example.org",
 		flags: []cli.Flag{
-			&cli.StringSliceFlag{Name: "member", Usage: "`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"},
-			&cli.StringSliceFlag{Name: "add-member", Usage: "`ADDRESS` of an additional member"},
-			&cli.StringSliceFlag{Name: "remove-member", Usage: "`ADDRESS` of a member to remove"},
+			listFlag("member", "`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"),
+			listFlag("add-member", "`ADDRESS` of an additional member"),
+			listFlag("remove-member", "`ADDRESS` of a member to remove"),
 		},
 		fill: func(s *session, name string, g *api.AddressGroup) error {
 			if g.Address == "" {

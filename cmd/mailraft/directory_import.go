@@ -25,13 +25,13 @@ func directoryImportCommand() *cli.Command {
 			"The output of \"directory export\" removes nothing, unless you set --source.\n" +
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
 		ArgsUsage: "FILE|-",
-		Flags: withMemberFlags([]cli.Flag{
+		Flags: memberChangeFlags(
 			&cli.StringFlag{Name: "format", Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") + " or json, if its name and content are not clear"},
-			&cli.StringFlag{Name: "database", Usage: "`NAME` of the database for new mailboxes, if not that of their domain"},
-			&cli.StringFlag{Name: "domain", Usage: "`DOMAIN` for names without one, as in /etc/aliases"},
-			&cli.BoolFlag{Name: "skip-unsupported", Usage: "leave out entries that mailraft cannot have, such as aliases that start programs"},
-			&cli.StringFlag{Name: "source", Usage: "`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"},
-			forceFlag("many addresses or members of groups would be removed, or settings of others replaced")}, changeFlags()),
+			stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
+			stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
+			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as aliases that start programs"),
+			stringFlag("source", "`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
+			forceFlag("many addresses or members of groups would be removed, or settings of others replaced")),
 		Action: askMember(1, 1, importFile),
 	}
 }

@@ -10,4 +10,4 @@ func dovecotCommand() *cli.Command {
 	}
 }
 
-var dovecotConfigFlag = &cli.StringFlag{Name: "dovecot-config", Usage: "main configuration `FILE` of Dovecot, if it is not the usual one"}
+var dovecotConfigFlag = stringFlag("dovecot-config", "main configuration `FILE` of Dovecot, if it is not the usual one")

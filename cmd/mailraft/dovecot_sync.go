@@ -16,7 +16,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-var dovecotPeerFlag = &cli.StringFlag{Name: "peer", Usage: "`HOST:PORT` of doveadm on the other server"}
+var dovecotPeerFlag = stringFlag("peer", "`HOST:PORT` of doveadm on the other server")
 
 func dovecotSyncCommand() *cli.Command {
 	return &cli.Command{
@@ -26,11 +26,11 @@ func dovecotSyncCommand() *cli.Command {
 			example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b"),
 		Flags: append([]cli.Flag{
 			dovecotPeerFlag,
-			&cli.StringFlag{Name: "database", Usage: "`NAME` of the database to report about; default: no reports"},
-			&cli.StringFlag{Name: "copy", Usage: "`NAME` of the copy on this server"},
-			&cli.StringFlag{Name: "peer-copy", Usage: "`NAME` of the copy on the other server"},
+			stringFlag("database", "`NAME` of the database to report about; default: no reports"),
+			stringFlag("copy", "`NAME` of the copy on this server"),
+			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` from the start of one round to the next"},
-			&cli.BoolFlag{Name: "once", Usage: "end after one round; the exit code is 0 only if all mailboxes and the reports have succeeded"},
+			boolFlag("once", "end after one round; the exit code is 0 only if all mailboxes and the reports have succeeded"),
 			dovecotConfigFlag,
 		}, connectionFlags()...),
 		Action: syncDovecot,

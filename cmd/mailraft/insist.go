@@ -7,16 +7,16 @@ import "github.com/urfave/cli/v2"
 
 // forceFlag overrides a check that advises against a command. condition is what the check has found.
 func forceFlag(condition string) cli.Flag {
-	return &cli.BoolFlag{Name: "force", Usage: "continue even if " + condition}
+	return boolFlag("force", "continue even if "+condition)
 }
 
 // nowFlag skips the orderly steps that come before a change.
 func nowFlag(steps string) cli.Flag {
-	return &cli.BoolFlag{Name: "now", Usage: "do not wait for " + steps}
+	return boolFlag("now", "do not wait for "+steps)
 }
 
 // consentFlag accepts that mail may be lost or delivered twice. Its value is the name of an object, so that
 // a command line that was copied from elsewhere does not work.
 func consentFlag(object, risk string) cli.Flag {
-	return &cli.StringFlag{Name: "consent", Usage: "`NAME` of the " + object + ", to accept that " + risk}
+	return stringFlag("consent", "`NAME` of the "+object+", to accept that "+risk)
 }

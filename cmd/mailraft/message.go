@@ -20,27 +20,27 @@ import (
 )
 
 func messageCommand() *cli.Command {
-	raw := &cli.BoolFlag{Name: "raw", Usage: "print the content as it was received, without the added Received field and the changes of mail filters"}
+	raw := boolFlag("raw", "print the content as it was received, without the added Received field and the changes of mail filters")
 	return &cli.Command{
 		Name: "message", Usage: "manage single messages, in the queue and in the Safety Net",
 		Subcommands: []*cli.Command{
 			{Name: "list", Usage: "list messages", ArgsUsage: "[ID…|-]",
 				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
-				Flags:       withMemberFlags(filterFlags()), Action: askMember(0, -1, listMessages)},
+				Flags:       memberFlags(filterFlags()...), Action: askMember(0, -1, listMessages)},
 			{Name: "show", Usage: "show the envelope, recipients and copies of stored messages", ArgsUsage: "[ID…|-]",
-				Flags: withMemberFlags(filterFlags()), Action: askMember(0, -1, showMessages)},
+				Flags: memberFlags(filterFlags()...), Action: askMember(0, -1, showMessages)},
 			{Name: "cat", Usage: "print the content of a message as it is delivered", ArgsUsage: "ID",
-				Flags: withMemberFlags([]cli.Flag{raw}), Action: askMember(1, 1, catMessage)},
+				Flags: memberFlags(raw), Action: askMember(1, 1, catMessage)},
 			trackCommand(),
 			messageExportCommand(),
 			messageChange(ops.Retry, "try to deliver messages now"),
 			messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
 			messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
 			messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
-				&cli.StringFlag{Name: "text", Usage: "explanation that the sender gets; without it, the notice says only that an administrator has returned the message"}),
+				stringFlag("text", "explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
 			messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
-				&cli.StringFlag{Name: "to-database", Usage: "`NAME` of another mailbox database that has the same mailboxes"},
-				&cli.StringFlag{Name: "to", Usage: "`ADDRESS` of one mailbox, or of a recipient in another mail system"}),
+				stringFlag("to-database", "`NAME` of another mailbox database that has the same mailboxes"),
+				stringFlag("to", "`ADDRESS` of one mailbox, or of a recipient in another mail system")),
 			messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender"),
 		},
 	}
@@ -239,7 +239,7 @@ func catMessage(s *session) error {
 }
 
 func allMessagesFlag() *cli.BoolFlag {
-	return &cli.BoolFlag{Name: "all", Usage: "select all undelivered messages"}
+	return boolFlag("all", "select all undelivered messages")
 }
 
 // messageChange returns a command that changes messages.
@@ -253,7 +253,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 		all.Usage += "; with --to, redirect all pending recipients of the selected messages"
 	}
 	return &cli.Command{
-		Name: string(op), Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: withMemberFlags(append(own, all), filterFlags(), changeFlags()),
+		Name: string(op), Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: memberChangeFlags(slices.Concat(append(own, all), filterFlags())...),
 		Action: askMember(0, -1, func(s *session) error {
 			q, err := s.readFilter("id")
 			if err != nil {

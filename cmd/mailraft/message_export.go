@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/internal/files"
@@ -19,8 +20,8 @@ func messageExportCommand() *cli.Command {
 		Name: "export", Usage: "write messages to files",
 		Description: "ID.eml has the content of a message as it is delivered, and ID.json its envelope, recipients and history.\nThe messages stay in the queue. Suspend them first if they must not change meanwhile.",
 		ArgsUsage:   "[ID…|-]",
-		Flags: withMemberFlags([]cli.Flag{allMessagesFlag(),
-			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"}}, filterFlags()),
+		Flags: memberFlags(slices.Concat([]cli.Flag{allMessagesFlag(),
+			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"}}, filterFlags())...),
 		Action: askMember(0, -1, exportMessages),
 	}
 }

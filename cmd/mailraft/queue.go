@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -13,7 +14,7 @@ import (
 func queueCommand() *cli.Command {
 	summaryFlags := []cli.Flag{
 		&cli.StringFlag{Name: "by", Value: "destination", Usage: "`KEY` to group by: " + ops.List(api.Groupings())},
-		&cli.BoolFlag{Name: "ages", Usage: "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes"},
+		boolFlag("ages", "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes"),
 	}
 	return &cli.Command{
 		Name: "queue", Usage: "manage pending mail by destination",
@@ -25,7 +26,7 @@ func queueCommand() *cli.Command {
 				Description: "With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n" +
 					"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" +
 					example("mailraft queue list --by error"),
-				Flags: withMemberFlags(summaryFlags, filterFlags()), Action: askMember(0, -1, listQueues),
+				Flags: memberFlags(slices.Concat(summaryFlags, filterFlags())...), Action: askMember(0, -1, listQueues),
 			},
 			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
 			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
@@ -111,9 +112,9 @@ func agesRow(_ mail.Time, x api.QueueGroup) []string {
 
 // queueChange returns a command that changes the queues of some destinations.
 func queueChange(op ops.Op, usage string) *cli.Command {
-	all := &cli.BoolFlag{Name: "all", Usage: "select all destinations"}
+	all := boolFlag("all", "select all destinations")
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "QUEUE…|-", Flags: withMemberFlags([]cli.Flag{all}, changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "QUEUE…|-", Flags: memberChangeFlags(all),
 		Action: askMember(0, -1, func(s *session) error {
 			keys, err := s.readNames(0)
 			if err != nil {

@@ -19,19 +19,19 @@ func resubmitCommand() *cli.Command {
 		Name: "resubmit", Usage: "send delivered mail again from the Safety Net",
 		Description: "If you name several requests and one of them does not exist, none is changed.",
 		Subcommands: []*cli.Command{
-			{Name: "add", Usage: "request that delivered mail is sent again", Flags: withMemberFlags(requestFlags(), changeFlags()), Action: askMember(0, 0, addRequest),
+			{Name: "add", Usage: "request that delivered mail is sent again", Flags: memberChangeFlags(requestFlags()...), Action: askMember(0, 0, addRequest),
 				Description: "The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n" +
 					"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n" +
 					"Mail that users have deleted for good comes back.\n" +
 					"--dry-run counts the messages, and shows which are left out and why.\n" +
 					example("mailraft resubmit add --database DB1 --start 12h --dry-run")},
-			{Name: "list", Usage: "list open requests", Flags: withMemberFlags([]cli.Flag{
-				&cli.BoolFlag{Name: "all", Usage: "include requests that have ended; they are kept for the time set by request-retention"},
-				&cli.StringFlag{Name: "database", Usage: "only requests for the mailbox database `NAME`"},
+			{Name: "list", Usage: "list open requests", Flags: memberFlags(
+				boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
+				stringFlag("database", "only requests for the mailbox database `NAME`"),
 				limitFlag(""),
-			}), Action: askMember(0, 0, listRequests)},
-			{Name: "show", Usage: "show one request", ArgsUsage: "ID", Flags: withMemberFlags([]cli.Flag{
-				&cli.BoolFlag{Name: "watch", Usage: "show the progress until the request has ended"}}), Action: askMember(1, 1, showRequest),
+			), Action: askMember(0, 0, listRequests)},
+			{Name: "show", Usage: "show one request", ArgsUsage: "ID", Flags: memberFlags(
+				boolFlag("watch", "show the progress until the request has ended")), Action: askMember(1, 1, showRequest),
 				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1."},
 			requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
 			requestChange(ops.Resume, "continue suspended requests"),
@@ -42,17 +42,17 @@ func resubmitCommand() *cli.Command {
 
 func requestFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "database", Usage: "`NAME` of the mailbox database to which the mail was delivered"},
-		&cli.StringFlag{Name: "recipient", Usage: "complete `ADDRESS` of the recipient"},
-		&cli.StringFlag{Name: "sender", Usage: "complete `ADDRESS` of the sender, or <> for the null reverse-path"},
-		&cli.StringFlag{Name: "message-id", Usage: "`ID` in the Message-ID field"},
-		&cli.StringFlag{Name: "start", Usage: "delivered at `TIME` or later, such as " + momentForms},
-		&cli.StringFlag{Name: "end", Usage: "delivered before `TIME`; default: now"},
-		&cli.StringFlag{Name: "resubmit-to", Usage: "`ADDRESS` of a mailbox that gets the mail instead of the original recipients"},
-		&cli.StringFlag{Name: "unresponsive-primary", Usage: "`NAME` of a member that is down: do not wait for it, use the copies of its shadow servers"},
-		&cli.StringFlag{Name: "correlation-id", Usage: "`TEXT` that is stored with the request, such as a ticket number"},
-		&cli.StringFlag{Name: "rate", Usage: "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"},
-		&cli.BoolFlag{Name: "again", Usage: "also send mail that the mailbox has, for example in its folder for deleted mail"},
+		stringFlag("database", "`NAME` of the mailbox database to which the mail was delivered"),
+		stringFlag("recipient", "complete `ADDRESS` of the recipient"),
+		stringFlag("sender", "complete `ADDRESS` of the sender, or <> for the null reverse-path"),
+		stringFlag("message-id", "`ID` in the Message-ID field"),
+		stringFlag("start", "delivered at `TIME` or later, such as "+momentForms),
+		stringFlag("end", "delivered before `TIME`; default: now"),
+		stringFlag("resubmit-to", "`ADDRESS` of a mailbox that gets the mail instead of the original recipients"),
+		stringFlag("unresponsive-primary", "`NAME` of a member that is down: do not wait for it, use the copies of its shadow servers"),
+		stringFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
+		stringFlag("rate", "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"),
+		boolFlag("again", "also send mail that the mailbox has, for example in its folder for deleted mail"),
 	}
 }
 
@@ -157,7 +157,7 @@ func formatCount(n int) string { return humanize.Comma(int64(n)) }
 // requestChange returns a command that changes requests.
 func requestChange(op ops.Op, usage string) *cli.Command {
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "ID…|-", Flags: withMemberFlags(changeFlags()),
+		Name: string(op), Usage: usage, ArgsUsage: "ID…|-", Flags: memberChangeFlags(),
 
 		Action: askMember(1, -1, func(s *session) error {
 			ids, err := s.readNames(0)

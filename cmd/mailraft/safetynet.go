@@ -12,8 +12,8 @@ import (
 
 func safetynetCommand() *cli.Command {
 	flags := []cli.Flag{
-		&cli.BoolFlag{Name: "disk", Usage: "show the disk space on each member; this reads all messages"},
-		&cli.BoolFlag{Name: "hours", Usage: "show the deliveries of each hour"},
+		boolFlag("disk", "show the disk space on each member; this reads all messages"),
+		boolFlag("hours", "show the deliveries of each hour"),
 	}
 	return &cli.Command{
 		Name: "safetynet", Usage: "show delivered mail that can be sent again",
@@ -23,7 +23,7 @@ func safetynetCommand() *cli.Command {
 			Description: "SIZE is the amount of mail that is sent again. DISK counts content only once, even if it belongs to several databases.\n" +
 				"PROJECTED is the space needed for a full hold time at the rate of the last hour.\n" +
 				"To list the messages, use \"mailraft message list --start TIME\".",
-			Flags:  withMemberFlags(flags),
+			Flags:  memberFlags(flags...),
 			Action: askMember(0, 0, summarizeSafetyNet),
 		}},
 	}

@@ -35,8 +35,10 @@ func connectionFlags() []cli.Flag {
 	}
 }
 
-// memberFlags are the flags of every command that sends a request to a member.
-func memberFlags() []cli.Flag { return append(connectionFlags(), outputFlag()) }
+// memberFlags returns the flags of a command that sends requests to a member: its own flags, then the shared ones.
+func memberFlags(own ...cli.Flag) []cli.Flag {
+	return slices.Concat(own, connectionFlags(), []cli.Flag{outputFlag()})
+}
 
 // outputFlag selects the form of the output. The first form is the default.
 // Without forms, it offers all that printList supports.
@@ -65,10 +67,18 @@ func changeFlags() []cli.Flag {
 
 var reasonFlag = &cli.StringFlag{Name: "reason", Category: flagsChange, Usage: "`TEXT` that is recorded with your name and the time"}
 
-// withMemberFlags returns a command's own flags and memberFlags.
-func withMemberFlags(own ...[]cli.Flag) []cli.Flag {
-	return slices.Concat(append(own, memberFlags())...)
+// memberChangeFlags is memberFlags for a command that changes the boundary.
+func memberChangeFlags(own ...cli.Flag) []cli.Flag {
+	return memberFlags(slices.Concat(own, changeFlags())...)
 }
+
+// These functions define the many flags that have only a name and a help text. A word in backquotes
+// in the help text names the value of the flag.
+
+func stringFlag(name, usage string) *cli.StringFlag { return &cli.StringFlag{Name: name, Usage: usage} }
+func boolFlag(name, usage string) *cli.BoolFlag     { return &cli.BoolFlag{Name: name, Usage: usage} }
+func intFlag(name, usage string) cli.Flag           { return &cli.IntFlag{Name: name, Usage: usage} }
+func listFlag(name, usage string) cli.Flag          { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
 // session is one command that sends requests to a member or a front end.
 type session struct {

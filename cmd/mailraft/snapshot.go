@@ -37,7 +37,7 @@ Exit code: 0 if the backup is complete, 1 if it failed or if no member had the c
 				Description: `The other members join with new tokens and empty data directories. Nothing is delivered before you run "mailraft queue resume --all",
 because mail that was delivered after the backup would be delivered again. docs/operate.md describes all steps.`,
 				Flags: []cli.Flag{configFlag(), quiet, output, reasonFlag,
-					&cli.StringFlag{Name: "name", Usage: "`NAME` of the new boundary; default: the old name"}}, Action: restoreBackup},
+					stringFlag("name", "`NAME` of the new boundary; default: the old name")}, Action: restoreBackup},
 		},
 	}
 }

@@ -25,7 +25,7 @@ func statusCommand() *cli.Command {
 		Name: "status", Usage: "show the health of the boundary and of one member",
 		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n" +
 			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
-		Flags: withMemberFlags(),
+		Flags: memberFlags(),
 		Action: healthAction(func(s *session, st api.Status) error {
 			return printDocument(s, st, st.Health, func(w io.Writer) { printStatus(w, st) })
 		}),
@@ -36,7 +36,7 @@ func checkCommand() *cli.Command {
 	return &cli.Command{
 		Name: "check", Hidden: true, Usage: "print the health in one line, for Nagios and similar programs",
 		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
-		Flags:       withMemberFlags(),
+		Flags:       memberFlags(),
 		Action: healthAction(func(s *session, st api.Status) error {
 			return printDocument(s, st, st.Health, func(w io.Writer) { printCheck(w, st) })
 		}),

@@ -37,8 +37,8 @@ func userCommand() *cli.Command {
 		Description: "You are asked for passwords, or they are read from the first line of standard input.\n" +
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
 		Subcommands: []*cli.Command{
-			edit("add", "add a user; creates the file if it is missing", addUser, &cli.StringSliceFlag{Name: "sender",
-				Usage: "`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated"}),
+			edit("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
+				"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
 			edit("passwd", "change the password of a user", func(c *cli.Context, file string) error {
 				password, err := newPassword(c)
 				if err != nil {
