@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
 
@@ -100,14 +101,35 @@ func findFlag(flags []cli.Flag, name string) cli.Flag {
 	return nil
 }
 
-// checkArguments returns an error if there are too few or too many arguments.
-// There is no upper limit if most is negative.
-func checkArguments(c *cli.Context, least, most int) error {
-	switch n := c.Args().Len(); {
-	case n < least:
-		return usageError("missing argument: %s; see: %s --help", cmp.Or(c.Command.ArgsUsage, "more arguments"), c.Command.HelpName)
-	case most >= 0 && n > most:
-		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(most), c.Command.HelpName)
+// arity is the number of arguments that a command takes, not counting flags.
+type arity struct{ least, most int }
+
+var (
+	noArguments      = arity{}
+	oneArgument      = arity{least: 1, most: 1}
+	optionalArgument = arity{most: 1}
+	anyArguments     = arity{most: math.MaxInt}
+	someArguments    = arity{least: 1, most: math.MaxInt}
+)
+
+// check returns an error if a command has too few or too many arguments.
+func (a arity) check(c *cli.Context) error {
+	switch {
+	case c.NArg() < a.least:
+		missing := cmp.Or(c.Command.ArgsUsage, "more arguments")
+		return usageError("missing argument: %s; see: %s --help", missing, c.Command.HelpName)
+	case c.NArg() > a.most:
+		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(a.most), c.Command.HelpName)
 	}
 	return nil
+}
+
+// expect returns an action that checks the number of arguments, and then runs the given action.
+func expect(arguments arity, action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		if err := arguments.check(c); err != nil {
+			return err
+		}
+		return action(c)
+	}
 }

@@ -16,7 +16,7 @@ func boundaryCommand() *cli.Command {
 	return &cli.Command{
 		Name: "boundary", Usage: "manage members and the access of other hosts",
 		Subcommands: []*cli.Command{
-			{Name: "members", Usage: "list the members", Flags: memberFlags(), Action: askMember(0, 0, listMembers)},
+			{Name: "members", Usage: "list the members", Flags: memberFlags(), Action: askMember(noArguments, listMembers)},
 			boundaryRatesCommand(),
 			boundaryEventsCommand(),
 			boundaryInitCommand(),
@@ -31,11 +31,11 @@ func boundaryCommand() *cli.Command {
 				consentFlag("member", "content is lost that only this member has")}),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
 				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
-			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: memberFlags(), Action: askMember(0, 0, listFormerMembers)},
-			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: memberChangeFlags(), Action: askMember(0, 1, transferLeader)},
+			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: memberFlags(), Action: askMember(noArguments, listFormerMembers)},
+			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: memberChangeFlags(), Action: askMember(optionalArgument, transferLeader)},
 			boundaryTurnCommand(),
 			{Name: "confirm-loss", Usage: "end the warning that mail may be missing after all members were restored from disk images", Flags: memberChangeFlags(),
-				Action: askMember(0, 0, func(s *session) error { return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder()) })},
+				Action: askMember(noArguments, func(s *session) error { return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder()) })},
 			boundaryRecoverCommand(), boundaryReinstateCommand(),
 			boundaryCACommand(),
 			boundaryFrontendCommand(), boundaryClientCommand(), boundaryEnrollCommand(),
@@ -50,7 +50,7 @@ func boundaryTokenCommand() *cli.Command {
 			"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)"},
 		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
 		&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
-	), Action: askMember(0, 0, createToken)}
+	), Action: askMember(noArguments, createToken)}
 }
 
 func createToken(s *session) error {

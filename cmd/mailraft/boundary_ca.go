@@ -14,14 +14,14 @@ import (
 // boundaryCACommand replaces the CA that signs the members' certificates.
 func boundaryCACommand() *cli.Command {
 	change := func(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
-		return &cli.Command{Name: string(op), Usage: usage, Flags: memberChangeFlags(own...), Action: askMember(0, 0, func(s *session) error {
+		return &cli.Command{Name: string(op), Usage: usage, Flags: memberChangeFlags(own...), Action: askMember(noArguments, func(s *session) error {
 			return s.sendChange(apiPath("ca", string(op)), nil, api.CAOrder{Order: s.newOrder(), Now: s.Bool("now")})
 		})}
 	}
 	return &cli.Command{
 		Name: "ca", Usage: "show or replace the certificate authority",
 		Subcommands: []*cli.Command{
-			{Name: "show", Usage: "show the CA and the progress of its replacement", Flags: memberFlags(), Action: askMember(0, 0, showCA)},
+			{Name: "show", Usage: "show the CA and the progress of its replacement", Flags: memberFlags(), Action: askMember(noArguments, showCA)},
 			change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
 			change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
 				nowFlag("members and front ends that are behind; they must join again")),

@@ -16,7 +16,7 @@ func boundaryEventsCommand() *cli.Command {
 		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
 			example("mailraft boundary events --kind change --made-by anna --newer 30d"),
 		Flags:  memberFlags(newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)...),
-		Action: askMember(0, 0, listBoundaryEvents),
+		Action: askMember(noArguments, listBoundaryEvents),
 	}
 }
 

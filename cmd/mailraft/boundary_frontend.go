@@ -26,9 +26,9 @@ func accessCommand(name, host string, list func(*session) error) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: "list " + host + "s, or end their access",
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "list " + host + "s that have access", Flags: memberFlags(), Action: askMember(0, 0, list)},
+			{Name: "list", Usage: "list " + host + "s that have access", Flags: memberFlags(), Action: askMember(noArguments, list)},
 			{Name: "remove", Usage: "end the access of a " + host + " immediately; it needs a new token to return", ArgsUsage: "NAME", Flags: memberChangeFlags(),
-				Action: askMember(1, 1, func(s *session) error {
+				Action: askMember(oneArgument, func(s *session) error {
 					return s.sendChange(apiPath("frontends", s.Args().First(), "remove"), nil, api.FrontendOrder{Order: s.newOrder()})
 				})},
 		},

@@ -19,14 +19,11 @@ func boundaryInitCommand() *cli.Command {
 		Description: setupDescription,
 		Flags: append(setupFlags(), &cli.StringFlag{Name: "name", Value: "mailraft", Usage: "`NAME` of the boundary"},
 			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated")),
-		Action: initBoundary,
+		Action: expect(noArguments, initBoundary),
 	}
 }
 
 func initBoundary(c *cli.Context) error {
-	if err := checkArguments(c, 0, 0); err != nil {
-		return err
-	}
 	if strings.TrimSpace(c.String("name")) == "" {
 		return usageError("--name must not be empty, because some commands ask for the name as a confirmation")
 	}

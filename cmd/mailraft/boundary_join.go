@@ -84,7 +84,7 @@ func checkTokenArguments(c *cli.Context) error {
 	if c.String("token") != "-" {
 		return usageError("a token must not be an argument, because every user of this host can read it. Leave --token out, and paste the token when you are asked for it. Create a new token for the next host")
 	}
-	return checkArguments(c, 1, 1)
+	return oneArgument.check(c)
 }
 
 // readToken calls checkTokenArguments, and reads the token from standard input.

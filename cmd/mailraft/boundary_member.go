@@ -20,7 +20,7 @@ import (
 func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: memberChangeFlags(own...),
-		Action: askMember(1, 1, func(s *session) error {
+		Action: askMember(oneArgument, func(s *session) error {
 			order := api.MemberOrder{
 				Order:   s.newOrder(),
 				Now:     s.Bool("now"),

@@ -21,7 +21,7 @@ func boundaryRatesCommand() *cli.Command {
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "last", Value: "1h", Usage: "`TIME` until now, at most 7d"},
 		}, append(connectionFlags(), outputFlag("table", "json"))...),
-		Action: askMember(0, 0, showRates),
+		Action: askMember(noArguments, showRates),
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"mailraft/internal/mail"
+	"mailraft/member/config"
 	"mailraft/member/recovery"
 
 	"github.com/dustin/go-humanize/english"
@@ -25,18 +26,11 @@ All other members must join again, including those that have survived. docs/oper
 			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
 			forceFlag("a program answers at the address of a lost member; you also need --consent"),
 			outputFlag("table", "json")),
-		Action: recoverBoundary,
+		Action: withMemberConfig(recoverBoundary),
 	}
 }
 
-func recoverBoundary(c *cli.Context) error {
-	if err := checkArguments(c, 0, 0); err != nil {
-		return err
-	}
-	cfg, err := loadConfig(c)
-	if err != nil {
-		return err
-	}
+func recoverBoundary(c *cli.Context, cfg config.Config) error {
 	r, err := recovery.Recover(cfg, recovery.RecoverOrder{DryRun: c.Bool("dry-run"), Consent: c.String("consent"), Alive: c.Bool("force"),
 		By: currentUser(), Reason: c.String("reason")}, newWarningLog(c))
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"mailraft/member/config"
 	"mailraft/member/recovery"
 
 	"github.com/urfave/cli/v2"
@@ -17,14 +18,7 @@ func boundaryReinstateCommand() *cli.Command {
 		Description: `Use this if the member stopped or waits by mistake, for example because another one was recovered although it was not needed.
 Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
 		Flags: []cli.Flag{configFlag()},
-		Action: func(c *cli.Context) error {
-			if err := checkArguments(c, 0, 0); err != nil {
-				return err
-			}
-			cfg, err := loadConfig(c)
-			if err != nil {
-				return err
-			}
+		Action: withMemberConfig(func(c *cli.Context, cfg config.Config) error {
 			reasons, err := recovery.Reinstate(cfg)
 			if err != nil {
 				return err
@@ -37,6 +31,6 @@ Stop this member and the recovered one first. Otherwise this member finds out ag
 			}
 			fmt.Fprintf(c.App.Writer, "The data can be used again. Start the member:\n\n  %s\n", startCommand(c.String("config")))
 			return nil
-		},
+		}),
 	}
 }

@@ -22,32 +22,24 @@ func configCommand() *cli.Command {
 		Description: "Parameters are the same on all members, and take effect at once: see show and set.\n" +
 			"The configuration file belongs to one member, and you edit it yourself: see check and dkim-record.",
 		Subcommands: []*cli.Command{
-			{Name: "show", Usage: "show parameters, which all members share", ArgsUsage: "[NAME…]", Flags: memberFlags(), Action: askMember(0, -1, showConfig)},
+			{Name: "show", Usage: "show parameters, which all members share", ArgsUsage: "[NAME…]", Flags: memberFlags(), Action: askMember(anyArguments, showConfig)},
 			{Name: "set", Usage: "set parameters; NAME= restores the default", ArgsUsage: "NAME=VALUE…",
 				Description: "If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
-				Flags:       memberChangeFlags(), Action: askMember(1, -1, setConfig)},
+				Flags:       memberChangeFlags(), Action: askMember(someArguments, setConfig)},
 			{Name: "preset", Hidden: true, Usage: "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
-				ArgsUsage: "exchange", Flags: memberChangeFlags(), Action: askMember(1, 1, func(s *session) error {
+				ArgsUsage: "exchange", Flags: memberChangeFlags(), Action: askMember(oneArgument, func(s *session) error {
 					return s.sendChange(apiPath("parameters"), nil, api.ParameterOrder{Order: s.newOrder(), Preset: s.Args().First()})
 				})},
 			{Name: "test-alert", Usage: "send a test alert to alert-address and alert-command, and print the replies",
 				Description: "The member that you ask sends it, with the present status. Exit code: 1 if an alert cannot be sent.",
-				Flags:       memberChangeFlags(), Action: askMember(0, 0, testAlert)},
-			{Name: "check", Usage: "check a member's configuration file, and the files that it names", Flags: []cli.Flag{configFlag()}, Action: checkConfig},
-			{Name: "dkim-record", Usage: "print the DNS record for the DKIM key of a member's configuration file", Flags: []cli.Flag{configFlag()}, Action: printDKIMRecord},
+				Flags:       memberChangeFlags(), Action: askMember(noArguments, testAlert)},
+			{Name: "check", Usage: "check a member's configuration file, and the files that it names", Flags: []cli.Flag{configFlag()}, Action: withMemberConfig(checkConfig)},
+			{Name: "dkim-record", Usage: "print the DNS record for the DKIM key of a member's configuration file", Flags: []cli.Flag{configFlag()}, Action: withMemberConfig(printDKIMRecord)},
 		},
 	}
 }
 
-// checkConfig works without a running member.
-func checkConfig(c *cli.Context) error {
-	if err := checkArguments(c, 0, 0); err != nil {
-		return err
-	}
-	cfg, err := loadConfig(c)
-	if err != nil {
-		return err
-	}
+func checkConfig(c *cli.Context, cfg config.Config) error {
 	if err := cfg.Check(); err != nil {
 		return configurationError(err)
 	}
@@ -58,15 +50,7 @@ func checkConfig(c *cli.Context) error {
 	return nil
 }
 
-// printDKIMRecord works without a running member.
-func printDKIMRecord(c *cli.Context) error {
-	if err := checkArguments(c, 0, 0); err != nil {
-		return err
-	}
-	cfg, err := loadConfig(c)
-	if err != nil {
-		return err
-	}
+func printDKIMRecord(c *cli.Context, cfg config.Config) error {
 	key, err := cfg.SigningKey()
 	if err == nil && key == nil {
 		err = errors.New("the configuration has no [[deliver.dkim]]")

@@ -23,31 +23,25 @@ func consoleCommand() *cli.Command {
 			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n" +
 			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n" +
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		Flags: append([]cli.Flag{intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one")}, connectionFlags()...),
-		Action: func(c *cli.Context) error {
-			if err := checkArguments(c, 0, 0); err != nil {
-				return err
-			}
-			client, err := newClient(c)
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			open, err := memberOpener(c, client)
-			if err != nil {
-				return err
-			}
-			members, err := findMembers(c.Context, client)
-			if err != nil {
-				return err
-			}
-			l, err := console.Listen(c.Int("port"))
-			if err != nil {
-				return fmt.Errorf("%w; choose another port with --port", err)
-			}
-			return serveConsole(c.Context, l, c.App.Writer, console.Config{Clients: []*api.Client{client}, Open: open, Members: members})
-		},
+		Flags:  append([]cli.Flag{intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one")}, connectionFlags()...),
+		Action: askMember(noArguments, runConsole),
 	}
+}
+
+func runConsole(s *session) error {
+	open, err := memberOpener(s.Context, s.client)
+	if err != nil {
+		return err
+	}
+	members, err := findMembers(s.ctx, s.client)
+	if err != nil {
+		return err
+	}
+	l, err := console.Listen(s.Int("port"))
+	if err != nil {
+		return fmt.Errorf("%w; choose another port with --port", err)
+	}
+	return serveConsole(s.ctx, l, s.out, console.Config{Clients: []*api.Client{s.client}, Open: open, Members: members})
 }
 
 // findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not

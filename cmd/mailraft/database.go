@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -25,22 +26,22 @@ func databaseCommand() *cli.Command {
 				Description: "--replication and --replication-slack apply to all copies. " +
 					"If there are several, set their other properties with \"database copy set\".\n" +
 					example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
-				Flags: memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...), Action: askMember(1, 1, addDatabase)},
+				Flags: memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...), Action: askMember(oneArgument, addDatabase)},
 			{Name: "set", Usage: "set the test mailbox, or whether the server is asked about recipients", ArgsUsage: "NAME",
 				Description: example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
-				Flags:       memberChangeFlags(verify, testMailbox), Action: askMember(1, 1, setDatabase)},
-			{Name: "list", Usage: "list databases and their copies", Flags: memberFlags(), Action: askMember(0, 0, func(s *session) error {
+				Flags:       memberChangeFlags(verify, testMailbox), Action: askMember(oneArgument, setDatabase)},
+			{Name: "list", Usage: "list databases and their copies", Flags: memberFlags(), Action: askMember(noArguments, func(s *session) error {
 				return printList(s, apiPath("databases"), nil, databaseListing())
 			})},
-			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: memberFlags(), Action: askMember(1, 1, showDatabase)},
+			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: memberFlags(), Action: askMember(oneArgument, showDatabase)},
 			verifyDatabaseCommand(),
 			{Name: "remove", Usage: "remove a database that no domain and no mailbox uses", ArgsUsage: "NAME", Flags: memberChangeFlags(),
-				Action: askMember(1, 1, func(s *session) error { return changeDatabase(s, ops.Remove, nil) })},
+				Action: askMember(oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove, nil) })},
 			{Name: "copy", Usage: "add, change or remove copies of a database", Subcommands: []*cli.Command{
-				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: memberChangeFlags(copyFlags()...), Action: askMember(2, 3, addCopy)},
+				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: memberChangeFlags(copyFlags()...), Action: askMember(arity{least: 2, most: 3}, addCopy)},
 				{Name: "set", Usage: "change the given properties of a copy", ArgsUsage: "DATABASE COPY",
-					Flags: memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...), Action: askMember(2, 2, setCopy)},
-				{Name: "remove", Usage: "remove copies that are not active", ArgsUsage: "DATABASE COPY…", Flags: memberChangeFlags(), Action: askMember(2, -1, removeCopies)},
+					Flags: memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...), Action: askMember(arity{least: 2, most: 2}, setCopy)},
+				{Name: "remove", Usage: "remove copies that are not active", ArgsUsage: "DATABASE COPY…", Flags: memberChangeFlags(), Action: askMember(arity{least: 2, most: math.MaxInt}, removeCopies)},
 			}},
 		}, activationCommands()...),
 	}

@@ -23,7 +23,7 @@ func activationCommands() []*cli.Command {
 				stringFlag("away-from", "move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
 				stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
 			),
-			Action: askMember(0, 1, activateCopy),
+			Action: askMember(optionalArgument, activateCopy),
 			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
@@ -37,15 +37,15 @@ func activationCommands() []*cli.Command {
 				stringFlag("copy", "`NAME` of the copy that was filled"),
 				stringFlag("from", "`NAME` of the copy that it was filled from"), dataThrough(true),
 			),
-			Action: askMember(1, 1, reportCopy)},
+			Action: askMember(oneArgument, reportCopy)},
 		{Name: "suspend-activation", Usage: "suspend the automatic activation of another copy when the active one fails", ArgsUsage: "DATABASE",
-			Flags: memberChangeFlags(optional), Action: askMember(1, 1, activationChange(ops.SuspendActivation))},
+			Flags: memberChangeFlags(optional), Action: askMember(oneArgument, activationChange(ops.SuspendActivation))},
 		{Name: "resume-activation", Usage: "resume the automatic activation of copies", ArgsUsage: "[DATABASE]",
 			Flags:  memberChangeFlags(optional, stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")),
-			Action: askMember(0, 1, resumeActivation)},
+			Action: askMember(optionalArgument, resumeActivation)},
 		{Name: "history", Usage: "show the reports about the copies, and the reasoning of each activation", ArgsUsage: "DATABASE",
 			Description: "Use it to find out why a failover has sent mail again from a certain time. Changes of the copies are shown too.",
-			Flags:       memberFlags(), Action: askMember(1, 1, databaseHistory)},
+			Flags:       memberFlags(), Action: askMember(oneArgument, databaseHistory)},
 	}
 }
 

@@ -25,7 +25,7 @@ func verifyDatabaseCommand() *cli.Command {
 		Description: "The copy must be a Maildir, or have an IMAP address. Nothing is changed without --restore.\n" +
 			"The exit code is 1 if a message is not found, or if a mailbox cannot be read.\n" +
 			example("mailraft database verify DB1 --copy b --start 6h"),
-		Flags: append(flags, connectionFlags()...), Action: askMember(1, 1, verifyDatabase),
+		Flags: append(flags, connectionFlags()...), Action: askMember(oneArgument, verifyDatabase),
 	}
 }
 
@@ -103,7 +103,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 	}
 	q.Set("copy", copy)
 	printed := time.Now()
-	err = api.Each(s.Context.Context, s.client, apiPath("databases", s.Args().First(), "verify"), q, func(c api.MailboxCheck) error {
+	err = api.Each(s.ctx, s.client, apiPath("databases", s.Args().First(), "verify"), q, func(c api.MailboxCheck) error {
 		v.add(c)
 		if time.Since(printed) >= progressInterval {
 			printed = time.Now()

@@ -20,10 +20,10 @@ func directoryCommand() *cli.Command {
 		Subcommands: []*cli.Command{
 			objectCommand(domainKind()), objectCommand(mailboxKind()), objectCommand(groupKind()), objectCommand(nextHopKind()),
 			{Name: "resolve", Usage: "show where mail for addresses would be delivered", ArgsUsage: "ADDRESS…|-",
-				Flags: memberFlags(), Action: askMember(1, -1, resolveAddresses)},
+				Flags: memberFlags(), Action: askMember(someArguments, resolveAddresses)},
 			{Name: "forget", Usage: "discard the remembered answers of mailbox servers about recipients", ArgsUsage: "ADDRESS…|-",
 				Description: "If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
-				Flags:       memberChangeFlags(), Action: askMember(1, -1, forgetRecipients)},
+				Flags:       memberChangeFlags(), Action: askMember(someArguments, forgetRecipients)},
 			directoryExportCommand(), directoryImportCommand(),
 		},
 	}
@@ -51,15 +51,15 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 		Name: k.name, Usage: "manage " + k.plural, Description: k.usage,
 		Subcommands: []*cli.Command{
 			{Name: "add", Usage: "add a " + k.list.noun, ArgsUsage: k.argument, Description: example("mailraft directory " + k.name + " add " + k.example),
-				Flags: memberChangeFlags(k.flags...), Action: askMember(1, 1, put(ops.Add))},
+				Flags: memberChangeFlags(k.flags...), Action: askMember(oneArgument, put(ops.Add))},
 			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
-				Flags: memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...), Action: askMember(1, 1, put(ops.Set))},
+				Flags: memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...), Action: askMember(oneArgument, put(ops.Set))},
 			{Name: "list", Usage: "list " + k.plural + ", or only the given one", ArgsUsage: "[" + k.argument + "]",
 				Flags:  memberFlags(limitFlag("")),
-				Action: askMember(0, 1, func(s *session) error { return listObjects(s, k) })},
+				Action: askMember(optionalArgument, func(s *session) error { return listObjects(s, k) })},
 			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
 				Flags:  memberChangeFlags(forceFlag("they are in use")),
-				Action: askMember(1, -1, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
+				Action: askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
 		},
 	}
 }

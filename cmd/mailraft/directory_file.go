@@ -14,7 +14,7 @@ import (
 func directoryExportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "export", Usage: "write the directory and the databases to a file", ArgsUsage: "[FILE|-]",
-		Flags: memberFlags(), Action: askMember(0, 1, func(s *session) error {
+		Flags: memberFlags(), Action: askMember(optionalArgument, func(s *session) error {
 			d, err := get[api.ExportedDocument](s, apiPath("directory"), nil)
 			if err != nil {
 				return err

@@ -32,7 +32,7 @@ func directoryImportCommand() *cli.Command {
 			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as aliases that start programs"),
 			stringFlag("source", "`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
 			forceFlag("many addresses or members of groups would be removed, or settings of others replaced")),
-		Action: askMember(1, 1, importFile),
+		Action: askMember(oneArgument, importFile),
 	}
 }
 
@@ -81,7 +81,7 @@ func importAddresses(s *session, name, format string, content []byte, o api.Impo
 	}
 	// The rest of the file may have more problems, which only the boundary can find.
 	o.DryRun = true
-	err := s.client.Post(s.Context.Context, apiPath("import"), nil, o, new(api.Change))
+	err := s.client.Post(s.ctx, apiPath("import"), nil, o, new(api.Change))
 	var p *api.Problem
 	if errors.As(err, &p) && !p.Forceable {
 		for _, x := range p.Objects {

@@ -9,27 +9,25 @@ import (
 )
 
 func diskCommand() *cli.Command {
-	return &cli.Command{Name: "disk", Usage: "look for damage in a data directory", Subcommands: []*cli.Command{diskCheckCommand()}}
+	return &cli.Command{
+		Name: "disk", Usage: "look for damage in a data directory",
+		Subcommands: []*cli.Command{{
+			Name: "check", Usage: "check the data directory of a stopped member for damage, without changing it",
+			Flags:  []cli.Flag{&cli.StringFlag{Name: "dir", Usage: "data `DIR` of the member", Required: true}},
+			Action: expect(noArguments, checkDisk),
+		}},
+	}
 }
 
-func diskCheckCommand() *cli.Command {
-	return &cli.Command{
-		Name: "check", Usage: "check the data directory of a stopped member for damage, without changing it",
-		Flags: []cli.Flag{&cli.StringFlag{Name: "dir", Usage: "data `DIR` of the member", Required: true}},
-		Action: func(c *cli.Context) error {
-			if err := checkArguments(c, 0, 0); err != nil {
-				return err
-			}
-			dir := c.String("dir")
-			found, err := datadir.Verify(dir, c.App.Writer)
-			if err != nil {
-				return err
-			}
-			if found > 0 {
-				return fmt.Errorf("%s: found damage in %d places. A running member replaces damaged content with copies from other members. If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME", dir, found)
-			}
-			fmt.Fprintln(c.App.Writer, dir+": ok")
-			return nil
-		},
+func checkDisk(c *cli.Context) error {
+	dir := c.String("dir")
+	found, err := datadir.Verify(dir, c.App.Writer)
+	if err != nil {
+		return err
 	}
+	if found > 0 {
+		return fmt.Errorf("%s: found damage in %d places. A running member replaces damaged content with copies from other members. If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME", dir, found)
+	}
+	fmt.Fprintln(c.App.Writer, dir+": ok")
+	return nil
 }

@@ -56,7 +56,7 @@ func dovecotSetupCommand() *cli.Command {
 func setUpDovecot(c *cli.Context) error {
 	s := newSession(c, nil)
 	syncFlags, err := collectSyncFlags(c)
-	if err := cmp.Or(checkArguments(c, 0, 0), err); err != nil {
+	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
 	}
 	setup, err := dovecot.Server{Config: c.String("dovecot-config")}.NewSetup(c.Context)

@@ -56,7 +56,7 @@ func newDovecotPair(c *cli.Context) (*dovecot.Pair, error) {
 		return nil, usageError("--peer: %w; want HOST:PORT", err)
 	}
 	local := dovecot.Server{Config: c.String("dovecot-config")}
-	return &dovecot.Pair{Local: local, Peer: peer, Logger: newLogger("dovecot", "info", false)}, checkArguments(c, 0, 0)
+	return &dovecot.Pair{Local: local, Peer: peer, Logger: newLogger("dovecot", "info", false)}, noArguments.check(c)
 }
 
 func putTwinsAway(c *cli.Context) error {

@@ -110,10 +110,7 @@ func frontendFlags() []cli.Flag {
 // askFrontend returns the action of a command that sends requests to a front end.
 // See askMember.
 func askFrontend(f func(*session) error) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		if err := checkArguments(c, 0, 0); err != nil {
-			return err
-		}
+	return expect(noArguments, func(c *cli.Context) error {
 		socket := cmp.Or(c.String("socket"), os.Getenv("MAILRAFT_FRONTEND_SOCKET"), defaultFrontendSocket)
 		client := api.NewClient(socket)
 		defer client.Close()
@@ -122,7 +119,7 @@ func askFrontend(f func(*session) error) cli.ActionFunc {
 			return exit{exitUnreachable, fmt.Errorf("no front end answers at %s; is it running? Set --socket PATH or MAILRAFT_FRONTEND_SOCKET if its socket is elsewhere", socket)}
 		}
 		return err
-	}
+	})
 }
 
 func showFrontendStatus(s *session) error {

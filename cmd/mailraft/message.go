@@ -26,11 +26,11 @@ func messageCommand() *cli.Command {
 		Subcommands: []*cli.Command{
 			{Name: "list", Usage: "list messages", ArgsUsage: "[ID…|-]",
 				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
-				Flags:       memberFlags(filterFlags()...), Action: askMember(0, -1, listMessages)},
+				Flags:       memberFlags(filterFlags()...), Action: askMember(anyArguments, listMessages)},
 			{Name: "show", Usage: "show the envelope, recipients and copies of stored messages", ArgsUsage: "[ID…|-]",
-				Flags: memberFlags(filterFlags()...), Action: askMember(0, -1, showMessages)},
+				Flags: memberFlags(filterFlags()...), Action: askMember(anyArguments, showMessages)},
 			{Name: "cat", Usage: "print the content of a message as it is delivered", ArgsUsage: "ID",
-				Flags: memberFlags(raw), Action: askMember(1, 1, catMessage)},
+				Flags: memberFlags(raw), Action: askMember(oneArgument, catMessage)},
 			trackCommand(),
 			messageExportCommand(),
 			messageChange(ops.Retry, "try to deliver messages now"),
@@ -88,7 +88,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	q = maps.Clone(q)
 	q.Set("state", string(api.StateSafetyNet))
 	q.Set("limit", formatInt(countMax))
-	ctx, cancel := context.WithTimeout(s.Context.Context, countTime)
+	ctx, cancel := context.WithTimeout(s.ctx, countTime)
 	defer cancel()
 	var finished api.List[api.Message]
 	err = s.client.Get(ctx, apiPath("messages"), q, &finished)
@@ -126,7 +126,7 @@ func showMessages(s *session) error {
 		return printList(s, apiPath("messages"), q, listing[api.Message]{id: func(m api.Message) string { return m.ID.String() }})
 	}
 	shown := 0
-	err = api.Each(s.Context.Context, s.client, apiPath("messages"), q, func(m api.Message) error {
+	err = api.Each(s.ctx, s.client, apiPath("messages"), q, func(m api.Message) error {
 		printMessage(terminalFilter{s.out}, &m)
 		fmt.Fprintln(s.out)
 		shown++
@@ -229,7 +229,7 @@ func catMessage(s *session) error {
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}
-	body, err := s.client.Open(s.Context.Context, apiPath("messages", s.Args().First(), "content"), q, "*/*")
+	body, err := s.client.Open(s.ctx, apiPath("messages", s.Args().First(), "content"), q, "*/*")
 	if err != nil {
 		return err
 	}
@@ -254,7 +254,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	}
 	return &cli.Command{
 		Name: string(op), Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: memberChangeFlags(slices.Concat(append(own, all), filterFlags())...),
-		Action: askMember(0, -1, func(s *session) error {
+		Action: askMember(anyArguments, func(s *session) error {
 			q, err := s.readFilter("id")
 			if err != nil {
 				return err

@@ -22,7 +22,7 @@ func messageExportCommand() *cli.Command {
 		ArgsUsage:   "[ID…|-]",
 		Flags: memberFlags(slices.Concat([]cli.Flag{allMessagesFlag(),
 			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"}}, filterFlags())...),
-		Action: askMember(0, -1, exportMessages),
+		Action: askMember(anyArguments, exportMessages),
 	}
 }
 
@@ -40,7 +40,7 @@ func exportMessages(s *session) error {
 	}
 	q.Set("detail", "true")
 	n := 0
-	err = api.Each(s.Context.Context, s.client, apiPath("messages"), q, func(m api.Message) error {
+	err = api.Each(s.ctx, s.client, apiPath("messages"), q, func(m api.Message) error {
 		n++
 		if err := exportMessage(s, dir, m); err != nil {
 			return fmt.Errorf("export %s: %w", m.ID, err)
@@ -60,7 +60,7 @@ func exportMessages(s *session) error {
 // exportMessage writes the content before ID.json, so that ID.json exists only if
 // the export of the message is complete.
 func exportMessage(s *session, dir string, m api.Message) error {
-	body, err := s.client.Open(s.Context.Context, apiPath("messages", m.ID.String(), "content"), url.Values{}, "*/*")
+	body, err := s.client.Open(s.ctx, apiPath("messages", m.ID.String(), "content"), url.Values{}, "*/*")
 	if err != nil {
 		return err
 	}

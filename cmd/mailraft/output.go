@@ -38,7 +38,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		if s.output == "jsonl" {
 			accept = api.TypeLines
 		}
-		body, err := s.client.Open(s.Context.Context, route, q, accept)
+		body, err := s.client.Open(s.ctx, route, q, accept)
 		if err != nil {
 			return err
 		}
@@ -46,7 +46,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		_, err = io.Copy(s.out, body)
 		return err
 	case "id":
-		return api.Each(s.Context.Context, s.client, route, q, func(item T) error {
+		return api.Each(s.ctx, s.client, route, q, func(item T) error {
 			_, err := fmt.Fprintln(s.out, l.id(item))
 			return err
 		})
@@ -127,7 +127,7 @@ func (s *session) sendChange(route string, q url.Values, body any) error {
 
 // change sends a request for a change, and prints and returns the result.
 func (s *session) change(route string, q url.Values, body any) (c api.Change, err error) {
-	if err := s.client.Post(s.Context.Context, route, q, body, &c); err != nil {
+	if err := s.client.Post(s.ctx, route, q, body, &c); err != nil {
 		return c, err
 	}
 	s.printWarnings(c.Warnings)

@@ -26,7 +26,7 @@ func queueCommand() *cli.Command {
 				Description: "With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n" +
 					"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" +
 					example("mailraft queue list --by error"),
-				Flags: memberFlags(slices.Concat(summaryFlags, filterFlags())...), Action: askMember(0, -1, listQueues),
+				Flags: memberFlags(slices.Concat(summaryFlags, filterFlags())...), Action: askMember(anyArguments, listQueues),
 			},
 			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
 			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
@@ -115,7 +115,7 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 	all := boolFlag("all", "select all destinations")
 	return &cli.Command{
 		Name: string(op), Usage: usage, ArgsUsage: "QUEUE…|-", Flags: memberChangeFlags(all),
-		Action: askMember(0, -1, func(s *session) error {
+		Action: askMember(anyArguments, func(s *session) error {
 			keys, err := s.readNames(0)
 			if err != nil {
 				return err

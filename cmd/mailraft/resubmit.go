@@ -19,7 +19,7 @@ func resubmitCommand() *cli.Command {
 		Name: "resubmit", Usage: "send delivered mail again from the Safety Net",
 		Description: "If you name several requests and one of them does not exist, none is changed.",
 		Subcommands: []*cli.Command{
-			{Name: "add", Usage: "request that delivered mail is sent again", Flags: memberChangeFlags(requestFlags()...), Action: askMember(0, 0, addRequest),
+			{Name: "add", Usage: "request that delivered mail is sent again", Flags: memberChangeFlags(requestFlags()...), Action: askMember(noArguments, addRequest),
 				Description: "The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n" +
 					"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n" +
 					"Mail that users have deleted for good comes back.\n" +
@@ -29,9 +29,9 @@ func resubmitCommand() *cli.Command {
 				boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
 				stringFlag("database", "only requests for the mailbox database `NAME`"),
 				limitFlag(""),
-			), Action: askMember(0, 0, listRequests)},
+			), Action: askMember(noArguments, listRequests)},
 			{Name: "show", Usage: "show one request", ArgsUsage: "ID", Flags: memberFlags(
-				boolFlag("watch", "show the progress until the request has ended")), Action: askMember(1, 1, showRequest),
+				boolFlag("watch", "show the progress until the request has ended")), Action: askMember(oneArgument, showRequest),
 				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1."},
 			requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
 			requestChange(ops.Resume, "continue suspended requests"),
@@ -159,7 +159,7 @@ func requestChange(op ops.Op, usage string) *cli.Command {
 	return &cli.Command{
 		Name: string(op), Usage: usage, ArgsUsage: "ID…|-", Flags: memberChangeFlags(),
 
-		Action: askMember(1, -1, func(s *session) error {
+		Action: askMember(someArguments, func(s *session) error {
 			ids, err := s.readNames(0)
 			if err != nil {
 				return err

@@ -48,7 +48,7 @@ func watchRequest(s *session) error {
 		}
 		select {
 		case <-ticks.C:
-		case <-s.Context.Context.Done():
+		case <-s.ctx.Done():
 			v.endBar()
 			return exit{code: exitFailed}
 		}

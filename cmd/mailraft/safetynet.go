@@ -24,7 +24,7 @@ func safetynetCommand() *cli.Command {
 				"PROJECTED is the space needed for a full hold time at the rate of the last hour.\n" +
 				"To list the messages, use \"mailraft message list --start TIME\".",
 			Flags:  memberFlags(flags...),
-			Action: askMember(0, 0, summarizeSafetyNet),
+			Action: askMember(noArguments, summarizeSafetyNet),
 		}},
 	}
 }

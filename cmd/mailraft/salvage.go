@@ -24,7 +24,7 @@ Each message is accepted only once, so you can interrupt and repeat the command,
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
 		Flags: append(connectionFlags(), outputFlag("table", "json"),
 			consentFlag("boundary", "messages are sent that may have been delivered before")),
-		Action: askMember(1, 1, salvageMessages),
+		Action: askMember(oneArgument, salvageMessages),
 	}
 }
 
@@ -46,7 +46,7 @@ func salvageMessages(s *session) error {
 	defer d.Close()
 	var r salvageReport
 	r.LastIndex, r.LastTerm, r.LastTime = d.End()
-	ctx, consent := s.Context.Context, s.String("consent")
+	ctx, consent := s.ctx, s.String("consent")
 	r.Boundary, r.Messages, err = d.Find(ctx, s.client, api.Order{DryRun: true})
 	if err != nil {
 		r.Messages = d.All()

@@ -33,14 +33,19 @@ func configFlag() *cli.StringFlag {
 		EnvVars: []string{"MAILRAFT_CONFIG"}, Usage: "configuration `FILE` of the member; can also be set with $MAILRAFT_CONFIG"}
 }
 
-// loadConfig reads the configuration of the member on this host, for commands that work on its
-// data directory, and calls useRightsOfOwner.
-func loadConfig(c *cli.Context) (config.Config, error) {
-	cfg, err := config.Load(c.String("config"))
-	if err != nil {
-		return cfg, configurationError(err)
-	}
-	return cfg, useRightsOfOwner(cfg.Dir)
+// withMemberConfig returns the action of a command without arguments that works on the files of the member on this
+// host, and needs no running member. The action reads the configuration, and calls run as the owner of the data directory.
+func withMemberConfig(run func(*cli.Context, config.Config) error) cli.ActionFunc {
+	return expect(noArguments, func(c *cli.Context) error {
+		cfg, err := config.Load(c.String("config"))
+		if err != nil {
+			return configurationError(err)
+		}
+		if err := useRightsOfOwner(cfg.Dir); err != nil {
+			return err
+		}
+		return run(c, cfg)
+	})
 }
 
 // useRightsOfOwner gives up the rights of root and continues as the owner of a directory,

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"net/url"
 	"os"
@@ -80,43 +81,42 @@ func boolFlag(name, usage string) *cli.BoolFlag     { return &cli.BoolFlag{Name:
 func intFlag(name, usage string) cli.Flag           { return &cli.IntFlag{Name: name, Usage: usage} }
 func listFlag(name, usage string) cli.Flag          { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
-// session is one command that sends requests to a member or a front end.
+// session is one run of a command that sends requests to a member or a front end.
 type session struct {
-	*cli.Context
+	*cli.Context // has the flags and the arguments
+
+	ctx    context.Context // ends when the user interrupts the command
 	client *api.Client
-	output string
+	output string // value of --output
 	out    io.Writer
 }
 
 func newSession(c *cli.Context, client *api.Client) *session {
-	return &session{Context: c, client: client, output: c.String("output"), out: c.App.Writer}
+	return &session{Context: c, ctx: c.Context, client: client, output: c.String("output"), out: c.App.Writer}
 }
 
-// askMember returns the action of a command that sends requests to a member and
-// has between least and most arguments. See checkArguments.
-func askMember(least, most int, f func(*session) error) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		if err := checkArguments(c, least, most); err != nil {
-			return err
-		}
+// askMember returns the action of a command that sends requests to a member. The action checks the number of
+// arguments, connects to the member, and calls run.
+func askMember(arguments arity, run func(*session) error) cli.ActionFunc {
+	return expect(arguments, func(c *cli.Context) error {
 		client, err := newClient(c)
 		if err != nil {
 			return err
 		}
 		defer client.Close()
-		return f(newSession(c, client))
-	}
+		return run(newSession(c, client))
+	})
 }
 
 // get fetches a document from the API.
 func get[T any](s *session, route string, q url.Values) (doc T, err error) {
-	err = s.client.Get(s.Context.Context, route, q, &doc)
+	err = s.client.Get(s.ctx, route, q, &doc)
 	return doc, err
 }
 
 // post sends a request to the API that may change something.
 func post[T any](s *session, route string, body any) (answer T, err error) {
-	err = s.client.Post(s.Context.Context, route, nil, body, &answer)
+	err = s.client.Post(s.ctx, route, nil, body, &answer)
 	return answer, err
 }
 

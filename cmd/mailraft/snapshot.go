@@ -30,14 +30,14 @@ func snapshotCommand() *cli.Command {
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
 ` + example("mailraft snapshot save - | zstd | age -r KEY > FILE"),
 				Flags: append(connectionFlags(), quiet, output,
-					forceFlag("there is no quorum; the backup may then lack the latest mail")), Action: saveBackup},
+					forceFlag("there is no quorum; the backup may then lack the latest mail")), Action: askMember(oneArgument, saveBackup)},
 			{Name: "inspect", ArgsUsage: "FILE|-", Usage: "check a backup and show its contents",
-				Flags: []cli.Flag{quiet, output}, Action: inspectBackup},
+				Flags: []cli.Flag{quiet, output}, Action: expect(oneArgument, inspectBackup)},
 			{Name: "restore", ArgsUsage: "FILE|-", Usage: "create a boundary from a backup, with this host as its first member",
 				Description: `The other members join with new tokens and empty data directories. Nothing is delivered before you run "mailraft queue resume --all",
 because mail that was delivered after the backup would be delivered again. docs/operate.md describes all steps.`,
 				Flags: []cli.Flag{configFlag(), quiet, output, reasonFlag,
-					stringFlag("name", "`NAME` of the new boundary; default: the old name")}, Action: restoreBackup},
+					stringFlag("name", "`NAME` of the new boundary; default: the old name")}, Action: expect(oneArgument, restoreBackup)},
 		},
 	}
 }
@@ -58,27 +58,25 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 	}
 }
 
-func saveBackup(c *cli.Context) error {
-	return askMember(1, 1, func(s *session) error {
-		body, err := s.client.Save(s.Context.Context, currentUser(), s.Bool("force"))
-		if err != nil {
-			return err
-		}
-		defer body.Close()
-		file := c.Args().First()
-		if file == "-" {
-			h, t, err := copyBackup(c, body, c.App.Writer)
-			if err == nil {
-				err = printBackup(c, c.App.ErrWriter, h, t)
-			}
-			return err
-		}
-		h, t, err := saveFile(c, body, file)
-		if err == nil {
-			err = printBackup(c, c.App.Writer, h, t)
-		}
+func saveBackup(s *session) error {
+	body, err := s.client.Save(s.ctx, currentUser(), s.Bool("force"))
+	if err != nil {
 		return err
-	})(c)
+	}
+	defer body.Close()
+	var head backup.Head
+	var tail backup.Tail
+	summary := s.out
+	if file := s.Args().First(); file == "-" {
+		summary = s.App.ErrWriter
+		head, tail, err = copyBackup(s.Context, body, s.out)
+	} else {
+		head, tail, err = saveFile(s.Context, body, file)
+	}
+	if err != nil {
+		return err
+	}
+	return printBackup(s.Context, summary, head, tail)
 }
 
 // copyBackup writes a backup to w, and checks it at the same time.
@@ -125,9 +123,6 @@ func openBackup(c *cli.Context) (io.ReadCloser, error) {
 }
 
 func inspectBackup(c *cli.Context) error {
-	if err := checkArguments(c, 1, 1); err != nil {
-		return err
-	}
 	f, err := openBackup(c)
 	if err != nil {
 		return err
@@ -183,9 +178,6 @@ func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 }
 
 func restoreBackup(c *cli.Context) error {
-	if err := checkArguments(c, 1, 1); err != nil {
-		return err
-	}
 	cfg, err := config.Load(c.String("config"))
 	if err != nil {
 		return configurationError(err)

@@ -16,7 +16,7 @@ func stateCommand() *cli.Command {
 		Subcommands: []*cli.Command{
 			{Name: "hash", Usage: "print the hash of each member's state at the same log entry",
 				Description: "Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",
-				Flags:       memberFlags(), Action: askMember(0, 0, compareStateHashes)},
+				Flags:       memberFlags(), Action: askMember(noArguments, compareStateHashes)},
 		},
 	}
 }

@@ -25,10 +25,8 @@ func statusCommand() *cli.Command {
 		Name: "status", Usage: "show the health of the boundary and of one member",
 		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n" +
 			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
-		Flags: memberFlags(),
-		Action: healthAction(func(s *session, st api.Status) error {
-			return printDocument(s, st, st.Health, func(w io.Writer) { printStatus(w, st) })
-		}),
+		Flags:  memberFlags(),
+		Action: healthAction(printStatus),
 	}
 }
 
@@ -37,26 +35,30 @@ func checkCommand() *cli.Command {
 		Name: "check", Hidden: true, Usage: "print the health in one line, for Nagios and similar programs",
 		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
 		Flags:       memberFlags(),
-		Action: healthAction(func(s *session, st api.Status) error {
-			return printDocument(s, st, st.Health, func(w io.Writer) { printCheck(w, st) })
-		}),
+		Action:      healthAction(printCheck),
 	}
+}
+
+// fetchStatus returns the status of the member, or an error after statusTimeout.
+func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	err = s.client.Get(ctx, apiPath("status"), nil, &status)
+	return status, err
 }
 
 // healthAction returns an action that prints the status and returns its health as the
 // exit code.
-func healthAction(print func(*session, api.Status) error) cli.ActionFunc {
-	return askMember(0, 0, func(s *session) error {
-		ctx, cancel := context.WithTimeout(s.Context.Context, statusTimeout)
-		defer cancel()
-		var st api.Status
-		if err := s.client.Get(ctx, apiPath("status"), nil, &st); err != nil {
+func healthAction(printText func(io.Writer, api.Status)) cli.ActionFunc {
+	return askMember(noArguments, func(s *session) error {
+		st, err := s.fetchStatus(s.ctx)
+		if err != nil {
 			return exit{api.Unknown, fmt.Errorf("unknown: %w", err)}
 		}
-		if err := print(s, st); err != nil {
+		if err := printDocument(s, st, st.Health, func(w io.Writer) { printText(w, st) }); err != nil {
 			return err
 		}
-		if code := api.HealthCode(st.Health); code != 0 {
+		if code := api.HealthCode(st.Health); code != api.Healthy {
 			return exit{code: code}
 		}
 		return nil
@@ -191,14 +193,11 @@ func performanceData(st api.Status) string {
 func versionCommand() *cli.Command {
 	return &cli.Command{
 		Name: "version", Hidden: true, Usage: "print the version of this binary", Flags: []cli.Flag{outputFlag()},
-		Action: func(c *cli.Context) error {
-			if err := checkArguments(c, 0, 0); err != nil {
-				return err
-			}
-			s := &session{Context: c, output: c.String("output"), out: c.App.Writer}
-			return printDocument(s, map[string]string{"version": member.Version}, member.Version, func(w io.Writer) {
+		Action: expect(noArguments, func(c *cli.Context) error {
+			doc := map[string]string{"version": member.Version}
+			return printDocument(newSession(c, nil), doc, member.Version, func(w io.Writer) {
 				fmt.Fprintln(w, "mailraft "+member.Version)
 			})
-		},
+		}),
 	}
 }

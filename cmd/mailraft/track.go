@@ -19,7 +19,7 @@ func trackCommand() *cli.Command {
 		Name: "track", Usage: "find out what became of messages, also weeks later, and of rejected mail", ArgsUsage: "[ID|MESSAGE-ID]",
 		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
 			example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
-		Flags: memberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)...), Action: askMember(0, 1, trackMessages),
+		Flags: memberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)...), Action: askMember(optionalArgument, trackMessages),
 	}
 }
 

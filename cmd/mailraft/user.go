@@ -20,35 +20,35 @@ import (
 // running member; running members notice that the file has changed.
 func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "`FILE` of the setting smtp.auth.users"}
-	edit := func(name, usage string, f func(c *cli.Context, file string) error, own ...cli.Flag) *cli.Command {
-		return &cli.Command{Name: name, Usage: usage, ArgsUsage: "NAME", Flags: append([]cli.Flag{file}, own...), Action: func(c *cli.Context) error {
-			if err := checkArguments(c, 1, 1); err != nil {
+	userSubcommand := func(name, usage string, run func(c *cli.Context, file string) error, own ...cli.Flag) *cli.Command {
+		return &cli.Command{
+			Name: name, Usage: usage, ArgsUsage: "NAME", Flags: append([]cli.Flag{file}, own...),
+			Action: expect(oneArgument, func(c *cli.Context) error {
+				err := run(c, c.String("file"))
+				if errors.Is(err, users.ErrNoUser) {
+					return exit{exitNotFound, fmt.Errorf("%s: %w", c.Args().First(), err)}
+				}
 				return err
-			}
-			err := f(c, c.String("file"))
-			if errors.Is(err, users.ErrNoUser) {
-				return exit{exitNotFound, fmt.Errorf("%s: %w", c.Args().First(), err)}
-			}
-			return err
-		}}
+			}),
+		}
 	}
 	return &cli.Command{
 		Name: "user", Usage: "manage the logins for sending mail",
 		Description: "You are asked for passwords, or they are read from the first line of standard input.\n" +
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
 		Subcommands: []*cli.Command{
-			edit("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
+			userSubcommand("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
 				"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
-			edit("passwd", "change the password of a user", func(c *cli.Context, file string) error {
+			userSubcommand("passwd", "change the password of a user", func(c *cli.Context, file string) error {
 				password, err := newPassword(c)
 				if err != nil {
 					return err
 				}
 				return users.SetPassword(file, c.Args().First(), password)
 			}),
-			edit("remove", "remove a user", func(c *cli.Context, file string) error { return users.Remove(file, c.Args().First()) }),
-			{Name: "list", Usage: "list users and their sender addresses", Flags: []cli.Flag{file, outputFlag()}, Action: listUsers},
-			edit("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
+			userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error { return users.Remove(file, c.Args().First()) }),
+			{Name: "list", Usage: "list users and their sender addresses", Flags: []cli.Flag{file, outputFlag()}, Action: expect(noArguments, listUsers)},
+			userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
 		},
 	}
 }
@@ -90,9 +90,6 @@ type listedUser struct {
 }
 
 func listUsers(c *cli.Context) error {
-	if err := checkArguments(c, 0, 0); err != nil {
-		return err
-	}
 	list, err := users.List(c.String("file"))
 	if err != nil {
 		return err
