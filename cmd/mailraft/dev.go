@@ -3,9 +3,9 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
-	"text/tabwriter"
 	"time"
 
 	"mailraft/admin/api"
@@ -59,20 +59,17 @@ func runDev(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	notices := c.App.Writer
 	if c.String("output") == "json" {
+		notices = c.App.ErrWriter // so that standard output has only JSON
 		err = json.NewEncoder(c.App.Writer).Encode(d)
 	} else {
-		err = describeDev(c, d)
+		err = describeDev(c.App.Writer, d)
 	}
 	if err != nil {
 		return err
 	}
-	return serveDevConsole(c, d)
-}
-
-// serveDevConsole runs a console for all members until the command is interrupted.
-func serveDevConsole(c *cli.Context, d loopback.Description) error {
-	l, err := console.Listen(0)
+	l, err := console.Listen(0) // any free port
 	if err != nil {
 		return err
 	}
@@ -80,27 +77,29 @@ func serveDevConsole(c *cli.Context, d loopback.Description) error {
 	for _, m := range d.Members {
 		clients = append(clients, api.NewClient(m.Socket))
 	}
-	out := c.App.Writer
-	if c.String("output") == "json" {
-		out = c.App.ErrWriter
-	}
-	return serveConsole(c.Context, l, out, console.Config{Clients: clients})
+	return serveConsole(c.Context, l, notices, console.Config{Clients: clients})
 }
 
-func describeDev(c *cli.Context, d loopback.Description) error {
-	w := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "MEMBER\tPID\tSMTP\tHEALTH\tSOCKET")
+// describeDev prints the addresses of the processes, and the first commands to try.
+func describeDev(w io.Writer, d loopback.Description) error {
+	t := newTable(w, "member\tpid\tsmtp\thealth\tsocket")
+	addServer := func(name string, s loopback.ServerDescription) {
+		t.addRow(name, formatInt(s.PID), s.SMTP, "http://"+s.HTTP+"/readyz", s.Socket)
+	}
 	for _, m := range d.Members {
-		fmt.Fprintf(w, "%s\t%d\t%s\thttp://%s/readyz\t%s\n", m.Name, m.PID, m.SMTP, m.HTTP, m.Socket)
+		addServer(m.Name, m)
 	}
-	if f := d.FrontEnd; f != nil {
-		fmt.Fprintf(w, "front end\t%d\t%s\thttp://%s/readyz\t%s\n", f.PID, f.SMTP, f.HTTP, f.Socket)
+	if d.FrontEnd != nil {
+		addServer("front end", *d.FrontEnd)
 	}
-	if err := w.Flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	first := d.Members[0]
-	_, err := fmt.Fprintf(c.App.Writer, "\nSend a message:    swaks --server %s --to alice@%s\nLook at it:        export MAILRAFT_SOCKET=%s; mailraft message list --state all\nStop the boundary: Ctrl-C\n",
-		first.SMTP, d.Domain, first.Socket)
+	_, err := fmt.Fprintf(w, `
+Send a message:    swaks --server %s --to alice@%s
+Look at it:        export MAILRAFT_SOCKET=%s; mailraft message list --state all
+Stop the boundary: Ctrl-C
+`, first.SMTP, d.Domain, first.Socket)
 	return err
 }

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/fixedport"
 )
 
 // Options configure a boundary.
@@ -55,12 +54,8 @@ type Boundary struct {
 
 // Member is the process of one member.
 type Member struct {
-	Name   string
-	SMTP   string
-	HTTP   string
-	Socket string
-	Config string
-	Dir    string
+	Name string
+	Locations
 
 	exe     string
 	wrap    []string
@@ -86,11 +81,11 @@ func Start(ctx context.Context, o Options) (*Boundary, error) {
 }
 
 func (b *Boundary) start(ctx context.Context) error {
-	fresh, err := b.createMembers()
+	err := b.createMembers()
 	if err != nil {
 		return err
 	}
-	if fresh {
+	if slices.ContainsFunc(b.Members, func(m *Member) bool { return !m.hasIdentity() }) {
 		err = b.createBoundary(ctx)
 	} else {
 		for _, m := range b.Members {
@@ -111,7 +106,7 @@ func (b *Boundary) start(ctx context.Context) error {
 func (b *Boundary) createBoundary(ctx context.Context) error {
 	first := b.Members[0]
 	if !first.hasIdentity() {
-		if _, err := b.run(ctx, nil, b.initCommand(first)...); err != nil {
+		if _, err := b.run(ctx, "", b.initCommand(first)...); err != nil {
 			return err
 		}
 	}
@@ -145,7 +140,7 @@ func (b *Boundary) join(ctx context.Context) error {
 	}
 	for _, m := range b.Members[1:] {
 		if !m.hasIdentity() {
-			if _, err := b.run(ctx, strings.NewReader(token), "boundary", "join", "--config", m.Config, "--token", "-", first.cluster); err != nil {
+			if err := b.joinThrough(ctx, first, token, "boundary", "join", "--config", m.Config); err != nil {
 				return err
 			}
 		}
@@ -173,7 +168,7 @@ func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 
 // Add adds a new member to the boundary and starts it.
 func (b *Boundary) Add(ctx context.Context) (*Member, error) {
-	m, _, err := b.createMember(len(b.Members))
+	m, err := b.createMember(len(b.Members))
 	if err != nil {
 		return nil, err
 	}
@@ -185,18 +180,32 @@ func (b *Boundary) Add(ctx context.Context) (*Member, error) {
 	return m, b.joinAndStart(ctx, m, token)
 }
 
-// joinAndStart lets a member join through any running member, and starts it.
+// joinAndStart lets a member that is not running join through any running member, and starts it.
 func (b *Boundary) joinAndStart(ctx context.Context, m *Member, token string) error {
-	for _, via := range b.Members {
-		if via == m || !via.Running() {
-			continue
-		}
-		if _, err := b.run(ctx, strings.NewReader(token), "boundary", "join", "--config", m.Config, "--token", "-", via.cluster); err != nil {
-			return err
-		}
-		return m.Start()
+	if err := b.joinThrough(ctx, b.firstRunning(), token, "boundary", "join", "--config", m.Config); err != nil {
+		return err
 	}
-	return errors.New("cannot join: no member is running")
+	return m.Start()
+}
+
+// joinThrough runs a command that joins the boundary with a token, through the cluster port of the member via.
+// It returns an error if via is nil.
+func (b *Boundary) joinThrough(ctx context.Context, via *Member, token string, command ...string) error {
+	if via == nil {
+		return errors.New("cannot join: no member is running")
+	}
+	_, err := b.run(ctx, token, append(command, via.cluster)...)
+	return err
+}
+
+// firstRunning returns the first member whose process is running, or nil.
+func (b *Boundary) firstRunning() *Member {
+	for _, m := range b.Members {
+		if m.Running() {
+			return m
+		}
+	}
+	return nil
 }
 
 func (b *Boundary) initCommand(first *Member) []string {
@@ -235,26 +244,24 @@ func (b *Boundary) configure(ctx context.Context) error {
 
 // CLI runs a mailraft command on the first running member, and returns its output.
 func (b *Boundary) CLI(ctx context.Context, args ...string) (string, error) {
-	for _, m := range b.Members {
-		if m.Running() {
-			return b.run(ctx, nil, append([]string{"--socket", m.Socket}, args...)...)
-		}
+	m := b.firstRunning()
+	if m == nil {
+		return "", errors.New("no member is running")
 	}
-	return "", errors.New("no member is running")
+	return b.Ask(ctx, m, args...)
 }
 
 // Ask runs a mailraft command on the given member, and returns its output.
 func (b *Boundary) Ask(ctx context.Context, m *Member, args ...string) (string, error) {
-	return b.run(ctx, nil, append([]string{"--socket", m.Socket}, args...)...)
+	return b.run(ctx, "", append([]string{"--socket", m.Socket}, args...)...)
 }
 
-func (b *Boundary) run(ctx context.Context, stdin *strings.Reader, args ...string) (string, error) {
+// run runs the mailraft binary with the given standard input, and returns its output.
+func (b *Boundary) run(ctx context.Context, input string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, b.Exe, args...)
 	var out, errs bytes.Buffer
+	cmd.Stdin = strings.NewReader(input)
 	cmd.Stdout, cmd.Stderr = &out, &errs
-	if stdin != nil {
-		cmd.Stdin = stdin
-	}
 	if err := cmd.Run(); err != nil {
 		return out.String(), fmt.Errorf("mailraft %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(errs.String()))
 	}
@@ -263,13 +270,17 @@ func (b *Boundary) run(ctx context.Context, stdin *strings.Reader, args ...strin
 
 // Status returns the status of a member and of the boundary as this member sees it.
 func (b *Boundary) Status(ctx context.Context, m *Member) (api.Status, error) {
-	var s api.Status
-	c := api.NewClient(m.Socket)
-	defer c.Close()
+	return getStatus[api.Status](ctx, m.Socket, "/v1/status")
+}
+
+// getStatus asks a member or a front end for its status. It gives up soon, because a test may have frozen the process.
+func getStatus[T any](ctx context.Context, socket, route string) (status T, err error) {
+	client := api.NewClient(socket)
+	defer client.Close()
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	err := c.Get(ctx, "/v1/status", nil, &s)
-	return s, err
+	err = client.Get(ctx, route, nil, &status)
+	return status, err
 }
 
 // Leader returns the running member that reports itself as leader.
@@ -378,12 +389,3 @@ func (m *Member) wipe() error {
 }
 
 func (m *Member) logFile() string { return filepath.Join(m.Dir, "mailraft.log") }
-
-// freePort returns an address that stays reserved while the member restarts. A member
-// with its own IP address uses the fixed port.
-func (m *Member) freePort(fixed int) (string, error) {
-	if m.host != "" {
-		return fmt.Sprintf("%s:%d", m.host, fixed), nil
-	}
-	return fixedport.Addr()
-}

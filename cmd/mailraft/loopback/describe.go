@@ -6,44 +6,40 @@ import (
 	"fmt"
 )
 
-// Description is the output of "mailraft dev -o json".
+// Description is the output of "mailraft dev -o json". It tells scripts where to send mail, and which
+// processes they can stop.
 type Description struct {
-	Members   []MemberDescription `json:"members"`
+	Members   []ServerDescription `json:"members"`
 	Domain    string              `json:"domain"`
 	Databases json.RawMessage     `json:"databases"`
 
-	FrontEnd *FrontEndDescription `json:"front_end,omitempty"`
+	FrontEnd *ServerDescription `json:"front_end,omitempty"`
 }
 
-// FrontEndDescription is the front end of a Description.
-type FrontEndDescription struct {
-	PID    int    `json:"pid"`
-	SMTP   string `json:"smtp"`
-	HTTP   string `json:"http"`
-	Socket string `json:"socket"`
-	Config string `json:"config"`
-	Dir    string `json:"dir"`
+// ServerDescription describes the process of a member or of the front end.
+type ServerDescription struct {
+	Name string `json:"name,omitempty"` // empty for the front end
+	PID  int    `json:"pid"`
+	Locations
 }
 
-// MemberDescription is one member of a Description.
-type MemberDescription struct {
-	Name   string `json:"name"`
-	PID    int    `json:"pid"`
+// Locations are the addresses and files of a member or a front end.
+type Locations struct {
 	SMTP   string `json:"smtp"`
 	HTTP   string `json:"http"`
-	Socket string `json:"socket"`
-	Config string `json:"config"`
-	Dir    string `json:"dir"`
+	Socket string `json:"socket"` // for the commands of administrators
+	Config string `json:"config"` // path of the configuration file
+	Dir    string `json:"dir"`    // has the data and the log
 }
 
 // Describe returns the addresses, files and processes of the boundary.
 func (b *Boundary) Describe(ctx context.Context) (Description, error) {
 	d := Description{Domain: b.Domain}
 	for _, m := range b.Members {
-		d.Members = append(d.Members, MemberDescription{Name: m.Name, PID: m.PID(), SMTP: m.SMTP, HTTP: m.HTTP, Socket: m.Socket, Config: m.Config, Dir: m.Dir})
+		d.Members = append(d.Members, ServerDescription{Name: m.Name, PID: m.PID(), Locations: m.Locations})
 	}
 	if f := b.FrontEnd; f != nil {
-		d.FrontEnd = &FrontEndDescription{PID: f.PID(), SMTP: f.SMTP, HTTP: f.HTTP, Socket: f.Socket, Config: f.Config, Dir: f.Dir}
+		d.FrontEnd = &ServerDescription{PID: f.PID(), Locations: f.Locations}
 	}
 	out, err := b.CLI(ctx, "database", "list", "-o", "json")
 	if err != nil {

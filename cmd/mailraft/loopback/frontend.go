@@ -1,26 +1,19 @@
 package loopback
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
-	"time"
 
-	"mailraft/admin/api"
 	"mailraft/frontend"
-	"mailraft/internal/fixedport"
 )
 
 // FrontEnd is the process of a front end.
 type FrontEnd struct {
-	SMTP   string
-	HTTP   string
-	Socket string
-	Config string
-	Dir    string
+	Locations
 
 	exe string
 	process
@@ -29,10 +22,7 @@ type FrontEnd struct {
 // startFrontEnd creates the front end, or uses the existing one, and returns when it
 // accepts mail.
 func (b *Boundary) startFrontEnd(ctx context.Context) error {
-	smtp := ""
-	if b.SMTPPort != 0 {
-		smtp = fmt.Sprintf("127.0.0.1:%d", b.SMTPPort+b.Options.Members)
-	}
+	smtp := b.smtpAddress(b.Options.Members)
 	f, err := NewFrontEnd(b.Exe, "fe1", filepath.Join(b.Dir, "frontend"), smtp, b.Domain, "")
 	if err != nil {
 		return err
@@ -50,34 +40,39 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 // NewFrontEnd writes the configuration of a front end to dir. extra is appended to the
 // file. If smtp is empty, a free address is used.
 func NewFrontEnd(exe, name, dir, smtp, domain, extra string) (*FrontEnd, error) {
-	f := &FrontEnd{SMTP: smtp, Dir: dir, Config: filepath.Join(dir, "frontend.toml"), Socket: socketPath(dir), exe: exe}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make %s: %w", dir, err)
+	f := &FrontEnd{
+		Locations: Locations{SMTP: smtp, Dir: dir, Config: filepath.Join(dir, "frontend.toml"), Socket: socketPath(dir)},
+		exe:       exe,
 	}
 	if old, err := frontend.Load(f.Config); err == nil {
 		f.HTTP = old.HTTP.Listen
-		if f.SMTP == "" {
-			f.SMTP = old.SMTP.Listen
-		}
+		f.SMTP = cmp.Or(smtp, old.SMTP.Listen)
 	}
-	for _, a := range []*string{&f.SMTP, &f.HTTP} {
-		if *a != "" {
-			continue
-		}
-		free, err := fixedport.Addr()
-		if err != nil {
-			return nil, err
-		}
-		*a = free
+	if err := fillAddresses("", &f.SMTP, &f.HTTP); err != nil {
+		return nil, err
 	}
-	var t strings.Builder
-	fmt.Fprintf(&t, "name = %q\nhostname = %q\ndir = %q\nsocket = %q\nlog-json = true\n", name, name+"."+domain, dir, f.Socket)
-	fmt.Fprintf(&t, "\n[smtp]\nlisten = %q\ndefault-domain = %q\n\n[smtp.limits]\nsessions-max = 20000\nexempt-networks = [\"127.0.0.0/8\"]\n\n[http]\nlisten = %q\n%s", f.SMTP, domain, f.HTTP, extra)
-	if err := os.WriteFile(f.Config, []byte(t.String()), 0o600); err != nil {
-		return nil, fmt.Errorf("write %s: %w", f.Config, err)
-	}
-	return f, nil
+	text := fmt.Sprintf(frontEndConfig, name, name+"."+domain, dir, f.Socket, f.SMTP, domain, f.HTTP)
+	return f, f.writeConfig(text + extra)
 }
+
+// frontEndConfig is the format of a front end's configuration file.
+const frontEndConfig = `name = %q
+hostname = %q
+dir = %q
+socket = %q
+log-json = true
+
+[smtp]
+listen = %q
+default-domain = %q
+
+[smtp.limits]
+sessions-max = 20000
+exempt-networks = ["127.0.0.0/8"]
+
+[http]
+listen = %q
+`
 
 // Admit lets a front end join the boundary, unless it has joined already.
 func (b *Boundary) Admit(ctx context.Context, f *FrontEnd) error {
@@ -88,14 +83,7 @@ func (b *Boundary) Admit(ctx context.Context, f *FrontEnd) error {
 	if err != nil {
 		return err
 	}
-	for _, m := range b.Members {
-		if !m.Running() {
-			continue
-		}
-		_, err := b.run(ctx, strings.NewReader(token), "frontend", "join", "--config", f.Config, "--token", "-", m.cluster)
-		return err
-	}
-	return errors.New("cannot join: no member is running")
+	return b.joinThrough(ctx, b.firstRunning(), token, "frontend", "join", "--config", f.Config)
 }
 
 // Start starts the front end's process unless it is running.
@@ -105,13 +93,7 @@ func (f *FrontEnd) Start() error {
 
 // Status returns the status that the front end reports.
 func (f *FrontEnd) Status(ctx context.Context) (frontend.Status, error) {
-	var s frontend.Status
-	c := api.NewClient(f.Socket)
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	err := c.Get(ctx, "/v1/frontend", nil, &s)
-	return s, err
+	return getStatus[frontend.Status](ctx, f.Socket, "/v1/frontend")
 }
 
 // Ready returns nil if the front end accepts mail and can use the given number of

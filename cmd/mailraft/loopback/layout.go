@@ -1,60 +1,88 @@
 package loopback
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
+	"mailraft/internal/fixedport"
 	"mailraft/member/config"
 )
 
-// createMembers creates all members from their configuration files, or writes new files. It
-// returns fresh if not all members have joined the boundary yet.
-func (b *Boundary) createMembers() (fresh bool, err error) {
+// createMembers writes the configuration file of each member, in the directories m1, m2 and so on. It starts no
+// process. If the directories exist from an earlier run, their data and ports are kept.
+func (b *Boundary) createMembers() error {
 	for i := range b.Options.Members {
-		m, empty, err := b.createMember(i)
+		m, err := b.createMember(i)
 		if err != nil {
-			return false, err
+			return err
 		}
-		fresh = fresh || empty
 		b.Members = append(b.Members, m)
 	}
 	extra := filepath.Join(b.Dir, fmt.Sprintf("m%d", b.Options.Members+1))
 	if _, err := os.Stat(extra); err == nil {
-		return false, fmt.Errorf("%s has a boundary with more members than %d", b.Dir, b.Options.Members)
+		return fmt.Errorf("%s has a boundary with more members than %d", b.Dir, b.Options.Members)
 	}
-	return fresh, nil
+	return nil
 }
 
-// createMember creates one member. It returns empty if the member has not joined a boundary yet.
-func (b *Boundary) createMember(i int) (m *Member, empty bool, err error) {
-	name := fmt.Sprintf("m%d", i+1)
-	m = &Member{Name: name, exe: b.Exe, Dir: filepath.Join(b.Dir, name)}
+// createMember writes the configuration file of member i, counted from 0.
+func (b *Boundary) createMember(i int) (*Member, error) {
+	m := &Member{Name: fmt.Sprintf("m%d", i+1), exe: b.Exe}
+	m.Dir = filepath.Join(b.Dir, m.Name)
+	m.Config = filepath.Join(m.Dir, "mailraft.toml")
+	m.Socket = socketPath(m.Dir)
 	if b.Host != nil {
 		m.host = b.Host(i)
 	}
 	if b.Wrap != nil {
 		m.wrap = b.Wrap(i)
 	}
-	m.Config = filepath.Join(m.Dir, "mailraft.toml")
-	m.Socket = socketPath(m.Dir)
-	smtp := fmt.Sprintf("127.0.0.1:%d", b.SMTPPort+i)
-	if b.SMTPPort == 0 {
-		smtp = ""
+	if err := m.chooseAddresses(b.smtpAddress(i)); err != nil {
+		return nil, err
 	}
-	old, err := config.Load(m.Config)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, false, err
-	}
-	empty = !m.hasIdentity()
-	edit := func(text string) string { return text }
+	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.cluster, m.HTTP, b.Pprof)
 	if b.Edit != nil {
-		edit = func(text string) string { return b.Edit(i, text) }
+		text = b.Edit(i, text)
 	}
-	return m, empty, m.configure(b.Options, smtp, old, edit)
+	return m, m.writeConfig(text)
+}
+
+// memberConfig is the format of a member's configuration file. The local networks are exempt from the limits for
+// clients, because tests open many connections.
+const memberConfig = `name = %q
+hostname = %q
+dir = %q
+socket = %q
+log-json = true
+
+[smtp]
+listen = %q
+default-domain = %q
+
+[smtp.limits]
+exempt-networks = ["127.0.0.0/8", "10.77.0.0/16"]
+
+[cluster]
+listen = %q
+
+[http]
+listen = %q
+pprof = %t
+
+[disk]
+space-min = "256MiB"
+`
+
+// smtpAddress returns the SMTP address of server i, or "" if the caller has not chosen the ports.
+func (b *Boundary) smtpAddress(i int) string {
+	if b.SMTPPort == 0 {
+		return ""
+	}
+	return fmt.Sprintf("127.0.0.1:%d", b.SMTPPort+i)
 }
 
 // socketPath returns a path that fits into the 108 bytes of a Unix socket address.
@@ -67,38 +95,43 @@ func socketPath(dir string) string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("mailraft-%x.sock", sum[:8]))
 }
 
-// configure writes the member's configuration file. It keeps the ports of an existing
-// file, except for SMTP if the caller chose an address.
-func (m *Member) configure(o Options, smtp string, old config.Config, edit func(string) string) error {
-	if err := os.MkdirAll(m.Dir, 0o700); err != nil {
-		return fmt.Errorf("make %s: %w", m.Dir, err)
+// chooseAddresses sets the addresses of a member. It keeps those of an existing configuration file, so that the other
+// members find this one again. smtp replaces the old SMTP address, unless it is empty.
+func (m *Member) chooseAddresses(smtp string) error {
+	old, err := config.Load(m.Config)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
-	clusterAddr := old.Cluster.Listen
-	m.SMTP, m.HTTP = smtp, old.HTTP.Listen
-	if smtp == "" {
-		m.SMTP = old.SMTP.Listen
-	}
-	for i, a := range []*string{&m.SMTP, &m.HTTP, &clusterAddr} {
-		if *a != "" {
-			continue
+	m.SMTP = cmp.Or(smtp, old.SMTP.Listen)
+	m.HTTP = old.HTTP.Listen
+	m.cluster = old.Cluster.Listen
+	return fillAddresses(m.host, &m.SMTP, &m.HTTP, &m.cluster)
+}
+
+// fillAddresses sets each address that is empty. A server with its own IP address, host, gets fixed ports. If host is
+// empty, the server gets free ports of 127.0.0.1, which stay reserved while it restarts.
+func fillAddresses(host string, addresses ...*string) (err error) {
+	const firstFixedPort = 2525
+	for i, address := range addresses {
+		switch {
+		case *address != "":
+		case host != "":
+			*address = fmt.Sprintf("%s:%d", host, firstFixedPort+i)
+		default:
+			if *address, err = fixedport.Addr(); err != nil {
+				return err
+			}
 		}
-		free, err := m.freePort(2525 + i)
-		if err != nil {
-			return err
-		}
-		*a = free
 	}
-	var t strings.Builder
-	fmt.Fprintf(&t, "name = %q\nhostname = %q\ndir = %q\nsocket = %q\nlog-json = true\n", m.Name, m.Name+"."+o.Domain, m.Dir, m.Socket)
-	fmt.Fprintf(&t, "\n[smtp]\nlisten = %q\ndefault-domain = %q\n", m.SMTP, o.Domain)
-	// Tests open many connections from this machine.
-	fmt.Fprint(&t, "\n[smtp.limits]\nexempt-networks = [\"127.0.0.0/8\", \"10.77.0.0/16\"]\n")
-	fmt.Fprintf(&t, "\n[cluster]\nlisten = %q\n\n[http]\nlisten = %q\npprof = %t\n\n[disk]\nspace-min = \"256MiB\"\n", clusterAddr, m.HTTP, o.Pprof)
-	if err := os.WriteFile(m.Config, []byte(edit(t.String())), 0o600); err != nil {
-		return fmt.Errorf("write %s: %w", m.Config, err)
-	}
-	m.cluster = clusterAddr
 	return nil
+}
+
+// writeConfig creates the directory of a server, and writes its configuration file.
+func (l Locations) writeConfig(text string) error {
+	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(l.Config, []byte(text), 0o600)
 }
 
 func (m *Member) hasIdentity() bool {
