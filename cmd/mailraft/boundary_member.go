@@ -12,7 +12,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
-	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
 )
 
@@ -95,9 +94,9 @@ func refillText(r api.Refill) string {
 	if r.Counting {
 		least = "at least "
 	}
-	text := fmt.Sprintf("fetching the content of %s%s messages (%s)", least, humanize.Comma(r.Missing), formatSize(r.MissingBytes))
+	text := fmt.Sprintf("fetching the content of %s%s messages (%s)", least, formatCount(r.Missing), formatSize(r.MissingBytes))
 	if r.Unavailable > 0 {
-		text += fmt.Sprintf(", %s of them on no running member", humanize.Comma(r.Unavailable))
+		text += fmt.Sprintf(", %s of them on no running member", formatCount(r.Unavailable))
 	}
 	if r.RemainingTime > 0 {
 		text += ", about " + shortDuration(r.RemainingTime.Std()) + " left"

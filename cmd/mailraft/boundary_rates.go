@@ -9,8 +9,8 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"net/url"
 
-	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
 )
 
@@ -31,7 +31,7 @@ func showRates(s *session) error {
 		return usageError("--last %q: want a time up to 7d, such as 12h", s.String("last"))
 	}
 	minutes := int(math.Ceil(last.Minutes()))
-	r, err := get[api.Rates](s, apiPath("rates"), newQuery("minutes", strconv.Itoa(minutes)))
+	r, err := get[api.Rates](s, apiPath("rates"), url.Values{"minutes": {strconv.Itoa(minutes)}})
 	if err != nil {
 		return err
 	}
@@ -66,5 +66,5 @@ func formatKnown(n float64) string {
 	if n < 0 {
 		return "-"
 	}
-	return humanize.Comma(int64(math.Round(n)))
+	return formatCount(int64(math.Round(n)))
 }

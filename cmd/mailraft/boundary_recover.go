@@ -71,9 +71,9 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime.String())
 	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime.String())
 	t.addRow("committed at least up to", fmt.Sprintf("entry %d", r.CertainIndex))
-	t.addRow("perhaps not committed", fmt.Sprintf("%s with %s", english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries"), english.Plural(r.Uncertain, "message", "")))
+	t.addRow("perhaps not committed", fmt.Sprintf("%s with %s", english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries"), countItems(r.Uncertain, "message")))
 	t.addRow("messages", fmt.Sprintf("%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active)))
-	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered", english.Plural(len(r.Unheld), "message", ""), formatSize(r.UnheldBytes), formatCount(r.UnheldCount)))
+	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered", countItems(len(r.Unheld), "message"), formatSize(r.UnheldBytes), formatCount(r.UnheldCount)))
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
@@ -85,7 +85,7 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 		if l.Answers {
 			note = "A PROGRAM ANSWERS at this address: is the member really lost?"
 		}
-		t.addRow(l.Name, voter, l.Address, fmt.Sprintf("%s (%s)", english.Plural(l.Active, "message", ""), formatSize(l.ActiveBytes)),
+		t.addRow(l.Name, voter, l.Address, fmt.Sprintf("%s (%s)", countItems(l.Active, "message"), formatSize(l.ActiveBytes)),
 			fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.CompleteIndex), l.ID.String(), note)
 	}
 	t.Flush()

@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"net/url"
 
 	"github.com/urfave/cli/v2"
 )
@@ -98,17 +99,19 @@ func (s *session) parseTime(name string) (mail.Time, error) {
 	if err != nil || !m.Relative() {
 		return m.Of(0), err
 	}
-	now, err := get[api.List[api.Database]](s, apiPath("databases"), newQuery("limit", "1"))
+	now, err := get[api.List[api.Database]](s, apiPath("databases"), url.Values{"limit": {"1"}})
 	return m.Of(now.Time), err
 }
 
-// parseCopy parses "NAME=ADDRESS".
-func parseCopy(text string) (api.Copy, error) {
-	name, addr, ok := strings.Cut(text, "=")
-	if !ok || name == "" || addr == "" {
+// readCopy returns the copy that the text "NAME=ADDRESS" and the flags describe.
+func readCopy(s *session, text string) (api.Copy, error) {
+	name, addr, _ := strings.Cut(text, "=")
+	if name == "" || addr == "" {
 		return api.Copy{}, usageError("copy %q: want NAME=ADDRESS, such as a=lmtp://host:24", text)
 	}
-	return api.Copy{Name: name, Addr: addr}, nil
+	c := api.Copy{Name: name, Addr: addr}
+	err := fillCopy(s, &c)
+	return c, err
 }
 
 func changeDatabase(s *session, op ops.Op, copies []api.Copy) error {
@@ -132,10 +135,7 @@ func setDatabase(s *session) error {
 func addDatabase(s *session) error {
 	var copies []api.Copy
 	for _, text := range s.StringSlice("copy") {
-		c, err := parseCopy(text)
-		if err == nil {
-			err = fillCopy(s, &c)
-		}
+		c, err := readCopy(s, text)
 		if err != nil {
 			return err
 		}
@@ -153,10 +153,7 @@ func addDatabase(s *session) error {
 
 func addCopy(s *session) error {
 	text := strings.Join(s.Args().Slice()[1:], "=") // "NAME ADDRESS" is accepted too
-	c, err := parseCopy(text)
-	if err == nil {
-		err = fillCopy(s, &c)
-	}
+	c, err := readCopy(s, text)
 	if err != nil {
 		return err
 	}

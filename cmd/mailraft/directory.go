@@ -89,7 +89,7 @@ func getObject[T any](s *session, k objectKind[T]) (api.One[T], error) {
 
 func listObjects[T any](s *session, k objectKind[T]) error {
 	if !s.Args().Present() {
-		q := newQuery()
+		q := url.Values{}
 		if s.IsSet("limit") {
 			q.Set("limit", formatInt(s.Int("limit")))
 		}

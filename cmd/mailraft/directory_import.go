@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -68,7 +69,7 @@ func importFile(s *session) error {
 
 // importAddresses imports a file of another mail system.
 func importAddresses(s *session, name, format string, content []byte, o api.ImportOrder) error {
-	if !isFormat(format) {
+	if !slices.Contains(addressfile.Formats(), format) {
 		return usageError("%s: the format is not clear; use --format with one of %s", name, strings.Join(addressfile.Formats(), ", "))
 	}
 	file := addressfile.Parse(content, addressfile.Options{Format: format, Domain: s.String("domain"), Skip: s.Bool("skip-unsupported")})
@@ -84,9 +85,7 @@ func importAddresses(s *session, name, format string, content []byte, o api.Impo
 	err := s.client.Post(s.ctx, apiPath("import"), nil, o, new(api.Change))
 	var p *api.Problem
 	if errors.As(err, &p) && !p.Forceable {
-		for _, x := range p.Objects {
-			file.Problems = append(file.Problems, addressfile.Problem{Line: file.Line(x.Kind, x.Name), Text: x.Text})
-		}
+		file.Problems = append(file.Problems, locateProblems(file, p)...)
 	}
 	return exit{exitConfig, newFileError(name, "nothing was changed:", file.Problems)}
 }
@@ -97,14 +96,19 @@ func explainProblems(name string, file *addressfile.File, err error) error {
 	if !errors.As(err, &p) || len(p.Objects) == 0 {
 		return err
 	}
-	problems := make([]addressfile.Problem, len(p.Objects))
-	for i, x := range p.Objects {
-		problems[i] = addressfile.Problem{Line: file.Line(x.Kind, x.Name), Text: x.Text}
-	}
+	result := "nothing was changed:"
 	if p.Forceable {
-		return exit{exitFailed, newFileError(name, "nothing was changed; to import the file anyway, use --force:", problems)}
+		result = "nothing was changed; to import the file anyway, use --force:"
 	}
-	return exit{exitFailed, newFileError(name, "nothing was changed:", problems)}
+	return exit{exitFailed, newFileError(name, result, locateProblems(file, p))}
+}
+
+// locateProblems finds the line of the file for each object that the boundary has rejected.
+func locateProblems(file *addressfile.File, p *api.Problem) (problems []addressfile.Problem) {
+	for _, object := range p.Objects {
+		problems = append(problems, addressfile.Problem{Line: file.Line(object.Kind, object.Name), Text: object.Text})
+	}
+	return problems
 }
 
 func newFileError(name, result string, problems []addressfile.Problem) error {
@@ -114,15 +118,6 @@ func newFileError(name, result string, problems []addressfile.Problem) error {
 		fmt.Fprintf(&b, "\n  %v", p)
 	}
 	return errors.New(b.String())
-}
-
-func isFormat(name string) bool {
-	for _, f := range addressfile.Formats() {
-		if f == name {
-			return true
-		}
-	}
-	return false
 }
 
 // readFile reads a file, or standard input if its name is "-".

@@ -135,7 +135,7 @@ func reportRound(c *cli.Context, r dovecot.Result) error {
 	failed := listFailures(r)
 	report := api.CopyReport{Failed: failed[:min(len(failed), 1000)]} // limits the size of the request
 	if !r.Through.IsZero() {
-		report.DataThrough, _ = api.ParseMoment(mail.At(r.Through).String())
+		report.DataThrough = api.MomentAt(mail.At(r.Through))
 	}
 	for filled, source := range map[string]string{"copy": "peer-copy", "peer-copy": "copy"} {
 		report.Copy, report.From = c.String(filled), c.String(source)

@@ -15,7 +15,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -92,7 +91,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	defer cancel()
 	var finished api.List[api.Message]
 	err = s.client.Get(ctx, apiPath("messages"), q, &finished)
-	text := english.Plural(len(finished.Items), "finished message", "")
+	text := countItems(len(finished.Items), "finished message")
 	switch {
 	case err != nil: // probably too many messages to search in time
 		text = "finished messages"
@@ -225,7 +224,7 @@ func catMessage(s *session) error {
 	if _, err := mail.ParseID(s.Args().First()); err != nil {
 		return usageError("%w", err)
 	}
-	q := newQuery()
+	q := url.Values{}
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}

@@ -79,7 +79,7 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 	if doc.More {
 		more = "; there are more, use --limit N to show them"
 	}
-	fmt.Fprintf(w, "%s %s%s\n", humanize.Comma(int64(len(doc.Items))), english.PluralWord(len(doc.Items), l.noun, ""), more)
+	fmt.Fprintln(w, countItems(len(doc.Items), l.noun)+more)
 	if len(doc.Unreachable) > 0 {
 		fmt.Fprintf(w, "%s did not reply; %s may be missing\n", strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
@@ -169,7 +169,7 @@ func (s *session) printChange(c api.Change) error {
 	}
 	t.Flush()
 	if rows > changesShown {
-		fmt.Fprintf(s.out, "… and %s more\n", humanize.Comma(int64(rows-changesShown)))
+		fmt.Fprintf(s.out, "… and %s more\n", formatCount(rows-changesShown))
 	}
 	switch {
 	case c.DryRun:
@@ -233,6 +233,12 @@ func shortDuration(d time.Duration) string {
 func formatSize(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
 func formatInt(n int) string { return strconv.Itoa(n) }
+
+// formatCount returns a number with commas between the thousands.
+func formatCount[N int | int64](n N) string { return humanize.Comma(int64(n)) }
+
+// countItems returns a number with the right form of a noun, such as "1,200 messages".
+func countItems[N int | int64](n N, noun string) string { return english.Plural(int(n), noun, "") }
 
 // joinLines returns s as one line.
 func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }

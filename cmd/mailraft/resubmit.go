@@ -10,7 +10,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
-	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
 )
 
@@ -150,9 +149,7 @@ func originText(x *api.Request) string {
 	return strings.TrimPrefix(origin, ": ")
 }
 
-func formatPercent(f float64) string { return fmt.Sprintf("%d%%", int(100*f)) }
-
-func formatCount(n int) string { return humanize.Comma(int64(n)) }
+func formatPercent(share float64) string { return fmt.Sprintf("%d%%", int(100*share)) }
 
 // requestChange returns a command that changes requests.
 func requestChange(op ops.Op, usage string) *cli.Command {

@@ -8,8 +8,6 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-
-	"github.com/dustin/go-humanize/english"
 )
 
 func showRequest(s *session) error {
@@ -252,10 +250,6 @@ func gapText(g api.RequestGap) string {
 		return text + fmt.Sprintf(": no member has the content of %s", countItems(g.Count, "delivery"))
 	}
 	return text + ": no longer in the Safety Net"
-}
-
-func countItems(n int, noun string) string {
-	return formatCount(n) + " " + english.PluralWord(n, noun, "")
 }
 
 // printPlan prints the result of a dry run.

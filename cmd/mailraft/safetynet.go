@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"net/url"
 
 	"github.com/urfave/cli/v2"
 )
@@ -30,7 +31,7 @@ func safetynetCommand() *cli.Command {
 }
 
 func summarizeSafetyNet(s *session) error {
-	q := newQuery()
+	q := url.Values{}
 	printTable := printCoverage
 	switch {
 	case s.Bool("disk") && s.Bool("hours"):

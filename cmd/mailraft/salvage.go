@@ -10,7 +10,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/member/recovery"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -104,12 +103,12 @@ func (s *session) printSalvage(r salvageReport) error {
 	if r.Boundary != "" {
 		what = "that boundary " + r.Boundary + " has never received"
 	}
-	fmt.Fprintf(s.out, "%s (%s) %s\n", english.Plural(len(r.Messages), "message", ""), formatSize(size), what)
+	fmt.Fprintf(s.out, "%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
 	if missing > 0 {
-		fmt.Fprintf(s.out, "The content of %s is not in this directory. Use the directory of another member for them.\n", english.Plural(missing, "message", ""))
+		fmt.Fprintf(s.out, "The content of %s is not in this directory. Use the directory of another member for them.\n", countItems(missing, "message"))
 	}
 	if r.Sent > 0 {
-		fmt.Fprintf(s.out, "%s sent\n", english.Plural(r.Sent, "message", ""))
+		fmt.Fprintf(s.out, "%s sent\n", countItems(r.Sent, "message"))
 	}
 	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n", r.LastIndex, r.LastTerm, r.LastTime)
 	return nil

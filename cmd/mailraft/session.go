@@ -164,15 +164,6 @@ func (s *session) readNames(n int) ([]string, error) {
 // apiPath returns the path of an API resource. The client escapes the parts.
 func apiPath(parts ...string) string { return "/v1/" + strings.Join(parts, "/") }
 
-// newQuery returns URL parameters, from keys and values in turns.
-func newQuery(keysAndValues ...string) url.Values {
-	q := url.Values{}
-	for i := 0; i+1 < len(keysAndValues); i += 2 {
-		q.Add(keysAndValues[i], keysAndValues[i+1])
-	}
-	return q
-}
-
 // example returns the end of a command's description. docs/commands.md prints the
 // command line as code.
 func example(commandLine string) string { return "Example:\n  " + commandLine }

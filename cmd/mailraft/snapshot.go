@@ -14,8 +14,6 @@ import (
 	"mailraft/member/recovery"
 	"mailraft/store/backup"
 
-	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -53,7 +51,7 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 	return func(h backup.Head, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
 			next = now.Add(every)
-			fmt.Fprintf(c.App.ErrWriter, "content of %s of %s messages, %s of %s\n", humanize.Comma(contents), humanize.Comma(h.Contents), formatSize(bytes), formatSize(h.Bytes))
+			fmt.Fprintf(c.App.ErrWriter, "content of %s of %s messages, %s of %s\n", formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
 		}
 	}
 }
@@ -145,7 +143,7 @@ func printBackup(c *cli.Context, w io.Writer, h backup.Head, t backup.Tail) erro
 		printHead(w, h, t)
 	}
 	if t.Absent > 0 {
-		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them", countItems(int(t.Absent), "message"))
+		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them", countItems(t.Absent, "message"))
 	}
 	return nil
 }
@@ -155,15 +153,15 @@ func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n", h.Name, h.Boundary, h.Generation, h.Time)
 	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", h.Member, h.Version, t.SHA256)
 	p := newTable(w, "")
-	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net", humanize.Comma(n.Messages), humanize.Comma(n.Active), humanize.Comma(n.Finished)))
+	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net", formatCount(n.Messages), formatCount(n.Active), formatCount(n.Finished)))
 	p.addRow("accepted", orDash(n.Oldest.String())+" to "+orDash(n.Newest.String()))
 	p.addRow("state", formatSize(t.State))
-	p.addRow("content", fmt.Sprintf("of %s, %s", english.Plural(int(t.Contents), "message", ""), formatSize(t.Bytes)))
+	p.addRow("content", fmt.Sprintf("of %s, %s", countItems(t.Contents, "message"), formatSize(t.Bytes)))
 	if t.Expired > 0 {
-		p.addRow("expired meanwhile", "content of "+english.Plural(int(t.Expired), "message", ""))
+		p.addRow("expired meanwhile", "content of "+countItems(t.Expired, "message"))
 	}
 	if t.Absent > 0 {
-		p.addRow("MISSING", "content of "+english.Plural(int(t.Absent), "message", ""))
+		p.addRow("MISSING", "content of "+countItems(t.Absent, "message"))
 	}
 	p.Flush()
 	if len(n.Databases) == 0 {
@@ -172,7 +170,7 @@ func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 	fmt.Fprintln(w)
 	p = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
 	for _, d := range n.Databases {
-		p.addRow(d.Name, humanize.Comma(d.Pending), humanize.Comma(d.Delivered), formatSize(d.Bytes), orDash(d.Oldest.String()), orDash(d.Newest.String()))
+		p.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes), orDash(d.Oldest.String()), orDash(d.Newest.String()))
 	}
 	p.Flush()
 }
@@ -202,9 +200,9 @@ func restoreBackup(c *cli.Context) error {
 	}
 	fmt.Fprintf(terminalFilter{c.App.Writer},
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
-		r.Name, r.Boundary, r.Of.Time, english.Plural(int(r.Counts.Messages), "message", ""), humanize.Comma(r.Counts.Active), r.Member, r.MemberID)
+		r.Name, r.Boundary, r.Of.Time, countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active), r.Member, r.MemberID)
 	if r.Unheld > 0 {
-		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n", english.Plural(r.Unheld, "message", ""), api.StateLost)
+		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n", countItems(r.Unheld, "message"), api.StateLost)
 	}
 	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for the other members, which join with empty data directories:\n\n  mailraft --socket %s boundary token --uses 2\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
 		startCommand(c.String("config")), cfg.Socket, cfg.Socket)

@@ -12,8 +12,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/member"
 
-	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -84,8 +82,8 @@ func printStatus(w io.Writer, st api.Status) {
 	if q.Truncated {
 		more = " or more"
 	}
-	fmt.Fprintf(w, "Queue   %s%s messages, %s, %s deferred, oldest %s\n", humanize.Comma(int64(q.Messages)), more, formatSize(q.Bytes),
-		humanize.Comma(int64(q.Deferred)), formatAge(now, q.Oldest))
+	fmt.Fprintf(w, "Queue   %s%s messages, %s, %s deferred, oldest %s\n", formatCount(q.Messages), more, formatSize(q.Bytes),
+		formatCount(q.Deferred), formatAge(now, q.Oldest))
 	if len(st.Suspensions) > 0 {
 		queues := strings.Join(st.Suspensions, " ")
 		selection := queues
@@ -97,7 +95,7 @@ func printStatus(w io.Writer, st api.Status) {
 	printDatabases(w, st)
 	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n", m.Name, m.Role, m.Version, formatLease(m.LeaseLeft), shortDuration(m.Uptime.Std()), m.Sessions)
 	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n", formatSize(m.DiskFree), formatSize(m.DiskTotal),
-		formatSize(m.ContentBytes), english.Plural(m.ContentSegments, "segment", ""), formatSize(m.StateBytes), formatSize(m.LogBytes))
+		formatSize(m.ContentBytes), countItems(m.ContentSegments, "segment"), formatSize(m.StateBytes), formatSize(m.LogBytes))
 	if m.TrackedSince != 0 {
 		fmt.Fprintf(w, "        records for \"mailraft message track\" begin %s ago\n", formatAge(now, m.TrackedSince))
 	}
