@@ -9,56 +9,62 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// arrangeArguments sorts the arguments into the only order that the flag parser
-// supports: command, flags, other arguments. Users can then place flags anywhere.
+// arrangeArguments lets users place flags anywhere on the command line. It sorts the arguments into the only order
+// that the flag parser supports: command, flags, other arguments. args[0] is the name of the program.
 func arrangeArguments(app *cli.App, args []string) ([]string, error) {
-	a := arrangement{app: app, next: app.Commands}
-	for len(args) > 1 && a.literal == nil {
-		var err error
-		if args, err = a.takeArgument(args); err != nil {
+	a := arrangement{app: app, subcommands: app.Commands, unread: args[1:]}
+	for len(a.unread) > 0 {
+		if err := a.sortArgument(a.nextArgument()); err != nil {
 			return nil, err
 		}
 	}
-	out := slices.Concat([]string{app.Name}, a.words, a.flags)
-	if len(a.rest)+len(a.literal) > 0 {
-		out = slices.Concat(out, []string{"--"}, a.rest, a.literal)
+	sorted := slices.Concat([]string{app.Name}, a.words, a.flags)
+	if len(a.operands) > 0 {
+		sorted = slices.Concat(sorted, []string{"--"}, a.operands)
 	}
-	return out, nil
+	return sorted, nil
 }
 
+// arrangement is a command line while it is being sorted.
 type arrangement struct {
-	app     *cli.App
-	command *cli.Command   // named by words; nil before the first word
-	next    []*cli.Command // subcommands that may follow
-	words   []string
-	flags   []string
-	rest    []string
-	literal []string // all arguments after "--"
+	app         *cli.App
+	unread      []string
+	command     *cli.Command   // named by words; nil before the first word
+	subcommands []*cli.Command // commands that may follow
+
+	words    []string // the name of the command, such as "queue" and "list"
+	flags    []string // with their values
+	operands []string // all other arguments
 }
 
-// takeArgument moves args[1], and its value if it is a flag with one, into the
-// arrangement. It returns the remaining arguments, after one that was already taken.
-func (a *arrangement) takeArgument(args []string) ([]string, error) {
-	arg := args[1]
+func (a *arrangement) nextArgument() string {
+	arg := a.unread[0]
+	a.unread = a.unread[1:]
+	return arg
+}
+
+// sortArgument adds an argument to the words, the flags or the operands.
+func (a *arrangement) sortArgument(arg string) error {
 	switch {
-	case arg == "--":
-		a.literal = append([]string{}, args[2:]...)
-		return nil, nil
+	case arg == "--": // only operands follow
+		a.operands = append(a.operands, a.unread...)
+		a.unread = nil
 	case len(arg) > 1 && arg[0] == '-':
-		return a.takeFlag(args)
+		return a.addFlag(arg)
 	case arg == "help" && len(a.words) == 0:
 		a.flags = append(a.flags, "--help")
-	case len(a.next) > 0:
-		i := slices.IndexFunc(a.next, func(c *cli.Command) bool { return c.HasName(arg) })
+	case len(a.subcommands) > 0:
+		i := slices.IndexFunc(a.subcommands, func(c *cli.Command) bool { return c.HasName(arg) })
 		if i < 0 {
-			return nil, a.explainUnknown(arg)
+			return a.explainUnknown(arg)
 		}
-		a.command, a.next = a.next[i], a.next[i].Subcommands
+		a.command = a.subcommands[i]
+		a.subcommands = a.command.Subcommands
 		a.words = append(a.words, arg)
 	default:
-		a.rest = append(a.rest, arg)
+		a.operands = append(a.operands, arg)
 	}
-	return args[1:], nil
+	return nil
 }
 
 // explainUnknown returns the error for a command that does not exist.
@@ -66,7 +72,8 @@ func (a *arrangement) explainUnknown(word string) error {
 	unknown := strings.Join(append(slices.Clone(a.words), word), " ")
 	names := suggestCommands(a.app.Commands, a.words, word)
 	if len(names) == 0 {
-		return usageError("there is no command %q; see: %s --help", unknown, strings.Join(append([]string{a.app.Name}, a.words...), " "))
+		group := strings.Join(append([]string{a.app.Name}, a.words...), " ")
+		return usageError("there is no command %q; see: %s --help", unknown, group)
 	}
 	for i, name := range names {
 		names[i] = a.app.Name + " " + name
@@ -74,21 +81,27 @@ func (a *arrangement) explainUnknown(word string) error {
 	return usageError("there is no command %q; use: %s", unknown, strings.Join(names, ", or "))
 }
 
-func (a *arrangement) takeFlag(args []string) ([]string, error) {
-	arg := args[1]
-	name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-	flags := memberFlags()
-	if a.command != nil && (len(a.next) == 0 || findFlag(a.command.Flags, name) != nil) {
-		flags = a.command.Flags
-	} else if !slices.Contains([]string{"help", "h", "version", "v"}, name) && findFlag(flags, name) == nil {
-		return nil, usageError("flag %s must follow the name of its command", arg)
+// addFlag adds a flag, and also the next argument if that is the value of the flag. Before the name of the command is
+// complete, it accepts only the flags that most commands share, because it cannot know whether another flag has a value.
+func (a *arrangement) addFlag(arg string) error {
+	name, _, includesValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	var flag cli.Flag
+	if a.command != nil {
+		flag = findFlag(a.command.Flags, name)
+	}
+	if flag == nil && len(a.subcommands) > 0 {
+		flag = findFlag(memberFlags(), name)
+		if flag == nil && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
+			return usageError("flag %s must follow the name of its command", arg)
+		}
 	}
 	a.flags = append(a.flags, arg)
-	if _, isBool := findFlag(flags, name).(*cli.BoolFlag); hasValue || isBool || findFlag(flags, name) == nil || len(args) < 3 {
-		return args[1:], nil
+	_, isBool := flag.(*cli.BoolFlag)
+	needsValue := flag != nil && !isBool && !includesValue
+	if needsValue && len(a.unread) > 0 {
+		a.flags = append(a.flags, a.nextArgument())
 	}
-	a.flags = append(a.flags, args[2])
-	return args[2:], nil
+	return nil
 }
 
 // findFlag returns the flag with a name or alias, or nil.

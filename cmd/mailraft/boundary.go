@@ -12,9 +12,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// boundaryCommand manages who belongs to the boundary, which is the cluster of members that replicate one mail queue.
+// Its subcommands add and remove members, and give front ends and remote command lines access.
 func boundaryCommand() *cli.Command {
 	return &cli.Command{
-		Name: "boundary", Usage: "manage members and the access of other hosts",
+		Name:  "boundary",
+		Usage: "manage members and the access of other hosts",
 		Subcommands: []*cli.Command{
 			{Name: "members", Usage: "list the members", Flags: memberFlags(), Action: askMember(noArguments, listMembers)},
 			boundaryRatesCommand(),
@@ -22,35 +25,72 @@ func boundaryCommand() *cli.Command {
 			boundaryInitCommand(),
 			boundaryTokenCommand(),
 			boundaryJoinCommand(),
-			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others", []cli.Flag{
-				forceFlag("the remaining members are too few to accept mail")}),
-			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal", nil),
-			memberChange(ops.Remove, "remove a member permanently; a running member is drained first", []cli.Flag{
+			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
+				forceFlag("the remaining members are too few to accept mail")),
+			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
+			memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
 				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
 				boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
-				consentFlag("member", "content is lost that only this member has")}),
-			memberChange(ops.Set, "tell this member the new address of another member that it cannot find", []cli.Flag{
-				&cli.StringFlag{Name: "address", Required: true, Usage: "cluster address `HOST:PORT` at which the other member answers"}}),
-			{Name: "former", Hidden: true, Usage: "list members that were removed or replaced", Flags: memberFlags(), Action: askMember(noArguments, listFormerMembers)},
-			{Name: "transfer-leader", Hidden: true, Usage: "make another member the leader", ArgsUsage: "[NAME]", Flags: memberChangeFlags(), Action: askMember(optionalArgument, transferLeader)},
+				consentFlag("member", "content is lost that only this member has")),
+			memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
+				&cli.StringFlag{
+					Name:     "address",
+					Required: true,
+					Usage:    "cluster address `HOST:PORT` at which the other member answers",
+				}),
+			{
+				Name:   "former",
+				Hidden: true,
+				Usage:  "list members that were removed or replaced",
+				Flags:  memberFlags(),
+				Action: askMember(noArguments, listFormerMembers),
+			},
+			{
+				Name:      "transfer-leader",
+				Hidden:    true,
+				Usage:     "make another member the leader",
+				ArgsUsage: "[NAME]",
+				Flags:     memberChangeFlags(),
+				Action:    askMember(optionalArgument, transferLeader),
+			},
 			boundaryTurnCommand(),
-			{Name: "confirm-loss", Usage: "end the warning that mail may be missing after all members were restored from disk images", Flags: memberChangeFlags(),
-				Action: askMember(noArguments, func(s *session) error { return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder()) })},
-			boundaryRecoverCommand(), boundaryReinstateCommand(),
+			{
+				Name:  "confirm-loss",
+				Usage: "end the warning that mail may be missing after all members were restored from disk images",
+				Flags: memberChangeFlags(),
+				Action: askMember(noArguments, func(s *session) error {
+					return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder())
+				}),
+			},
+			boundaryRecoverCommand(),
+			boundaryReinstateCommand(),
 			boundaryCACommand(),
-			boundaryFrontendCommand(), boundaryClientCommand(), boundaryEnrollCommand(),
+			boundaryFrontendCommand(),
+			boundaryClientCommand(),
+			boundaryEnrollCommand(),
 		},
 	}
 }
 
+// boundaryTokenCommand creates a token: a short-lived secret with which a new host gets its certificate from a member.
 func boundaryTokenCommand() *cli.Command {
-	return &cli.Command{Name: "token", Usage: "create a token that lets another host join", Flags: memberChangeFlags(
-		stringFlag("replace", "`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
-		&cli.StringFlag{Name: "role", Value: "member", Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
-			"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)"},
-		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
-		&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
-	), Action: askMember(noArguments, createToken)}
+	return &cli.Command{
+		Name:  "token",
+		Usage: "create a token that lets another host join",
+		Flags: memberChangeFlags(
+			stringFlag("replace",
+				"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
+			&cli.StringFlag{
+				Name:  "role",
+				Value: "member",
+				Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
+					"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)",
+			},
+			&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
+			&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
+		),
+		Action: askMember(noArguments, createToken),
+	}
 }
 
 func createToken(s *session) error {
@@ -58,8 +98,13 @@ func createToken(s *session) error {
 	if err != nil {
 		return usageError("--life: %w", err)
 	}
-	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{Order: s.newOrder(), Role: api.TokenRole(s.String("role")),
-		Replace: s.String("replace"), Uses: s.Int("uses"), Lifetime: mail.Duration(life.Milliseconds())})
+	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{
+		Order:    s.newOrder(),
+		Role:     api.TokenRole(s.String("role")),
+		Replace:  s.String("replace"),
+		Uses:     s.Int("uses"),
+		Lifetime: mail.Duration(life.Milliseconds()),
+	})
 	if err != nil {
 		return err
 	}
@@ -73,7 +118,8 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 		fmt.Fprintln(w, "dry run: no token was created")
 		return
 	}
-	life, command := mail.FormatDuration(t.Lifetime.Std()), "boundary join"
+	life := mail.FormatDuration(t.Lifetime.Std())
+	command := "boundary join"
 	switch {
 	case t.Role == api.TokenFrontend:
 		command = "frontend join --config FILE"
@@ -86,7 +132,8 @@ func printToken(w io.Writer, t api.Token, replaced string) {
 	} else {
 		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", t.Token, countTimes(t.Uses), life)
 	}
-	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n", command, cmp.Or(t.Address, "HOST:PORT"))
+	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n",
+		command, cmp.Or(t.Address, "HOST:PORT"))
 	if t.Role == api.TokenMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
@@ -108,8 +155,9 @@ func listMembers(s *session) error {
 		}
 	}
 	return printList(s, apiPath("members"), nil, listing[api.MemberInfo]{
-		noun: "member", header: "member\tstate\trole\tsite\tsmtp\tbehind\tsince\taddress\tformat\tqueue database id\tnote",
-		id: func(m api.MemberInfo) string { return m.ID.String() },
+		noun:   "member",
+		header: "member\tstate\trole\tsite\tsmtp\tbehind\tsince\taddress\tformat\tqueue database id\tnote",
+		id:     func(m api.MemberInfo) string { return m.ID.String() },
 		row: func(now mail.Time, m api.MemberInfo) []string {
 			return append(memberRow(now, st.Member.CommitIndex, m), m.Address, formatText(m), m.ID.String(), memberNote(now, m))
 		},

@@ -11,17 +11,30 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryCACommand replaces the CA that signs the members' certificates.
+// boundaryCACommand replaces the certificate authority (CA) that signs the certificates of members and front ends.
+// The replacement has steps, so that the hosts can connect to each other all the time: first all hosts trust both CAs,
+// then they get certificates from the new CA, and at last the administrator ends the trust in the old CA.
 func boundaryCACommand() *cli.Command {
 	change := func(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
-		return &cli.Command{Name: string(op), Usage: usage, Flags: memberChangeFlags(own...), Action: askMember(noArguments, func(s *session) error {
-			return s.sendChange(apiPath("ca", string(op)), nil, api.CAOrder{Order: s.newOrder(), Now: s.Bool("now")})
-		})}
+		return &cli.Command{
+			Name:  string(op),
+			Usage: usage,
+			Flags: memberChangeFlags(own...),
+			Action: askMember(noArguments, func(s *session) error {
+				return s.sendChange(apiPath("ca", string(op)), nil, api.CAOrder{Order: s.newOrder(), Now: s.Bool("now")})
+			}),
+		}
 	}
 	return &cli.Command{
-		Name: "ca", Usage: "show or replace the certificate authority",
+		Name:  "ca",
+		Usage: "show or replace the certificate authority",
 		Subcommands: []*cli.Command{
-			{Name: "show", Usage: "show the CA and the progress of its replacement", Flags: memberFlags(), Action: askMember(noArguments, showCA)},
+			{
+				Name:   "show",
+				Usage:  "show the CA and the progress of its replacement",
+				Flags:  memberFlags(),
+				Action: askMember(noArguments, showCA),
+			},
 			change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
 			change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
 				nowFlag("members and front ends that are behind; they must join again")),
@@ -45,16 +58,17 @@ func showCA(s *session) error {
 			fmt.Fprintf(w, "%s replaces it as soon as all members and front ends trust it\n", r.Pin)
 		}
 		fmt.Fprintln(w)
+		const pinShown = 13 // characters; a pin is the hash that identifies a CA
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")
-		for n, m := range slices.Concat(ca.Members, ca.Frontends) {
+		for i, m := range slices.Concat(ca.Members, ca.Frontends) {
 			note := ""
-			if n >= len(ca.Members) {
+			if i >= len(ca.Members) {
 				m.Name = "front end " + m.Name
 			}
 			if m.Behind {
 				note = "the next step waits for it"
 			}
-			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), 13), truncateText(orDash(m.SigningCA), 13), note)
+			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), pinShown), truncateText(orDash(m.SigningCA), pinShown), note)
 		}
 		t.Flush()
 	})

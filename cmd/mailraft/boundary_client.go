@@ -18,8 +18,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// newClient connects to the cluster port if an address is given, and otherwise to
-// the socket. Flags take precedence over environment variables.
+// The command line reaches a member in one of two ways. On the member's host, it uses a Unix socket. From another host,
+// it connects to the member's cluster port, with a client certificate that "boundary enroll" has fetched before.
+
+// newClient returns a client for the cluster port if an address is given, and otherwise for the socket. Flags take
+// precedence over environment variables. For the cluster port, it also renews the certificate when that is due.
 func newClient(c *cli.Context) (*api.Client, error) {
 	addr := cmp.Or(c.String("addr"), os.Getenv("MAILRAFT_ADDR"))
 	if c.String("addr") != "" && c.String("socket") != "" {
@@ -64,6 +67,7 @@ func socketPath(flag string) string {
 	return path
 }
 
+// identityDir returns the directory with the client certificate and its key.
 func identityDir(c *cli.Context) (string, error) {
 	if dir := cmp.Or(c.String("identity"), os.Getenv("MAILRAFT_IDENTITY")); dir != "" {
 		return dir, nil
@@ -79,11 +83,20 @@ func identityDir(c *cli.Context) (string, error) {
 func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
 	return &cli.Command{
-		Name: "enroll", Usage: "get a certificate for the command line on this host, for use with --addr",
-		ArgsUsage: "HOST:PORT", Description: joinDescription,
-		Flags: []cli.Flag{tokenFlag,
-			&cli.StringFlag{Name: "name", Value: currentUser() + "@" + host, DefaultText: "USER@HOST", Usage: "`NAME` that is recorded with your changes"},
-			stringFlag("identity", "`DIR` for the certificate")},
+		Name:        "enroll",
+		Usage:       "get a certificate for the command line on this host, for use with --addr",
+		ArgsUsage:   "HOST:PORT",
+		Description: joinDescription,
+		Flags: []cli.Flag{
+			tokenFlag,
+			&cli.StringFlag{
+				Name:        "name",
+				Value:       currentUser() + "@" + host,
+				DefaultText: "USER@HOST",
+				Usage:       "`NAME` that is recorded with your changes",
+			},
+			stringFlag("identity", "`DIR` for the certificate"),
+		},
 		Action: func(c *cli.Context) error {
 			token, err := readToken(c)
 			if err != nil {
@@ -107,8 +120,9 @@ func boundaryEnrollCommand() *cli.Command {
 func boundaryClientCommand() *cli.Command {
 	return accessCommand("client", "command line client", func(s *session) error {
 		return printList(s, apiPath("clients"), nil, listing[api.FrontendInfo]{
-			noun: "client", header: "client\trole\tjoined\tserial number",
-			id: func(f api.FrontendInfo) string { return f.Name },
+			noun:   "client",
+			header: "client\trole\tjoined\tserial number",
+			id:     func(f api.FrontendInfo) string { return f.Name },
 			row: func(now mail.Time, f api.FrontendInfo) []string {
 				return []string{f.Name, string(f.Role), formatAge(now, f.Joined), f.Serial}
 			},

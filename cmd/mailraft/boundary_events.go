@@ -10,9 +10,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// boundaryEventsCommand lists the history of the boundary (the cluster of members), so that an administrator can find
+// out afterwards what failed, and who changed what.
 func boundaryEventsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "events", Usage: "list what happened to the boundary, and what administrators changed",
+		Name:  "events",
+		Usage: "list what happened to the boundary, and what administrators changed",
 		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
 			example("mailraft boundary events --kind change --made-by anna --newer 30d"),
 		Flags:  memberFlags(newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)...),
@@ -28,11 +31,13 @@ func listBoundaryEvents(s *session) error {
 	s.limitTable(q)
 	return printList(s, apiPath("events"), q, listing[api.BoundaryEvent]{
 		// The API begins with the newest event, so that a limit keeps the latest events.
-		order: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
-		noun:  "event", header: "time\tevent\tby\treason\tfrom\tto",
-		id: func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
+		order:  func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
+		noun:   "event",
+		header: "time\tevent\tby\treason\tfrom\tto",
+		id:     func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
 		row: func(_ mail.Time, e api.BoundaryEvent) []string {
-			return []string{e.Time.String(), e.Text, orDash(e.By), orDash(truncateText(e.Reason, 60)), orDash(truncateText(e.From, 60)), orDash(truncateText(e.To, 60))}
+			short := func(text string) string { return orDash(truncateText(text, 60)) }
+			return []string{e.Time.String(), e.Text, orDash(e.By), short(e.Reason), short(e.From), short(e.To)}
 		},
 	})
 }

@@ -15,19 +15,23 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-const clusterPort = "8025"
+// "boundary init" and "boundary join" should work without an edit of the configuration file. This file finds the name
+// and the address of the host for them, and asks the user only if the system gives no clear answer.
+
+const defaultClusterPort = "8025"
 
 // describeHost adds the name and the addresses of this host to a configuration. Flags take
 // precedence over values in the file. peer is the address of another member, or "".
 func describeHost(c *cli.Context, draft *config.Draft, peer string) error {
 	was := draft.Values
 	isNew := was.Name == "" || was.Cluster.Listen == ""
+	lacksHostname := isNew && was.Hostname == ""
 	system, err := os.Hostname()
 	if err != nil {
 		return fmt.Errorf("find the name of this host: %w", err)
 	}
 	hostname := c.String("hostname")
-	if hostname == "" && isNew && was.Hostname == "" {
+	if hostname == "" && lacksHostname {
 		if hostname, err = findFullName(c, system); err != nil {
 			return err
 		}
@@ -43,17 +47,22 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string) error {
 			return usageError("--address: %w", err)
 		}
 		_, port, _ := net.SplitHostPort(was.Cluster.Listen)
-		address = net.JoinHostPort(address, cmp.Or(port, clusterPort))
+		address = net.JoinHostPort(address, cmp.Or(port, defaultClusterPort))
 	}
 	name := ""
 	if was.Name == "" {
 		name, _, _ = strings.Cut(system, ".")
 	}
-	for _, x := range [][2]string{{"name", name}, {"hostname", hostname}, {"cluster.listen", address}, {"smtp.listen", c.String("smtp-listen")}} {
-		if x[1] == "" {
+	for _, setting := range []struct{ key, value string }{
+		{"name", name},
+		{"hostname", hostname},
+		{"cluster.listen", address},
+		{"smtp.listen", c.String("smtp-listen")},
+	} {
+		if setting.value == "" {
 			continue
 		}
-		if err := draft.Set(x[0], x[1]); err != nil {
+		if err := draft.Set(setting.key, setting.value); err != nil {
 			return configurationError(err)
 		}
 	}
@@ -71,8 +80,12 @@ func findFullName(c *cli.Context, system string) (string, error) {
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
 	}
-	problem := fmt.Sprintf("This host is called %q, without a domain. Strict servers refuse mail from such a name.", system)
-	return ask(c, problem, "Full name, such as mx1.example.org", "", "--hostname NAME", hasDomain)
+	return question{
+		problem: fmt.Sprintf("This host is called %q, without a domain. Strict servers refuse mail from such a name.", system),
+		prompt:  "Full name, such as mx1.example.org",
+		flag:    "--hostname NAME",
+		isValid: hasDomain,
+	}.ask(c)
 }
 
 // findAddress returns the address of this host. If there are several, it asks which one the other
@@ -95,8 +108,13 @@ func findAddress(c *cli.Context, peer string) (string, error) {
 		}
 		route.Close()
 	}
-	problem := "This host has several addresses: " + strings.Join(all, ", ") + "."
-	return ask(c, problem, "Address that the other members use", preset, "--address ADDRESS", func(a string) bool { return slices.Contains(all, a) })
+	return question{
+		problem: "This host has several addresses: " + strings.Join(all, ", ") + ".",
+		prompt:  "Address that the other members use",
+		preset:  preset,
+		flag:    "--address ADDRESS",
+		isValid: func(address string) bool { return slices.Contains(all, address) },
+	}.ask(c)
 }
 
 // listAddresses returns the IPv4 addresses of this host, or its IPv6 addresses if it has no others.
@@ -123,22 +141,30 @@ func listAddresses() ([]string, error) {
 	return v6, nil
 }
 
-// ask explains a problem, and asks a question until the answer is valid. An empty answer means
-// preset. Without a terminal, it returns an error that names the flag.
-func ask(c *cli.Context, problem, question, preset, flag string, isValid func(string) bool) (string, error) {
+// question asks the user for a value that the command cannot find by itself.
+type question struct {
+	problem string // why the user is asked
+	prompt  string
+	preset  string // what an empty answer means
+	flag    string // answers the question in a script
+	isValid func(answer string) bool
+}
+
+// ask repeats the question until the answer is valid. Without a terminal, it returns an error that names the flag.
+func (q question) ask(c *cli.Context) (string, error) {
 	if !isTerminal(c.App.Reader) {
-		return "", usageError("%s Add %s", problem, flag)
+		return "", usageError("%s Add %s", q.problem, q.flag)
 	}
-	fmt.Fprintln(c.App.ErrWriter, problem)
-	if preset != "" {
-		question += " [" + preset + "]"
+	fmt.Fprintln(c.App.ErrWriter, q.problem)
+	if q.preset != "" {
+		q.prompt += " [" + q.preset + "]"
 	}
 	for {
-		answer, err := readLine(c, question+": ")
+		answer, err := readLine(c, q.prompt+": ")
 		if err != nil {
 			return "", err
 		}
-		if answer = cmp.Or(strings.TrimSpace(answer), preset); isValid(answer) {
+		if answer = cmp.Or(strings.TrimSpace(answer), q.preset); q.isValid(answer) {
 			return answer, nil
 		}
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryInitCommand creates a boundary in an empty data directory.
+// boundaryInitCommand is the first command of an installation. It creates a boundary (a cluster of members) in an empty
+// data directory. With systemd, it also starts the member and prints how the other hosts join.
 func boundaryInitCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "init",
@@ -35,9 +36,10 @@ func initBoundary(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	// The command runs itself again with these arguments if another user owns the data directory.
 	args := []string{"init", "--name", c.String("name")}
-	for _, x := range c.StringSlice("set") {
-		args = append(args, "--set", x)
+	for _, setting := range c.StringSlice("set") {
+		args = append(args, "--set", setting)
 	}
 	err = s.createMember(args, "", func() error {
 		id, err := boundary.Init(s.cfg, c.String("name"), set)

@@ -14,14 +14,16 @@ import (
 // readToken.
 const joinDescription = "HOST:PORT is the cluster port of any member. You are asked for the token, or it is read from standard input."
 
-// boundaryJoinCommand makes this host a member, with an empty data directory.
+// boundaryJoinCommand adds this host to an existing boundary (a cluster of members). The host needs an empty data
+// directory, and proves its right to join with a token from "boundary token".
 func boundaryJoinCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "join",
-		Usage:     "make this host a member of a boundary",
-		ArgsUsage: "HOST:PORT", Description: joinDescription + "\n" + setupDescription,
-		Flags:  append(setupFlags(), tokenFlag),
-		Action: joinBoundary,
+		Name:        "join",
+		Usage:       "make this host a member of a boundary",
+		ArgsUsage:   "HOST:PORT",
+		Description: joinDescription + "\n" + setupDescription,
+		Flags:       append(setupFlags(), tokenFlag),
+		Action:      joinBoundary,
 	}
 }
 
@@ -75,7 +77,7 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 		peer, serviceName, s.cfg.Dir, s.cfg.Dir)
 }
 
-// tokenFlag exists only to explain why a token cannot be an argument.
+// tokenFlag accepts only "-", for standard input. It exists so that a user who passes a token learns why that is unsafe.
 var tokenFlag = &cli.StringFlag{Name: "token", Value: "-", Hidden: true}
 
 // checkTokenArguments checks that the command has one argument. It rejects a token on the

@@ -15,10 +15,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// memberChange returns a command that changes one member.
-func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
+// This file has the subcommands of "boundary" that act on one member, and the notes in the list of members.
+
+// memberChange returns a command that drains, undrains, removes or readdresses one member. own are the flags of this
+// operation; the flags of the other operations read as not set.
+func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
+	takesTime := op == ops.Drain || op == ops.Remove
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "NAME", Flags: memberChangeFlags(own...),
+		Name:      string(op),
+		Usage:     usage,
+		ArgsUsage: "NAME",
+		Flags:     memberChangeFlags(own...),
 		Action: askMember(oneArgument, func(s *session) error {
 			order := api.MemberOrder{
 				Order:   s.newOrder(),
@@ -29,7 +36,8 @@ func memberChange(op ops.Op, usage string, own []cli.Flag) *cli.Command {
 				Address: s.String("address"),
 			}
 			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil, order)
-			if err == nil && s.output == "table" && !s.Bool("dry-run") && (op == ops.Drain || op == ops.Remove) {
+			hasBegun := err == nil && takesTime && !s.Bool("dry-run")
+			if hasBegun && s.output == "table" {
 				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
 			}
 			return err
@@ -53,15 +61,16 @@ func transferLeader(s *session) error {
 
 func listFormerMembers(s *session) error {
 	return printList(s, apiPath("members/former"), nil, listing[api.Former]{
-		noun: "former member", header: "member\thow\tsince\tqueue database id\tby\treason",
-		id: func(f api.Former) string { return f.ID.String() },
+		noun:   "former member",
+		header: "member\thow\tsince\tqueue database id\tby\treason",
+		id:     func(f api.Former) string { return f.ID.String() },
 		row: func(now mail.Time, f api.Former) []string {
 			return []string{f.Name, f.Cause, formatAge(now, f.At), f.ID.String(), orDash(f.By), truncateText(f.Reason, 60)}
 		},
 	})
 }
 
-// joinNoteTime is for how long the list of members shows how a member has joined.
+// joinNoteTime is for how long the list of members shows from where, and with whose token, a member has joined.
 const joinNoteTime = 7 * 24 * time.Hour
 
 // memberNote describes unusual conditions of a member, or returns "".
@@ -74,7 +83,8 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 		notes = append(notes, "drained "+formatAge(now, m.Drained)+" ago")
 	}
 	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNoteTime {
-		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s", formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
+		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token of %s",
+			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
 	}
 	if m.RemainingMessages > 0 {
 		notes = append(notes, fmt.Sprintf("%d messages left", m.RemainingMessages))

@@ -14,9 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// boundaryRatesCommand shows the mail traffic of all members over time, for administrators without a monitoring system.
 func boundaryRatesCommand() *cli.Command {
 	return &cli.Command{
-		Name: "rates", Usage: "show how much mail was accepted, delivered, deferred and rejected",
+		Name:        "rates",
+		Usage:       "show how much mail was accepted, delivered, deferred and rejected",
 		Description: "All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "last", Value: "1h", Usage: "`TIME` until now, at most 7d"},
@@ -38,7 +40,7 @@ func showRates(s *session) error {
 	return printDocument(s, r, "", func(w io.Writer) { printRates(w, r) })
 }
 
-// printRates prints the numbers of each step, and their sums.
+// printRates prints a row for each period of time, and the totals. The API has rates per second, which it turns into counts.
 func printRates(w io.Writer, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}

@@ -14,7 +14,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryRecoverCommand continues a boundary with the data of a single member.
+// boundaryRecoverCommand is the last resort when a majority of the members is gone for good, so that Raft can commit
+// nothing. It makes this stopped member the only member. That can lose mail which only the lost members had, so the
+// command shows what is at risk, and acts only with --consent. Package recovery does the work.
 func boundaryRecoverCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "recover",
@@ -31,8 +33,13 @@ All other members must join again, including those that have survived. docs/oper
 }
 
 func recoverBoundary(c *cli.Context, cfg config.Config) error {
-	r, err := recovery.Recover(cfg, recovery.RecoverOrder{DryRun: c.Bool("dry-run"), Consent: c.String("consent"), Alive: c.Bool("force"),
-		By: currentUser(), Reason: c.String("reason")}, newWarningLog(c))
+	r, err := recovery.Recover(cfg, recovery.RecoverOrder{
+		DryRun:  c.Bool("dry-run"),
+		Consent: c.String("consent"),
+		Alive:   c.Bool("force"),
+		By:      currentUser(),
+		Reason:  c.String("reason"),
+	}, newWarningLog(c))
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {
 		return err
 	}
@@ -55,12 +62,18 @@ func recoverBoundary(c *cli.Context, cfg config.Config) error {
 
 // newWarningLog returns a log for commands that work without a running member.
 func newWarningLog(c *cli.Context) hclog.Logger {
-	return hclog.New(&hclog.LoggerOptions{Name: c.Command.Name, Level: hclog.Warn, Output: mail.EscapingWriter{Writer: c.App.ErrWriter}})
+	return hclog.New(&hclog.LoggerOptions{
+		Name:   c.Command.Name,
+		Level:  hclog.Warn,
+		Output: mail.EscapingWriter{Writer: c.App.ErrWriter},
+	})
 }
 
 // missingShown limits how many messages with missing content a table lists.
 const missingShown = 10
 
+// printRecovery prints what the administrator needs for the decision: how far the log of this member reaches, and what
+// is known about the lost members. The generation of a boundary rises with each recovery.
 func printRecovery(w io.Writer, r recovery.Recovery) {
 	if r.Done && len(r.Lost) == 0 {
 		fmt.Fprintf(w, "Boundary %s was recovered with %s before; it has generation %d\n", r.Name, r.Member, r.Generation)
@@ -71,9 +84,12 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime.String())
 	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime.String())
 	t.addRow("committed at least up to", fmt.Sprintf("entry %d", r.CertainIndex))
-	t.addRow("perhaps not committed", fmt.Sprintf("%s with %s", english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries"), countItems(r.Uncertain, "message")))
+	uncertainEntries := english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries")
+	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
 	t.addRow("messages", fmt.Sprintf("%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active)))
-	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered", countItems(len(r.Unheld), "message"), formatSize(r.UnheldBytes), formatCount(r.UnheldCount)))
+	missing := countItems(len(r.Unheld), "message")
+	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered",
+		missing, formatSize(r.UnheldBytes), formatCount(r.UnheldCount)))
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
@@ -85,8 +101,9 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 		if l.Answers {
 			note = "A PROGRAM ANSWERS at this address: is the member really lost?"
 		}
-		t.addRow(l.Name, voter, l.Address, fmt.Sprintf("%s (%s)", countItems(l.Active, "message"), formatSize(l.ActiveBytes)),
-			fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.CompleteIndex), l.ID.String(), note)
+		messages := fmt.Sprintf("%s (%s)", countItems(l.Active, "message"), formatSize(l.ActiveBytes))
+		lastReport := fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.CompleteIndex)
+		t.addRow(l.Name, voter, l.Address, messages, lastReport, l.ID.String(), note)
 	}
 	t.Flush()
 	printMissingContent(w, r)

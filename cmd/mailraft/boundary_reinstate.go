@@ -10,7 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryReinstateCommand undoes the decision that a data directory must not be used.
+// boundaryReinstateCommand lets a member use its data directory again. A member puts its directory out of use when it
+// learns that the boundary continues without it, and then does not start. This command undoes
+// that decision if it was a mistake.
 func boundaryReinstateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "reinstate",

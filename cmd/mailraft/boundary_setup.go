@@ -19,12 +19,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// This file has the steps that "boundary init" and "boundary join" share: complete the configuration file, check the
+// ports, create the member's data as the right user, and start the service. The user can repeat an interrupted command.
+
 const setupDescription = "With systemd, run it as root: it also starts the service, which opens the cluster port and the SMTP port. It finds the name and the address of this host, and writes them to the configuration file. If the command is interrupted, repeat it."
 
 func setupFlags() []cli.Flag {
-	return []cli.Flag{configFlag(),
+	return []cli.Flag{
+		configFlag(),
 		stringFlag("address", "`ADDRESS` of this host that the other members use; required in scripts if it has several"),
-		stringFlag("hostname", "full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"),
+		stringFlag("hostname",
+			"full `NAME` of this host in SMTP, such as mx1.example.org; required in scripts if the system knows only a short one"),
 		stringFlag("smtp-listen", "`HOST:PORT` for mail, if another mail server keeps port 25"),
 	}
 }
@@ -65,8 +70,11 @@ func prepareSetup(c *cli.Context, peer string) (*setup, error) {
 func (s *setup) checkHost() error {
 	isRunning := isServiceRunning()
 	if err := datadir.CheckUnused(s.cfg.Dir); err != nil {
-		id, unusable := datadir.ReadIdentity(s.cfg.Dir)
-		if s.isMember = isRunning || unusable == nil && id.Starts == 0; !s.isMember {
+		// An interrupted command has left a member that is running already, or that was never started.
+		id, readErr := datadir.ReadIdentity(s.cfg.Dir)
+		wasNeverStarted := readErr == nil && id.Starts == 0
+		s.isMember = isRunning || wasNeverStarted
+		if !s.isMember {
 			return fmt.Errorf("%w\nTo start it: %s", err, startCommand(s.String("config")))
 		}
 	}
@@ -109,8 +117,9 @@ func (s *setup) explainMailServer(addr string) error {
 - To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stop, free)
 }
 
-// createMember runs create as the owner of the data directory. If this is not the current user, a
-// child process does it with the given arguments and input.
+// createMember runs create as the owner of the data directory, so that the service can use the new files. If root runs
+// the command and another user owns the directory, a child process runs "mailraft boundary" with args and input instead.
+// This process must stay root, because it starts the service afterwards.
 func (s *setup) createMember(args []string, input string, create func() error) error {
 	if s.isMember {
 		return nil
@@ -132,7 +141,8 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	args = slices.Concat([]string{"boundary"}, args, []string{"--config", s.String("config")})
 	cmd := exec.CommandContext(s.Context.Context, exe, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), s.App.ErrWriter
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stderr = s.App.ErrWriter
 	if !s.service {
 		cmd.Stdout = s.App.Writer
 	}
@@ -151,15 +161,19 @@ const startTime = time.Minute
 // startService starts the service now and after each boot, and waits until the member is a voter.
 func (s *setup) startService() (client *api.Client, st api.Status, err error) {
 	for _, args := range [][]string{{"enable", "--quiet", serviceName}, {"start", "--no-block", serviceName}} {
-		if out, err := exec.Command("systemctl", args...).CombinedOutput(); s.Context.Context.Err() != nil {
+		out, err := exec.Command("systemctl", args...).CombinedOutput()
+		if s.Context.Context.Err() != nil {
 			return nil, st, errInterrupted
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, st, fmt.Errorf("start the service: %w: %s", err, out)
 		}
 	}
 	client = api.NewClient(s.cfg.Socket)
 	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		if err = client.Get(s.Context.Context, apiPath("status"), nil, &st); err == nil && findCheck(st, api.CheckQuorum).OK && findCheck(st, api.CheckVoter).OK {
+		err = client.Get(s.Context.Context, apiPath("status"), nil, &st)
+		isVoter := findCheck(st, api.CheckQuorum).OK && findCheck(st, api.CheckVoter).OK
+		if err == nil && isVoter {
 			return client, st, nil
 		}
 		select {
@@ -175,6 +189,7 @@ func (s *setup) startService() (client *api.Client, st api.Status, err error) {
 	return nil, st, fmt.Errorf("the service was started, but is not ready: %w\nsee: journalctl -u %s", err, serviceName)
 }
 
+// findCheck returns a check of the status. If the status lacks the check, the result is not OK.
 func findCheck(st api.Status, name api.CheckName) api.Check {
 	for _, c := range st.Checks {
 		if c.Name == name {

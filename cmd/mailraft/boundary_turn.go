@@ -12,9 +12,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// boundaryTurnCommand staggers restarts. Automatic upgrades may reach all hosts at the same time, and the boundary would
+// accept no mail if its members restarted together. Each host therefore waits for its turn before it restarts.
 func boundaryTurnCommand() *cli.Command {
 	return &cli.Command{
-		Name: "await-turn", Hidden: true, Usage: "wait until this member can be restarted while the others accept mail",
+		Name:   "await-turn",
+		Hidden: true,
+		Usage:  "wait until this member can be restarted while the others accept mail",
 		Description: "You can run this on all members at the same time, because each gets a turn of its own. It waits for at most ten minutes. Without a quorum, it does not wait.\n" +
 			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n" + example("mailraft boundary await-turn && systemctl restart mailraft"),
 		Flags:  memberFlags(),
@@ -40,24 +44,27 @@ const (
 //
 // If members are missing all the time, it returns nil after turnWait, because the restart may be
 // urgent and the wait could be endless. But if a member went missing during the wait or the day
-// before, the reason may be the new version. Then it returns an error, so that the others keep the
-// old one.
+// before, the reason may be the new version. Then it returns an error, so that the remaining members
+// keep the old version.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, turnWait)
 	defer cancel()
-	wasComplete, hasFailed, lastQuorum := false, false, time.Now()
+	wasSpare := false // at some time, the other members could have done without this one
+	hasFailed := false
+	lastQuorum := time.Now()
 	for {
 		st, err := status(ctx)
 		hasQuorum := err == nil && st.Member.Leader != 0
 		if hasQuorum {
-			lastQuorum, hasFailed = time.Now(), hasRecentFailure(st)
+			lastQuorum = time.Now()
+			hasFailed = hasRecentFailure(st)
 		}
-		complete := hasQuorum && canSpare(st)
-		wasComplete = wasComplete || complete
+		isSpare := hasQuorum && canSpare(st)
+		wasSpare = wasSpare || isSpare
 		switch {
-		case complete && hasTurn(st):
+		case isSpare && hasTurn(st):
 			return nil
-		case !wasComplete && time.Since(lastQuorum) > noQuorumTime:
+		case !wasSpare && time.Since(lastQuorum) > noQuorumTime:
 			return nil // this member accepts no mail now either
 		}
 		select {
@@ -66,7 +73,7 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return ctx.Err()
 			}
-			if wasComplete || hasFailed {
+			if wasSpare || hasFailed {
 				return errors.New("another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
 			}
 			return nil
@@ -82,8 +89,10 @@ func canSpare(st api.Status) bool {
 			continue
 		}
 		voters++
-		hasAnswered := m.Refill != nil // just now; a member that has stopped is "up" for some seconds
-		if m.ID != st.Member.ID && m.State == api.MemberUp && hasAnswered && m.Refusal == nil {
+		// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
+		isRunning := m.State == api.MemberUp && m.Refill != nil
+		acceptsMail := isRunning && m.Refusal == nil
+		if acceptsMail && m.ID != st.Member.ID {
 			ready++
 		}
 	}
@@ -97,7 +106,8 @@ const failureAge = 24 * time.Hour
 // hasRecentFailure reports whether a voter is down that was up within failureAge.
 func hasRecentFailure(st api.Status) bool {
 	return slices.ContainsFunc(st.Members, func(m api.MemberInfo) bool {
-		return m.Role != api.RoleNonVoter && m.State == api.MemberDown && st.Time.Sub(m.Since) < failureAge
+		isDownVoter := m.Role != api.RoleNonVoter && m.State == api.MemberDown
+		return isDownVoter && st.Time.Sub(m.Since) < failureAge
 	})
 }
 
@@ -109,5 +119,6 @@ func hasTurn(st api.Status) bool {
 	}
 	slices.Sort(ids)
 	now := time.Duration(st.Time) * time.Millisecond
-	return now%turnTime < turnBegin && int(now/turnTime)%len(ids) == slices.Index(ids, st.Member.ID)
+	owner := int(now/turnTime) % len(ids)
+	return now%turnTime < turnBegin && owner == slices.Index(ids, st.Member.ID)
 }

@@ -16,25 +16,59 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// configCommand manages both kinds of settings: the parameters, which Raft replicates to all members, and the
+// configuration file of this host. The subcommands for the file need no running member.
 func configCommand() *cli.Command {
 	return &cli.Command{
-		Name: "config", Usage: "manage the shared parameters, and check the file of this host",
+		Name:  "config",
+		Usage: "manage the shared parameters, and check the file of this host",
 		Description: "Parameters are the same on all members, and take effect at once: see show and set.\n" +
 			"The configuration file belongs to one member, and you edit it yourself: see check and dkim-record.",
 		Subcommands: []*cli.Command{
-			{Name: "show", Usage: "show parameters, which all members share", ArgsUsage: "[NAME…]", Flags: memberFlags(), Action: askMember(anyArguments, showConfig)},
-			{Name: "set", Usage: "set parameters; NAME= restores the default", ArgsUsage: "NAME=VALUE…",
+			{
+				Name:      "show",
+				Usage:     "show parameters, which all members share",
+				ArgsUsage: "[NAME…]",
+				Flags:     memberFlags(),
+				Action:    askMember(anyArguments, showConfig),
+			},
+			{
+				Name:        "set",
+				Usage:       "set parameters; NAME= restores the default",
+				ArgsUsage:   "NAME=VALUE…",
 				Description: "If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
-				Flags:       memberChangeFlags(), Action: askMember(someArguments, setConfig)},
-			{Name: "preset", Hidden: true, Usage: "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
-				ArgsUsage: "exchange", Flags: memberChangeFlags(), Action: askMember(oneArgument, func(s *session) error {
+				Flags:       memberChangeFlags(),
+				Action:      askMember(someArguments, setConfig),
+			},
+			{
+				Name:      "preset",
+				Hidden:    true,
+				Usage:     "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
+				ArgsUsage: "exchange",
+				Flags:     memberChangeFlags(),
+				Action: askMember(oneArgument, func(s *session) error {
 					return s.sendChange(apiPath("parameters"), nil, api.ParameterOrder{Order: s.newOrder(), Preset: s.Args().First()})
-				})},
-			{Name: "test-alert", Usage: "send a test alert to alert-address and alert-command, and print the replies",
+				}),
+			},
+			{
+				Name:        "test-alert",
+				Usage:       "send a test alert to alert-address and alert-command, and print the replies",
 				Description: "The member that you ask sends it, with the present status. Exit code: 1 if an alert cannot be sent.",
-				Flags:       memberChangeFlags(), Action: askMember(noArguments, testAlert)},
-			{Name: "check", Usage: "check a member's configuration file, and the files that it names", Flags: []cli.Flag{configFlag()}, Action: withMemberConfig(checkConfig)},
-			{Name: "dkim-record", Usage: "print the DNS record for the DKIM key of a member's configuration file", Flags: []cli.Flag{configFlag()}, Action: withMemberConfig(printDKIMRecord)},
+				Flags:       memberChangeFlags(),
+				Action:      askMember(noArguments, testAlert),
+			},
+			{
+				Name:   "check",
+				Usage:  "check a member's configuration file, and the files that it names",
+				Flags:  []cli.Flag{configFlag()},
+				Action: withMemberConfig(checkConfig),
+			},
+			{
+				Name:   "dkim-record",
+				Usage:  "print the DNS record for the DKIM key of a member's configuration file",
+				Flags:  []cli.Flag{configFlag()},
+				Action: withMemberConfig(printDKIMRecord),
+			},
 		},
 	}
 }
@@ -72,8 +106,9 @@ func showConfig(s *session) error {
 		return err
 	}
 	return printList(s, apiPath("parameters"), url.Values{"name": names}, listing[api.Parameter]{
-		noun: "parameter", header: "parameter\tvalue\tdefault\texchange\tmeaning",
-		id: func(p api.Parameter) string { return p.Name + "=" + p.Value },
+		noun:   "parameter",
+		header: "parameter\tvalue\tdefault\texchange\tmeaning",
+		id:     func(p api.Parameter) string { return p.Name + "=" + p.Value },
 		row: func(_ mail.Time, p api.Parameter) []string {
 			value := p.Value
 			if p.Value != p.Default {
@@ -108,6 +143,7 @@ func testAlert(s *session) error {
 	return err
 }
 
+// setConfig sets parameters. For a single parameter, it also accepts "NAME VALUE".
 func setConfig(s *session) error {
 	args := s.Args().Slice()
 	if len(args) == 2 && !strings.Contains(args[0], "=") {

@@ -16,14 +16,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// consoleCommand serves the web console on the loopback interface of the administrator's computer. The pages are clients
+// of the API, with the rights of the user who runs the command, so that members need no web login of their own.
 func consoleCommand() *cli.Command {
 	return &cli.Command{
-		Name: "console", Usage: "see and control the boundary in a browser",
+		Name:  "console",
+		Usage: "see and control the boundary in a browser",
 		Description: "It prints an address for your browser, and runs until Ctrl-C. Each address works once; then it prints the next one.\n" +
 			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n" +
 			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n" +
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		Flags:  append([]cli.Flag{intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one")}, connectionFlags()...),
+		Flags: append([]cli.Flag{
+			intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one"),
+		}, connectionFlags()...),
 		Action: askMember(noArguments, runConsole),
 	}
 }
@@ -45,7 +50,7 @@ func runConsole(s *session) error {
 }
 
 // findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not
-// see the pages. Other problems are shown there.
+// see the pages. It ignores other errors, because the console should start and show these problems.
 func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, error) {
 	var members api.List[api.MemberInfo]
 	err := client.Get(ctx, apiPath("members"), nil, &members)
@@ -55,8 +60,8 @@ func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, err
 	return members.Items, err
 }
 
-// memberOpener returns a function that connects to members at other addresses. It is nil if the console uses the
-// Unix socket of a member.
+// memberOpener returns a function that connects to a member by its address, so that the console can continue when its
+// member dies. The function is nil if the console uses the Unix socket of a member, or has no certificate.
 func memberOpener(c *cli.Context, client *api.Client) (func(string) *api.Client, error) {
 	if client.IsLocal() {
 		return nil, nil

@@ -11,11 +11,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// daemon is a running member or front end.
+// daemon is a running member or front end. Both are run in the same way: this file reloads their configuration after
+// SIGHUP without risking an outage, and reports their state to systemd.
 type daemon struct {
 	stop    func()
-	ready   <-chan struct{} // closed when the daemon accepts mail, or when only an operator can change that it does not
-	restart <-chan error    // receives a reason when the daemon must be restarted; nil: never
+	ready   <-chan struct{} // closed when the daemon accepts mail, or when it cannot do so without the help of an operator
+	restart <-chan error    // receives a reason when the daemon must be restarted; nil if that never happens
 	// closedPorts returns why an SMTP listener is closed, and how many are.
 	closedPorts func() (why string, n int)
 	log         hclog.Logger

@@ -14,36 +14,89 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// databaseCommand tells the boundary where mail is delivered. A database is a set of mailboxes, and each of its copies is
+// a mailbox server that has them. Mail goes to the active copy. If that fails, another copy is activated and gets the
+// mail that it lacks.
 func databaseCommand() *cli.Command {
-	copies := listFlag("copy", "`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
+	copies := listFlag("copy",
+		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
 	address := stringFlag("address", "new `ADDRESS`, such as lmtp://mbx1:24")
-	verify := boolFlag("verify", "ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
+	verify := boolFlag("verify",
+		"ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
 	testMailbox := stringFlag("test-mailbox",
 		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
 	return &cli.Command{
-		Name: "database", Usage: "manage mailbox databases, their copies and failover",
+		Name:  "database",
+		Usage: "manage mailbox databases, their copies and failover",
 		Subcommands: append([]*cli.Command{
-			{Name: "add", Usage: "add a database; its first copy becomes the active one", ArgsUsage: "NAME",
+			{
+				Name:      "add",
+				Usage:     "add a database; its first copy becomes the active one",
+				ArgsUsage: "NAME",
 				Description: "--replication and --replication-slack apply to all copies. " +
 					"If there are several, set their other properties with \"database copy set\".\n" +
 					example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
-				Flags: memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...), Action: askMember(oneArgument, addDatabase)},
-			{Name: "set", Usage: "set the test mailbox, or whether the server is asked about recipients", ArgsUsage: "NAME",
+				Flags:  memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...),
+				Action: askMember(oneArgument, addDatabase),
+			},
+			{
+				Name:        "set",
+				Usage:       "set the test mailbox, or whether the server is asked about recipients",
+				ArgsUsage:   "NAME",
 				Description: example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
-				Flags:       memberChangeFlags(verify, testMailbox), Action: askMember(oneArgument, setDatabase)},
-			{Name: "list", Usage: "list databases and their copies", Flags: memberFlags(), Action: askMember(noArguments, func(s *session) error {
-				return printList(s, apiPath("databases"), nil, databaseListing())
-			})},
-			{Name: "show", Usage: "show a database and the health of its copies", ArgsUsage: "NAME", Flags: memberFlags(), Action: askMember(oneArgument, showDatabase)},
+				Flags:       memberChangeFlags(verify, testMailbox),
+				Action:      askMember(oneArgument, setDatabase),
+			},
+			{
+				Name:  "list",
+				Usage: "list databases and their copies",
+				Flags: memberFlags(),
+				Action: askMember(noArguments, func(s *session) error {
+					return printList(s, apiPath("databases"), nil, databaseListing())
+				}),
+			},
+			{
+				Name:      "show",
+				Usage:     "show a database and the health of its copies",
+				ArgsUsage: "NAME",
+				Flags:     memberFlags(),
+				Action:    askMember(oneArgument, showDatabase),
+			},
 			verifyDatabaseCommand(),
-			{Name: "remove", Usage: "remove a database that no domain and no mailbox uses", ArgsUsage: "NAME", Flags: memberChangeFlags(),
-				Action: askMember(oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove, nil) })},
-			{Name: "copy", Usage: "add, change or remove copies of a database", Subcommands: []*cli.Command{
-				{Name: "add", Usage: "add a copy", ArgsUsage: "DATABASE COPY=ADDRESS", Flags: memberChangeFlags(copyFlags()...), Action: askMember(arity{least: 2, most: 3}, addCopy)},
-				{Name: "set", Usage: "change the given properties of a copy", ArgsUsage: "DATABASE COPY",
-					Flags: memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...), Action: askMember(arity{least: 2, most: 2}, setCopy)},
-				{Name: "remove", Usage: "remove copies that are not active", ArgsUsage: "DATABASE COPY…", Flags: memberChangeFlags(), Action: askMember(arity{least: 2, most: math.MaxInt}, removeCopies)},
-			}},
+			{
+				Name:      "remove",
+				Usage:     "remove a database that no domain and no mailbox uses",
+				ArgsUsage: "NAME",
+				Flags:     memberChangeFlags(),
+				Action:    askMember(oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove, nil) }),
+			},
+			{
+				Name:  "copy",
+				Usage: "add, change or remove copies of a database",
+				Subcommands: []*cli.Command{
+					{
+						Name:      "add",
+						Usage:     "add a copy",
+						ArgsUsage: "DATABASE COPY=ADDRESS",
+						Flags:     memberChangeFlags(copyFlags()...),
+						Action:    askMember(arity{least: 2, most: 3}, addCopy),
+					},
+					{
+						Name:      "set",
+						Usage:     "change the given properties of a copy",
+						ArgsUsage: "DATABASE COPY",
+						Flags:     memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...),
+						Action:    askMember(arity{least: 2, most: 2}, setCopy),
+					},
+					{
+						Name:      "remove",
+						Usage:     "remove copies that are not active",
+						ArgsUsage: "DATABASE COPY…",
+						Flags:     memberChangeFlags(),
+						Action:    askMember(arity{least: 2, most: math.MaxInt}, removeCopies),
+					},
+				},
+			},
 		}, activationCommands()...),
 	}
 }
@@ -57,7 +110,8 @@ func copyFlags() []cli.Flag {
 		stringFlag("site", "`SITE` of the copy"),
 		stringFlag("lag", "replay lag of the copy: `TIME`, at most 14d"),
 		intFlag("preference", "activation preference `N`; the lowest is activated first"),
-		stringFlag("replication-slack", "safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"),
+		stringFlag("replication-slack",
+			"safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"),
 		stringFlag("data-through", dataThroughUsage),
 		stringFlag("replication", "`MODE`: live if the copy has all mail while it is healthy, otherwise none"),
 	}
@@ -142,9 +196,11 @@ func addDatabase(s *session) error {
 		copies = append(copies, c)
 	}
 	if len(copies) != 1 {
-		for _, f := range copyFlags() {
-			if name := f.Names()[0]; name != "replication" && name != "replication-slack" && s.IsSet(name) {
-				return usageError("--%s can only be used with exactly one --copy; add the others with: mailraft database copy add DATABASE COPY=ADDRESS", f.Names()[0])
+		for _, flag := range copyFlags() {
+			name := flag.Names()[0]
+			appliesToAll := name == "replication" || name == "replication-slack"
+			if s.IsSet(name) && !appliesToAll {
+				return usageError("--%s can only be used with exactly one --copy; add the others with: mailraft database copy add DATABASE COPY=ADDRESS", name)
 			}
 		}
 	}
@@ -160,15 +216,16 @@ func addCopy(s *session) error {
 	return changeDatabase(s, ops.CopyAdd, []api.Copy{c})
 }
 
+// setCopy changes a copy. The API replaces the whole copy, so the request begins with its present properties.
 func setCopy(s *session) error {
 	d, err := getDatabase(s)
 	if err != nil {
 		return err
 	}
 	c := api.Copy{Name: s.Args().Get(1)}
-	for _, x := range d.Item.Copies {
-		if x.Name == c.Name {
-			c = x.Copy
+	for _, present := range d.Item.Copies {
+		if present.Name == c.Name {
+			c = present.Copy
 		}
 	}
 	if err := fillCopy(s, &c); err != nil {
@@ -191,13 +248,16 @@ func removeCopies(s *session) error {
 
 func databaseListing() listing[api.Database] {
 	return listing[api.Database]{
-		noun: "database", header: "database\tactive\tactivation\tsince\thealth\tcopies", id: func(d api.Database) string { return d.Name },
+		noun:   "database",
+		header: "database\tactive\tactivation\tsince\thealth\tcopies",
+		id:     func(d api.Database) string { return d.Name },
 		row: func(now mail.Time, d api.Database) []string {
 			var copies []string
 			for _, c := range d.Copies {
 				copies = append(copies, c.Name+"="+c.Addr)
 			}
-			return []string{d.Name, orDash(d.Active), fmt.Sprint(d.Activation), formatAge(now, d.Since), healthText(d), strings.Join(copies, " ")}
+			since := formatAge(now, d.Since)
+			return []string{d.Name, orDash(d.Active), fmt.Sprint(d.Activation), since, healthText(d), strings.Join(copies, " ")}
 		},
 	}
 }
@@ -239,7 +299,8 @@ func showDatabase(s *session) error {
 		return printDocument(s, one, one.Item.Name, nil)
 	}
 	d := one.Item
-	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago\n", d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
+	fmt.Fprintf(s.out, "%s: activation %d of copy %s, %s ago\n",
+		d.Name, d.Activation, orDash(d.Active), formatAge(one.Time, d.Since))
 	if d.Request != "" {
 		fmt.Fprintf(s.out, "missing mail was requested at the activation; see: mailraft resubmit show %s\n", d.Request)
 	}
@@ -287,16 +348,20 @@ func suspensionText(now mail.Time, x *api.Stop) string {
 }
 
 func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
-	name, health, changed, seen, text := c.Name, "unknown", "-", "-", ""
+	name := c.Name
 	if name == d.Active {
 		name += " *"
 	}
+	health, since, seen := "unknown", "-", "-"
+	lastError := ""
 	if h := c.Health; h != nil {
 		health = "dead"
 		if h.Healthy {
 			health = "healthy"
 		}
-		changed, seen, text = formatAge(now, h.Since), formatAge(now, h.LastHealthy), h.Error
+		since = formatAge(now, h.Since)
+		seen = formatAge(now, h.LastHealthy)
+		lastError = h.Error
 	}
 	replication, slack := "-", "default"
 	if c.Live {
@@ -305,6 +370,9 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
 	if c.Slack != 0 {
 		slack = mail.FormatDuration(c.Slack.Std())
 	}
-	return []string{name, health, changed, seen, c.Addr, orDash(c.Site), mail.FormatDuration(c.Lag.Std()), formatInt(c.Preference), slack,
-		orDash(c.DataThrough.String()), replication, truncateText(text, 60)}
+	return []string{
+		name, health, since, seen, c.Addr, orDash(c.Site),
+		mail.FormatDuration(c.Lag.Std()), formatInt(c.Preference), slack,
+		orDash(c.DataThrough.String()), replication, truncateText(lastError, 60),
+	}
 }

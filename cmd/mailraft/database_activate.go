@@ -8,6 +8,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// activateCopy is the command "database activate", a failover by hand. It makes another copy of a database, which is
+// another mailbox server, the one that gets the mail. The boundary then sends that copy the delivered mail that it may lack.
+// With --away-from and --back-to, it moves all databases of one server, for example for maintenance.
 func activateCopy(s *session) error {
 	away, back := s.String("away-from"), s.String("back-to")
 	switch {
@@ -52,7 +55,8 @@ func changeHost(s *session, host string, op ops.Op) error {
 }
 
 func printActivation(w io.Writer, a *api.Activation) {
-	fmt.Fprintf(w, "%s: copy %s, activation %d, replaces copy %s, activation %d\n", a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
+	fmt.Fprintf(w, "%s: copy %s, activation %d, replaces copy %s, activation %d\n",
+		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
 	fmt.Fprintf(w, "mail delivered from %s to %s is sent again: %s\n", a.Start, a.End, a.StartReason)
 	if !a.DryRun {
 		printRequestAdded(w, a.Request)

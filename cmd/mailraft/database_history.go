@@ -10,42 +10,70 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// activationCommands show and change which copy of a database is active.
+// activationCommands are the subcommands of "database" for failover. A database has copies on several mailbox servers, and
+// only the active copy gets mail. These commands change the active copy, record how complete the other copies are (so that
+// a failover sends less mail again), and show afterwards why a failover sent what it did.
 func activationCommands() []*cli.Command {
-	optional := stringFlag("copy", "`NAME` of a copy; default: the whole database")
-	dataThrough := func(required bool) cli.Flag {
-		return &cli.StringFlag{Name: "data-through", Usage: dataThroughUsage, Required: required}
-	}
+	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
+	hostFlag := stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")
+	dataThrough := stringFlag("data-through", dataThroughUsage)
+	requiredDataThrough := &cli.StringFlag{Name: "data-through", Usage: dataThroughUsage, Required: true}
 	return []*cli.Command{
-		{Name: "activate", Usage: "activate another copy, and send it the mail that it lacks", ArgsUsage: "[DATABASE]",
+		{
+			Name:      "activate",
+			Usage:     "activate another copy, and send it the mail that it lacks",
+			ArgsUsage: "[DATABASE]",
 			Flags: memberChangeFlags(
-				stringFlag("copy", "`NAME` of the copy"), dataThrough(false),
-				stringFlag("away-from", "move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
+				stringFlag("copy", "`NAME` of the copy"),
+				dataThrough,
+				stringFlag("away-from",
+					"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
 				stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
 			),
 			Action: askMember(optionalArgument, activateCopy),
 			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
-				"--dry-run shows how much would be sent, from which time, and why.\n" + example("mailraft database activate DB1 --copy b --dry-run")},
-		{Name: "report", Hidden: true, Usage: "record up to which time a copy is complete", ArgsUsage: "DATABASE",
+				"--dry-run shows how much would be sent, from which time, and why.\n" + example("mailraft database activate DB1 --copy b --dry-run"),
+		},
+		{
+			Name:      "report",
+			Hidden:    true,
+			Usage:     "record up to which time a copy is complete",
+			ArgsUsage: "DATABASE",
 			Description: "Call this from the program that replicates the mailboxes, with the time at which its run began.\n" +
 				"A failover then sends less mail again. A copy never counts as more complete than its source.\n" +
 				"If the database has only two copies, --copy and --from may be left out.\n" +
 				example("mailraft database report DB1 --copy b --from a --data-through 2026-03-01T09:00:00Z"),
 			Flags: memberChangeFlags(
 				stringFlag("copy", "`NAME` of the copy that was filled"),
-				stringFlag("from", "`NAME` of the copy that it was filled from"), dataThrough(true),
+				stringFlag("from", "`NAME` of the copy that it was filled from"),
+				requiredDataThrough,
 			),
-			Action: askMember(oneArgument, reportCopy)},
-		{Name: "suspend-activation", Usage: "suspend the automatic activation of another copy when the active one fails", ArgsUsage: "DATABASE",
-			Flags: memberChangeFlags(optional), Action: askMember(oneArgument, activationChange(ops.SuspendActivation))},
-		{Name: "resume-activation", Usage: "resume the automatic activation of copies", ArgsUsage: "[DATABASE]",
-			Flags:  memberChangeFlags(optional, stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")),
-			Action: askMember(optionalArgument, resumeActivation)},
-		{Name: "history", Usage: "show the reports about the copies, and the reasoning of each activation", ArgsUsage: "DATABASE",
+			Action: askMember(oneArgument, reportCopy),
+		},
+		{
+			Name:      "suspend-activation",
+			Usage:     "suspend the automatic activation of another copy when the active one fails",
+			ArgsUsage: "DATABASE",
+			Flags:     memberChangeFlags(copyFlag),
+			Action:    askMember(oneArgument, activationChange(ops.SuspendActivation)),
+		},
+		{
+			Name:      "resume-activation",
+			Usage:     "resume the automatic activation of copies",
+			ArgsUsage: "[DATABASE]",
+			Flags:     memberChangeFlags(copyFlag, hostFlag),
+			Action:    askMember(optionalArgument, resumeActivation),
+		},
+		{
+			Name:        "history",
+			Usage:       "show the reports about the copies, and the reasoning of each activation",
+			ArgsUsage:   "DATABASE",
 			Description: "Use it to find out why a failover has sent mail again from a certain time. Changes of the copies are shown too.",
-			Flags:       memberFlags(), Action: askMember(oneArgument, databaseHistory)},
+			Flags:       memberFlags(),
+			Action:      askMember(oneArgument, databaseHistory),
+		},
 	}
 }
 
@@ -64,6 +92,7 @@ func reportCopy(s *session) error {
 	return err
 }
 
+// activationChange returns an action that suspends or resumes the automatic activation of a database, or of one copy.
 func activationChange(op ops.Op) func(*session) error {
 	return func(s *session) error {
 		var copies []api.Copy
@@ -86,8 +115,9 @@ func resumeActivation(s *session) error {
 
 func databaseHistory(s *session) error {
 	return printList(s, apiPath("databases", s.Args().First(), "history"), nil, listing[api.DatabaseEvent]{
-		noun: "event", header: "time\tevent\tcopy\tfrom\tactivation\trequest\tby\ttext",
-		id: func(e api.DatabaseEvent) string { return e.Event },
+		noun:   "event",
+		header: "time\tevent\tcopy\tfrom\tactivation\trequest\tby\ttext",
+		id:     func(e api.DatabaseEvent) string { return e.Event },
 		row: func(_ mail.Time, e api.DatabaseEvent) []string {
 			activation := "-"
 			if e.Activation != 0 {

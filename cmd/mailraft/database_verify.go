@@ -12,28 +12,35 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// verifyDatabaseCommand finds mail that a mailbox server has lost. The Safety Net keeps delivered mail for some time, so
+// a member can ask each mailbox whether it still has these messages, and send the missing ones again.
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
 		stringFlag("copy", "`NAME` of the copy; default: the active one"),
 		stringFlag("recipient", "only the mailbox with this `ADDRESS`"),
 		stringFlag("start", "only mail delivered at `TIME` or later, such as "+momentForms),
 		boolFlag("restore", "send the mail again that is not found; only for the active copy"),
-		reasonFlag, outputFlag("table", "jsonl"),
+		reasonFlag,
+		outputFlag("table", "jsonl"),
 	}
 	return &cli.Command{
-		Name: "verify", Usage: "check whether the mailboxes have the mail in the Safety Net", ArgsUsage: "NAME",
+		Name:      "verify",
+		Usage:     "check whether the mailboxes have the mail in the Safety Net",
+		ArgsUsage: "NAME",
 		Description: "The copy must be a Maildir, or have an IMAP address. Nothing is changed without --restore.\n" +
 			"The exit code is 1 if a message is not found, or if a mailbox cannot be read.\n" +
 			example("mailraft database verify DB1 --copy b --start 6h"),
-		Flags: append(flags, connectionFlags()...), Action: askMember(oneArgument, verifyDatabase),
+		Flags:  append(flags, connectionFlags()...),
+		Action: askMember(oneArgument, verifyDatabase),
 	}
 }
 
 // verdict sums up the checks of mailboxes.
 type verdict struct {
-	mailboxes, unreadable, remaining int
-	present, deleted, notFound       int
-	first, last                      mail.Time // deliveries of the messages that were not found
+	mailboxes, unreadable      int       // mailboxes that were tried, and those of them that could not be read
+	remaining                  int       // mailboxes that were not tried yet
+	present, deleted, notFound int       // messages
+	first, last                mail.Time // earliest and latest delivery of a message that was not found
 }
 
 func (v *verdict) add(c api.MailboxCheck) {
@@ -66,7 +73,8 @@ func verifyDatabase(s *session) error {
 		return err
 	}
 	if v.mailboxes == 0 && s.IsSet("recipient") {
-		return api.NotFoundf("nothing was checked, because the Safety Net has no such delivery to %s in %s", s.String("recipient"), d.Name)
+		return api.NotFoundf("nothing was checked, because the Safety Net has no such delivery to %s in %s",
+			s.String("recipient"), d.Name)
 	}
 	out := s.out
 	if s.output != "table" {
@@ -107,7 +115,8 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 		v.add(c)
 		if time.Since(printed) >= progressInterval {
 			printed = time.Now()
-			fmt.Fprintf(s.App.ErrWriter, "checked %s of %s\n", formatCount(v.mailboxes), countItems(v.mailboxes+v.remaining, "mailbox"))
+			fmt.Fprintf(s.App.ErrWriter, "checked %s of %s\n",
+				formatCount(v.mailboxes), countItems(v.mailboxes+v.remaining, "mailbox"))
 		}
 		switch {
 		case s.output == "jsonl":
@@ -124,10 +133,12 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 }
 
 func printVerdict(w io.Writer, v verdict, database, copy string) {
-	fmt.Fprintf(w, "Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n", copy, database,
-		countItems(v.mailboxes-v.unreadable, "mailbox"), countItems(v.present, "message"), formatCount(v.deleted), formatCount(v.notFound))
+	mailboxes := countItems(v.mailboxes-v.unreadable, "mailbox")
+	fmt.Fprintf(w, "Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n",
+		copy, database, mailboxes, countItems(v.present, "message"), formatCount(v.deleted), formatCount(v.notFound))
 	if v.unreadable > 0 {
-		fmt.Fprintf(w, "Nothing is known about %s, which could not be read.\n", countItems(v.unreadable+v.remaining, "further mailbox"))
+		fmt.Fprintf(w, "Nothing is known about %s, which could not be read.\n",
+			countItems(v.unreadable+v.remaining, "further mailbox"))
 	}
 	fmt.Fprintln(w, "Only mail in the Safety Net was checked, and only its header.")
 	if v.notFound > 0 {
@@ -141,7 +152,8 @@ func printVerdict(w io.Writer, v verdict, database, copy string) {
 // mailboxes again, and sends only what they lack.
 func restoreMail(s *session, w io.Writer, v verdict) error {
 	order := api.AddRequestOrder{Order: s.newOrder(), Database: s.Args().First(), Recipient: s.String("recipient")}
-	order.Start, order.End = api.MomentAt(v.first), api.MomentAt(v.last+1)
+	order.Start = api.MomentAt(v.first)
+	order.End = api.MomentAt(v.last + 1) // the end is exclusive
 	added, err := post[api.AddedRequest](s, apiPath("requests"), order)
 	if err == nil {
 		s.printWarnings(added.Warnings)

@@ -27,6 +27,8 @@ const (
 	demoTimeout  = 100 * time.Second
 )
 
+// demoCommand shows a newcomer that failures lose no mail. It runs three real members on this host, sends mail, and breaks
+// one thing after the other. A ledger records each accepted message, and is compared with the mailboxes at the end.
 func demoCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "demo",
@@ -48,11 +50,12 @@ type demo struct {
 	ledger *ledger.Ledger
 	mail   string // directory of the mailboxes
 
-	mu       sync.Mutex // protects out, because the progress bar is drawn in the background
-	leader   time.Duration
-	takeover time.Duration
-	refill   time.Duration
-	owned    int // undelivered messages of the killed member
+	mu sync.Mutex // protects out, because the progress bar is drawn in the background
+
+	// How long the boundary needed to recover from each failure.
+	leader   time.Duration // from the kill until there was a new leader
+	takeover time.Duration // from the kill until other members had taken over the messages of the killed one
+	refill   time.Duration // from the wipe until the member had all content again
 	fail     failover
 }
 
@@ -104,20 +107,26 @@ func (d *demo) addressText() string {
 // sendMail sends all messages. Meanwhile, it kills and restarts the leader.
 func (d *demo) sendMail(ctx context.Context) error {
 	fmt.Fprintf(d.out, "Sending %d messages of 1 KB to 5 MB to all members, and killing the leader meanwhile.\n", demoMessages)
-	s := &ledger.Sender{Ledger: d.ledger, From: "sender@example.org", Count: demoMessages, Sessions: 6, Pause: 200 * time.Millisecond,
+	s := &ledger.Sender{
+		Ledger:    d.ledger,
+		From:      "sender@example.org",
+		Count:     demoMessages,
+		Sessions:  6,
+		Pause:     200 * time.Millisecond,
 		Every:     100 * time.Millisecond,
 		Recipient: func(n int) string { return []string{"alice", "bob", "carol", "dave"}[n%4] + "@example.test" },
-		Size:      demoSize, Progress: d.showProgress}
+		Size:      demoSize,
+		Progress:  d.showProgress,
+	}
 	for _, m := range d.b.Members {
 		s.Targets = append(s.Targets, m.SMTP)
 	}
 	done := make(chan struct{})
-	go func() { s.Run(ctx); close(done) }()
+	go func() {
+		s.Run(ctx)
+		close(done)
+	}()
 	err := d.killLeader(ctx)
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
 	<-done
 	fmt.Fprintln(d.out)
 	return err
@@ -167,7 +176,8 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := d.b.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", "demo: the leader must have undelivered mail when it is killed"); err != nil {
+	const reason = "demo: the leader must have undelivered mail when it is killed"
+	if _, err := d.b.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", reason); err != nil {
 		return err
 	}
 	if err := d.waitAccepted(ctx, demoMessages/3+30); err != nil {
@@ -222,24 +232,23 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 
 // waitTakeover waits until other members have taken over all messages of the killed one.
 func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed time.Time) error {
-	owns := func() (int, error) {
+	countOwned := func() (int, error) {
 		out, err := d.b.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
 		return len(strings.Fields(out)), err
 	}
-	n, err := owns()
+	owned, err := countOwned()
 	if err != nil {
 		return err
 	}
-	d.owned = n
 	err = pollUntil(ctx, func() (bool, error) {
-		n, err := owns()
+		n, err := countOwned()
 		return n == 0, err
 	})
 	if err != nil {
 		return fmt.Errorf("wait for the takeover: %w", err)
 	}
 	d.takeover = time.Since(killed)
-	d.printLine("  the others have taken over its %d messages after %s", d.owned, formatSeconds(d.takeover))
+	d.printLine("  the others have taken over its %d messages after %s", owned, formatSeconds(d.takeover))
 	return nil
 }
 
@@ -262,13 +271,17 @@ func (d *demo) wipeMember(ctx context.Context) error {
 			return false, nil
 		}
 		s, err := d.b.Status(ctx, victim)
-		if err != nil || s.Member.ContentMissing > 0 || s.Member.Refill.Counting || s.Member.Lag > 0 {
+		lacksContent := s.Member.ContentMissing > 0 || s.Member.Refill.Counting || s.Member.Lag > 0
+		if err != nil || lacksContent {
 			return false, nil
 		}
 		for _, m := range s.Members {
-			if m.Name == victim.Name && m.State == api.MemberUp && m.Role != api.RoleNonVoter {
+			isVoter := m.State == api.MemberUp && m.Role != api.RoleNonVoter
+			if m.Name == victim.Name && isVoter {
 				d.refill = time.Since(began)
-				d.printLine("  %s has joined again, has all %s of mail, and is a voter after %s", victim.Name, mail.FormatSize(s.Member.ContentBytes>>20<<20), formatSeconds(d.refill))
+				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // whole MiB
+				d.printLine("  %s has joined again, has all %s of mail, and is a voter after %s",
+					victim.Name, size, formatSeconds(d.refill))
 				return true, nil
 			}
 		}
@@ -289,8 +302,10 @@ func (d *demo) printResult() error {
 	fmt.Fprintln(d.out)
 	w := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "accepted\tin copy b\tlost\tdamaged\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall mail resent\t")
-	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n", a.Accepted, a.Delivered, len(a.Lost), len(a.Damaged), a.Duplicates,
-		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill), formatSeconds(d.fail.activated), formatSeconds(d.fail.complete))
+	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
+		a.Accepted, a.Delivered, len(a.Lost), len(a.Damaged), a.Duplicates,
+		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
+		formatSeconds(d.fail.activated), formatSeconds(d.fail.complete))
 	if err := w.Flush(); err != nil {
 		return err
 	}

@@ -11,13 +11,17 @@ import (
 	"mailraft/admin/api"
 )
 
-// demoSlack is the replication slack of copy b. It can be short, because the demo
-// knows exactly when it made the copy.
+// The last part of "mailraft demo" loses a mailbox server. The database DB1 has two copies, which are directories: a gets
+// the mail, and b is an old backup of a. The demo destroys a, and shows that the boundary switches to b and sends the
+// missing mail again.
+
+// demoSlack is the replication slack of copy b: the safety margin by which a failover goes further back in time.
+// It can be short, because the demo knows exactly when it made the copy.
 const demoSlack = "2s"
 
 // failover has the results of the failover from copy a to copy b, which lacks mail.
 type failover struct {
-	activated time.Duration
+	activated time.Duration // until b was active
 	complete  time.Duration // until b had all mail
 	request   api.OneRequest
 }
@@ -60,7 +64,8 @@ func (d *demo) failDatabase(ctx context.Context) error {
 		return fmt.Errorf("wait until copy b is active: %w", err)
 	}
 	d.fail.activated = time.Since(died)
-	d.printLine("  the Active Manager has activated copy b after %s, and requested the missing mail", formatSeconds(d.fail.activated))
+	d.printLine("  the Active Manager has activated copy b after %s, and requested the missing mail",
+		formatSeconds(d.fail.activated))
 	if err := d.waitResubmitted(ctx); err != nil {
 		return fmt.Errorf("wait for the resubmit request: %w", err)
 	}
@@ -69,7 +74,8 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	}
 	d.fail.complete = time.Since(died)
 	t := d.fail.request.Total
-	d.printLine("  request %s is %s: %d messages sent again, %d of them discarded because b already had them", d.fail.request.ID, d.fail.request.State, t.Sent, t.Duplicates)
+	d.printLine("  request %s is %s: %d messages sent again, %d of them discarded because b already had them",
+		d.fail.request.ID, d.fail.request.State, t.Sent, t.Duplicates)
 	return nil
 }
 

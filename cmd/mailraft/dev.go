@@ -18,6 +18,8 @@ import (
 // devParams shorten timeouts, so that takeover and failover can be seen in seconds.
 var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-after": "3s"}
 
+// devCommand runs a cluster of real members and a web console on one host, without any setup, so that users can try
+// mailraft and scripts can test against it. Package loopback starts the processes.
 func devCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "dev",
@@ -28,7 +30,11 @@ func devCommand() *cli.Command {
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` for data, mail and logs"},
 			&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members: 1, 3 or 5"},
 			boolFlag("front-end", "run a front end too, on the port after those of the members"),
-			&cli.IntFlag{Name: "smtp-port", Value: 2525, Usage: "SMTP `PORT` of the first member; the others use the following ports"},
+			&cli.IntFlag{
+				Name:  "smtp-port",
+				Value: 2525,
+				Usage: "SMTP `PORT` of the first member; the others use the following ports",
+			},
 			&cli.StringFlag{Name: "domain", Value: "example.test", Usage: "`DOMAIN` for which mail is accepted"},
 			outputFlag("table", "json"),
 		},
@@ -49,8 +55,16 @@ func runDev(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	b, err := loopback.Start(c.Context, loopback.Options{Exe: exe, Dir: dir, Members: n, SMTPPort: c.Int("smtp-port"),
-		Domain: c.String("domain"), FrontEnd: c.Bool("front-end"), Params: devParams, Wait: 2 * time.Minute})
+	b, err := loopback.Start(c.Context, loopback.Options{
+		Exe:      exe,
+		Dir:      dir,
+		Members:  n,
+		SMTPPort: c.Int("smtp-port"),
+		Domain:   c.String("domain"),
+		FrontEnd: c.Bool("front-end"),
+		Params:   devParams,
+		Wait:     2 * time.Minute,
+	})
 	if err != nil {
 		return err
 	}

@@ -14,17 +14,34 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// directoryCommand manages the directory, which decides for which recipients mail is accepted and where it is delivered.
+// Its four kinds of objects have the same subcommands (add, set, list, remove), which objectCommand builds from an objectKind.
 func directoryCommand() *cli.Command {
 	return &cli.Command{
-		Name: "directory", Usage: "manage domains, mail addresses, groups and next hops",
+		Name:  "directory",
+		Usage: "manage domains, mail addresses, groups and next hops",
 		Subcommands: []*cli.Command{
-			objectCommand(domainKind()), objectCommand(mailboxKind()), objectCommand(groupKind()), objectCommand(nextHopKind()),
-			{Name: "resolve", Usage: "show where mail for addresses would be delivered", ArgsUsage: "ADDRESS…|-",
-				Flags: memberFlags(), Action: askMember(someArguments, resolveAddresses)},
-			{Name: "forget", Usage: "discard the remembered answers of mailbox servers about recipients", ArgsUsage: "ADDRESS…|-",
+			objectCommand(domainKind()),
+			objectCommand(mailboxKind()),
+			objectCommand(groupKind()),
+			objectCommand(nextHopKind()),
+			{
+				Name:      "resolve",
+				Usage:     "show where mail for addresses would be delivered",
+				ArgsUsage: "ADDRESS…|-",
+				Flags:     memberFlags(),
+				Action:    askMember(someArguments, resolveAddresses),
+			},
+			{
+				Name:        "forget",
+				Usage:       "discard the remembered answers of mailbox servers about recipients",
+				ArgsUsage:   "ADDRESS…|-",
 				Description: "If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
-				Flags:       memberChangeFlags(), Action: askMember(someArguments, forgetRecipients)},
-			directoryExportCommand(), directoryImportCommand(),
+				Flags:       memberChangeFlags(),
+				Action:      askMember(someArguments, forgetRecipients),
+			},
+			directoryExportCommand(),
+			directoryImportCommand(),
 		},
 	}
 }
@@ -35,7 +52,7 @@ type objectKind[T any] struct {
 	name, plural string
 	api          string // resource, relative to /v1
 	usage        string // describes the kind; "" if the plural is clear enough
-	argument     string
+	argument     string // names an object in the help, such as ADDRESS
 	example      string // arguments of "add"
 	flags        []cli.Flag
 	fill         func(s *session, name string, object *T) error // changes the properties for which flags are set
@@ -48,18 +65,39 @@ func objectCommand[T any](k objectKind[T]) *cli.Command {
 		return func(s *session) error { return putObject(s, k, mode) }
 	}
 	return &cli.Command{
-		Name: k.name, Usage: "manage " + k.plural, Description: k.usage,
+		Name:        k.name,
+		Usage:       "manage " + k.plural,
+		Description: k.usage,
 		Subcommands: []*cli.Command{
-			{Name: "add", Usage: "add a " + k.list.noun, ArgsUsage: k.argument, Description: example("mailraft directory " + k.name + " add " + k.example),
-				Flags: memberChangeFlags(k.flags...), Action: askMember(oneArgument, put(ops.Add))},
-			{Name: "set", Usage: "change the given properties of a " + k.list.noun, ArgsUsage: k.argument,
-				Flags: memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...), Action: askMember(oneArgument, put(ops.Set))},
-			{Name: "list", Usage: "list " + k.plural + ", or only the given one", ArgsUsage: "[" + k.argument + "]",
-				Flags:  memberFlags(limitFlag("")),
-				Action: askMember(optionalArgument, func(s *session) error { return listObjects(s, k) })},
-			{Name: "remove", Usage: "remove " + k.plural, ArgsUsage: k.argument + "…|-",
-				Flags:  memberChangeFlags(forceFlag("they are in use")),
-				Action: askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(k.name)) })},
+			{
+				Name:        "add",
+				Usage:       "add a " + k.list.noun,
+				ArgsUsage:   k.argument,
+				Description: example("mailraft directory " + k.name + " add " + k.example),
+				Flags:       memberChangeFlags(k.flags...),
+				Action:      askMember(oneArgument, put(ops.Add)),
+			},
+			{
+				Name:      "set",
+				Usage:     "change the given properties of a " + k.list.noun,
+				ArgsUsage: k.argument,
+				Flags:     memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
+				Action:    askMember(oneArgument, put(ops.Set)),
+			},
+			{
+				Name:      "list",
+				Usage:     "list " + k.plural + ", or only the given one",
+				ArgsUsage: "[" + k.argument + "]",
+				Flags:     memberFlags(limitFlag("")),
+				Action:    askMember(optionalArgument, func(s *session) error { return listObjects(s, k) }),
+			},
+			{
+				Name:      "remove",
+				Usage:     "remove " + k.plural,
+				ArgsUsage: k.argument + "…|-",
+				Flags:     memberChangeFlags(forceFlag("they are in use")),
+				Action:    askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(k.name)) }),
+			},
 		},
 	}
 }
@@ -120,13 +158,18 @@ func removeObjects(s *session, kind ops.Object) error {
 
 func domainKind() objectKind[api.Domain] {
 	return objectKind[api.Domain]{
-		name: "domain", plural: "domains", api: "domains", argument: "DOMAIN", example: "example.org --database DB1 --any-mailbox",
-		usage: "A domain has its mailboxes here, or a next hop to another mail system. The domain * is the default route for all other domains.",
+		name:     "domain",
+		plural:   "domains",
+		api:      "domains",
+		argument: "DOMAIN",
+		example:  "example.org --database DB1 --any-mailbox",
+		usage:    "A domain has its mailboxes here, or a next hop to another mail system. The domain * is the default route for all other domains.",
 		flags: []cli.Flag{
 			stringFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
-			stringFlag("next-hop", "`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
+			stringFlag("next-hop",
+				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},
 		fill: func(s *session, name string, d *api.Domain) error {
 			if d.Name == "" {
@@ -136,17 +179,22 @@ func domainKind() objectKind[api.Domain] {
 				*d = api.Domain{Name: d.Name, Kind: api.Relay, NextHop: s.String("next-hop"), Verify: d.Verify}
 			}
 			if s.IsSet("database") {
-				d.Kind, d.NextHop, d.Database = api.Accepted, "", s.String("database")
+				d.Kind = api.Accepted
+				d.NextHop = ""
+				d.Database = s.String("database")
 			}
 			setFromFlag(s, "any-mailbox", &d.AnyMailbox)
 			setFromFlag(s, "verify", &d.Verify)
-			if s.IsSet("next-hop") && (s.IsSet("database") || s.Bool("any-mailbox")) {
+			hasMailboxes := s.IsSet("database") || s.Bool("any-mailbox")
+			if s.IsSet("next-hop") && hasMailboxes {
 				return usageError("--next-hop is for domains of other mail systems, and cannot be combined with --database or --any-mailbox")
 			}
 			return nil
 		},
 		list: listing[api.Domain]{
-			noun: "domain", header: "domain\tkind\tdatabase\tmailboxes\tnext hop", id: func(d api.Domain) string { return d.Name },
+			noun:   "domain",
+			header: "domain\tkind\tdatabase\tmailboxes\tnext hop",
+			id:     func(d api.Domain) string { return d.Name },
 			row: func(_ mail.Time, d api.Domain) []string {
 				boxes := "listed"
 				if d.AnyMailbox {
@@ -167,7 +215,11 @@ func domainKind() objectKind[api.Domain] {
 
 func mailboxKind() objectKind[api.Mailbox] {
 	return objectKind[api.Mailbox]{
-		name: "mailbox", plural: "mailboxes", api: "mailboxes", argument: "ADDRESS", example: "anna@example.org --database DB1 --alias a.smith@example.org",
+		name:     "mailbox",
+		plural:   "mailboxes",
+		api:      "mailboxes",
+		argument: "ADDRESS",
+		example:  "anna@example.org --database DB1 --alias a.smith@example.org",
 		flags: []cli.Flag{
 			stringFlag("database", "`NAME` of the mailbox database"),
 			listFlag("alias", "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"),
@@ -186,7 +238,9 @@ func mailboxKind() objectKind[api.Mailbox] {
 			return nil
 		},
 		list: listing[api.Mailbox]{
-			noun: "mailbox", header: "mailbox\tdatabase\taliases", id: func(m api.Mailbox) string { return m.Address },
+			noun:   "mailbox",
+			header: "mailbox\tdatabase\taliases",
+			id:     func(m api.Mailbox) string { return m.Address },
 			row: func(_ mail.Time, m api.Mailbox) []string {
 				return []string{m.Address, m.Database, truncateText(strings.Join(m.Aliases, " "), 80)}
 			},
@@ -197,9 +251,14 @@ func mailboxKind() objectKind[api.Mailbox] {
 
 func groupKind() objectKind[api.AddressGroup] {
 	return objectKind[api.AddressGroup]{
-		name: "group", plural: "distribution groups", api: "groups", argument: "ADDRESS", example: "sales@example.org --member anna@example.org --member bob@example.org",
+		name:     "group",
+		plural:   "distribution groups",
+		api:      "groups",
+		argument: "ADDRESS",
+		example:  "sales@example.org --member anna@example.org --member bob@example.org",
 		flags: []cli.Flag{
-			listFlag("member", "`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"),
+			listFlag("member",
+				"`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"),
 			listFlag("add-member", "`ADDRESS` of an additional member"),
 			listFlag("remove-member", "`ADDRESS` of a member to remove"),
 		},
@@ -211,7 +270,9 @@ func groupKind() objectKind[api.AddressGroup] {
 			return nil
 		},
 		list: listing[api.AddressGroup]{
-			noun: "group", header: "group\tmembers\tfirst", id: func(g api.AddressGroup) string { return g.Address },
+			noun:   "group",
+			header: "group\tmembers\tfirst",
+			id:     func(g api.AddressGroup) string { return g.Address },
 			row: func(_ mail.Time, g api.AddressGroup) []string {
 				return []string{g.Address, formatInt(len(g.Members)), truncateText(strings.Join(g.Members, " "), 80)}
 			},
@@ -251,7 +312,9 @@ func resolveAddresses(s *session) error {
 		return err
 	}
 	return printList(s, apiPath("resolve"), url.Values{"address": names}, listing[api.Resolution]{
-		noun: "recipient", header: "recipient\tdelivered to\tkind\tdestination\tvia", id: func(r api.Resolution) string { return r.Address },
+		noun:   "recipient",
+		header: "recipient\tdelivered to\tkind\tdestination\tvia",
+		id:     func(r api.Resolution) string { return r.Address },
 		row: func(now mail.Time, r api.Resolution) []string {
 			where := orDash(r.Database + r.NextHop)
 			if r.Reply != nil {

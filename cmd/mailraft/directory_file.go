@@ -11,31 +11,39 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// directoryExportCommand writes the domains, addresses and databases as one JSON document. An administrator can keep
+// or edit the document, and load it again with "directory import".
 func directoryExportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "export", Usage: "write the directory and the databases to a file", ArgsUsage: "[FILE|-]",
-		Flags: memberFlags(), Action: askMember(optionalArgument, func(s *session) error {
-			d, err := get[api.ExportedDocument](s, apiPath("directory"), nil)
-			if err != nil {
-				return err
-			}
-			name := s.Args().First()
-			if name == "" || name == "-" {
-				return writeJSON(s.out, d.Document)
-			}
-			var b bytes.Buffer
-			if err = writeJSON(&b, d.Document); err == nil {
-				err = os.WriteFile(name, b.Bytes(), 0o600)
-			}
-			if err == nil {
-				fmt.Fprintf(s.out, "%s: %d databases, %d domains, %d mailboxes, %d groups, %d next hops\n", name,
-					len(d.Databases), len(d.Domains), len(d.Mailboxes), len(d.Groups), len(d.NextHops))
-			}
-			return err
-		}),
+		Name:      "export",
+		Usage:     "write the directory and the databases to a file",
+		ArgsUsage: "[FILE|-]",
+		Flags:     memberFlags(),
+		Action:    askMember(optionalArgument, exportDirectory),
 	}
 }
 
+func exportDirectory(s *session) error {
+	d, err := get[api.ExportedDocument](s, apiPath("directory"), nil)
+	if err != nil {
+		return err
+	}
+	name := s.Args().First()
+	if name == "" || name == "-" {
+		return writeJSON(s.out, d.Document)
+	}
+	var b bytes.Buffer
+	if err = writeJSON(&b, d.Document); err == nil {
+		err = os.WriteFile(name, b.Bytes(), 0o600)
+	}
+	if err == nil {
+		fmt.Fprintf(s.out, "%s: %d databases, %d domains, %d mailboxes, %d groups, %d next hops\n", name,
+			len(d.Databases), len(d.Domains), len(d.Mailboxes), len(d.Groups), len(d.NextHops))
+	}
+	return err
+}
+
+// parseDocument reads an exported document. It rejects unknown fields, so that a typing error does not go unnoticed.
 func parseDocument(name string, b []byte) (d api.Document, err error) {
 	j := json.NewDecoder(bytes.NewReader(b))
 	j.DisallowUnknownFields()

@@ -16,9 +16,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// directoryImportCommand keeps the directory in step with a list of addresses that is maintained elsewhere, such as a
+// table of Postfix. The command parses the file, and the member decides what to add, change and remove.
 func directoryImportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "import", Usage: "add, change and remove addresses so that they match a file",
+		Name:  "import",
+		Usage: "add, change and remove addresses so that they match a file",
 		Description: "The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, " +
 			"/etc/aliases, LDIF, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
 			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. " +
@@ -27,12 +30,17 @@ func directoryImportCommand() *cli.Command {
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
 		ArgsUsage: "FILE|-",
 		Flags: memberChangeFlags(
-			&cli.StringFlag{Name: "format", Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") + " or json, if its name and content are not clear"},
+			&cli.StringFlag{
+				Name:  "format",
+				Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") + " or json, if its name and content are not clear",
+			},
 			stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
 			stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
 			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as aliases that start programs"),
-			stringFlag("source", "`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
-			forceFlag("many addresses or members of groups would be removed, or settings of others replaced")),
+			stringFlag("source",
+				"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
+			forceFlag("many addresses or members of groups would be removed, or settings of others replaced"),
+		),
 		Action: askMember(oneArgument, importFile),
 	}
 }
@@ -67,12 +75,18 @@ func importFile(s *session) error {
 	return importAddresses(s, name, format, content, o)
 }
 
-// importAddresses imports a file of another mail system.
+// importAddresses imports a file of another mail system. If the file has problems, it changes nothing, and lists them
+// with their lines.
 func importAddresses(s *session, name, format string, content []byte, o api.ImportOrder) error {
 	if !slices.Contains(addressfile.Formats(), format) {
-		return usageError("%s: the format is not clear; use --format with one of %s", name, strings.Join(addressfile.Formats(), ", "))
+		return usageError("%s: the format is not clear; use --format with one of %s",
+			name, strings.Join(addressfile.Formats(), ", "))
 	}
-	file := addressfile.Parse(content, addressfile.Options{Format: format, Domain: s.String("domain"), Skip: s.Bool("skip-unsupported")})
+	file := addressfile.Parse(content, addressfile.Options{
+		Format: format,
+		Domain: s.String("domain"),
+		Skip:   s.Bool("skip-unsupported"),
+	})
 	for _, p := range file.Skipped {
 		s.printWarnings([]string{fmt.Sprintf("%s: %v; left out", name, p)})
 	}

@@ -9,13 +9,20 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// nextHopKind defines the commands "directory next-hop". A next hop is a server to which members deliver mail. It needs an
+// entry only if its deliveries need special settings, such as TLS, a login or limits.
 func nextHopKind() objectKind[api.NextHop] {
 	return objectKind[api.NextHop]{
-		name: "next-hop", plural: "next hops", api: "next-hops", argument: "URL", example: "smtp://smarthost:25 --tls verified --credential isp",
+		name:     "next-hop",
+		plural:   "next hops",
+		api:      "next-hops",
+		argument: "URL",
+		example:  "smtp://smarthost:25 --tls verified --credential isp",
 		usage: "The properties of a next hop apply to all deliveries to its URL, also if that is a copy of a mailbox database.\n" +
 			"URL is smtp://, smtps://, lmtp:// or lmtps:// with HOST:PORT, or mx:DOMAIN, or mx: for all hosts that are found by MX records.",
 		flags: []cli.Flag{
-			stringFlag("tls", "`POLICY`: off, may (if the server offers it), required, verified (required, with a valid certificate), or default"),
+			stringFlag("tls",
+				"`POLICY`: off, may (if the server offers it), required, verified (required, with a valid certificate), or default"),
 			stringFlag("ca", "`FILE` with the only trusted CA certificates; empty for those of the host"),
 			stringFlag("tls-name", "`NAME` that the certificate must have, if it differs from the host name"),
 			stringFlag("credential", "`NAME` of the credential in each member's configuration, to log in"),
@@ -28,13 +35,17 @@ func nextHopKind() objectKind[api.NextHop] {
 		},
 		fill: fillNextHop,
 		list: listing[api.NextHop]{
-			noun: "next hop", header: "next hop\tsettings", id: func(h api.NextHop) string { return h.Address },
-			row: func(_ mail.Time, h api.NextHop) []string { return []string{h.Address, h.Settings()} },
+			noun:   "next hop",
+			header: "next hop\tsettings",
+			id:     func(h api.NextHop) string { return h.Address },
+			row:    func(_ mail.Time, h api.NextHop) []string { return []string{h.Address, h.Settings()} },
 		},
 		into: func(o *api.DirectoryOrder, h api.NextHop) { o.NextHops = append(o.NextHops, h) },
 	}
 }
 
+// fillNextHop changes the properties of a next hop for which flags are set. The file of --ca is read here and stored with
+// the next hop, so that the members need no copy of it.
 func fillNextHop(s *session, address string, h *api.NextHop) error {
 	if h.Address == "" {
 		h.Address = address

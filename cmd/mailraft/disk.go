@@ -8,11 +8,14 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// diskCommand checks the files of a member without starting it, for example after a disk error or a power failure.
 func diskCommand() *cli.Command {
 	return &cli.Command{
-		Name: "disk", Usage: "look for damage in a data directory",
+		Name:  "disk",
+		Usage: "look for damage in a data directory",
 		Subcommands: []*cli.Command{{
-			Name: "check", Usage: "check the data directory of a stopped member for damage, without changing it",
+			Name:   "check",
+			Usage:  "check the data directory of a stopped member for damage, without changing it",
 			Flags:  []cli.Flag{&cli.StringFlag{Name: "dir", Usage: "data `DIR` of the member", Required: true}},
 			Action: expect(noArguments, checkDisk),
 		}},

@@ -2,6 +2,8 @@ package main
 
 import "github.com/urfave/cli/v2"
 
+// dovecotCommand groups the commands that run on a mailbox server with Dovecot, and not on a member. They configure Dovecot
+// and keep a pair of servers synchronized, so that either server can take over. Package dovecot does the work.
 func dovecotCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "dovecot",

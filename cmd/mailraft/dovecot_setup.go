@@ -24,9 +24,12 @@ const (
 	syncIdentityDir = "/var/lib/mailraft-dovecot"
 )
 
+// dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
+// failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
 func dovecotSetupCommand() *cli.Command {
 	return &cli.Command{
-		Name: "setup", Usage: "add the settings for a failover to the Dovecot of this host",
+		Name:  "setup",
+		Usage: "add the settings for a failover to the Dovecot of this host",
 		Description: "It opens a port for LMTP, keeps deleted mail in the folder Expunged, " +
 			"and discards repeated deliveries that a mailbox has. " +
 			"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: flags that you leave out keep their values.\n" +
@@ -35,10 +38,17 @@ func dovecotSetupCommand() *cli.Command {
 			example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "`PORT` on which the members deliver mail"},
-			&cli.IntFlag{Name: "doveadm-port", DefaultText: "none", Usage: "`PORT` for the synchronization with the other server; 0 closes it"},
+			&cli.IntFlag{
+				Name:        "doveadm-port",
+				DefaultText: "none",
+				Usage:       "`PORT` for the synchronization with the other server; 0 closes it",
+			},
 			stringFlag("listen", "IP `ADDRESS` of both ports; default: Dovecot's setting listen"),
-			&cli.IntFlag{Name: "keep-deleted-days", DefaultText: "7",
-				Usage: "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time"},
+			&cli.IntFlag{
+				Name:        "keep-deleted-days",
+				DefaultText: "7",
+				Usage:       "`DAYS` for which Expunged keeps mail; more than twice safety-net-hold-time",
+			},
 			consentFlag("folder Expunged", "Dovecot deletes old mail in it, if users have such a folder already"),
 			stringFlag("peer", "`HOST:PORT` of the other server's doveadm port; starts the service that synchronizes the pair"),
 			stringFlag("database", "`NAME` of the database about which the service reports"),
@@ -114,12 +124,13 @@ func collectSyncFlags(c *cli.Context) (flags []string, err error) {
 	return flags, nil
 }
 
-// chooseSecret asks for the secret of the other server unless that server accepts the present one.
-// The server that opens the port creates the secret.
+// chooseSecret sets the password with which the two servers log in to each other's doveadm port. The server that is set
+// up first, without --peer, creates the secret. With --peer, the user is asked for it, unless the peer accepts the present one.
 func chooseSecret(c *cli.Context, setup *dovecot.Setup) error {
 	peer := c.String("peer")
 	if peer == "" || c.Bool("dry-run") {
-		if setup.Secret == "" && (setup.DoveadmPort != 0 || peer != "") {
+		needsSecret := setup.DoveadmPort != 0 || peer != ""
+		if needsSecret && setup.Secret == "" {
 			setup.Secret = rand.Text()
 		}
 		return nil
@@ -150,7 +161,7 @@ func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 	fmt.Fprintf(w, "Dovecot %s with %s: %d files to change.\n", setup.Version, setup.Config, len(plan.Files))
 	for _, f := range plan.Files {
 		fmt.Fprintf(w, "\n%s\n", f.Path)
-		if f.Mode&0o004 == 0 {
+		if isSecret := f.Mode&0o004 == 0; isSecret { // other users may not read the file
 			fmt.Fprintln(w, "  (the secret; only root can read it)")
 			continue
 		}
@@ -221,6 +232,7 @@ func enrollSyncService(c *cli.Context) error {
 	return nil
 }
 
+// startSyncService starts "dovecot sync" as a service of systemd. If it cannot use the unit of the package, it prints the command.
 func startSyncService(c *cli.Context, flags []string) error {
 	options := strings.Join(flags, " ")
 	if c.IsSet("dovecot-config") || !hasUnit(syncService) {

@@ -18,10 +18,13 @@ import (
 
 var dovecotPeerFlag = stringFlag("peer", "`HOST:PORT` of doveadm on the other server")
 
+// dovecotSyncCommand replicates the mailboxes between two Dovecot servers, in rounds. After each round it reports to the
+// boundary up to which time both servers are complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
 	return &cli.Command{
-		Name: "sync", Hidden: true,
-		Usage: "keep two Dovecot servers synchronized, put twins away, and report to the boundary",
+		Name:   "sync",
+		Hidden: true,
+		Usage:  "keep two Dovecot servers synchronized, put twins away, and report to the boundary",
 		Description: "Run it as root on one of the two servers. It continues if the boundary or the other server is unreachable.\n\n" +
 			example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b"),
 		Flags: append([]cli.Flag{
@@ -37,6 +40,8 @@ func dovecotSyncCommand() *cli.Command {
 	}
 }
 
+// dovecotTwinsCommand removes twins from the users' folders. Twins are two deliveries of one message: the failed server had
+// stored it, a failover sent it to the other server again, and replication then brings both together.
 func dovecotTwinsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "twins",
@@ -56,7 +61,8 @@ func newDovecotPair(c *cli.Context) (*dovecot.Pair, error) {
 		return nil, usageError("--peer: %w; want HOST:PORT", err)
 	}
 	local := dovecot.Server{Config: c.String("dovecot-config")}
-	return &dovecot.Pair{Local: local, Peer: peer, Logger: newLogger("dovecot", "info", false)}, noArguments.check(c)
+	pair := &dovecot.Pair{Local: local, Peer: peer, Logger: newLogger("dovecot", "info", false)}
+	return pair, noArguments.check(c)
 }
 
 func putTwinsAway(c *cli.Context) error {
@@ -81,12 +87,13 @@ func printRound(c *cli.Context, verb string, r dovecot.Result) error {
 
 func syncDovecot(c *cli.Context) error {
 	pair, err := newDovecotPair(c)
+	namesCopies := c.String("copy") != "" && c.String("peer-copy") != ""
 	switch {
 	case err != nil:
 		return err
 	case pair.Peer == "":
 		return usageError("name the other server with --peer HOST:PORT")
-	case c.String("database") != "" && (c.String("copy") == "" || c.String("peer-copy") == ""):
+	case c.String("database") != "" && !namesCopies:
 		return usageError("--database requires --copy and --peer-copy")
 	case c.Duration("every") <= 0:
 		return usageError("--every must be more than 0")
@@ -106,7 +113,8 @@ func syncDovecot(c *cli.Context) error {
 		for _, f := range failed {
 			pair.Logger.Warn("synchronization failed, will retry", "mailbox", f.Mailbox, "error", f.Error)
 		}
-		pair.Logger.Info("round ended", "mailboxes", r.Mailboxes, "failures", len(failed), "took", time.Since(began).Round(time.Millisecond))
+		took := time.Since(began).Round(time.Millisecond)
+		pair.Logger.Info("round ended", "mailboxes", r.Mailboxes, "failures", len(failed), "took", took)
 		if err := reportRound(c, r); err != nil {
 			pair.Logger.Warn("report to the boundary failed, will retry", "error", err)
 		}
@@ -118,7 +126,8 @@ func syncDovecot(c *cli.Context) error {
 	}
 }
 
-// reportRound reports the result of a round for both directions. It connects anew, because that renews the certificate.
+// reportRound reports the result of a round for both directions, because this server does not know which copy is active.
+// It creates a new client each time, because newClient renews the certificate.
 func reportRound(c *cli.Context, r dovecot.Result) error {
 	if c.String("database") == "" {
 		return nil
@@ -137,9 +146,10 @@ func reportRound(c *cli.Context, r dovecot.Result) error {
 	if !r.Through.IsZero() {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 	}
+	route := apiPath("databases", c.String("database"), "report")
 	for filled, source := range map[string]string{"copy": "peer-copy", "peer-copy": "copy"} {
 		report.Copy, report.From = c.String(filled), c.String(source)
-		err = cmp.Or(client.Post(ctx, apiPath("databases", c.String("database"), "report"), nil, report, new(api.Change)), err)
+		err = cmp.Or(client.Post(ctx, route, nil, report, new(api.Change)), err)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Exit codes. The numbers above 63 are those of sysexits.h.
+// Exit codes tell scripts why a command has failed. The numbers above 63 are those of sysexits.h.
 const (
 	exitFailed      = 1
 	exitUsage       = 64
@@ -56,26 +57,27 @@ func wrapUsageError(c *cli.Context, err error, _ bool) error {
 	return usageError("%w; see: %s --help", err, name)
 }
 
-var statusCodes = map[int]int{
-	http.StatusBadRequest: exitUsage, http.StatusNotFound: exitNotFound,
-	http.StatusForbidden: exitNotAllowed, http.StatusServiceUnavailable: exitNoQuorum,
+// exitCodeForHTTP has the exit codes for those errors of the API that scripts need to tell apart.
+var exitCodeForHTTP = map[int]int{
+	http.StatusBadRequest:         exitUsage,
+	http.StatusNotFound:           exitNotFound,
+	http.StatusForbidden:          exitNotAllowed,
+	http.StatusServiceUnavailable: exitNoQuorum,
 }
 
+// exitCode returns the exit code for the error with which a command has ended.
 func exitCode(err error) int {
-	var e cli.ExitCoder
-	var p *api.Problem
+	var coder cli.ExitCoder
+	var problem *api.Problem
 	switch {
 	case err == nil:
 		return 0
-	case errors.As(err, &e):
-		return e.ExitCode()
-	case strings.HasPrefix(err.Error(), "Required flag"): // package cli has no type for this error
+	case errors.As(err, &coder):
+		return coder.ExitCode()
+	case strings.HasPrefix(err.Error(), "Required flag"): // package cli exports no type for this error
 		return exitUsage
-	case errors.As(err, &p):
-		if code, ok := statusCodes[p.Status]; ok {
-			return code
-		}
-		return exitFailed
+	case errors.As(err, &problem):
+		return cmp.Or(exitCodeForHTTP[problem.Status], exitFailed)
 	case errors.Is(err, fs.ErrPermission):
 		return exitNotAllowed
 	case errors.Is(err, api.ErrUnreachable):

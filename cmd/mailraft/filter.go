@@ -11,6 +11,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// A filter, such as --sender or --older, selects messages or events. Package api defines the filters and their help. This
+// file turns them into flags, and the flags back into a query, so that a filter means the same in every command.
+
 // filterFlags select messages.
 func filterFlags() []cli.Flag { return newFilterFlags(api.FilterNames, api.States()) }
 
@@ -26,7 +29,11 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 		case "limit":
 			flags = append(flags, limitFlag(flagsFilter))
 		case "state", "kind":
-			flags = append(flags, &cli.StringSliceFlag{Name: name, Category: flagsFilter, Usage: usage + ": " + ops.List(choices)})
+			flags = append(flags, &cli.StringSliceFlag{
+				Name:     name,
+				Category: flagsFilter,
+				Usage:    usage + ": " + ops.List(choices),
+			})
 		default:
 			flags = append(flags, &cli.StringFlag{Name: name, Category: flagsFilter, Usage: usage})
 		}
@@ -85,8 +92,7 @@ func (s *session) readFilter(arguments string) (url.Values, error) {
 	return q, nil
 }
 
-// hasSelection reports whether a query of readFilter selects messages by more than
-// their number.
+// hasSelection reports whether a query of readFilter has any filter other than --limit.
 func hasSelection(q url.Values) bool { return len(q) > 1 || len(q) == 1 && !q.Has("limit") }
 
 // limitTable limits a table for which the user has not set --limit.

@@ -20,22 +20,41 @@ const (
 	frontendService       = "mailraft-frontend"
 )
 
+// frontendCommand runs and controls a front end: an SMTP server that stores no mail, and passes each transaction to a
+// member. It has its own configuration file and its own socket, so these commands do not ask a member.
 func frontendCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "config", Usage: "configuration `FILE` of the front end", TakesFile: true}
 	required := *file
 	required.Required = true
 	return &cli.Command{
-		Name: "frontend", Usage: "run or manage a front end, which passes mail to the members",
+		Name:  "frontend",
+		Usage: "run or manage a front end, which passes mail to the members",
 		Description: "Without a subcommand, it runs the front end until SIGINT or SIGTERM. SIGHUP reloads the configuration.\n" +
 			"The subcommands find a running front end by --socket, $MAILRAFT_FRONTEND_SOCKET or " + defaultFrontendSocket + ".\n" + example("mailraft frontend --config /etc/mailraft/frontend.toml"),
 		Flags:  []cli.Flag{file},
 		Action: runFrontend,
 		Subcommands: []*cli.Command{
-			{Name: "join", Usage: "give this front end access to a boundary", ArgsUsage: "HOST:PORT", Description: joinDescription,
-				Flags: []cli.Flag{&required, tokenFlag}, Action: joinFrontend},
-			{Name: "status", Usage: "show the state of the front end and its members", Flags: frontendFlags(), Action: askFrontend(showFrontendStatus),
-				Description: "Exit code: 0 if the front end accepts mail, otherwise 1."},
-			{Name: "drain", Usage: "reject new sessions and transactions until undrain", Flags: frontendFlags(), Action: askFrontend(drainFrontend)},
+			{
+				Name:        "join",
+				Usage:       "give this front end access to a boundary",
+				ArgsUsage:   "HOST:PORT",
+				Description: joinDescription,
+				Flags:       []cli.Flag{&required, tokenFlag},
+				Action:      joinFrontend,
+			},
+			{
+				Name:        "status",
+				Usage:       "show the state of the front end and its members",
+				Flags:       frontendFlags(),
+				Action:      askFrontend(showFrontendStatus),
+				Description: "Exit code: 0 if the front end accepts mail, otherwise 1.",
+			},
+			{
+				Name:   "drain",
+				Usage:  "reject new sessions and transactions until undrain",
+				Flags:  frontendFlags(),
+				Action: askFrontend(drainFrontend),
+			},
 			{Name: "undrain", Usage: "accept sessions again", Flags: frontendFlags(), Action: askFrontend(drainFrontend)},
 		},
 	}
@@ -45,19 +64,20 @@ func runFrontend(c *cli.Context) error {
 	if c.NArg() > 0 || c.String("config") == "" {
 		return usageError("missing --config FILE or a subcommand; see: mailraft frontend --help")
 	}
-	setGarbageCollection(0)
+	setGarbageCollection(noMemoryLimit)
 	sockets, err := inheritSockets()
 	if err != nil {
 		return err
 	}
 	load := func() (frontend.Config, error) { return frontend.Load(c.String("config")) }
-	err = runDaemon(c.Context, load, func() (frontend.Config, error) {
+	reload := func() (frontend.Config, error) {
 		cfg, err := load()
 		if err == nil {
 			err = cfg.SMTP.Check()
 		}
 		return cfg, err
-	}, func(cfg frontend.Config) (daemon, error) {
+	}
+	err = runDaemon(c.Context, load, reload, func(cfg frontend.Config) (daemon, error) {
 		log := newLogger(cfg.Name, cfg.LogLevel, cfg.LogJSON)
 		cfg.Sockets = sockets
 		f, err := frontend.Start(cfg, log)
@@ -77,6 +97,7 @@ func runFrontend(c *cli.Context) error {
 	return leaveSockets(sockets)
 }
 
+// joinFrontend exchanges a token for the certificate with which this front end connects to the members.
 func joinFrontend(c *cli.Context) error {
 	cfg, err := frontend.Load(c.String("config"))
 	if err != nil {
@@ -148,7 +169,8 @@ func printFrontend(s *session, st frontend.Status) error {
 		if st.Reason != "" {
 			state += " (" + st.Reason + ")"
 		}
-		fmt.Fprintf(w, "%s is %s, up %s: %d sessions, %d transactions, %d messages accepted\n\n", st.Name, state, shortDuration(st.Uptime.Std()), st.Sessions, st.Transactions, st.Received)
+		fmt.Fprintf(w, "%s is %s, up %s: %d sessions, %d transactions, %d messages accepted\n\n",
+			st.Name, state, shortDuration(st.Uptime.Std()), st.Sessions, st.Transactions, st.Received)
 		for _, fault := range st.Faults {
 			fmt.Fprintln(w, fault)
 		}

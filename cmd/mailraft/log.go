@@ -12,21 +12,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The journal of systemd knows the priority of a line only if the line begins with one of these prefixes. This file adds
+// them when standard error is connected with the journal. See sd-daemon(3).
+const (
+	priorityError   = "<3>"
+	priorityWarning = "<4>"
+	priorityInfo    = "<6>"
+	priorityDebug   = "<7>"
+)
+
 // newLogger returns the logger of a member or a front end. It writes to standard error.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
-	out, isJournal := io.Writer(mail.EscapingWriter{Writer: os.Stderr}), writesToJournal(os.Stderr)
+	var out io.Writer = mail.EscapingWriter{Writer: os.Stderr}
+	isJournal := writesToJournal(os.Stderr)
 	if isJournal {
 		out = newJournalWriter(out)
 	}
-	return hclog.New(&hclog.LoggerOptions{Name: name, Level: hclog.LevelFromString(level), Output: out,
-		JSONFormat: asJSON, JSONEscapeDisabled: true, DisableTime: isJournal && !asJSON}) // the journal records the time itself
+	return hclog.New(&hclog.LoggerOptions{
+		Name:               name,
+		Level:              hclog.LevelFromString(level),
+		Output:             out,
+		JSONFormat:         asJSON,
+		JSONEscapeDisabled: true,
+		DisableTime:        isJournal && !asJSON, // the journal records the time itself
+	})
 }
 
 // errorWriter returns a writer for the error that ends a command. If out is connected with the
 // journal, the error gets its priority there.
 func errorWriter(out io.Writer) io.Writer {
 	if f, ok := out.(*os.File); ok && writesToJournal(f) {
-		return priorityWriter{out, "<3>"}
+		return priorityWriter{out, priorityError}
 	}
 	return out
 }
@@ -34,17 +50,22 @@ func errorWriter(out io.Writer) io.Writer {
 // writesToJournal reports whether a file is connected with the journal of systemd. See
 // JOURNAL_STREAM in systemd.exec(5).
 func writesToJournal(f *os.File) bool {
-	var s unix.Stat_t
-	stream := os.Getenv("JOURNAL_STREAM")
-	return stream != "" && unix.Fstat(int(f.Fd()), &s) == nil && stream == fmt.Sprintf("%d:%d", s.Dev, s.Ino)
+	var stat unix.Stat_t
+	if unix.Fstat(int(f.Fd()), &stat) != nil {
+		return false
+	}
+	return os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }
 
 // newJournalWriter returns a writer that passes the level of log lines to the journal, so that
 // "journalctl -p warning" selects them.
 func newJournalWriter(out io.Writer) io.Writer {
-	debug := priorityWriter{out, "<7>"}
-	return hclog.NewLeveledWriter(priorityWriter{out, "<6>"}, map[hclog.Level]io.Writer{
-		hclog.Error: priorityWriter{out, "<3>"}, hclog.Warn: priorityWriter{out, "<4>"}, hclog.Debug: debug, hclog.Trace: debug})
+	return hclog.NewLeveledWriter(priorityWriter{out, priorityInfo}, map[hclog.Level]io.Writer{
+		hclog.Error: priorityWriter{out, priorityError},
+		hclog.Warn:  priorityWriter{out, priorityWarning},
+		hclog.Debug: priorityWriter{out, priorityDebug},
+		hclog.Trace: priorityWriter{out, priorityDebug},
+	})
 }
 
 // priorityWriter writes the priority of sd-daemon(3) in front of each line. Each call of Write

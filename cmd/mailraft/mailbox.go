@@ -14,6 +14,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// mailboxCommand runs a minimal LMTP server that writes to Maildirs. Members can deliver to it on another host, and fail
+// over between two of them, without a mailbox server such as Dovecot.
 func mailboxCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "mailbox",
@@ -23,7 +25,11 @@ func mailboxCommand() *cli.Command {
 			"To add the address of a user, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Value: "127.0.0.1:2424", Usage: "`ADDR` on which the server listens"},
-			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` with a Maildir for each mailbox; missing ones are created"},
+			&cli.StringFlag{
+				Name:     "dir",
+				Required: true,
+				Usage:    "`DIR` with a Maildir for each mailbox; missing ones are created",
+			},
 		},
 		Action: serveMailbox,
 	}

@@ -12,6 +12,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -32,24 +33,22 @@ func main() {
 // listCommands returns the top-level commands. Help and docs/commands.md group
 // them by category, in alphabetical order of the categories. Commands that only
 // scripts and tests need are hidden from the help and from completion.
-func listCommands() (all []*cli.Command) {
-	for _, group := range []struct {
-		category string
-		commands []*cli.Command
-	}{
-		{"Health", []*cli.Command{statusCommand(), checkCommand(), consoleCommand()}},
-		{"Mail", []*cli.Command{queueCommand(), messageCommand(), safetynetCommand(), resubmitCommand()}},
-		{"Members", []*cli.Command{boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()}},
-		{"Servers", []*cli.Command{serveCommand(), frontendCommand(), dovecotCommand(), mailboxCommand(), versionCommand()}},
-		{"Settings", []*cli.Command{configCommand(), directoryCommand(), databaseCommand(), userCommand()}},
-		{"Try it out", []*cli.Command{demoCommand(), devCommand()}},
-	} {
-		for _, c := range group.commands {
-			c.Category = group.category
-			all = append(all, c)
-		}
+func listCommands() []*cli.Command {
+	return slices.Concat(
+		inCategory("Health", statusCommand(), checkCommand(), consoleCommand()),
+		inCategory("Mail", queueCommand(), messageCommand(), safetynetCommand(), resubmitCommand()),
+		inCategory("Members", boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()),
+		inCategory("Servers", serveCommand(), frontendCommand(), dovecotCommand(), mailboxCommand(), versionCommand()),
+		inCategory("Settings", configCommand(), directoryCommand(), databaseCommand(), userCommand()),
+		inCategory("Try it out", demoCommand(), devCommand()),
+	)
+}
+
+func inCategory(category string, commands ...*cli.Command) []*cli.Command {
+	for _, c := range commands {
+		c.Category = category
 	}
-	return all
+	return commands
 }
 
 // run executes one command line and returns the exit code.
@@ -67,13 +66,19 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 
 func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 	app := &cli.App{
-		Name: "mailraft", Usage: "replicated mail queue with shadow redundancy and a Safety Net",
-		Version: member.Version, HideHelpCommand: true, DisableSliceFlagSeparator: true,
-		Reader: in, Writer: out, ErrWriter: errs, Commands: listCommands(),
-		ExitErrHandler:        func(*cli.Context, error) {},
-		OnUsageError:          wrapUsageError,
-		Action:                showGroupHelp,
-		CustomAppHelpTemplate: helpTemplate(),
+		Name:                      "mailraft",
+		Usage:                     "replicated mail queue with shadow redundancy and a Safety Net",
+		Version:                   member.Version,
+		HideHelpCommand:           true,
+		DisableSliceFlagSeparator: true,
+		Reader:                    in,
+		Writer:                    out,
+		ErrWriter:                 errs,
+		Commands:                  listCommands(),
+		ExitErrHandler:            func(*cli.Context, error) {}, // run prints the error, and main exits
+		OnUsageError:              wrapUsageError,
+		Action:                    showGroupHelp,
+		CustomAppHelpTemplate:     helpTemplate(),
 		Description: `Flags can be placed before or after the arguments of a command. Tables are made
 for people: programs should use -o json or jsonl. "man mailraft" also describes
 the commands for scripts, such as check for Nagios.

@@ -18,25 +18,44 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// messageCommand lets an administrator look at single messages and intervene in their delivery. A message is either in the
+// queue or, after its delivery, in the Safety Net, which keeps it for some time so that it can be sent again.
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the content as it was received, without the added Received field and the changes of mail filters")
 	return &cli.Command{
-		Name: "message", Usage: "manage single messages, in the queue and in the Safety Net",
+		Name:  "message",
+		Usage: "manage single messages, in the queue and in the Safety Net",
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "list messages", ArgsUsage: "[ID…|-]",
+			{
+				Name:        "list",
+				Usage:       "list messages",
+				ArgsUsage:   "[ID…|-]",
 				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
-				Flags:       memberFlags(filterFlags()...), Action: askMember(anyArguments, listMessages)},
-			{Name: "show", Usage: "show the envelope, recipients and copies of stored messages", ArgsUsage: "[ID…|-]",
-				Flags: memberFlags(filterFlags()...), Action: askMember(anyArguments, showMessages)},
-			{Name: "cat", Usage: "print the content of a message as it is delivered", ArgsUsage: "ID",
-				Flags: memberFlags(raw), Action: askMember(oneArgument, catMessage)},
+				Flags:       memberFlags(filterFlags()...),
+				Action:      askMember(anyArguments, listMessages),
+			},
+			{
+				Name:      "show",
+				Usage:     "show the envelope, recipients and copies of stored messages",
+				ArgsUsage: "[ID…|-]",
+				Flags:     memberFlags(filterFlags()...),
+				Action:    askMember(anyArguments, showMessages),
+			},
+			{
+				Name:      "cat",
+				Usage:     "print the content of a message as it is delivered",
+				ArgsUsage: "ID",
+				Flags:     memberFlags(raw),
+				Action:    askMember(oneArgument, catMessage),
+			},
 			trackCommand(),
 			messageExportCommand(),
 			messageChange(ops.Retry, "try to deliver messages now"),
 			messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
 			messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
 			messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
-				stringFlag("text", "explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
+				stringFlag("text",
+					"explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
 			messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
 				stringFlag("to-database", "`NAME` of another mailbox database that has the same mailboxes"),
 				stringFlag("to", "`ADDRESS` of one mailbox, or of a recipient in another mail system")),
@@ -52,15 +71,21 @@ func listMessages(s *session) error {
 	}
 	s.limitTable(q)
 	l := listing[api.Message]{
-		noun: "message", header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error", fit: true,
-		id: func(m api.Message) string { return m.ID.String() },
+		noun:   "message",
+		header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
+		fit:    true,
+		id:     func(m api.Message) string { return m.ID.String() },
 		row: func(now mail.Time, m api.Message) []string {
 			next := "-"
-			if m.NextAttempt != 0 && m.State != api.StateSuspended && m.State != api.StatePoison {
+			isHeld := m.State == api.StateSuspended || m.State == api.StatePoison
+			if m.NextAttempt != 0 && !isHeld {
 				next = formatDue(now, m.NextAttempt)
 			}
-			return []string{m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
-				fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal), truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason)}
+			recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
+			return []string{
+				m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+				recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
+			}
 		},
 	}
 	if s.output != "table" {
@@ -81,7 +106,9 @@ func listMessages(s *session) error {
 func (s *session) mentionFinished(q url.Values, shown int) {
 	const countMax, countTime = 100, 2 * time.Second
 	f, err := api.ParseFilter(q)
-	if err != nil || len(f.States) > 0 || f.IncludesFinished() || !f.Given && shown > 0 {
+	choosesStates := len(f.States) > 0 || f.IncludesFinished()
+	showsWholeQueue := !f.Given && shown > 0
+	if err != nil || choosesStates || showsWholeQueue {
 		return
 	}
 	q = maps.Clone(q)
@@ -138,6 +165,8 @@ func showMessages(s *session) error {
 	return err
 }
 
+// printMessage prints the envelope, the recipients and the events of a message. The primary is the member that delivers
+// the message, and the shadow is the member that takes over if the primary fails.
 func printMessage(w io.Writer, m *api.Message) {
 	d := m.Detail
 	t := newTable(w, "")
@@ -241,7 +270,7 @@ func allMessagesFlag() *cli.BoolFlag {
 	return boolFlag("all", "select all undelivered messages")
 }
 
-// messageChange returns a command that changes messages.
+// messageChange returns a command that changes the messages which ids or filters select. own are the flags of this operation.
 func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	var aliases []string
 	if op == ops.Remove {
@@ -252,13 +281,23 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 		all.Usage += "; with --to, redirect all pending recipients of the selected messages"
 	}
 	return &cli.Command{
-		Name: string(op), Aliases: aliases, Usage: usage, ArgsUsage: "[ID…|-]", Flags: memberChangeFlags(slices.Concat(append(own, all), filterFlags())...),
+		Name:      string(op),
+		Aliases:   aliases,
+		Usage:     usage,
+		ArgsUsage: "[ID…|-]",
+		Flags:     memberChangeFlags(slices.Concat(own, []cli.Flag{all}, filterFlags())...),
 		Action: askMember(anyArguments, func(s *session) error {
 			q, err := s.readFilter("id")
 			if err != nil {
 				return err
 			}
-			o := api.MessageOrder{Order: s.newOrder(), All: s.Bool("all"), Database: s.String("to-database"), To: s.String("to"), Text: s.String("text")}
+			o := api.MessageOrder{
+				Order:    s.newOrder(),
+				All:      s.Bool("all"),
+				Database: s.String("to-database"),
+				To:       s.String("to"),
+				Text:     s.String("text"),
+			}
 			for _, text := range q["id"] {
 				id, err := mail.ParseID(text)
 				if err != nil {

@@ -15,13 +15,18 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// messageExportCommand saves messages as files, so that an administrator can examine them, or keep them before removing them
+// from the queue.
 func messageExportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "export", Usage: "write messages to files",
+		Name:        "export",
+		Usage:       "write messages to files",
 		Description: "ID.eml has the content of a message as it is delivered, and ID.json its envelope, recipients and history.\nThe messages stay in the queue. Suspend them first if they must not change meanwhile.",
 		ArgsUsage:   "[ID…|-]",
-		Flags: memberFlags(slices.Concat([]cli.Flag{allMessagesFlag(),
-			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"}}, filterFlags())...),
+		Flags: memberFlags(slices.Concat([]cli.Flag{
+			allMessagesFlag(),
+			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"},
+		}, filterFlags())...),
 		Action: askMember(anyArguments, exportMessages),
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"mailraft/admin/api"
 )
 
-// momentForms are the forms of a time that all commands accept.
+// momentForms are the forms of a time that flags such as --start accept. The API knows only times with a zone and
+// relative times, so the command line converts the other forms: only it knows the time zone of the user.
 const momentForms = "2h for two hours ago, 13:50, today, yesterday or 2026-12-21 in your time zone, or 2026-12-21T13:50:00+01:00"
 
 // parseMoment parses the value of a flag that is a time. See momentForms.

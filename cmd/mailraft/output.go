@@ -18,13 +18,17 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// Commands print the answers of a member in the form that --output selects: a table for people, or json, jsonl or id
+// for programs. There are three kinds of answers: a list (printList), one document (printDocument), and the result of
+// a change (sendChange). The functions at the end of this file format the cells of tables.
+
 // listing defines how items of one kind are printed.
 type listing[T any] struct {
-	noun   string // singular
-	header string // columns, separated by tabs
-	row    func(now mail.Time, item T) []string
-	id     func(T) string
-	fit    bool // shorten the last column to the width of the terminal
+	noun   string                               // singular
+	header string                               // columns, separated by tabs
+	row    func(now mail.Time, item T) []string // now is the time of the member's answer
+	id     func(T) string                       // the line that "-o id" prints
+	fit    bool                                 // shorten the last column to the width of the terminal
 
 	// order sorts the rows of the table. It is nil if the API has the right order already.
 	order func(a, b T) int
@@ -81,11 +85,13 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 	}
 	fmt.Fprintln(w, countItems(len(doc.Items), l.noun)+more)
 	if len(doc.Unreachable) > 0 {
-		fmt.Fprintf(w, "%s did not reply; %s may be missing\n", strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
+		fmt.Fprintf(w, "%s did not reply; %s may be missing\n",
+			strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
 	}
 }
 
-// printDocument prints one document in the format that the user has chosen.
+// printDocument prints one document in the format that the user has chosen. id is the output of "-o id", and printText
+// writes the form for people.
 func printDocument(s *session, doc any, id string, printText func(io.Writer)) error {
 	var err error
 	switch s.output {
@@ -158,13 +164,15 @@ func (s *session) printChange(c api.Change) error {
 		}
 		return nil
 	}
-	t, rows := newTable(s.out, ""), 0
-	for _, i := range c.Items {
-		if i.Action == ops.None {
+	t := newTable(s.out, "")
+	rows := 0
+	for _, item := range c.Items {
+		if item.Action == ops.None {
 			continue
 		}
 		if rows++; rows <= changesShown {
-			t.addRow(string(i.Action), string(i.Kind), i.Name, truncateText(changeText(i.From, i.To)+i.Reason, changeWidth))
+			detail := truncateText(changeText(item.From, item.To)+item.Reason, changeWidth)
+			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
 		}
 	}
 	t.Flush()
@@ -174,7 +182,7 @@ func (s *session) printChange(c api.Change) error {
 	switch {
 	case c.DryRun:
 		fmt.Fprintf(s.out, "dry run: %d would be changed\n", c.Count)
-	case c.Index > 0:
+	case c.Index > 0: // the change has an entry in the Raft log
 		fmt.Fprintf(s.out, "%d changed\n", c.Count)
 	default:
 		fmt.Fprintln(s.out, "nothing to change")
@@ -182,6 +190,7 @@ func (s *session) printChange(c api.Change) error {
 	return nil
 }
 
+// changeWidth limits the characters of the column that describes a change.
 const changeWidth = 100
 
 // changeText describes a change from one value to another. If the text is too long
@@ -196,7 +205,8 @@ func changeText(from, to string) string {
 	}
 	was, is := strings.Fields(from), strings.Fields(to)
 	without := func(words, others []string) string {
-		return orDash(strings.Join(slices.DeleteFunc(slices.Clone(words), func(w string) bool { return slices.Contains(others, w) }), " "))
+		isShared := func(word string) bool { return slices.Contains(others, word) }
+		return orDash(strings.Join(slices.DeleteFunc(slices.Clone(words), isShared), " "))
 	}
 	return without(was, is) + " -> " + without(is, was)
 }

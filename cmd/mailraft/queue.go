@@ -11,22 +11,28 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// queueCommand shows where mail waits and why, and stops or restarts deliveries. A queue is all pending mail for one
+// destination: a mailbox database or another mail system.
 func queueCommand() *cli.Command {
 	summaryFlags := []cli.Flag{
 		&cli.StringFlag{Name: "by", Value: "destination", Usage: "`KEY` to group by: " + ops.List(api.Groupings())},
 		boolFlag("ages", "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes"),
 	}
 	return &cli.Command{
-		Name: "queue", Usage: "manage pending mail by destination",
+		Name:  "queue",
+		Usage: "manage pending mail by destination",
 		Description: "Name a queue as \"queue list\" shows it, such as db/DB1 or relay/smtp://host:25, or by its database.\n" +
 			example("mailraft queue suspend DB1 --reason upgrade"),
 		Subcommands: []*cli.Command{
 			{
-				Name: "list", Usage: "list destinations with pending mail, and suspended destinations", ArgsUsage: "[QUEUE…|-]",
+				Name:      "list",
+				Usage:     "list destinations with pending mail, and suspended destinations",
+				ArgsUsage: "[QUEUE…|-]",
 				Description: "With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n" +
 					"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" +
 					example("mailraft queue list --by error"),
-				Flags: memberFlags(slices.Concat(summaryFlags, filterFlags())...), Action: askMember(anyArguments, listQueues),
+				Flags:  memberFlags(slices.Concat(summaryFlags, filterFlags())...),
+				Action: askMember(anyArguments, listQueues),
 			},
 			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
 			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
@@ -36,7 +42,7 @@ func queueCommand() *cli.Command {
 }
 
 func listQueues(s *session) error {
-	if s.String("by") != "destination" || s.Bool("ages") {
+	if api.Grouping(s.String("by")) != api.ByDestination || s.Bool("ages") {
 		return summarizeQueues(s)
 	}
 	q, err := s.readFilter("queue")
@@ -44,8 +50,10 @@ func listQueues(s *session) error {
 		return err
 	}
 	return printList(s, apiPath("queues"), q, listing[api.Queue]{
-		noun: "queue", header: "queue\tstate\t" + groupColumns + "\tlast error", fit: true,
-		id: func(x api.Queue) string { return x.Name },
+		noun:   "queue",
+		header: "queue\tstate\t" + groupColumns + "\tlast error",
+		fit:    true,
+		id:     func(x api.Queue) string { return x.Name },
 		row: func(now mail.Time, x api.Queue) []string {
 			state, last := "active", x.LastError
 			if x.Suspended {
@@ -54,7 +62,7 @@ func listQueues(s *session) error {
 					last = "suspended: " + x.Reason
 				}
 			}
-			return append(append([]string{x.Name, state}, groupRow(now, &x.QueueGroup)...), joinLines(last))
+			return slices.Concat([]string{x.Name, state}, groupRow(now, &x.QueueGroup), []string{joinLines(last)})
 		},
 	})
 }
@@ -67,9 +75,13 @@ func groupRow(now mail.Time, g *api.QueueGroup) []string {
 	if g.Recipients > 0 {
 		next = formatDue(now, g.NextAttempt)
 	}
-	return []string{formatInt(g.Messages), formatInt(g.Recipients), formatInt(g.Deferred), formatSize(g.Bytes), formatAge(now, g.Oldest), next}
+	return []string{
+		formatInt(g.Messages), formatInt(g.Recipients), formatInt(g.Deferred),
+		formatSize(g.Bytes), formatAge(now, g.Oldest), next,
+	}
 }
 
+// summarizeQueues counts the pending mail in the groups that --by selects.
 func summarizeQueues(s *session) error {
 	q, err := s.readFilter("queue")
 	if err != nil {
@@ -114,7 +126,10 @@ func agesRow(_ mail.Time, x api.QueueGroup) []string {
 func queueChange(op ops.Op, usage string) *cli.Command {
 	all := boolFlag("all", "select all destinations")
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "QUEUE…|-", Flags: memberChangeFlags(all),
+		Name:      string(op),
+		Usage:     usage,
+		ArgsUsage: "QUEUE…|-",
+		Flags:     memberChangeFlags(all),
 		Action: askMember(anyArguments, func(s *session) error {
 			keys, err := s.readNames(0)
 			if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strconv"
@@ -13,25 +14,46 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// resubmitCommand restores mail that a mailbox server has lost. The Safety Net keeps delivered mail for some time, and a
+// resubmit request sends a selection of it again. The members work on a request in the background, so there are commands
+// to follow, pause and cancel it.
 func resubmitCommand() *cli.Command {
 	return &cli.Command{
-		Name: "resubmit", Usage: "send delivered mail again from the Safety Net",
+		Name:        "resubmit",
+		Usage:       "send delivered mail again from the Safety Net",
 		Description: "If you name several requests and one of them does not exist, none is changed.",
 		Subcommands: []*cli.Command{
-			{Name: "add", Usage: "request that delivered mail is sent again", Flags: memberChangeFlags(requestFlags()...), Action: askMember(noArguments, addRequest),
+			{
+				Name:   "add",
+				Usage:  "request that delivered mail is sent again",
+				Flags:  memberChangeFlags(requestFlags()...),
+				Action: askMember(noArguments, addRequest),
 				Description: "The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n" +
 					"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n" +
 					"Mail that users have deleted for good comes back.\n" +
 					"--dry-run counts the messages, and shows which are left out and why.\n" +
-					example("mailraft resubmit add --database DB1 --start 12h --dry-run")},
-			{Name: "list", Usage: "list open requests", Flags: memberFlags(
-				boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
-				stringFlag("database", "only requests for the mailbox database `NAME`"),
-				limitFlag(""),
-			), Action: askMember(noArguments, listRequests)},
-			{Name: "show", Usage: "show one request", ArgsUsage: "ID", Flags: memberFlags(
-				boolFlag("watch", "show the progress until the request has ended")), Action: askMember(oneArgument, showRequest),
-				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1."},
+					example("mailraft resubmit add --database DB1 --start 12h --dry-run"),
+			},
+			{
+				Name:  "list",
+				Usage: "list open requests",
+				Flags: memberFlags(
+					boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
+					stringFlag("database", "only requests for the mailbox database `NAME`"),
+					limitFlag(""),
+				),
+				Action: askMember(noArguments, listRequests),
+			},
+			{
+				Name:      "show",
+				Usage:     "show one request",
+				ArgsUsage: "ID",
+				Flags: memberFlags(
+					boolFlag("watch", "show the progress until the request has ended"),
+				),
+				Action:      askMember(oneArgument, showRequest),
+				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1.",
+			},
 			requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
 			requestChange(ops.Resume, "continue suspended requests"),
 			requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
@@ -56,10 +78,18 @@ func requestFlags() []cli.Flag {
 }
 
 func addRequest(s *session) error {
-	o := api.AddRequestOrder{Order: s.newOrder(), Database: s.String("database"), Recipient: s.String("recipient"), Sender: s.String("sender"),
-		MessageID: s.String("message-id"), ResubmitTo: s.String("resubmit-to"), Unresponsive: s.String("unresponsive-primary"),
-		CorrelationID: s.String("correlation-id"), Again: s.Bool("again")}
-	if o.Database == "" && o.Recipient == "" && o.Sender == "" && o.MessageID == "" {
+	o := api.AddRequestOrder{
+		Order:         s.newOrder(),
+		Database:      s.String("database"),
+		Recipient:     s.String("recipient"),
+		Sender:        s.String("sender"),
+		MessageID:     s.String("message-id"),
+		ResubmitTo:    s.String("resubmit-to"),
+		Unresponsive:  s.String("unresponsive-primary"),
+		CorrelationID: s.String("correlation-id"),
+		Again:         s.Bool("again"),
+	}
+	if cmp.Or(o.Database, o.Recipient, o.Sender, o.MessageID) == "" {
 		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
 	}
 	s.warnOfPatterns("recipient", "sender")
@@ -109,12 +139,16 @@ func listRequests(s *session) error {
 
 func requestListing() listing[api.Request] {
 	return listing[api.Request]{
-		noun: "request", header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
-		id: func(x api.Request) string { return x.ID },
+		noun:   "request",
+		header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
+		id:     func(x api.Request) string { return x.ID },
 		row: func(now mail.Time, x api.Request) []string {
-			return []string{x.ID, string(x.State), truncateText(filterText(x.RequestFilter), 60), orDash(x.Start.String()), x.End.String(), formatPercent(x.Progress),
-				formatCount(x.Matched), formatCount(x.Sent), formatCount(x.Delivered), formatCount(x.Failed), formatCount(x.CountLeftOut()),
-				formatAge(now, x.Created), truncateText(originText(&x), 60)}
+			return []string{
+				x.ID, string(x.State), truncateText(filterText(x.RequestFilter), 60),
+				orDash(x.Start.String()), x.End.String(), formatPercent(x.Progress),
+				formatCount(x.Matched), formatCount(x.Sent), formatCount(x.Delivered), formatCount(x.Failed),
+				formatCount(x.CountLeftOut()), formatAge(now, x.Created), truncateText(originText(&x), 60),
+			}
 		},
 	}
 }
@@ -154,14 +188,15 @@ func formatPercent(share float64) string { return fmt.Sprintf("%d%%", int(100*sh
 // requestChange returns a command that changes requests.
 func requestChange(op ops.Op, usage string) *cli.Command {
 	return &cli.Command{
-		Name: string(op), Usage: usage, ArgsUsage: "ID…|-", Flags: memberChangeFlags(),
-
+		Name:      string(op),
+		Usage:     usage,
+		ArgsUsage: "ID…|-",
+		Flags:     memberChangeFlags(),
 		Action: askMember(someArguments, func(s *session) error {
 			ids, err := s.readNames(0)
 			if err != nil {
 				return err
 			}
-
 			return s.sendChange(apiPath("requests", string(op)), nil, api.ChangeRequestsOrder{Order: s.newOrder(), IDs: ids})
 		}),
 	}

@@ -10,6 +10,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file prints resubmit requests, which send delivered mail again: their progress, what they leave out and why, and the
+// plan of a dry run. Each message is normally sent by its primary, the member that delivered it. If a primary does not
+// answer, a shadow request lets the members with the other copies send its messages.
+
 func showRequest(s *session) error {
 	if s.Bool("watch") {
 		return watchRequest(s)
@@ -53,9 +57,10 @@ func watchRequest(s *session) error {
 	}
 }
 
+// watcher prints the progress of one request for --watch.
 type watcher struct {
 	s    *session
-	bar  bool
+	bar  bool   // draw a progress bar
 	last string // last line that was printed
 }
 
@@ -107,9 +112,11 @@ func progressBar(share float64) string {
 // progressText describes the progress of a request and its shadow requests in a line.
 func progressText(x *api.OneRequest) string {
 	t := &x.Total
-	text := fmt.Sprintf("%s %s: %s sent, %s delivered", formatPercent(x.Progress), x.State, formatCount(t.Sent), formatCount(t.Delivered))
+	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
+		formatPercent(x.Progress), x.State, formatCount(t.Sent), formatCount(t.Delivered))
 	if t.Delivered > 0 {
-		text += " (" + findingsText(api.RequestCounts{Delivered: t.Delivered, Duplicates: t.Duplicates, Missing: t.Missing}) + ")"
+		delivered := api.RequestCounts{Delivered: t.Delivered, Duplicates: t.Duplicates, Missing: t.Missing}
+		text += " (" + findingsText(delivered) + ")"
 	}
 	if n := x.CountLeftOut(); n > 0 {
 		text += fmt.Sprintf(", %s left out", formatCount(n))
@@ -167,7 +174,8 @@ func printRequest(w io.Writer, x *api.OneRequest) {
 	fmt.Fprintln(w)
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range x.Shadows {
-		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(c.Start.String()), c.End.String(), formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
+		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(c.Start.String()), c.End.String(),
+			formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
 	}
 	t.Flush()
 }
@@ -241,6 +249,7 @@ func leftOutText(reason api.LeftOutReason) string {
 	return string(reason)
 }
 
+// gapText describes a period of time whose mail cannot be sent again.
 func gapText(g api.RequestGap) string {
 	text := fmt.Sprintf("from %s to %s", g.Start, g.End)
 	if g.Member != "" {

@@ -11,13 +11,16 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// safetynetCommand shows the Safety Net: delivered mail that the members keep for the hold time, so that they can send it
+// again after a mailbox server has failed. It answers how much a failover would send, and how much disk space the mail needs.
 func safetynetCommand() *cli.Command {
 	flags := []cli.Flag{
 		boolFlag("disk", "show the disk space on each member; this reads all messages"),
 		boolFlag("hours", "show the deliveries of each hour"),
 	}
 	return &cli.Command{
-		Name: "safetynet", Usage: "show delivered mail that can be sent again",
+		Name:  "safetynet",
+		Usage: "show delivered mail that can be sent again",
 		Subcommands: []*cli.Command{{
 			Name:  "summary",
 			Usage: "show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now",
@@ -58,12 +61,14 @@ func summarizeSafetyNet(s *session) error {
 		printTable(w, list)
 		fmt.Fprintf(w, "the hold time is %s\n", list.HoldTime)
 		for _, g := range list.Gaps {
-			fmt.Fprintf(w, "%s has lost its Primary Safety Net from before %s; other members have this mail\n", g.Member, g.Until.String())
+			fmt.Fprintf(w, "%s has lost its Primary Safety Net from before %s; other members have this mail\n",
+				g.Member, g.Until.String())
 		}
 	})
 }
 
-// printCoverage prints a row for each passive copy. Only the first row of a database has its totals.
+// printCoverage prints a row for each passive copy, which is a mailbox server that could take over. Only the first row of a
+// database has its totals.
 func printCoverage(w io.Writer, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\twould get\tsize\tdelivered since\tin")
 	for _, c := range list.Items {
@@ -92,7 +97,8 @@ func printDiskUsage(w io.Writer, list api.CoverageList) {
 	}
 	t.Flush()
 	if projected > 0 {
-		fmt.Fprintf(w, "at the rate of the last hour, the content will occupy %s on the disk of each member\n", formatSize(projected))
+		fmt.Fprintf(w, "at the rate of the last hour, the content will occupy %s on the disk of each member\n",
+			formatSize(projected))
 	}
 }
 

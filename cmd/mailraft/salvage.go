@@ -13,10 +13,14 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// salvageCommand rescues mail from the disk of a former member. After "boundary recover" or the restore of a backup, such a
+// disk may have accepted messages that the running boundary does not know. The command reads the directory, asks a member
+// which messages are unknown, and submits these again.
 func salvageCommand() *cli.Command {
 	return &cli.Command{
-		Name: "salvage", ArgsUsage: "DIR",
-		Usage: "send the undelivered mail of a data directory that is out of use",
+		Name:      "salvage",
+		ArgsUsage: "DIR",
+		Usage:     "send the undelivered mail of a data directory that is out of use",
 		Description: `The command shows the messages that the boundary has never received, and sends them only with --consent.
 The member of DIR must not be running. DIR is not changed, and can also be a copy or an old disk image.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
@@ -45,20 +49,19 @@ func salvageMessages(s *session) error {
 	defer d.Close()
 	var r salvageReport
 	r.LastIndex, r.LastTerm, r.LastTime = d.End()
-	ctx, consent := s.ctx, s.String("consent")
-	r.Boundary, r.Messages, err = d.Find(ctx, s.client, api.Order{DryRun: true})
+	r.Boundary, r.Messages, err = d.Find(s.ctx, s.client, api.Order{DryRun: true})
 	if err != nil {
 		r.Messages = d.All()
 		return errors.Join(s.printSalvage(r), fmt.Errorf("these are all undelivered messages in the directory. Some of them may be known to the boundary, because no member could compare them: %w", err))
 	}
-	if consent != r.Boundary || len(r.Messages) == 0 {
+	if s.String("consent") != r.Boundary || len(r.Messages) == 0 {
 		err := s.printSalvage(r)
 		if err == nil && len(r.Messages) > 0 {
 			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. Read the list, then add --consent %q, the name of the boundary", r.Boundary)}
 		}
 		return err
 	}
-	if _, r.Messages, err = d.Find(ctx, s.client, api.Order{By: currentUser()}); err != nil {
+	if _, r.Messages, err = d.Find(s.ctx, s.client, api.Order{By: currentUser()}); err != nil {
 		return err
 	}
 	for i := range r.Messages {
@@ -66,8 +69,9 @@ func salvageMessages(s *session) error {
 		if m.Missing {
 			continue
 		}
-		if err = d.Send(ctx, s.client, m); err != nil {
-			err = fmt.Errorf("%d of %d messages are sent, then one failed; run the command again: %w", r.Sent, len(r.Messages), err)
+		if err = d.Send(s.ctx, s.client, m); err != nil {
+			err = fmt.Errorf("%d of %d messages are sent, then one failed; run the command again: %w",
+				r.Sent, len(r.Messages), err)
 			break
 		}
 		if m.Refused == "" {
@@ -105,12 +109,14 @@ func (s *session) printSalvage(r salvageReport) error {
 	}
 	fmt.Fprintf(s.out, "%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
 	if missing > 0 {
-		fmt.Fprintf(s.out, "The content of %s is not in this directory. Use the directory of another member for them.\n", countItems(missing, "message"))
+		fmt.Fprintf(s.out, "The content of %s is not in this directory. Use the directory of another member for them.\n",
+			countItems(missing, "message"))
 	}
 	if r.Sent > 0 {
 		fmt.Fprintf(s.out, "%s sent\n", countItems(r.Sent, "message"))
 	}
-	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n", r.LastIndex, r.LastTerm, r.LastTime)
+	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n",
+		r.LastIndex, r.LastTerm, r.LastTime)
 	return nil
 }
 
@@ -126,8 +132,9 @@ func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 		case !m.NewID.IsZero():
 			note = "sent as " + m.NewID.String()
 		}
-		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), 3)], ", ")
-		if n := len(m.Recipients) - 3; n > 0 {
+		const recipientsShown = 3
+		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), recipientsShown)], ", ")
+		if n := len(m.Recipients) - recipientsShown; n > 0 {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
 		t.addRow(m.ID.String(), m.Accepted.String(), formatSize(m.Size), senderText(m.Sender), recipients, note)

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// serveCommand runs a member in the foreground. It is the command that the systemd unit starts.
 func serveCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "serve",
@@ -19,7 +20,9 @@ func serveCommand() *cli.Command {
 		Flags:       []cli.Flag{configFlag()},
 		Action: func(c *cli.Context) error {
 			path := c.String("config")
-			return runDaemon(c.Context, func() (config.Config, error) { return loadMember(path) }, func() (config.Config, error) { return reloadMember(path) }, startMember)
+			load := func() (config.Config, error) { return loadMember(path) }
+			reload := func() (config.Config, error) { return reloadMember(path) }
+			return runDaemon(c.Context, load, reload, startMember)
 		},
 	}
 }
@@ -31,7 +34,7 @@ func loadMember(path string) (config.Config, error) {
 	if err == nil {
 		return cfg, nil
 	}
-	if restored, missing := datadir.LoadSavedConfig(path); missing == nil {
+	if restored, savedErr := datadir.LoadSavedConfig(path); savedErr == nil {
 		return restored, nil
 	}
 	return cfg, err
@@ -57,6 +60,8 @@ func startMember(cfg config.Config) (daemon, error) {
 	return daemon{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), closedPorts: m.ClosedPorts, log: log}, nil
 }
 
+const noMemoryLimit = 0
+
 // setGarbageCollection makes garbage collection less frequent than Go's default.
 // Live data is small (tens of megabytes, mostly caches), but each message allocates
 // much. With a memory limit, collection becomes frequent again near 90 % of it. The
@@ -66,7 +71,7 @@ func setGarbageCollection(memoryMax int64) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(heapGrowth)
 	}
-	if os.Getenv("GOMEMLIMIT") == "" && memoryMax > 0 {
+	if os.Getenv("GOMEMLIMIT") == "" && memoryMax > noMemoryLimit {
 		debug.SetMemoryLimit(memoryMax / 10 * 9)
 	}
 }

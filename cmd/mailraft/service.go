@@ -20,6 +20,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// Administrators run commands as root, but systemd runs the member as a user of its own. This file lets commands work with
+// that service: they ask systemd about it, and write to the data directory only as its owner.
+
 // The packages install the configuration file and the systemd unit with these names.
 const (
 	defaultConfig = "/etc/mailraft/mailraft.toml"
@@ -29,8 +32,14 @@ const (
 // configFlag returns a new flag, because a command changes the default value of its flag if
 // $MAILRAFT_CONFIG is set.
 func configFlag() *cli.StringFlag {
-	return &cli.StringFlag{Name: "config", Value: defaultConfig, Category: flagsMember, TakesFile: true,
-		EnvVars: []string{"MAILRAFT_CONFIG"}, Usage: "configuration `FILE` of the member; can also be set with $MAILRAFT_CONFIG"}
+	return &cli.StringFlag{
+		Name:      "config",
+		Value:     defaultConfig,
+		Category:  flagsMember,
+		TakesFile: true,
+		EnvVars:   []string{"MAILRAFT_CONFIG"},
+		Usage:     "configuration `FILE` of the member; can also be set with $MAILRAFT_CONFIG",
+	}
 }
 
 // withMemberConfig returns the action of a command without arguments that works on the files of the member on this
@@ -125,7 +134,8 @@ func isServiceRunning() bool {
 // prepareDataDir creates the data directory of the service if it is missing, and gives it to the
 // user of the service if it contains no member yet, because a new disk belongs to root.
 func prepareDataDir(configFile, dir string) error {
-	if os.Geteuid() != 0 || !hasService(configFile) || datadir.CheckUnused(dir) != nil {
+	setsUpService := os.Geteuid() == 0 && hasService(configFile)
+	if !setsUpService || datadir.CheckUnused(dir) != nil {
 		return nil
 	}
 	name, err := exec.Command("systemctl", "show", "--property=User", "--value", serviceName).Output()
@@ -144,6 +154,7 @@ func prepareDataDir(configFile, dir string) error {
 	return nil
 }
 
+// listeningProcess matches the name and the PID of a process in the output of ss(8).
 var listeningProcess = regexp.MustCompile(`\("([^"]+)",pid=(\d+)`)
 
 // findListener returns the name of the service or the program that listens on a TCP port, or "".
@@ -154,10 +165,11 @@ func findListener(addr string) (name string, isService bool) {
 	if m == nil {
 		return "", false
 	}
-	group, _ := os.ReadFile("/proc/" + string(m[2]) + "/cgroup")
+	program, pid := string(m[1]), string(m[2])
+	group, _ := os.ReadFile("/proc/" + pid + "/cgroup")
 	unit, isService := strings.CutSuffix(path.Base(strings.TrimSpace(string(group))), ".service")
 	if !isService {
-		return string(m[1]), false
+		return program, false
 	}
 	name, _, _ = strings.Cut(unit, "@") // Debian runs Postfix as postfix@-.service
 	return name, true

@@ -15,6 +15,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// Most commands send requests to a running member and print the answer. This file has what these commands share:
+// their common flags, and the session through which they reach the member's API.
+
 const defaultSocket = "/var/lib/mailraft/mailraft.sock"
 
 // Categories of flags that many commands share. docs/commands.md describes these
@@ -30,9 +33,21 @@ const (
 // connectionFlags select the member that a command sends its request to.
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "socket", Category: flagsConnection, Usage: "`PATH` of the member's socket; default: $MAILRAFT_SOCKET, or the one in the configuration file of the member"},
-		&cli.StringFlag{Name: "addr", Category: flagsConnection, Usage: "`HOST:PORT` of a member's cluster port, to connect from another host; with several, separated by commas, the first member that answers is used; default: $MAILRAFT_ADDR; requires \"mailraft boundary enroll\""},
-		&cli.StringFlag{Name: "identity", Category: flagsConnection, Usage: "`DIR` of the certificate for --addr; default: $MAILRAFT_IDENTITY, or \"mailraft\" in the user's configuration directory"},
+		&cli.StringFlag{
+			Name:     "socket",
+			Category: flagsConnection,
+			Usage:    "`PATH` of the member's socket; default: $MAILRAFT_SOCKET, or the one in the configuration file of the member",
+		},
+		&cli.StringFlag{
+			Name:     "addr",
+			Category: flagsConnection,
+			Usage:    "`HOST:PORT` of a member's cluster port, to connect from another host; with several, separated by commas, the first member that answers is used; default: $MAILRAFT_ADDR; requires \"mailraft boundary enroll\"",
+		},
+		&cli.StringFlag{
+			Name:     "identity",
+			Category: flagsConnection,
+			Usage:    "`DIR` of the certificate for --addr; default: $MAILRAFT_IDENTITY, or \"mailraft\" in the user's configuration directory",
+		},
 	}
 }
 
@@ -49,13 +64,19 @@ func outputFlag(forms ...string) cli.Flag {
 	}
 	last := len(forms) - 1
 	choice := strings.Join(forms[:last], ", ") + " or " + forms[last]
-	return &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Category: flagsOutput, Value: forms[0], Usage: "`FORMAT`: " + choice,
+	return &cli.StringFlag{
+		Name:     "output",
+		Aliases:  []string{"o"},
+		Category: flagsOutput,
+		Value:    forms[0],
+		Usage:    "`FORMAT`: " + choice,
 		Action: func(_ *cli.Context, form string) error {
 			if !slices.Contains(forms, form) {
 				return usageError("-o %s: want %s", form, choice)
 			}
 			return nil
-		}}
+		},
+	}
 }
 
 // changeFlags are the flags of every command that changes the boundary.
@@ -66,7 +87,11 @@ func changeFlags() []cli.Flag {
 	}
 }
 
-var reasonFlag = &cli.StringFlag{Name: "reason", Category: flagsChange, Usage: "`TEXT` that is recorded with your name and the time"}
+var reasonFlag = &cli.StringFlag{
+	Name:     "reason",
+	Category: flagsChange,
+	Usage:    "`TEXT` that is recorded with your name and the time",
+}
 
 // memberChangeFlags is memberFlags for a command that changes the boundary.
 func memberChangeFlags(own ...cli.Flag) []cli.Flag {
@@ -120,7 +145,7 @@ func post[T any](s *session, route string, body any) (answer T, err error) {
 	return answer, err
 }
 
-// newOrder returns the part that all requests for a change share.
+// newOrder returns the part that all requests for a change share: who asks, why, and whether it is a dry run.
 func (s *session) newOrder() api.Order {
 	return api.Order{DryRun: s.Bool("dry-run"), Reason: s.String("reason"), By: currentUser()}
 }
@@ -136,29 +161,29 @@ func currentUser() string {
 	return ""
 }
 
-// readNames returns the arguments from index n on. It replaces "-" by the first
-// word of each line of standard input.
-func (s *session) readNames(n int) ([]string, error) {
-	var list []string
-	for _, a := range s.Args().Slice()[min(n, s.Args().Len()):] {
-		if a != "-" {
-			list = append(list, a)
+// readNames returns the arguments, without the first skip ones. It replaces "-" by the first word of each line of
+// standard input, so that the user can pipe the output of "-o id" into a command.
+func (s *session) readNames(skip int) ([]string, error) {
+	var names []string
+	for _, arg := range s.Args().Slice()[min(skip, s.NArg()):] {
+		if arg != "-" {
+			names = append(names, arg)
 			continue
 		}
 		lines := bufio.NewScanner(s.App.Reader)
 		for lines.Scan() {
-			if f := strings.Fields(lines.Text()); len(f) > 0 {
-				list = append(list, f[0])
+			if words := strings.Fields(lines.Text()); len(words) > 0 {
+				names = append(names, words[0])
 			}
 		}
 		if err := lines.Err(); err != nil {
 			return nil, err
 		}
-		if len(list) == 0 {
+		if len(names) == 0 {
 			return nil, usageError("-: standard input is empty")
 		}
 	}
-	return list, nil
+	return names, nil
 }
 
 // apiPath returns the path of an API resource. The client escapes the parts.

@@ -17,25 +17,48 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// snapshotCommand makes and restores backups, for the loss of all members. A backup is one stream with the replicated state
+// and the content of all messages. Its head names the boundary, and its tail has the counts and the checksum.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "print no progress"}
 	output := outputFlag("table", "json")
 	return &cli.Command{
-		Name: "snapshot", Usage: "back up a boundary, and restore it",
+		Name:  "snapshot",
+		Usage: "back up a boundary, and restore it",
 		Subcommands: []*cli.Command{
-			{Name: "save", ArgsUsage: "FILE|-", Usage: "write the state and all mail to a file, or to standard output",
+			{
+				Name:      "save",
+				ArgsUsage: "FILE|-",
+				Usage:     "write the state and all mail to a file, or to standard output",
 				Description: `Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
 ` + example("mailraft snapshot save - | zstd | age -r KEY > FILE"),
 				Flags: append(connectionFlags(), quiet, output,
-					forceFlag("there is no quorum; the backup may then lack the latest mail")), Action: askMember(oneArgument, saveBackup)},
-			{Name: "inspect", ArgsUsage: "FILE|-", Usage: "check a backup and show its contents",
-				Flags: []cli.Flag{quiet, output}, Action: expect(oneArgument, inspectBackup)},
-			{Name: "restore", ArgsUsage: "FILE|-", Usage: "create a boundary from a backup, with this host as its first member",
+					forceFlag("there is no quorum; the backup may then lack the latest mail")),
+				Action: askMember(oneArgument, saveBackup),
+			},
+			{
+				Name:      "inspect",
+				ArgsUsage: "FILE|-",
+				Usage:     "check a backup and show its contents",
+				Flags:     []cli.Flag{quiet, output},
+				Action:    expect(oneArgument, inspectBackup),
+			},
+			{
+				Name:      "restore",
+				ArgsUsage: "FILE|-",
+				Usage:     "create a boundary from a backup, with this host as its first member",
 				Description: `The other members join with new tokens and empty data directories. Nothing is delivered before you run "mailraft queue resume --all",
 because mail that was delivered after the backup would be delivered again. docs/operate.md describes all steps.`,
-				Flags: []cli.Flag{configFlag(), quiet, output, reasonFlag,
-					stringFlag("name", "`NAME` of the new boundary; default: the old name")}, Action: expect(oneArgument, restoreBackup)},
+				Flags: []cli.Flag{
+					configFlag(),
+					quiet,
+					output,
+					reasonFlag,
+					stringFlag("name", "`NAME` of the new boundary; default: the old name"),
+				},
+				Action: expect(oneArgument, restoreBackup),
+			},
 		},
 	}
 }
@@ -51,7 +74,8 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 	return func(h backup.Head, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
 			next = now.Add(every)
-			fmt.Fprintf(c.App.ErrWriter, "content of %s of %s messages, %s of %s\n", formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
+			fmt.Fprintf(c.App.ErrWriter, "content of %s of %s messages, %s of %s\n",
+				formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
 		}
 	}
 }
@@ -143,17 +167,20 @@ func printBackup(c *cli.Context, w io.Writer, h backup.Head, t backup.Tail) erro
 		printHead(w, h, t)
 	}
 	if t.Absent > 0 {
-		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them", countItems(t.Absent, "message"))
+		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them",
+			countItems(t.Absent, "message"))
 	}
 	return nil
 }
 
 func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 	n := t.Counts
-	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n", h.Name, h.Boundary, h.Generation, h.Time)
+	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n",
+		h.Name, h.Boundary, h.Generation, h.Time)
 	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", h.Member, h.Version, t.SHA256)
 	p := newTable(w, "")
-	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net", formatCount(n.Messages), formatCount(n.Active), formatCount(n.Finished)))
+	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net",
+		formatCount(n.Messages), formatCount(n.Active), formatCount(n.Finished)))
 	p.addRow("accepted", orDash(n.Oldest.String())+" to "+orDash(n.Newest.String()))
 	p.addRow("state", formatSize(t.State))
 	p.addRow("content", fmt.Sprintf("of %s, %s", countItems(t.Contents, "message"), formatSize(t.Bytes)))
@@ -170,7 +197,8 @@ func printHead(w io.Writer, h backup.Head, t backup.Tail) {
 	fmt.Fprintln(w)
 	p = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
 	for _, d := range n.Databases {
-		p.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes), orDash(d.Oldest.String()), orDash(d.Newest.String()))
+		p.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
+			orDash(d.Oldest.String()), orDash(d.Newest.String()))
 	}
 	p.Flush()
 }
@@ -191,7 +219,13 @@ func restoreBackup(c *cli.Context) error {
 	if err := useRightsOfOwner(cfg.Dir); err != nil { // after root has opened the backup
 		return err
 	}
-	r, err := recovery.Restore(cfg, f, recovery.RestoreOrder{Name: c.String("name"), By: currentUser(), Reason: c.String("reason"), Progress: reportProgress(c)}, newWarningLog(c))
+	order := recovery.RestoreOrder{
+		Name:     c.String("name"),
+		By:       currentUser(),
+		Reason:   c.String("reason"),
+		Progress: reportProgress(c),
+	}
+	r, err := recovery.Restore(cfg, f, order, newWarningLog(c))
 	if err != nil {
 		return err
 	}
@@ -202,7 +236,8 @@ func restoreBackup(c *cli.Context) error {
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
 		r.Name, r.Boundary, r.Of.Time, countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active), r.Member, r.MemberID)
 	if r.Unheld > 0 {
-		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n", countItems(r.Unheld, "message"), api.StateLost)
+		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n",
+			countItems(r.Unheld, "message"), api.StateLost)
 	}
 	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for the other members, which join with empty data directories:\n\n  mailraft --socket %s boundary token --uses 2\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
 		startCommand(c.String("config")), cfg.Socket, cfg.Socket)

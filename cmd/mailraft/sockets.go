@@ -9,9 +9,11 @@ import (
 	"mailraft/frontend"
 )
 
-// systemd keeps the listening sockets of a service while it restarts, if the unit sets
-// FileDescriptorStoreMax. Each has a name, which must not contain a colon.
+// A front end should refuse no connection while it restarts. It therefore leaves its listening sockets with systemd when it
+// stops, and gets them back when it starts; new connections wait in the kernel meanwhile. The unit must set
+// FileDescriptorStoreMax for this.
 
+// socketName returns the name under which systemd keeps a socket. A name must not contain a colon.
 func socketName(addr string) string { return strings.ReplaceAll(addr, ":", ",") }
 
 // inheritSockets returns the listening sockets that systemd has kept since the service was stopped. It returns
@@ -25,10 +27,12 @@ func inheritSockets() (*frontend.Sockets, error) {
 		return s, nil
 	}
 	for i, name := range strings.Split(os.Getenv("LISTEN_FDNAMES"), ":") {
-		fd := 3 + i
+		const firstFD = 3 // SD_LISTEN_FDS_START
+		fd := firstFD + i
 		syscall.CloseOnExec(fd)
 		s.Add(strings.ReplaceAll(name, ",", ":"), os.NewFile(uintptr(fd), name))
-		if err := notifySystemd("FDSTOREREMOVE=1\nFDNAME=" + name); err != nil { // otherwise the port could never be closed
+		// systemd must drop its copy of the socket, or the front end could never close the port.
+		if err := notifySystemd("FDSTOREREMOVE=1\nFDNAME=" + name); err != nil {
 			return s, err
 		}
 	}

@@ -10,13 +10,21 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// stateCommand checks that replication works. All members apply the same Raft log, so their states must be equal at the same
+// log entry. Different hashes reveal a bug or a damaged disk.
 func stateCommand() *cli.Command {
 	return &cli.Command{
-		Name: "state", Hidden: true, Usage: "compare the replicated state of the members",
+		Name:   "state",
+		Hidden: true,
+		Usage:  "compare the replicated state of the members",
 		Subcommands: []*cli.Command{
-			{Name: "hash", Usage: "print the hash of each member's state at the same log entry",
+			{
+				Name:        "hash",
+				Usage:       "print the hash of each member's state at the same log entry",
 				Description: "Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",
-				Flags:       memberFlags(), Action: askMember(noArguments, compareStateHashes)},
+				Flags:       memberFlags(),
+				Action:      askMember(noArguments, compareStateHashes),
+			},
 		},
 	}
 }

@@ -18,9 +18,12 @@ import (
 // statusTimeout limits how long status and check wait for the member.
 const statusTimeout = 10 * time.Second
 
+// statusCommand answers the first question of an administrator: does mail flow, and if not, what is to be done? The member
+// judges the health. This file prints the result, for people ("status") and for monitoring programs ("check").
 func statusCommand() *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "show the health of the boundary and of one member",
+		Name:  "status",
+		Usage: "show the health of the boundary and of one member",
 		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n" +
 			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
 		Flags:  memberFlags(),
@@ -30,7 +33,9 @@ func statusCommand() *cli.Command {
 
 func checkCommand() *cli.Command {
 	return &cli.Command{
-		Name: "check", Hidden: true, Usage: "print the health in one line, for Nagios and similar programs",
+		Name:        "check",
+		Hidden:      true,
+		Usage:       "print the health in one line, for Nagios and similar programs",
 		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
 		Flags:       memberFlags(),
 		Action:      healthAction(printCheck),
@@ -75,7 +80,8 @@ func printStatus(w io.Writer, st api.Status) {
 	t.Flush()
 	fmt.Fprintln(w)
 	if m.Leader == 0 {
-		fmt.Fprintf(w, "%s does not know the present queue and databases. This was their state %s ago:\n", m.Name, shortDuration(m.StateAge.Std()))
+		fmt.Fprintf(w, "%s does not know the present queue and databases. This was their state %s ago:\n",
+			m.Name, shortDuration(m.StateAge.Std()))
 	}
 	q := st.Queue
 	more := ""
@@ -93,8 +99,10 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        suspended: %s; resume with: mailraft queue resume %s\n", queues, selection)
 	}
 	printDatabases(w, st)
-	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n", m.Name, m.Role, m.Version, formatLease(m.LeaseLeft), shortDuration(m.Uptime.Std()), m.Sessions)
-	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n", formatSize(m.DiskFree), formatSize(m.DiskTotal),
+	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",
+		m.Name, m.Role, m.Version, formatLease(m.LeaseLeft), shortDuration(m.Uptime.Std()), m.Sessions)
+	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n",
+		formatSize(m.DiskFree), formatSize(m.DiskTotal),
 		formatSize(m.ContentBytes), countItems(m.ContentSegments, "segment"), formatSize(m.StateBytes), formatSize(m.LogBytes))
 	if m.TrackedSince != 0 {
 		fmt.Fprintf(w, "        records for \"mailraft message track\" begin %s ago\n", formatAge(now, m.TrackedSince))
@@ -124,15 +132,18 @@ func printDatabases(w io.Writer, st api.Status) {
 		for i := range st.Databases {
 			states[st.Databases[i].State()]++
 		}
-		fmt.Fprintf(w, "Mail    %s: %s; the Safety Net has mail delivered since %s\n", countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(st.SafetyNet.HeldSince.String()))
+		fmt.Fprintf(w, "Mail    %s: %s; the Safety Net has mail delivered since %s\n",
+			countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(st.SafetyNet.HeldSince.String()))
 	}
 	r := &st.Requests
 	if r.Open > 0 {
 		var sent, delivered int
 		for i := range r.Items {
-			sent, delivered = sent+r.Items[i].Sent, delivered+r.Items[i].Delivered
+			sent += r.Items[i].Sent
+			delivered += r.Items[i].Delivered
 		}
-		fmt.Fprintf(w, "        %s open: %s sent, %s delivered; see: mailraft resubmit list\n", countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
+		fmt.Fprintf(w, "        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
+			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
 	for _, p := range st.SafetyNet.Pins {
 		fmt.Fprintf(w, "        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, p.From)
@@ -157,18 +168,20 @@ func formatLease(d mail.Duration) string {
 	return mail.FormatDuration(d.Std().Round(100 * time.Millisecond))
 }
 
+// printCheck prints the one line that Nagios expects from a plugin.
 func printCheck(w io.Writer, st api.Status) {
-	word := map[string]string{"healthy": "OK", "degraded": "WARNING", "critical": "CRITICAL"}[st.Health]
+	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 	reasons := strings.Join(st.Reasons, "; ")
 	if reasons == "" {
-		reasons = fmt.Sprintf("%d of %d voters up, %d messages queued", st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages)
+		reasons = fmt.Sprintf("%d of %d voters up, %d messages queued",
+			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages)
 	}
 	text := strings.ReplaceAll(st.Headline.Text+" "+reasons, "|", "/") // the bar separates the performance data
 	fmt.Fprintf(terminalFilter{w}, "MAILRAFT %s - %s | %s\n", word, text, performanceData(st))
 }
 
-// performanceData returns numbers in the format of Nagios. Without a leader, the member does not know the
-// present values of some of them. U stands for these.
+// performanceData returns numbers in the format of Nagios. Without a leader, the member's view of the queue and the
+// databases may be stale, so it prints U (unknown) for these numbers.
 func performanceData(st api.Status) string {
 	known := func(n int, unit string) string {
 		if st.Member.Leader == 0 {
@@ -184,13 +197,17 @@ func performanceData(st api.Status) string {
 	for i := range st.Databases {
 		dead += len(st.Databases[i].Dead())
 	}
-	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s", st.Boundary.VotersUp, known(st.Queue.Messages, ""),
-		known(st.Queue.Deferred, ""), known(oldest, "s"), st.Member.DiskFree, st.Member.Pressure.Number(), known(dead, ""), known(st.Requests.Open, ""))
+	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s",
+		st.Boundary.VotersUp, known(st.Queue.Messages, ""), known(st.Queue.Deferred, ""), known(oldest, "s"),
+		st.Member.DiskFree, st.Member.Pressure.Number(), known(dead, ""), known(st.Requests.Open, ""))
 }
 
 func versionCommand() *cli.Command {
 	return &cli.Command{
-		Name: "version", Hidden: true, Usage: "print the version of this binary", Flags: []cli.Flag{outputFlag()},
+		Name:   "version",
+		Hidden: true,
+		Usage:  "print the version of this binary",
+		Flags:  []cli.Flag{outputFlag()},
 		Action: expect(noArguments, func(c *cli.Context) error {
 			doc := map[string]string{"version": member.Version}
 			return printDocument(newSession(c, nil), doc, member.Version, func(w io.Writer) {

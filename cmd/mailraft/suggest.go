@@ -8,8 +8,8 @@ import (
 	"github.com/xrash/smetrics"
 )
 
-// otherNames has commands of Postfix, Exim and Exchange, and common words for the same tasks. Each
-// has the commands of mailraft that replace it.
+// otherNames helps users who type a command that does not exist. It maps commands of Postfix, Exim and Exchange, and
+// common words for the same tasks, to the commands of mailraft that replace them.
 var otherNames = map[string][]string{
 	"flush":     {"queue retry --all"},
 	"freeze":    {"message suspend", "queue suspend"},
@@ -27,8 +27,8 @@ var otherNames = map[string][]string{
 	"thaw":      {"message resume", "queue resume"},
 }
 
-// suggestCommands returns the commands that a user probably meant by a word that is none. words are the
-// commands before it. Commands of the same group are preferred.
+// suggestCommands returns the commands that a user probably meant by an unknown word. words are the
+// commands before that word. Commands of the same group are preferred.
 func suggestCommands(all []*cli.Command, words []string, word string) []string {
 	group := strings.Join(append(slices.Clone(words), ""), " ")
 	if isObjectKind := len(words) == 2 && words[0] == "directory"; isObjectKind && word == "show" {
@@ -55,7 +55,8 @@ func findSimilar(all []*cli.Command, word string) (names []string) {
 	visit = func(commands []*cli.Command, group string) {
 		for _, c := range commands {
 			for _, name := range c.Names() {
-				similar := smetrics.JaroWinkler(strings.ToLower(word), name, 0.7, 4)
+				const boostThreshold, prefixLength = 0.7, 4 // the usual parameters of this measure
+				similar := smetrics.JaroWinkler(strings.ToLower(word), name, boostThreshold, prefixLength)
 				if similar > best {
 					best, names = similar, nil
 				}

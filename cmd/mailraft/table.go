@@ -13,11 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// textTable aligns its columns. Call Flush after the last row.
+// textTable prints rows for people, with aligned columns. Call Flush after the last row.
 type textTable struct{ *tabwriter.Writer }
 
+// newTable starts a table. header has the names of the columns, separated by tabs, or is empty.
 func newTable(w io.Writer, header string) textTable {
-	t := textTable{tabwriter.NewWriter(terminalFilter{w}, 0, 8, 2, ' ', 0)}
+	const tabWidth, padding = 8, 2
+	t := textTable{tabwriter.NewWriter(terminalFilter{w}, 0, tabWidth, padding, ' ', 0)}
 	if header != "" {
 		t.addRow(columnNames(header)...)
 	}
@@ -80,8 +82,8 @@ func terminalWidth(w io.Writer) int {
 	return int(size.Col)
 }
 
-// lastColumnMin is the number of characters of the last column that a narrow terminal shows, although
-// it breaks the lines then.
+// lastColumnMin is the number of characters of the last column that are always shown, even if a narrow terminal
+// must wrap the lines for them.
 const lastColumnMin = 40
 
 // fitTable shortens the last column of a table so that its lines fit into a width.

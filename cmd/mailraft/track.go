@@ -14,12 +14,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// trackCommand answers a user's question "where is my mail?". The members keep records of messages after the messages
+// themselves are gone, and also of mail that they rejected.
 func trackCommand() *cli.Command {
 	return &cli.Command{
-		Name: "track", Usage: "find out what became of messages, also weeks later, and of rejected mail", ArgsUsage: "[ID|MESSAGE-ID]",
+		Name:      "track",
+		Usage:     "find out what became of messages, also weeks later, and of rejected mail",
+		ArgsUsage: "[ID|MESSAGE-ID]",
 		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
 			example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
-		Flags: memberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)...), Action: askMember(optionalArgument, trackMessages),
+		Flags:  memberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)...),
+		Action: askMember(optionalArgument, trackMessages),
 	}
 }
 
@@ -41,10 +46,14 @@ func trackMessages(s *session) error {
 		return searchTracking(s, q)
 	}
 	return printList(s, apiPath("track"), q, listing[api.Event]{
-		noun: "event", header: eventHeader, row: eventRow, id: func(e api.Event) string { return e.Message.String() },
+		noun:   "event",
+		header: eventHeader,
+		row:    eventRow,
+		id:     func(e api.Event) string { return e.Message.String() },
 	})
 }
 
+// searchTracking prints a row for each message that matches, the oldest first.
 func searchTracking(s *session, q url.Values) error {
 	found, err := get[api.Tracked](s, apiPath("tracking"), q)
 	if err != nil {
@@ -69,7 +78,8 @@ func searchTracking(s *session, q url.Values) error {
 		}
 		fmt.Fprintln(w)
 		if len(found.Unreachable) > 0 {
-			fmt.Fprintf(w, "%s did not reply; mail that was rejected there is missing\n", strings.Join(found.Unreachable, " and "))
+			fmt.Fprintf(w, "%s did not reply; mail that was rejected there is missing\n",
+				strings.Join(found.Unreachable, " and "))
 		}
 	})
 }
@@ -78,11 +88,14 @@ func searchTracking(s *session, q url.Values) error {
 func trackingRow(m api.Message, wanted string) []string {
 	others := len(m.Detail.Recipients) - 1
 	m = m.ForRecipient(wanted)
-	if others < 0 {
+	if hasNoRecipient := others < 0; hasNoRecipient {
 		return []string{m.Accepted.String(), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State)}
 	}
 	r := m.Detail.Recipients[0]
-	at, recipient, result, reply := m.Accepted, truncateText(orDash(r.Address), 40), string(r.State), ""
+	at := m.Accepted
+	recipient := truncateText(orDash(r.Address), 40)
+	result := string(r.State)
+	reply := ""
 	if others > 0 {
 		recipient += fmt.Sprintf(" (+%d)", others)
 	}

@@ -22,7 +22,10 @@ func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "`FILE` of the setting smtp.auth.users"}
 	userSubcommand := func(name, usage string, run func(c *cli.Context, file string) error, own ...cli.Flag) *cli.Command {
 		return &cli.Command{
-			Name: name, Usage: usage, ArgsUsage: "NAME", Flags: append([]cli.Flag{file}, own...),
+			Name:      name,
+			Usage:     usage,
+			ArgsUsage: "NAME",
+			Flags:     append([]cli.Flag{file}, own...),
 			Action: expect(oneArgument, func(c *cli.Context) error {
 				err := run(c, c.String("file"))
 				if errors.Is(err, users.ErrNoUser) {
@@ -33,7 +36,8 @@ func userCommand() *cli.Command {
 		}
 	}
 	return &cli.Command{
-		Name: "user", Usage: "manage the logins for sending mail",
+		Name:  "user",
+		Usage: "manage the logins for sending mail",
 		Description: "You are asked for passwords, or they are read from the first line of standard input.\n" +
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
 		Subcommands: []*cli.Command{
@@ -47,7 +51,12 @@ func userCommand() *cli.Command {
 				return users.SetPassword(file, c.Args().First(), password)
 			}),
 			userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error { return users.Remove(file, c.Args().First()) }),
-			{Name: "list", Usage: "list users and their sender addresses", Flags: []cli.Flag{file, outputFlag()}, Action: expect(noArguments, listUsers)},
+			{
+				Name:   "list",
+				Usage:  "list users and their sender addresses",
+				Flags:  []cli.Flag{file, outputFlag()},
+				Action: expect(noArguments, listUsers),
+			},
 			userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
 		},
 	}
@@ -164,7 +173,8 @@ func readSecret(c *cli.Context, prompt string) (string, error) {
 			if err := unix.IoctlSetTermios(int(f.Fd()), unix.TCSETSF, &silent); err != nil {
 				return "", fmt.Errorf("turn the echo off: %w", err)
 			}
-			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, was) }() // fails only if the terminal is closed
+			// Restoring the echo fails only if the terminal is closed.
+			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, was) }()
 		}
 	}
 	return readLine(c, prompt)

@@ -1,4 +1,4 @@
-// Package loopback runs a whole boundary on this host, with member processes on
+// Package loopback runs a whole boundary (a cluster of members) on this host, with member processes on
 // loopback ports. It sets the boundary up with the commands that an operator uses.
 // It is the core of "mailraft dev", of the demo, and of tests that stop, kill and
 // replace members.
@@ -57,10 +57,10 @@ type Member struct {
 	Name string
 	Locations
 
-	exe     string
-	wrap    []string
-	host    string // empty for 127.0.0.1 with free ports
-	cluster string
+	exe     string   // path of the binary
+	wrap    []string // see Options.Wrap
+	host    string   // empty for 127.0.0.1 with free ports
+	cluster string   // address for the other members
 	process
 }
 
@@ -101,8 +101,8 @@ func (b *Boundary) start(ctx context.Context) error {
 	return err
 }
 
-// createBoundary creates a new boundary: the first member creates it, the others join with a
-// token, and then the domain and its database are added.
+// createBoundary creates a new boundary, or completes one whose creation was interrupted: the first member creates it,
+// the domain and its database are added, and the other members join with a token.
 func (b *Boundary) createBoundary(ctx context.Context) error {
 	first := b.Members[0]
 	if !first.hasIdentity() {
@@ -211,7 +211,8 @@ func (b *Boundary) firstRunning() *Member {
 func (b *Boundary) initCommand(first *Member) []string {
 	args := []string{"boundary", "init", "--config", first.Config, "--name", "dev"}
 	if len(b.Members) < 3 {
-		args = append(args, "--set", fmt.Sprintf("min-voters=%d", len(b.Members)), "--set", "reject-message-on-shadow-failure=false")
+		args = append(args, "--set", fmt.Sprintf("min-voters=%d",
+			len(b.Members)), "--set", "reject-message-on-shadow-failure=false")
 	}
 	for name, value := range b.Params {
 		args = append(args, "--set", name+"="+value)
@@ -219,6 +220,7 @@ func (b *Boundary) initCommand(first *Member) []string {
 	return args
 }
 
+// configure adds the database DB1 and the domain, so that the boundary accepts and delivers mail.
 func (b *Boundary) configure(ctx context.Context) error {
 	if out, err := b.CLI(ctx, "database", "list", "-o", "id"); err != nil || out != "" {
 		return err // already configured by an earlier run
@@ -309,7 +311,7 @@ func (b *Boundary) Ready(ctx context.Context) error {
 	return nil
 }
 
-// waitFor retries f until it succeeds. what describes the condition in the error.
+// waitFor retries f until it succeeds, or until a member has stopped. what describes the condition in the error.
 func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) error {
 	for {
 		err := f()

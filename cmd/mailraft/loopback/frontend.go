@@ -11,7 +11,8 @@ import (
 	"mailraft/frontend"
 )
 
-// FrontEnd is the process of a front end.
+// FrontEnd is the process of a front end: an SMTP server that stores no mail, and passes it to the members. Tests and
+// "mailraft dev" create one with NewFrontEnd, let it join with Boundary.Admit, and then start it.
 type FrontEnd struct {
 	Locations
 

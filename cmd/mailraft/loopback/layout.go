@@ -134,6 +134,7 @@ func (l Locations) writeConfig(text string) error {
 	return os.WriteFile(l.Config, []byte(text), 0o600)
 }
 
+// hasIdentity reports whether the member has created or joined a boundary.
 func (m *Member) hasIdentity() bool {
 	_, err := os.Stat(filepath.Join(m.Dir, "identity", "member.json"))
 	return err == nil

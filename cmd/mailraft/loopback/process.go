@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is a process that was started by this package.
+// process is the child process of a member or a front end. Tests use it to stop, freeze or kill a server, and to start
+// the server again.
 type process struct {
 	name string
 	cmd  *exec.Cmd
@@ -36,7 +37,9 @@ func (p *process) start(name, logFile string, words ...string) error {
 	if err := startWithTimerSlack(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
-	p.name, p.cmd, p.done = name, cmd, make(chan struct{})
+	p.name = name
+	p.cmd = cmd
+	p.done = make(chan struct{})
 	go func(done chan struct{}) {
 		_ = cmd.Wait()
 		close(done)
