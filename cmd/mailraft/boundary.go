@@ -98,7 +98,7 @@ func createToken(s *session) error {
 	if err != nil {
 		return usageError("--life: %w", err)
 	}
-	t, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{
+	token, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{
 		Order:    s.newOrder(),
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
@@ -108,33 +108,33 @@ func createToken(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, t, t.Token, func(w io.Writer) { printToken(w, t, s.String("replace")) })
+	return printDocument(s, token, token.Token, func(w io.Writer) { printToken(w, token, s.String("replace")) })
 }
 
 // printToken prints a token and the command that uses it. replaced is the member
 // that joins again, or "" for a new host.
-func printToken(w io.Writer, t api.Token, replaced string) {
-	if t.Token == "" {
+func printToken(w io.Writer, token api.Token, replaced string) {
+	if token.Token == "" {
 		fmt.Fprintln(w, "dry run: no token was created")
 		return
 	}
-	life := mail.FormatDuration(t.Lifetime.Std())
+	life := mail.FormatDuration(token.Lifetime.Std())
 	command := "boundary join"
 	switch {
-	case t.Role == api.TokenFrontend:
+	case token.Role == api.TokenFrontend:
 		command = "frontend join --config FILE"
-	case t.Role.IsClient():
+	case token.Role.IsClient():
 		command = "boundary enroll"
 	}
 	if replaced != "" {
 		fmt.Fprintf(w, "%s\n\nWith this token, %s can join again within %s, with an empty data directory. From then on, its old data directory is rejected.\n",
-			t.Token, replaced, life)
+			token.Token, replaced, life)
 	} else {
-		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", t.Token, countTimes(t.Uses), life)
+		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
 	}
 	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n",
-		command, cmp.Or(t.Address, "HOST:PORT"))
-	if t.Role == api.TokenMailbox {
+		command, cmp.Or(token.Address, "HOST:PORT"))
+	if token.Role == api.TokenMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
 }
@@ -159,13 +159,13 @@ func listMembers(s *session) error {
 		header: "member\tstate\trole\tsite\tsmtp\tbehind\tsince\taddress\tformat\tqueue database id\tnote",
 		id:     func(m api.MemberInfo) string { return m.ID.String() },
 		row: func(now mail.Time, m api.MemberInfo) []string {
-			return append(memberRow(now, st.Member.CommitIndex, m), m.Address, formatText(m), m.ID.String(), memberNote(now, m))
+			return append(memberRow(now, st.Member.CommitIndex, m), m.Address, newestFormat(m), m.ID.String(), memberNote(now, m))
 		},
 	})
 }
 
-// formatText returns the newest format of log entries that a member supports.
-func formatText(m api.MemberInfo) string {
+// newestFormat returns the newest format of log entries that a member supports.
+func newestFormat(m api.MemberInfo) string {
 	if m.Progress == nil || m.Progress.Format == 0 {
 		return "-"
 	}

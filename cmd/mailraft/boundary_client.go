@@ -38,7 +38,8 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	}
 	dial, err := boundary.DialAPI(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, exit{exitNotAllowed, fmt.Errorf("there is no certificate in %s; get one with: mailraft boundary enroll %s", dir, addrs[0])}
+		err = fmt.Errorf("there is no certificate in %s; get one with: mailraft boundary enroll %s", dir, addrs[0])
+		return nil, exit{exitNotAllowed, err}
 	}
 	if err != nil {
 		return nil, err
@@ -110,7 +111,8 @@ func boundaryEnrollCommand() *cli.Command {
 				return err
 			}
 			fmt.Fprintf(c.App.Writer, "%s has access. The certificate is in %s, and is renewed automatically while it is used. For example:\n\n"+
-				"  export MAILRAFT_ADDR=%s     # instead of --addr in each command\n  mailraft status\n  mailraft console\n", c.String("name"), dir, c.Args().First())
+				"  export MAILRAFT_ADDR=%s     # instead of --addr in each command\n  mailraft status\n  mailraft console\n",
+				c.String("name"), dir, c.Args().First())
 			return nil
 		},
 	}

@@ -22,7 +22,8 @@ func boundaryRecoverCommand() *cli.Command {
 		Name:  "recover",
 		Usage: "continue with this member alone, after a majority of the voters was lost permanently",
 		Description: `Stop the member first. The command shows what may be lost, and changes nothing without --consent.
-If several members have survived, run it on each with --dry-run. Continue with the member whose log ends at the highest term, then at the highest entry.
+If several members have survived, run it on each with --dry-run. ` +
+			`Continue with the member whose log ends at the highest term, then at the highest entry.
 All other members must join again, including those that have survived. docs/operate.md describes all steps.`,
 		Flags: append(changeFlags(), configFlag(),
 			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
@@ -93,17 +94,17 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
-	for _, l := range r.Lost {
+	for _, lost := range r.Lost {
 		voter, note := "no", ""
-		if l.Voter {
+		if lost.Voter {
 			voter = "yes"
 		}
-		if l.Answers {
+		if lost.Answers {
 			note = "A PROGRAM ANSWERS at this address: is the member really lost?"
 		}
-		messages := fmt.Sprintf("%s (%s)", countItems(l.Active, "message"), formatSize(l.ActiveBytes))
-		lastReport := fmt.Sprintf("entry %d, content up to entry %d", l.CommitIndex, l.CompleteIndex)
-		t.addRow(l.Name, voter, l.Address, messages, lastReport, l.ID.String(), note)
+		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), formatSize(lost.ActiveBytes))
+		lastReport := fmt.Sprintf("entry %d, content up to entry %d", lost.CommitIndex, lost.CompleteIndex)
+		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID.String(), note)
 	}
 	t.Flush()
 	printMissingContent(w, r)

@@ -17,7 +17,8 @@ func boundaryReinstateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "reinstate",
 		Usage: "use the data of a member again that was put out of use",
-		Description: `Use this if the member stopped or waits by mistake, for example because another one was recovered although it was not needed.
+		Description: `Use this if the member stopped or waits by mistake, ` +
+			`for example because another one was recovered although it was not needed.
 Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
 		Flags: []cli.Flag{configFlag()},
 		Action: withMemberConfig(func(c *cli.Context, cfg config.Config) error {

@@ -212,7 +212,9 @@ func (s *setup) printMembership(st api.Status) {
 // printNextStep prints the next step in a new boundary.
 func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := findCheck(st, api.CheckVoters); !check.OK {
-		fmt.Fprintf(s.App.Writer, "The boundary accepts no mail yet: %s. Run this on the next host:\n\n  mailraft boundary join %s\n", check.Reason, peer)
+		fmt.Fprintf(s.App.Writer,
+			"The boundary accepts no mail yet: %s. Run this on the next host:\n\n  mailraft boundary join %s\n",
+			check.Reason, peer)
 	} else if len(st.Databases) == 0 {
 		fmt.Fprintf(s.App.Writer, "The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
 	}

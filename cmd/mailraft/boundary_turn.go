@@ -20,7 +20,8 @@ func boundaryTurnCommand() *cli.Command {
 		Hidden: true,
 		Usage:  "wait until this member can be restarted while the others accept mail",
 		Description: "You can run this on all members at the same time, because each gets a turn of its own. It waits for at most ten minutes. Without a quorum, it does not wait.\n" +
-			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n" + example("mailraft boundary await-turn && systemctl restart mailraft"),
+			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n" +
+			example("mailraft boundary await-turn && systemctl restart mailraft"),
 		Flags:  memberFlags(),
 		Action: askMember(noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }),
 	}

@@ -336,13 +336,13 @@ func showDatabase(s *session) error {
 }
 
 // suspensionText returns the time, operator and reason of a suspension of automatic activation.
-func suspensionText(now mail.Time, x *api.Stop) string {
-	text := fmt.Sprintf("suspended %s ago", formatAge(now, x.At))
-	if x.By != "" {
-		text += " by " + x.By
+func suspensionText(now mail.Time, stop *api.Stop) string {
+	text := fmt.Sprintf("suspended %s ago", formatAge(now, stop.At))
+	if stop.By != "" {
+		text += " by " + stop.By
 	}
-	if x.Reason != "" {
-		text += ": " + x.Reason
+	if stop.Reason != "" {
+		text += ": " + stop.Reason
 	}
 	return text
 }

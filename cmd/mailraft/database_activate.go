@@ -46,9 +46,9 @@ func changeHost(s *session, host string, op ops.Op) error {
 	if err != nil {
 		return err
 	}
-	for _, i := range c.Items {
-		if i.Action == ops.Skip {
-			return exit{exitFailed, fmt.Errorf("database %s %s", i.Name, i.Reason)}
+	for _, item := range c.Items {
+		if item.Action == ops.Skip {
+			return exit{exitFailed, fmt.Errorf("database %s %s", item.Name, item.Reason)}
 		}
 	}
 	return nil

@@ -34,7 +34,8 @@ func activationCommands() []*cli.Command {
 			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
-				"--dry-run shows how much would be sent, from which time, and why.\n" + example("mailraft database activate DB1 --copy b --dry-run"),
+				"--dry-run shows how much would be sent, from which time, and why.\n" +
+				example("mailraft database activate DB1 --copy b --dry-run"),
 		},
 		{
 			Name:      "report",

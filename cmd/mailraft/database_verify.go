@@ -66,7 +66,8 @@ func verifyDatabase(s *session) error {
 	d := one.Item
 	name := cmp.Or(s.String("copy"), d.Active)
 	if s.Bool("restore") && name != d.Active {
-		return usageError("--restore: only the active copy %s gets mail; to fill copy %s, repair its replication or activate it", d.Active, name)
+		return usageError("--restore: only the active copy %s gets mail; to fill copy %s, repair its replication or activate it",
+			d.Active, name)
 	}
 	v, err := checkMailboxes(s, name)
 	if err != nil {

@@ -44,11 +44,11 @@ func demoCommand() *cli.Command {
 
 // demo is the state of one run.
 type demo struct {
-	out    io.Writer
-	bar    bool // out is a terminal
-	b      *loopback.Boundary
-	ledger *ledger.Ledger
-	mail   string // directory of the mailboxes
+	out     io.Writer
+	bar     bool // out is a terminal
+	cluster *loopback.Boundary
+	ledger  *ledger.Ledger
+	mail    string // directory of the mailboxes
 
 	mu sync.Mutex // protects out, because the progress bar is drawn in the background
 
@@ -82,7 +82,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 			err = os.RemoveAll(dir)
 		}
 	}()
-	d := &demo{out: out, bar: isTerminal(out), b: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
+	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
 	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), d.addressText())
 	if err := d.sendMail(ctx); err != nil {
 		return err
@@ -98,7 +98,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 
 func (d *demo) addressText() string {
 	var all []string
-	for _, m := range d.b.Members {
+	for _, m := range d.cluster.Members {
 		all = append(all, m.Name+" accepts mail on "+m.SMTP)
 	}
 	return strings.Join(all, ", ")
@@ -107,7 +107,7 @@ func (d *demo) addressText() string {
 // sendMail sends all messages. Meanwhile, it kills and restarts the leader.
 func (d *demo) sendMail(ctx context.Context) error {
 	fmt.Fprintf(d.out, "Sending %d messages of 1 KB to 5 MB to all members, and killing the leader meanwhile.\n", demoMessages)
-	s := &ledger.Sender{
+	sender := &ledger.Sender{
 		Ledger:    d.ledger,
 		From:      "sender@example.org",
 		Count:     demoMessages,
@@ -118,12 +118,12 @@ func (d *demo) sendMail(ctx context.Context) error {
 		Size:      demoSize,
 		Progress:  d.showProgress,
 	}
-	for _, m := range d.b.Members {
-		s.Targets = append(s.Targets, m.SMTP)
+	for _, m := range d.cluster.Members {
+		sender.Targets = append(sender.Targets, m.SMTP)
 	}
 	done := make(chan struct{})
 	go func() {
-		s.Run(ctx)
+		sender.Run(ctx)
 		close(done)
 	}()
 	err := d.killLeader(ctx)
@@ -172,12 +172,12 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitAccepted(ctx, demoMessages/3); err != nil {
 		return err
 	}
-	victim, err := d.b.Leader(ctx)
+	victim, err := d.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
 	const reason = "demo: the leader must have undelivered mail when it is killed"
-	if _, err := d.b.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", reason); err != nil {
+	if _, err := d.cluster.CLI(ctx, "queue", "suspend", "db/DB1", "--reason", reason); err != nil {
 		return err
 	}
 	if err := d.waitAccepted(ctx, demoMessages/3+30); err != nil {
@@ -194,7 +194,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitLeader(ctx, killed); err != nil {
 		return err
 	}
-	if _, err := d.b.CLI(ctx, "queue", "resume", "db/DB1"); err != nil {
+	if _, err := d.cluster.CLI(ctx, "queue", "resume", "db/DB1"); err != nil {
 		return err
 	}
 	if err := d.waitTakeover(ctx, victim, killed); err != nil {
@@ -203,7 +203,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := victim.Start(); err != nil {
 		return err
 	}
-	if err := d.b.Ready(ctx); err != nil { // the next test needs all three members
+	if err := d.cluster.Ready(ctx); err != nil { // the next test needs all three members
 		return err
 	}
 	d.printLine("  %s is running again, and its old messages stay with the others", victim.Name)
@@ -216,7 +216,7 @@ func (d *demo) waitAccepted(ctx context.Context, n int) error {
 
 func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 	err := pollUntil(ctx, func() (bool, error) {
-		l, err := d.b.Leader(ctx)
+		l, err := d.cluster.Leader(ctx)
 		if err != nil {
 			return false, nil
 		}
@@ -233,7 +233,7 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 // waitTakeover waits until other members have taken over all messages of the killed one.
 func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed time.Time) error {
 	countOwned := func() (int, error) {
-		out, err := d.b.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
+		out, err := d.cluster.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
 		return len(strings.Fields(out)), err
 	}
 	owned, err := countOwned()
@@ -255,22 +255,22 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 // wipeMember deletes the data of a follower, lets it join again with the same name, and
 // waits until it has all content again.
 func (d *demo) wipeMember(ctx context.Context) error {
-	victim := d.b.Members[len(d.b.Members)-1]
-	if leader, err := d.b.Leader(ctx); err != nil {
+	victim := d.cluster.Members[len(d.cluster.Members)-1]
+	if leader, err := d.cluster.Leader(ctx); err != nil {
 		return err
 	} else if leader == victim {
-		victim = d.b.Members[0]
+		victim = d.cluster.Members[0]
 	}
 	d.printLine("  the disk of %s is wiped", victim.Name)
 	began := time.Now()
-	if err := d.b.Replace(ctx, victim); err != nil {
+	if err := d.cluster.Replace(ctx, victim); err != nil {
 		return err
 	}
 	err := pollUntil(ctx, func() (bool, error) {
 		if victim.Ready(ctx) != nil { // it still replays log entries about the member that it replaces
 			return false, nil
 		}
-		s, err := d.b.Status(ctx, victim)
+		s, err := d.cluster.Status(ctx, victim)
 		lacksContent := s.Member.ContentMissing > 0 || s.Member.Refill.Counting || s.Member.Lag > 0
 		if err != nil || lacksContent {
 			return false, nil
@@ -295,7 +295,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 
 // printResult compares the mailboxes of the active copy with the accepted messages.
 func (d *demo) printResult() error {
-	a, err := d.ledger.Audit(d.copyDir("b"))
+	audit, err := d.ledger.Audit(d.copyDir("b"))
 	if err != nil {
 		return err
 	}
@@ -303,17 +303,17 @@ func (d *demo) printResult() error {
 	w := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "accepted\tin copy b\tlost\tdamaged\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall mail resent\t")
 	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
-		a.Accepted, a.Delivered, len(a.Lost), len(a.Damaged), a.Duplicates,
+		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Damaged), audit.Duplicates,
 		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
 		formatSeconds(d.fail.activated), formatSeconds(d.fail.complete))
 	if err := w.Flush(); err != nil {
 		return err
 	}
 	switch {
-	case len(a.Lost) > 0 || len(a.Damaged) > 0:
+	case len(audit.Lost) > 0 || len(audit.Damaged) > 0:
 		return errors.New("mail was lost")
-	case a.Accepted < demoMessages:
-		return fmt.Errorf("only %d of %d messages were accepted in time", a.Accepted, demoMessages)
+	case audit.Accepted < demoMessages:
+		return fmt.Errorf("only %d of %d messages were accepted in time", audit.Accepted, demoMessages)
 	}
 	fmt.Fprintln(d.out, "\nNo mail was lost. To try it yourself: mailraft dev --dir DIR")
 	return nil

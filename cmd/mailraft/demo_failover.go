@@ -35,7 +35,7 @@ func (d *demo) copyDatabase(ctx context.Context) error {
 	if err := os.CopyFS(d.copyDir("b"), os.DirFS(d.copyDir("a"))); err != nil {
 		return fmt.Errorf("copy the database: %w", err)
 	}
-	_, err := d.b.CLI(ctx, "database", "copy", "add", "DB1", "b=maildir:"+d.copyDir("b"),
+	_, err := d.cluster.CLI(ctx, "database", "copy", "add", "DB1", "b=maildir:"+d.copyDir("b"),
 		"--data-through", through.UTC().Format(time.RFC3339Nano), "--replication-slack", demoSlack)
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (d *demo) waitResubmitted(ctx context.Context) error {
 
 // queryJSON runs a command and decodes its JSON output.
 func (d *demo) queryJSON(ctx context.Context, into any, command ...string) error {
-	out, err := d.b.CLI(ctx, append(command, "-o", "json")...)
+	out, err := d.cluster.CLI(ctx, append(command, "-o", "json")...)
 	if err != nil {
 		return err
 	}

@@ -60,80 +60,80 @@ type objectKind[T any] struct {
 	into         func(*api.DirectoryOrder, T) // adds an object to a request
 }
 
-func objectCommand[T any](k objectKind[T]) *cli.Command {
+func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	put := func(mode ops.Op) func(*session) error {
-		return func(s *session) error { return putObject(s, k, mode) }
+		return func(s *session) error { return putObject(s, kind, mode) }
 	}
 	return &cli.Command{
-		Name:        k.name,
-		Usage:       "manage " + k.plural,
-		Description: k.usage,
+		Name:        kind.name,
+		Usage:       "manage " + kind.plural,
+		Description: kind.usage,
 		Subcommands: []*cli.Command{
 			{
 				Name:        "add",
-				Usage:       "add a " + k.list.noun,
-				ArgsUsage:   k.argument,
-				Description: example("mailraft directory " + k.name + " add " + k.example),
-				Flags:       memberChangeFlags(k.flags...),
+				Usage:       "add a " + kind.list.noun,
+				ArgsUsage:   kind.argument,
+				Description: example("mailraft directory " + kind.name + " add " + kind.example),
+				Flags:       memberChangeFlags(kind.flags...),
 				Action:      askMember(oneArgument, put(ops.Add)),
 			},
 			{
 				Name:      "set",
-				Usage:     "change the given properties of a " + k.list.noun,
-				ArgsUsage: k.argument,
-				Flags:     memberChangeFlags(slices.Concat(k.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
+				Usage:     "change the given properties of a " + kind.list.noun,
+				ArgsUsage: kind.argument,
+				Flags:     memberChangeFlags(slices.Concat(kind.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
 				Action:    askMember(oneArgument, put(ops.Set)),
 			},
 			{
 				Name:      "list",
-				Usage:     "list " + k.plural + ", or only the given one",
-				ArgsUsage: "[" + k.argument + "]",
+				Usage:     "list " + kind.plural + ", or only the given one",
+				ArgsUsage: "[" + kind.argument + "]",
 				Flags:     memberFlags(limitFlag("")),
-				Action:    askMember(optionalArgument, func(s *session) error { return listObjects(s, k) }),
+				Action:    askMember(optionalArgument, func(s *session) error { return listObjects(s, kind) }),
 			},
 			{
 				Name:      "remove",
-				Usage:     "remove " + k.plural,
-				ArgsUsage: k.argument + "…|-",
+				Usage:     "remove " + kind.plural,
+				ArgsUsage: kind.argument + "…|-",
 				Flags:     memberChangeFlags(forceFlag("they are in use")),
-				Action:    askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(k.name)) }),
+				Action:    askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(kind.name)) }),
 			},
 		},
 	}
 }
 
 // putObject adds an object, or changes the given properties of an existing one.
-func putObject[T any](s *session, k objectKind[T], mode ops.Op) error {
+func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 	name := s.Args().First()
 	var one api.One[T]
 	if mode == ops.Set {
 		var err error
-		if one, err = getObject(s, k); err != nil {
+		if one, err = getObject(s, kind); err != nil {
 			return err
 		}
 	}
-	if err := k.fill(s, name, &one.Item); err != nil {
+	if err := kind.fill(s, name, &one.Item); err != nil {
 		return err
 	}
 	o := api.DirectoryOrder{Order: s.newOrder(), Mode: mode, Force: s.Bool("force")}
-	k.into(&o, one.Item)
+	kind.into(&o, one.Item)
 	return s.sendChange(apiPath("directory"), nil, o)
 }
 
 // getObject returns the object that the first argument names.
-func getObject[T any](s *session, k objectKind[T]) (api.One[T], error) {
-	return get[api.One[T]](s, apiPath(k.api, url.PathEscape(s.Args().First())), nil)
+func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
+	return get[api.One[T]](s, apiPath(kind.api, url.PathEscape(s.Args().First())), nil)
 }
 
-func listObjects[T any](s *session, k objectKind[T]) error {
+func listObjects[T any](s *session, kind objectKind[T]) error {
 	if !s.Args().Present() {
 		q := url.Values{}
 		if s.IsSet("limit") {
 			q.Set("limit", formatInt(s.Int("limit")))
 		}
-		return printList(s, apiPath(k.api), q, k.list)
+		return printList(s, apiPath(kind.api), q, kind.list)
 	}
-	one, err := getObject(s, k)
+	one, err := getObject(s, kind)
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func listObjects[T any](s *session, k objectKind[T]) error {
 		return mail.NewJSONEncoder(s.out).Encode(one.Item)
 	}
 	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}
-	return printDocument(s, list, k.list.id(one.Item), func(w io.Writer) { k.list.printTable(w, list) })
+	return printDocument(s, list, kind.list.id(one.Item), func(w io.Writer) { kind.list.printTable(w, list) })
 }
 
 func removeObjects(s *session, kind ops.Object) error {

@@ -31,8 +31,9 @@ func directoryImportCommand() *cli.Command {
 		ArgsUsage: "FILE|-",
 		Flags: memberChangeFlags(
 			&cli.StringFlag{
-				Name:  "format",
-				Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") + " or json, if its name and content are not clear",
+				Name: "format",
+				Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") +
+					" or json, if its name and content are not clear",
 			},
 			stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
 			stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
@@ -51,7 +52,12 @@ func importFile(s *session) error {
 	if err != nil {
 		return err
 	}
-	o := api.ImportOrder{Order: s.newOrder(), Source: s.String("source"), Database: s.String("database"), Force: s.Bool("force")}
+	order := api.ImportOrder{
+		Order:    s.newOrder(),
+		Source:   s.String("source"),
+		Database: s.String("database"),
+		Force:    s.Bool("force"),
+	}
 	format := s.String("format")
 	switch trimmed := bytes.TrimSpace(content); {
 	case format != "":
@@ -61,23 +67,23 @@ func importFile(s *session) error {
 		format = addressfile.Detect(name, content)
 	}
 	if format == "json" {
-		if o.Document, err = parseDocument(name, content); err != nil {
+		if order.Document, err = parseDocument(name, content); err != nil {
 			return err
 		}
-		return s.sendChange(apiPath("import"), nil, o)
+		return s.sendChange(apiPath("import"), nil, order)
 	}
-	if o.Source == "" {
+	if order.Source == "" {
 		if name == "-" {
 			return usageError("standard input has no name; use --source NAME")
 		}
-		o.Source = filepath.Base(name)
+		order.Source = filepath.Base(name)
 	}
-	return importAddresses(s, name, format, content, o)
+	return importAddresses(s, name, format, content, order)
 }
 
 // importAddresses imports a file of another mail system. If the file has problems, it changes nothing, and lists them
 // with their lines.
-func importAddresses(s *session, name, format string, content []byte, o api.ImportOrder) error {
+func importAddresses(s *session, name, format string, content []byte, order api.ImportOrder) error {
 	if !slices.Contains(addressfile.Formats(), format) {
 		return usageError("%s: the format is not clear; use --format with one of %s",
 			name, strings.Join(addressfile.Formats(), ", "))
@@ -90,13 +96,13 @@ func importAddresses(s *session, name, format string, content []byte, o api.Impo
 	for _, p := range file.Skipped {
 		s.printWarnings([]string{fmt.Sprintf("%s: %v; left out", name, p)})
 	}
-	o.Document = file.Document
+	order.Document = file.Document
 	if len(file.Problems) == 0 {
-		return explainProblems(name, file, s.sendChange(apiPath("import"), nil, o))
+		return explainProblems(name, file, s.sendChange(apiPath("import"), nil, order))
 	}
 	// The rest of the file may have more problems, which only the boundary can find.
-	o.DryRun = true
-	err := s.client.Post(s.ctx, apiPath("import"), nil, o, new(api.Change))
+	order.DryRun = true
+	err := s.client.Post(s.ctx, apiPath("import"), nil, order, new(api.Change))
 	var p *api.Problem
 	if errors.As(err, &p) && !p.Forceable {
 		file.Problems = append(file.Problems, locateProblems(file, p)...)

@@ -29,7 +29,9 @@ func checkDisk(c *cli.Context) error {
 		return err
 	}
 	if found > 0 {
-		return fmt.Errorf("%s: found damage in %d places. A running member replaces damaged content with copies from other members. If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME", dir, found)
+		return fmt.Errorf("%s: found damage in %d places. "+
+			"A running member replaces damaged content with copies from other members. "+
+			"If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME", dir, found)
 	}
 	fmt.Fprintln(c.App.Writer, dir+": ok")
 	return nil

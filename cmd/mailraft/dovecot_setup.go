@@ -216,7 +216,8 @@ func applyDovecotPlan(c *cli.Context, setup *dovecot.Setup, plan *dovecot.Plan) 
 func enrollSyncService(c *cli.Context) error {
 	dir := c.String("identity")
 	if _, err := boundary.DialAPI(dir); err == nil {
-		fmt.Fprintf(c.App.Writer, "The certificate in %s is kept. To get a new one, delete this directory, and run this command again.\n", dir)
+		fmt.Fprintf(c.App.Writer, "The certificate in %s is kept. "+
+			"To get a new one, delete this directory, and run this command again.\n", dir)
 		return nil
 	}
 	token, err := readSecret(c, "Token: ")

@@ -30,7 +30,8 @@ func frontendCommand() *cli.Command {
 		Name:  "frontend",
 		Usage: "run or manage a front end, which passes mail to the members",
 		Description: "Without a subcommand, it runs the front end until SIGINT or SIGTERM. SIGHUP reloads the configuration.\n" +
-			"The subcommands find a running front end by --socket, $MAILRAFT_FRONTEND_SOCKET or " + defaultFrontendSocket + ".\n" + example("mailraft frontend --config /etc/mailraft/frontend.toml"),
+			"The subcommands find a running front end by --socket, $MAILRAFT_FRONTEND_SOCKET or " + defaultFrontendSocket + ".\n" +
+			example("mailraft frontend --config /etc/mailraft/frontend.toml"),
 		Flags:  []cli.Flag{file},
 		Action: runFrontend,
 		Subcommands: []*cli.Command{
@@ -137,7 +138,8 @@ func askFrontend(f func(*session) error) cli.ActionFunc {
 		defer client.Close()
 		err := f(newSession(c, client))
 		if errors.Is(err, api.ErrUnreachable) && !errors.Is(err, fs.ErrPermission) {
-			return exit{exitUnreachable, fmt.Errorf("no front end answers at %s; is it running? Set --socket PATH or MAILRAFT_FRONTEND_SOCKET if its socket is elsewhere", socket)}
+			return exit{exitUnreachable, fmt.Errorf("no front end answers at %s; is it running? "+
+				"Set --socket PATH or MAILRAFT_FRONTEND_SOCKET if its socket is elsewhere", socket)}
 		}
 		return err
 	})

@@ -27,12 +27,13 @@ func messageCommand() *cli.Command {
 		Usage: "manage single messages, in the queue and in the Safety Net",
 		Subcommands: []*cli.Command{
 			{
-				Name:        "list",
-				Usage:       "list messages",
-				ArgsUsage:   "[ID…|-]",
-				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" + example("mailraft message list --state deferred --older 1h"),
-				Flags:       memberFlags(filterFlags()...),
-				Action:      askMember(anyArguments, listMessages),
+				Name:      "list",
+				Usage:     "list messages",
+				ArgsUsage: "[ID…|-]",
+				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" +
+					example("mailraft message list --state deferred --older 1h"),
+				Flags:  memberFlags(filterFlags()...),
+				Action: askMember(anyArguments, listMessages),
 			},
 			{
 				Name:      "show",
@@ -168,7 +169,7 @@ func showMessages(s *session) error {
 // printMessage prints the envelope, the recipients and the events of a message. The primary is the member that delivers
 // the message, and the shadow is the member that takes over if the primary fails.
 func printMessage(w io.Writer, m *api.Message) {
-	d := m.Detail
+	detail := m.Detail
 	t := newTable(w, "")
 	line := t.addField
 	line("Id", m.ID.String())
@@ -176,27 +177,27 @@ func printMessage(w io.Writer, m *api.Message) {
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
-	line("Quarantine", truncateText(d.Quarantine, 100))
-	if d.Changes > 0 {
-		line("Header", fmt.Sprintf("%d fields were added, changed or removed by mail filters", d.Changes))
+	line("Quarantine", truncateText(detail.Quarantine, 100))
+	if detail.Changes > 0 {
+		line("Header", fmt.Sprintf("%d fields were added, changed or removed by mail filters", detail.Changes))
 	}
 	line("Size", fmt.Sprintf("%s (%d bytes)", formatSize(m.Size), m.Size))
-	from := orDash(d.Client)
-	if d.User != "" {
-		from += ", authenticated as " + d.User
+	from := orDash(detail.Client)
+	if detail.User != "" {
+		from += ", authenticated as " + detail.User
 	}
 	line("Accepted", fmt.Sprintf("%s from %s", m.Accepted, from))
 	line("Finished", m.Finished.String())
 	line("Primary", m.Primary)
 	line("Shadow", orDash(m.Shadow))
-	line("Content", fmt.Sprintf("%s, first stored by %s", d.Content, strings.Join(d.Holders, " ")))
+	line("Content", fmt.Sprintf("%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " ")))
 	switch {
 	case m.Request != "":
 		line("Resubmits", fmt.Sprintf("%s, for request %s", m.Origin, m.Request))
 	case !m.Origin.IsZero():
 		line("Notice about", m.Origin.String())
 	}
-	for _, id := range d.Resubmitted {
+	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id.String())
 	}
 	if !m.Parent.IsZero() {
@@ -208,7 +209,7 @@ func printMessage(w io.Writer, m *api.Message) {
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "recipient\tstate\tdestination\tattempts\ttime\treply")
-	for _, r := range d.Recipients {
+	for _, r := range detail.Recipients {
 		when := r.Done.String()
 		if r.Done == 0 {
 			when = r.NextAttempt.String()
@@ -222,8 +223,8 @@ func printMessage(w io.Writer, m *api.Message) {
 	t.Flush()
 	fmt.Fprintln(w)
 	events := newTable(w, eventHeader)
-	for _, e := range d.Events {
-		if repeatsReply(e, d.Recipients) {
+	for _, e := range detail.Events {
+		if repeatsReply(e, detail.Recipients) {
 			e.Text = "reply above"
 		}
 		events.addRow(eventRow(0, e)...)

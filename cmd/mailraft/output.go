@@ -123,9 +123,9 @@ func (s *session) sendChange(route string, q url.Values, body any) error {
 	if err != nil {
 		return err
 	}
-	for _, i := range c.Items {
-		if c.Count == 0 && i.Action == ops.Skip {
-			return exit{exitFailed, fmt.Errorf("nothing was changed: %s %s: %s", i.Kind, i.Name, i.Reason)}
+	for _, item := range c.Items {
+		if c.Count == 0 && item.Action == ops.Skip {
+			return exit{exitFailed, fmt.Errorf("nothing was changed: %s %s: %s", item.Kind, item.Name, item.Reason)}
 		}
 	}
 	return nil
@@ -152,14 +152,14 @@ func (s *session) printChange(c api.Change) error {
 		return writeJSON(s.out, c)
 	case "jsonl", "id":
 		e := mail.NewJSONEncoder(s.out)
-		for _, i := range c.Items {
+		for _, item := range c.Items {
 			switch {
 			case s.output == "jsonl":
-				if err := e.Encode(i); err != nil {
+				if err := e.Encode(item); err != nil {
 					return err
 				}
-			case i.Action != ops.Skip && i.Action != ops.None:
-				fmt.Fprintln(s.out, i.Name)
+			case item.Action != ops.Skip && item.Action != ops.None:
+				fmt.Fprintln(s.out, item.Name)
 			}
 		}
 		return nil

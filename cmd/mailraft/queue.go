@@ -53,16 +53,16 @@ func listQueues(s *session) error {
 		noun:   "queue",
 		header: "queue\tstate\t" + groupColumns + "\tlast error",
 		fit:    true,
-		id:     func(x api.Queue) string { return x.Name },
-		row: func(now mail.Time, x api.Queue) []string {
-			state, last := "active", x.LastError
-			if x.Suspended {
+		id:     func(queue api.Queue) string { return queue.Name },
+		row: func(now mail.Time, queue api.Queue) []string {
+			state, last := "active", queue.LastError
+			if queue.Suspended {
 				state = "suspended"
-				if x.Reason != "" {
-					last = "suspended: " + x.Reason
+				if queue.Reason != "" {
+					last = "suspended: " + queue.Reason
 				}
 			}
-			return slices.Concat([]string{x.Name, state}, groupRow(now, &x.QueueGroup), []string{joinLines(last)})
+			return slices.Concat([]string{queue.Name, state}, groupRow(now, &queue.QueueGroup), []string{joinLines(last)})
 		},
 	})
 }
@@ -89,17 +89,17 @@ func summarizeQueues(s *session) error {
 	}
 	by := s.String("by")
 	q.Set("by", by)
-	l := listing[api.QueueGroup]{noun: "group", fit: true, id: func(x api.QueueGroup) string { return x.Name }}
+	l := listing[api.QueueGroup]{noun: "group", fit: true, id: func(group api.QueueGroup) string { return group.Name }}
 	switch {
 	case s.Bool("ages"):
 		l.header, l.row = agesHeader(by), agesRow
 	case api.Grouping(by) == api.ByError:
 		l.header = groupColumns + "\terror"
-		l.row = func(now mail.Time, x api.QueueGroup) []string { return append(groupRow(now, &x), x.Name) }
+		l.row = func(now mail.Time, group api.QueueGroup) []string { return append(groupRow(now, &group), group.Name) }
 	default:
 		l.header = by + "\t" + groupColumns + "\tlast error"
-		l.row = func(now mail.Time, x api.QueueGroup) []string {
-			return append(append([]string{truncateText(x.Name, 60)}, groupRow(now, &x)...), joinLines(x.LastError))
+		l.row = func(now mail.Time, group api.QueueGroup) []string {
+			return append(append([]string{truncateText(group.Name, 60)}, groupRow(now, &group)...), joinLines(group.LastError))
 		}
 	}
 	return printList(s, apiPath("queues/summary"), q, l)
@@ -114,12 +114,12 @@ func agesHeader(by string) string {
 	return strings.Join(append(names, "older", by), "\t")
 }
 
-func agesRow(_ mail.Time, x api.QueueGroup) []string {
-	row := []string{formatInt(x.Recipients)}
-	for _, n := range x.Ages {
+func agesRow(_ mail.Time, group api.QueueGroup) []string {
+	row := []string{formatInt(group.Recipients)}
+	for _, n := range group.Ages {
 		row = append(row, formatInt(n))
 	}
-	return append(row, joinLines(x.Name))
+	return append(row, joinLines(group.Name))
 }
 
 // queueChange returns a command that changes the queues of some destinations.

@@ -78,7 +78,7 @@ func requestFlags() []cli.Flag {
 }
 
 func addRequest(s *session) error {
-	o := api.AddRequestOrder{
+	order := api.AddRequestOrder{
 		Order:         s.newOrder(),
 		Database:      s.String("database"),
 		Recipient:     s.String("recipient"),
@@ -89,23 +89,23 @@ func addRequest(s *session) error {
 		CorrelationID: s.String("correlation-id"),
 		Again:         s.Bool("again"),
 	}
-	if cmp.Or(o.Database, o.Recipient, o.Sender, o.MessageID) == "" {
+	if cmp.Or(order.Database, order.Recipient, order.Sender, order.MessageID) == "" {
 		return usageError("select the mail to send again with --database, --recipient, --sender or --message-id")
 	}
 	s.warnOfPatterns("recipient", "sender")
 	var err error
-	if o.Start, err = s.parseMoment("start"); err != nil {
+	if order.Start, err = s.parseMoment("start"); err != nil {
 		return err
 	}
-	if o.End, err = s.parseMoment("end"); err != nil {
+	if order.End, err = s.parseMoment("end"); err != nil {
 		return err
 	}
 	if text := s.String("rate"); text != "" {
-		if o.Rate, err = strconv.Atoi(strings.TrimSuffix(text, "/s")); err != nil || o.Rate < 1 {
+		if order.Rate, err = strconv.Atoi(strings.TrimSuffix(text, "/s")); err != nil || order.Rate < 1 {
 			return usageError("--rate %s: want N/s, such as 100/s", text)
 		}
 	}
-	added, err := post[api.AddedRequest](s, apiPath("requests"), o)
+	added, err := post[api.AddedRequest](s, apiPath("requests"), order)
 	if err != nil {
 		return err
 	}
@@ -141,13 +141,13 @@ func requestListing() listing[api.Request] {
 	return listing[api.Request]{
 		noun:   "request",
 		header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
-		id:     func(x api.Request) string { return x.ID },
-		row: func(now mail.Time, x api.Request) []string {
+		id:     func(r api.Request) string { return r.ID },
+		row: func(now mail.Time, r api.Request) []string {
 			return []string{
-				x.ID, string(x.State), truncateText(filterText(x.RequestFilter), 60),
-				orDash(x.Start.String()), x.End.String(), formatPercent(x.Progress),
-				formatCount(x.Matched), formatCount(x.Sent), formatCount(x.Delivered), formatCount(x.Failed),
-				formatCount(x.CountLeftOut()), formatAge(now, x.Created), truncateText(originText(&x), 60),
+				r.ID, string(r.State), truncateText(filterText(r.RequestFilter), 60),
+				orDash(r.Start.String()), r.End.String(), formatPercent(r.Progress),
+				formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
+				formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
 			}
 		},
 	}
@@ -169,16 +169,16 @@ func filterText(f api.RequestFilter) string {
 }
 
 // originText returns the user or event that created a request, and the reason.
-func originText(x *api.Request) string {
-	origin := x.By
+func originText(r *api.Request) string {
+	origin := r.By
 	switch {
-	case x.OnBehalfOf != "":
-		origin = fmt.Sprintf("request %s, for %s", x.Parent, x.OnBehalfOf)
-	case x.Activation != 0:
-		origin = fmt.Sprintf("activation %d", x.Activation)
+	case r.OnBehalfOf != "":
+		origin = fmt.Sprintf("request %s, for %s", r.Parent, r.OnBehalfOf)
+	case r.Activation != 0:
+		origin = fmt.Sprintf("activation %d", r.Activation)
 	}
-	if x.Reason != "" {
-		origin += ": " + x.Reason
+	if r.Reason != "" {
+		origin += ": " + r.Reason
 	}
 	return strings.TrimPrefix(origin, ": ")
 }

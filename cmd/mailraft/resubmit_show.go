@@ -18,11 +18,11 @@ func showRequest(s *session) error {
 	if s.Bool("watch") {
 		return watchRequest(s)
 	}
-	x, err := getRequest(s)
+	request, err := getRequest(s)
 	if err != nil {
 		return err
 	}
-	return printDocument(s, x, x.ID, func(w io.Writer) { printRequest(w, &x) })
+	return printDocument(s, request, request.ID, func(w io.Writer) { printRequest(w, &request) })
 }
 
 // getRequest returns the request that the first argument names.
@@ -36,22 +36,22 @@ const watchInterval = time.Second
 // watchRequest shows the progress of a request until it has ended: as a progress bar
 // on a terminal, and otherwise as a line for each change.
 func watchRequest(s *session) error {
-	v := watcher{s: s, bar: s.output == "table" && isTerminal(s.out)}
+	watch := watcher{s: s, bar: s.output == "table" && isTerminal(s.out)}
 	ticks := time.NewTicker(watchInterval)
 	defer ticks.Stop()
 	for {
-		x, err := getRequest(s)
+		request, err := getRequest(s)
 		if err != nil {
-			v.endBar()
+			watch.endBar()
 			return err
 		}
-		if err := v.update(x); err != nil || x.Ended != 0 {
+		if err := watch.update(request); err != nil || request.Ended != 0 {
 			return err
 		}
 		select {
 		case <-ticks.C:
 		case <-s.ctx.Done():
-			v.endBar()
+			watch.endBar()
 			return exit{code: exitFailed}
 		}
 	}
@@ -66,39 +66,39 @@ type watcher struct {
 
 // update prints the progress of a request. It returns an error if the request has
 // ended without being completed.
-func (v *watcher) update(x api.OneRequest) error {
-	line := progressText(&x)
+func (watch *watcher) update(request api.OneRequest) error {
+	line := progressText(&request)
 	switch {
-	case v.s.output == "jsonl" && line != v.last:
-		if err := mail.NewJSONEncoder(v.s.out).Encode(x); err != nil {
+	case watch.s.output == "jsonl" && line != watch.last:
+		if err := mail.NewJSONEncoder(watch.s.out).Encode(request); err != nil {
 			return err
 		}
-	case v.bar:
-		fmt.Fprintf(v.s.out, "\r%s %s\x1b[K", progressBar(x.Progress), line) // \x1b[K clears the rest of a longer line
-	case v.s.output == "table" && line != v.last:
-		fmt.Fprintf(terminalFilter{v.s.out}, "%s %s\n", x.Time, line)
+	case watch.bar:
+		fmt.Fprintf(watch.s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
+	case watch.s.output == "table" && line != watch.last:
+		fmt.Fprintf(terminalFilter{watch.s.out}, "%s %s\n", request.Time, line)
 	}
-	v.last = line
-	if x.Ended == 0 {
+	watch.last = line
+	if request.Ended == 0 {
 		return nil
 	}
-	v.endBar()
+	watch.endBar()
 	var err error
-	if v.s.output != "jsonl" {
-		err = printDocument(v.s, x, x.ID, func(w io.Writer) {
+	if watch.s.output != "jsonl" {
+		err = printDocument(watch.s, request, request.ID, func(w io.Writer) {
 			fmt.Fprintln(w)
-			printRequest(w, &x)
+			printRequest(w, &request)
 		})
 	}
-	if err == nil && x.State != api.RequestCompleted {
+	if err == nil && request.State != api.RequestCompleted {
 		err = exit{code: exitFailed}
 	}
 	return err
 }
 
-func (v *watcher) endBar() {
-	if v.bar {
-		fmt.Fprintln(v.s.out)
+func (watch *watcher) endBar() {
+	if watch.bar {
+		fmt.Fprintln(watch.s.out)
 	}
 }
 
@@ -110,25 +110,25 @@ func progressBar(share float64) string {
 }
 
 // progressText describes the progress of a request and its shadow requests in a line.
-func progressText(x *api.OneRequest) string {
-	t := &x.Total
+func progressText(request *api.OneRequest) string {
+	total := &request.Total
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
-		formatPercent(x.Progress), x.State, formatCount(t.Sent), formatCount(t.Delivered))
-	if t.Delivered > 0 {
-		delivered := api.RequestCounts{Delivered: t.Delivered, Duplicates: t.Duplicates, Missing: t.Missing}
+		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
+	if total.Delivered > 0 {
+		delivered := api.RequestCounts{Delivered: total.Delivered, Duplicates: total.Duplicates, Missing: total.Missing}
 		text += " (" + findingsText(delivered) + ")"
 	}
-	if n := x.CountLeftOut(); n > 0 {
+	if n := request.CountLeftOut(); n > 0 {
 		text += fmt.Sprintf(", %s left out", formatCount(n))
 	}
-	if t.Failed > 0 {
-		text += fmt.Sprintf(", %s failed", formatCount(t.Failed))
+	if total.Failed > 0 {
+		text += fmt.Sprintf(", %s failed", formatCount(total.Failed))
 	}
-	for _, w := range x.Waiting {
+	for _, w := range request.Waiting {
 		text += fmt.Sprintf(", %s waiting for %s", formatCount(w.Count), w.Member)
 	}
-	if x.RemainingTime > 0 {
-		text += ", about " + shortDuration(x.RemainingTime.Std()) + " left"
+	if request.RemainingTime > 0 {
+		text += ", about " + shortDuration(request.RemainingTime.Std()) + " left"
 	}
 	return text
 }
@@ -145,35 +145,35 @@ func findingsText(c api.RequestCounts) string {
 	return strings.Join(parts, ", ")
 }
 
-func printRequest(w io.Writer, x *api.OneRequest) {
+func printRequest(w io.Writer, request *api.OneRequest) {
 	t := newTable(w, "")
 	line := t.addField
-	line("Request", x.ID)
-	line("State", stateText(&x.Request))
-	line("Selection", filterText(x.RequestFilter))
-	line("Delivered", intervalText(x.RequestFilter))
-	line("Sent to", x.ResubmitTo)
-	line("Created by", originText(&x.Request))
-	line("Created", fmt.Sprintf("%s, %s ago", x.Created, formatAge(x.Time, x.Created)))
-	line("Ended", x.Ended.String())
-	line("Correlation id", x.CorrelationID)
-	if x.Again {
+	line("Request", request.ID)
+	line("State", stateText(&request.Request))
+	line("Selection", filterText(request.RequestFilter))
+	line("Delivered", intervalText(request.RequestFilter))
+	line("Sent to", request.ResubmitTo)
+	line("Created by", originText(&request.Request))
+	line("Created", fmt.Sprintf("%s, %s ago", request.Created, formatAge(request.Time, request.Created)))
+	line("Ended", request.Ended.String())
+	line("Correlation id", request.CorrelationID)
+	if request.Again {
 		line("Again", "mail is stored even if the mailbox has it")
 	}
-	if x.Rate > 0 {
-		line("Rate", fmt.Sprintf("at most %d/s", x.Rate))
+	if request.Rate > 0 {
+		line("Rate", fmt.Sprintf("at most %d/s", request.Rate))
 	}
-	line("Does not wait for", strings.Join(x.Unresponsive, " "))
-	line("Progress", progressText(x))
+	line("Does not wait for", strings.Join(request.Unresponsive, " "))
+	line("Progress", progressText(request))
 	t.Flush()
 	fmt.Fprintln(w)
-	printCounts(w, &x.RequestCounts)
-	if len(x.Shadows) == 0 {
+	printCounts(w, &request.RequestCounts)
+	if len(request.Shadows) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
-	for _, c := range x.Shadows {
+	for _, c := range request.Shadows {
 		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(c.Start.String()), c.End.String(),
 			formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
 	}
@@ -181,15 +181,15 @@ func printRequest(w io.Writer, x *api.OneRequest) {
 }
 
 // stateText returns the state of a request, and the user and reason behind it.
-func stateText(x *api.Request) string {
-	text := string(x.State)
-	if x.BackPressure {
+func stateText(request *api.Request) string {
+	text := string(request.State)
+	if request.BackPressure {
 		text += " by back pressure"
-	} else if x.StateBy != "" {
-		text += " by " + x.StateBy
+	} else if request.StateBy != "" {
+		text += " by " + request.StateBy
 	}
-	if x.StateReason != "" {
-		text += ": " + x.StateReason
+	if request.StateReason != "" {
+		text += ": " + request.StateReason
 	}
 	return text
 }

@@ -42,43 +42,46 @@ type salvageReport struct {
 }
 
 func salvageMessages(s *session) error {
-	d, err := recovery.OpenSalvage(s.Args().First(), newWarningLog(s.Context))
+	dir, err := recovery.OpenSalvage(s.Args().First(), newWarningLog(s.Context))
 	if err != nil {
 		return err
 	}
-	defer d.Close()
-	var r salvageReport
-	r.LastIndex, r.LastTerm, r.LastTime = d.End()
-	r.Boundary, r.Messages, err = d.Find(s.ctx, s.client, api.Order{DryRun: true})
+	defer dir.Close()
+	var report salvageReport
+	report.LastIndex, report.LastTerm, report.LastTime = dir.End()
+	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{DryRun: true})
 	if err != nil {
-		r.Messages = d.All()
-		return errors.Join(s.printSalvage(r), fmt.Errorf("these are all undelivered messages in the directory. Some of them may be known to the boundary, because no member could compare them: %w", err))
+		report.Messages = dir.All()
+		err = fmt.Errorf("these are all undelivered messages in the directory. "+
+			"Some of them may be known to the boundary, because no member could compare them: %w", err)
+		return errors.Join(s.printSalvage(report), err)
 	}
-	if s.String("consent") != r.Boundary || len(r.Messages) == 0 {
-		err := s.printSalvage(r)
-		if err == nil && len(r.Messages) > 0 {
-			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. Read the list, then add --consent %q, the name of the boundary", r.Boundary)}
+	if s.String("consent") != report.Boundary || len(report.Messages) == 0 {
+		err := s.printSalvage(report)
+		if err == nil && len(report.Messages) > 0 {
+			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. "+
+				"Read the list, then add --consent %q, the name of the boundary", report.Boundary)}
 		}
 		return err
 	}
-	if _, r.Messages, err = d.Find(s.ctx, s.client, api.Order{By: currentUser()}); err != nil {
+	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{By: currentUser()}); err != nil {
 		return err
 	}
-	for i := range r.Messages {
-		m := &r.Messages[i]
+	for i := range report.Messages {
+		m := &report.Messages[i]
 		if m.Missing {
 			continue
 		}
-		if err = d.Send(s.ctx, s.client, m); err != nil {
+		if err = dir.Send(s.ctx, s.client, m); err != nil {
 			err = fmt.Errorf("%d of %d messages are sent, then one failed; run the command again: %w",
-				r.Sent, len(r.Messages), err)
+				report.Sent, len(report.Messages), err)
 			break
 		}
 		if m.Refused == "" {
-			r.Sent++
+			report.Sent++
 		}
 	}
-	return errors.Join(s.printSalvage(r), err)
+	return errors.Join(s.printSalvage(report), err)
 }
 
 // salvageShown is how many messages a table lists.

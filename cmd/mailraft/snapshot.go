@@ -48,7 +48,8 @@ Exit code: 0 if the backup is complete, 1 if it failed or if no member had the c
 				Name:      "restore",
 				ArgsUsage: "FILE|-",
 				Usage:     "create a boundary from a backup, with this host as its first member",
-				Description: `The other members join with new tokens and empty data directories. Nothing is delivered before you run "mailraft queue resume --all",
+				Description: `The other members join with new tokens and empty data directories. ` +
+					`Nothing is delivered before you run "mailraft queue resume --all",
 because mail that was delivered after the backup would be delivered again. docs/operate.md describes all steps.`,
 				Flags: []cli.Flag{
 					configFlag(),
@@ -103,27 +104,27 @@ func saveBackup(s *session) error {
 
 // copyBackup writes a backup to w, and checks it at the same time.
 func copyBackup(c *cli.Context, body io.Reader, w io.Writer) (backup.Head, backup.Tail, error) {
-	h, t, err := backup.Check(io.TeeReader(body, w), reportProgress(c))
+	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(c))
 	if errors.Is(err, backup.ErrDamaged) {
 		err = fmt.Errorf("the member did not send the complete backup; see the log of the member: %w", err)
 	}
-	return h, t, err
+	return head, tail, err
 }
 
 // saveFile writes a backup to a new file. After an error, the file does not exist.
-func saveFile(c *cli.Context, body io.Reader, file string) (h backup.Head, t backup.Tail, err error) {
+func saveFile(c *cli.Context, body io.Reader, file string) (head backup.Head, tail backup.Tail, err error) {
 	if _, err := os.Lstat(file); err == nil {
-		return h, t, fmt.Errorf("%s already exists; choose another name", file)
+		return head, tail, fmt.Errorf("%s already exists; choose another name", file)
 	}
 	partial := file + ".partial"
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return h, t, fmt.Errorf("%s already exists; remove it unless another backup is being saved", partial)
+		return head, tail, fmt.Errorf("%s already exists; remove it unless another backup is being saved", partial)
 	}
 	if err != nil {
-		return h, t, fmt.Errorf("save: %w", err)
+		return head, tail, fmt.Errorf("save: %w", err)
 	}
-	h, t, err = copyBackup(c, body, f)
+	head, tail, err = copyBackup(c, body, f)
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(partial, file)
 	}
@@ -133,7 +134,7 @@ func saveFile(c *cli.Context, body io.Reader, file string) (h backup.Head, t bac
 	if err != nil {
 		err = errors.Join(err, os.Remove(partial))
 	}
-	return h, t, err
+	return head, tail, err
 }
 
 // openBackup opens a file, or standard input.
@@ -150,57 +151,57 @@ func inspectBackup(c *cli.Context) error {
 		return err
 	}
 	defer f.Close()
-	h, t, err := backup.Check(f, reportProgress(c))
+	head, tail, err := backup.Check(f, reportProgress(c))
 	if err != nil {
 		return err
 	}
-	return printBackup(c, c.App.Writer, h, t)
+	return printBackup(c, c.App.Writer, head, tail)
 }
 
 // printBackup describes a backup. It returns an error if content is missing in it.
-func printBackup(c *cli.Context, w io.Writer, h backup.Head, t backup.Tail) error {
+func printBackup(c *cli.Context, w io.Writer, head backup.Head, tail backup.Tail) error {
 	if c.String("output") == "json" {
-		if err := writeJSON(w, map[string]any{"backup": h, "contents": t}); err != nil {
+		if err := writeJSON(w, map[string]any{"backup": head, "contents": tail}); err != nil {
 			return err
 		}
 	} else {
-		printHead(w, h, t)
+		printBackupSummary(w, head, tail)
 	}
-	if t.Absent > 0 {
+	if tail.Absent > 0 {
 		return fmt.Errorf("the content of %s is missing in the backup, because no running member has it; -o json lists some of them",
-			countItems(t.Absent, "message"))
+			countItems(tail.Absent, "message"))
 	}
 	return nil
 }
 
-func printHead(w io.Writer, h backup.Head, t backup.Tail) {
-	n := t.Counts
+func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
+	counts := tail.Counts
 	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n",
-		h.Name, h.Boundary, h.Generation, h.Time)
-	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", h.Member, h.Version, t.SHA256)
-	p := newTable(w, "")
-	p.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net",
-		formatCount(n.Messages), formatCount(n.Active), formatCount(n.Finished)))
-	p.addRow("accepted", orDash(n.Oldest.String())+" to "+orDash(n.Newest.String()))
-	p.addRow("state", formatSize(t.State))
-	p.addRow("content", fmt.Sprintf("of %s, %s", countItems(t.Contents, "message"), formatSize(t.Bytes)))
-	if t.Expired > 0 {
-		p.addRow("expired meanwhile", "content of "+countItems(t.Expired, "message"))
+		head.Name, head.Boundary, head.Generation, head.Time)
+	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
+	t := newTable(w, "")
+	t.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net",
+		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished)))
+	t.addRow("accepted", orDash(counts.Oldest.String())+" to "+orDash(counts.Newest.String()))
+	t.addRow("state", formatSize(tail.State))
+	t.addRow("content", fmt.Sprintf("of %s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes)))
+	if tail.Expired > 0 {
+		t.addRow("expired meanwhile", "content of "+countItems(tail.Expired, "message"))
 	}
-	if t.Absent > 0 {
-		p.addRow("MISSING", "content of "+countItems(t.Absent, "message"))
+	if tail.Absent > 0 {
+		t.addRow("MISSING", "content of "+countItems(tail.Absent, "message"))
 	}
-	p.Flush()
-	if len(n.Databases) == 0 {
+	t.Flush()
+	if len(counts.Databases) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
-	p = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
-	for _, d := range n.Databases {
-		p.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
+	t = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
+	for _, d := range counts.Databases {
+		t.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
 			orDash(d.Oldest.String()), orDash(d.Newest.String()))
 	}
-	p.Flush()
+	t.Flush()
 }
 
 func restoreBackup(c *cli.Context) error {

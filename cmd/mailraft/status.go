@@ -69,19 +69,19 @@ func healthAction(printText func(io.Writer, api.Status)) cli.ActionFunc {
 }
 
 func printStatus(w io.Writer, st api.Status) {
-	m, now := st.Member, st.Now()
+	self, now := st.Member, st.Now()
 	w = terminalFilter{w} // the headline may contain the reply of a server
 	st.WriteSummary(w)
 	fmt.Fprintln(w)
 	t := newTable(w, "member\tstate\trole\tsite\tsmtp\tbehind\tsince")
-	for _, x := range st.Members {
-		t.addRow(memberRow(now, st.Member.CommitIndex, x)...)
+	for _, info := range st.Members {
+		t.addRow(memberRow(now, st.Member.CommitIndex, info)...)
 	}
 	t.Flush()
 	fmt.Fprintln(w)
-	if m.Leader == 0 {
+	if self.Leader == 0 {
 		fmt.Fprintf(w, "%s does not know the present queue and databases. This was their state %s ago:\n",
-			m.Name, shortDuration(m.StateAge.Std()))
+			self.Name, shortDuration(self.StateAge.Std()))
 	}
 	q := st.Queue
 	more := ""
@@ -100,29 +100,29 @@ func printStatus(w io.Writer, st api.Status) {
 	}
 	printDatabases(w, st)
 	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",
-		m.Name, m.Role, m.Version, formatLease(m.LeaseLeft), shortDuration(m.Uptime.Std()), m.Sessions)
+		self.Name, self.Role, self.Version, formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), self.Sessions)
 	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n",
-		formatSize(m.DiskFree), formatSize(m.DiskTotal),
-		formatSize(m.ContentBytes), countItems(m.ContentSegments, "segment"), formatSize(m.StateBytes), formatSize(m.LogBytes))
-	if m.TrackedSince != 0 {
-		fmt.Fprintf(w, "        records for \"mailraft message track\" begin %s ago\n", formatAge(now, m.TrackedSince))
+		formatSize(self.DiskFree), formatSize(self.DiskTotal),
+		formatSize(self.ContentBytes), countItems(self.ContentSegments, "segment"), formatSize(self.StateBytes), formatSize(self.LogBytes))
+	if self.TrackedSince != 0 {
+		fmt.Fprintf(w, "        records for \"mailraft message track\" begin %s ago\n", formatAge(now, self.TrackedSince))
 	}
-	if text := m.Pressure.Distance(); text != "" {
-		fmt.Fprintf(w, "        pressure %s: %s\n", m.Pressure.Level, text)
+	if text := self.Pressure.Distance(); text != "" {
+		fmt.Fprintf(w, "        pressure %s: %s\n", self.Pressure.Level, text)
 	}
-	if m.ContentMissing > 0 {
-		fmt.Fprintf(w, "        %s\n", refillText(m.Refill))
+	if self.ContentMissing > 0 {
+		fmt.Fprintf(w, "        %s\n", refillText(self.Refill))
 	}
-	if m.Refill.Damaged > 0 {
-		fmt.Fprintf(w, "        found %d damaged copies of content, repaired %d\n", m.Refill.Damaged, m.Refill.Repaired)
+	if self.Refill.Damaged > 0 {
+		fmt.Fprintf(w, "        found %d damaged copies of content, repaired %d\n", self.Refill.Damaged, self.Refill.Repaired)
 	}
-	if m.Scrub.LastDamageTime != 0 {
-		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, m.Scrub.LastDamageTime), m.Scrub.LastDamage)
+	if self.Scrub.LastDamageTime != 0 {
+		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
 	}
-	for _, c := range m.SMTPCerts {
+	for _, c := range self.SMTPCerts {
 		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, c.NotAfter)
 	}
-	fmt.Fprintf(w, "        certificate expires %s\n", orDash(m.CertNotAfter.String()))
+	fmt.Fprintf(w, "        certificate expires %s\n", orDash(self.CertNotAfter.String()))
 }
 
 // printDatabases summarizes databases, the Safety Net and resubmit requests.

@@ -50,7 +50,9 @@ func userCommand() *cli.Command {
 				}
 				return users.SetPassword(file, c.Args().First(), password)
 			}),
-			userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error { return users.Remove(file, c.Args().First()) }),
+			userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error {
+				return users.Remove(file, c.Args().First())
+			}),
 			{
 				Name:   "list",
 				Usage:  "list users and their sender addresses",
