@@ -34,7 +34,8 @@ func TestBackup(t *testing.T) {
 	b.loseAllMembers()
 	b.restoreFrom(file)
 
-	if out, err := b.CLI(b.ctx, "status"); err == nil || !strings.Contains(out, "restored from the backup of "+saved.Backup.Time.String()) {
+	savedAt := saved.Backup.Time.Std().Local().Format(time.RFC3339)
+	if out, err := b.CLI(b.ctx, "status"); err == nil || !strings.Contains(out, "restored from the backup of "+savedAt) {
 		t.Errorf("status: %v\n%s", err, out)
 	}
 	if a, err := s.Ledger.Audit(b.mailDir()); err != nil || a.Delivered != before.Delivered {
