@@ -3,12 +3,14 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -50,6 +52,7 @@ func TestOperateMembers(t *testing.T) {
 	}
 	retry(t, g.checkHealthy)
 
+	m2.awaitRecordedProgress()
 	m2.stopService()
 	m2.replaceDisk(old)
 	g.play("Restore a member from a disk image", map[string]string{"shows that m2 does not vote until it has caught up": "m2: does not vote until it has caught up"})
@@ -210,6 +213,28 @@ func TestOperateLostMembers(t *testing.T) {
 	retry(t, func() error {
 		if out := m1.sh("mailraft boundary members -o id | wc -l"); strings.TrimSpace(out) != "2" {
 			return fmt.Errorf("%s members", out)
+		}
+		return nil
+	})
+}
+
+// awaitRecordedProgress waits until the state knows that this member has more entries than its last disk image.
+// Only then can the other members notice that the image is old. The leader records the progress of
+// the members with the entry that it writes each second, so a few more entries are enough.
+func (h *guideHost) awaitRecordedProgress() {
+	h.t.Helper()
+	readCommitIndex := func() uint64 {
+		var status api.Status
+		out, _ := h.try("mailraft status -o json")
+		if err := json.Unmarshal([]byte(out), &status); err != nil {
+			h.t.Fatalf("%v: %s", err, out)
+		}
+		return status.Member.CommitIndex
+	}
+	want := readCommitIndex() + 5
+	retry(h.t, func() error {
+		if got := readCommitIndex(); got < want {
+			return fmt.Errorf("the commit index is %d, want %d", got, want)
 		}
 		return nil
 	})
