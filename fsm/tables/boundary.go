@@ -6,7 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is the row about the boundary as a whole.
+// Boundary is the row about the boundary, the Raft group of all members, as a whole. It has the facts of
+// which there is only one: the identity and the certificate authority (CA), the leader and the voters,
+// some counters, and what is still known about the last outage or disaster. Commands read them from here,
+// because the result of a command may depend on nothing but the state.
 type Boundary struct {
 	Boundary         string          `cbor:"1,keyasint"` // random identity
 	Name             string          `cbor:"2,keyasint"`
@@ -26,17 +29,24 @@ type Boundary struct {
 	PreviousSpan     mail.Duration   `cbor:"16,keyasint,omitempty"` // shadow-resubmit-time-span before its last change
 	SpanChanged      mail.Time       `cbor:"17,keyasint,omitempty"` // time of that change
 	NextVoters       []mail.MemberID `cbor:"18,keyasint,omitempty"` // announced voters; see command.VotersChange
-	NextVotersIndex  uint64          `cbor:"19,keyasint,omitempty"` // log index of the announcement; zero: the voters do not change
-	NextVotersBase   uint64          `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
-	LastRequest      uint64          `cbor:"21,keyasint,omitempty"` // number of the last resubmit request
-	QuorumReturned   mail.Time       `cbor:"22,keyasint,omitempty"` // when the quorum returned after an outage; nothing in the Safety Net expires until databases are healthy again
-	QuorumLost       mail.Time       `cbor:"23,keyasint,omitempty"` // when that outage began
-	HeldFrom         mail.Time       `cbor:"24,keyasint,omitempty"` // mail delivered before may have expired, because the hold time was shorter then
-	Recovery         *Recovery       `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
-	Rotation         *CARotation     `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
-	Restored         *Restored       `cbor:"27,keyasint,omitempty"` // backup from which the boundary was restored; nil: none
-	Rollback         *Rollback       `cbor:"29,keyasint,omitempty"` // last time that mail may have been lost because all disks were older; nil: none
-	Format           uint64          `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
+	// NextVotersIndex is the log index of the announcement. It is zero if the voters do not change.
+	NextVotersIndex uint64 `cbor:"19,keyasint,omitempty"`
+	NextVotersBase  uint64 `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
+	LastRequest     uint64 `cbor:"21,keyasint,omitempty"` // number of the last resubmit request
+	// QuorumReturned is when the quorum returned after an outage. From then on, no delivered mail expires
+	// until the mailbox databases are healthy again.
+	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
+	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"` // when that outage began
+	// HeldFrom is the time before which delivered mail may have expired, because the hold time was shorter
+	// then.
+	HeldFrom mail.Time   `cbor:"24,keyasint,omitempty"`
+	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
+	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
+	Restored *Restored   `cbor:"27,keyasint,omitempty"` // backup from which the boundary was restored; nil: none
+	// Rollback is the last time that mail may have been lost because members were set back to older disks, or
+	// nil.
+	Rollback *Rollback `cbor:"29,keyasint,omitempty"`
+	Format   uint64    `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
 }
 
 // Boundary returns the row about the boundary. ok is false before the boundary was
@@ -76,8 +86,8 @@ func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) 
 // shadow-resubmit-time-span may still be valid. It includes a safety margin.
 const SpanMemory = 30 * time.Second
 
-// LongestSpan returns the longest shadow-resubmit-time-span that a valid lease may
-// be based on.
+// LongestSpan returns the longest shadow-resubmit-time-span that a valid lease may be based on. A lease is
+// the permission of a member to deliver, so no other member may take over its mail earlier.
 func (t Tables) LongestSpan() time.Duration {
 	span := t.Params().ShadowResubmitTimeSpan
 	b, _ := t.Boundary()
@@ -90,10 +100,11 @@ func (t Tables) LongestSpan() time.Duration {
 // Recovery describes how the present generation of the boundary began, after a
 // majority of the voters was lost.
 type Recovery struct {
-	Generation   uint64        `cbor:"1,keyasint" json:"generation"`
-	At           mail.Time     `cbor:"2,keyasint" json:"at"`
-	Index        uint64        `cbor:"3,keyasint" json:"index"`
-	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"` // entries after this one may have been only in the log of the survivor
+	Generation uint64    `cbor:"1,keyasint" json:"generation"`
+	At         mail.Time `cbor:"2,keyasint" json:"at"`
+	Index      uint64    `cbor:"3,keyasint" json:"index"`
+	// Entries after this one may have been only in the log of the survivor.
+	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"`
 	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"`
 	By           string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
 	Reason       string        `cbor:"7,keyasint,omitempty" json:"reason,omitempty"`

@@ -10,18 +10,26 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file stores the audit trail of the cluster (the boundary), in which operators look up what has
+// happened and who has changed what. Each log entry has at most one row. Rows are kept for a year. An
+// unstable network can cause very many events, so rows that have only such events are also limited by
+// number.
+
 // BoundaryEvent is something that happened to the boundary, or an object that an administrator has
 // changed. It has names instead of IDs, because it is kept for longer than members and databases.
 type BoundaryEvent struct {
-	Kind   BoundaryEventKind `cbor:"1,keyasint,omitempty"` // BoundaryLeader and others; empty: an administrator has changed the object
+	// Kind is empty if an administrator has changed the object.
+	Kind   BoundaryEventKind `cbor:"1,keyasint,omitempty"`
 	Object ops.Object        `cbor:"2,keyasint,omitempty"` // kind of the object, such as "member"
 	Name   string            `cbor:"3,keyasint,omitempty"` // name of the object
 	Action ops.Op            `cbor:"4,keyasint,omitempty"` // how an administrator has changed it
 	From   string            `cbor:"5,keyasint,omitempty"` // value before
 	To     string            `cbor:"6,keyasint,omitempty"` // value after
-	Count  int               `cbor:"7,keyasint,omitempty"` // BoundaryTakeover: messages; BoundaryActivate: number of the resubmit request
-	By     string            `cbor:"8,keyasint,omitempty"`
-	Reason string            `cbor:"9,keyasint,omitempty"`
+	// Count is the number of messages for BoundaryTakeover, and the number of the resubmit request for
+	// BoundaryActivate.
+	Count  int    `cbor:"7,keyasint,omitempty"`
+	By     string `cbor:"8,keyasint,omitempty"`
+	Reason string `cbor:"9,keyasint,omitempty"`
 }
 
 // BoundaryEventKind is what has happened to a boundary.
@@ -51,7 +59,9 @@ const (
 )
 
 // frequentKinds are the events that an unreliable network or server can cause again and again.
-var frequentKinds = []BoundaryEventKind{BoundaryLeader, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp}
+var frequentKinds = []BoundaryEventKind{
+	BoundaryLeader, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp,
+}
 
 const (
 	// BoundaryEventLife is for how long events are kept.
@@ -65,7 +75,7 @@ const (
 type BoundaryEvents struct {
 	Index   uint64          `cbor:"-"` // of the log entry; it is in the key
 	At      mail.Time       `cbor:"1,keyasint"`
-	By      string          `cbor:"2,keyasint,omitempty"` // administrator who has proposed the entry; empty: an event can have its own
+	By      string          `cbor:"2,keyasint,omitempty"` // administrator who has proposed the entry, if any
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
 	Omitted int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
@@ -74,7 +84,8 @@ type BoundaryEvents struct {
 
 // isFrequent reports whether the events are deleted when there are too many.
 func (e *BoundaryEvents) isFrequent() bool {
-	return e.Order == 0 && !slices.ContainsFunc(e.Events, func(x BoundaryEvent) bool { return !slices.Contains(frequentKinds, x.Kind) })
+	isRare := func(event BoundaryEvent) bool { return !slices.Contains(frequentKinds, event.Kind) }
+	return e.Order == 0 && !slices.ContainsFunc(e.Events, isRare)
 }
 
 // BoundaryEvents iterates over the events of log entries after the given index, the newest first.
@@ -97,8 +108,8 @@ func (t Tables) HasExpiredEvents(before mail.Time) bool {
 // AddEvent adds an event to those of the present entry.
 func (t *Tx) AddEvent(e BoundaryEvent) { t.Events = append(t.Events, e) }
 
-// PutBoundaryEvents writes the events of one log entry. Frequent ones are numbered, so that it finds the one to
-// delete without counting them.
+// PutBoundaryEvents writes the events of one log entry. Rows of frequent events are numbered in an index,
+// so that the row to delete is found without counting them.
 func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	t.Put(Tab(tabEvents).U64(e.Index), e)
 	if !e.isFrequent() {
@@ -126,7 +137,8 @@ func (t *Tx) DeleteExpiredEvents(before mail.Time, limit int) int {
 	var old []uint64
 	for k, b := range t.Scan(Tab(tabEvents), Tab(tabEvents).End()) {
 		var e BoundaryEvents
-		if t.Decode(k, b, &e); e.At >= before || len(old) == limit {
+		t.Decode(k, b, &e)
+		if e.At >= before || len(old) == limit {
 			break
 		}
 		old = append(old, LastU64(k))

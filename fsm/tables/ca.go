@@ -5,16 +5,20 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// CARotation is an exchange of the boundary's CA that is not finished.
+// CARotation is an unfinished exchange of the certificate authority (CA) that signs the certificates of
+// members and front ends. First all hosts trust both CAs. Then the new CA signs (ops.Use), and at last the
+// old one is dropped (ops.Finish). A step would shut out the hosts that have not completed the one before,
+// so the BehindCA functions find these hosts. A pin is the hash of the public key of a CA.
 type CARotation struct {
-	Pin         string    `cbor:"1,keyasint" json:"pin"`                    // pin of the new CA
-	PreviousPin string    `cbor:"2,keyasint" json:"previous_pin"`           // pin of the old CA
-	CA          []byte    `cbor:"3,keyasint" json:"-"`                      // certificate of the CA that does not sign: first the new one, then the old one
-	CAKey       []byte    `cbor:"4,keyasint,omitempty" json:"-"`            // private key of the new CA, encrypted; empty once it signs
-	NewCASigns  bool      `cbor:"5,keyasint,omitempty" json:"new_ca_signs"` // the new CA signs
-	Since       mail.Time `cbor:"6,keyasint" json:"since"`                  // when this step began
-	By          string    `cbor:"7,keyasint,omitempty" json:"by"`           // operator that began the exchange
-	Reason      string    `cbor:"8,keyasint,omitempty" json:"reason"`
+	Pin         string `cbor:"1,keyasint" json:"pin"`          // pin of the new CA
+	PreviousPin string `cbor:"2,keyasint" json:"previous_pin"` // pin of the old CA
+	// CA is the certificate of the CA that does not sign: first the new one, then the old one.
+	CA         []byte    `cbor:"3,keyasint" json:"-"`
+	CAKey      []byte    `cbor:"4,keyasint,omitempty" json:"-"`            // private key of the new CA, encrypted; empty once it signs
+	NewCASigns bool      `cbor:"5,keyasint,omitempty" json:"new_ca_signs"` // the new CA signs
+	Since      mail.Time `cbor:"6,keyasint" json:"since"`                  // when this step began
+	By         string    `cbor:"7,keyasint,omitempty" json:"by"`           // operator that began the exchange
+	Reason     string    `cbor:"8,keyasint,omitempty" json:"reason"`
 }
 
 // Next returns the next step of the exchange: ops.Use, then ops.Finish.
@@ -50,13 +54,13 @@ func (m *Member) BehindCA(op ops.Op, pin string) bool {
 
 // BehindCA is like Member.BehindCA for a front end. API clients never delay a step:
 // their users must enroll them again.
-func (f *Peer) BehindCA(op ops.Op, pin string) bool {
-	return !f.IsClient() && behindCA(op, pin, f.TrustedCA, f.SigningCA)
+func (p *Peer) BehindCA(op ops.Op, pin string) bool {
+	return !p.IsClient() && behindCA(op, pin, p.TrustedCA, p.SigningCA)
 }
 
-func behindCA(op ops.Op, pin, believes, signer string) bool {
+func behindCA(op ops.Op, pin, trustedCA, signingCA string) bool {
 	if op == ops.Use {
-		return believes != pin
+		return trustedCA != pin
 	}
-	return signer != pin
+	return signingCA != pin
 }

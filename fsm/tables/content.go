@@ -7,6 +7,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// The bytes of a message, its content, are not in the state. Each member keeps them in its content store,
+// under the ID that the upload got. The two tables here have this ID as their key. One counts the messages
+// that share a content, so that members know what they must keep and what they may delete. The other has
+// the answer to each recent upload (submission), so that a repeated command creates no second message.
+
 // contentRow counts the messages that have a content. The content ID is in the key.
 type contentRow struct {
 	Refs    int          `cbor:"1,keyasint"`

@@ -6,8 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// CopyRecord is the health of a database copy. A copy has none before it was probed
-// at its present address.
+// CopyRecord is the health of one copy of a mailbox database, as a majority of the members has found it.
+// It is replicated because failovers depend on it: whether the active copy may be replaced, and how much
+// mail the next one lacks. A copy has no record before it was probed at its present address.
 type CopyRecord struct {
 	Copy        string    `cbor:"1,keyasint" json:"copy"`
 	Addr        string    `cbor:"2,keyasint" json:"address"`
@@ -15,11 +16,12 @@ type CopyRecord struct {
 	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // last change of Healthy
 	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // last time it was found healthy; zero: never
 	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`
-	// DataThrough is set for a live copy: at Seen it had all mail delivered before this
-	// time. The active copy must have been healthy, too.
+	// DataThrough is set for a live copy, which is replicated continuously: it has all mail delivered before
+	// this time. The active copy must have been healthy, too.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
 
-	StoresNothing bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"` // it answers, but does not store a test message
+	// The copy answers, but does not store a test message.
+	StoresNothing bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"`
 	// NeedsTest is set from StoresNothing until the copy is healthy again, even if it stops answering in between.
 	NeedsTest bool `cbor:"10,keyasint,omitempty" json:"needs_test,omitempty"`
 }

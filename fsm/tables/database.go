@@ -8,16 +8,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Database is a mailbox database.
+// Database is a mailbox database: a group of mailboxes that is stored on one or more mailbox servers, its
+// copies. All members must deliver to the same copy, the active one, so this choice is in the state.
+// Making a copy the active one is an activation. An operator orders it, or the Active Manager, the part of
+// the leader that fails over automatically. Activations are numbered, so that a late report about a
+// delivery to an earlier copy is recognized.
 type Database struct {
-	Name        string    `cbor:"1,keyasint"`
-	Active      string    `cbor:"2,keyasint,omitempty"` // name of the active copy
-	Activation  uint64    `cbor:"3,keyasint"`           // number of the present activation, from 1
-	Copies      []Copy    `cbor:"4,keyasint"`
-	Since       mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
-	Suspended   *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
-	Request     uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
-	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"` // set if Request has ended without sending everything: the first missing delivery
+	Name       string    `cbor:"1,keyasint"`
+	Active     string    `cbor:"2,keyasint,omitempty"` // name of the active copy
+	Activation uint64    `cbor:"3,keyasint"`           // number of the present activation, from 1
+	Copies     []Copy    `cbor:"4,keyasint"`
+	Since      mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
+	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
+	Request    uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
+	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing
+	// delivery.
+	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
 	Verify      bool      `cbor:"9,keyasint,omitempty"` // its domains are verified; see directory.Domain
 
 	// TestMailbox gets a test message if a copy seems to store no mail. Without it, such a copy is not replaced automatically.
@@ -26,18 +32,20 @@ type Database struct {
 	Replication []Replication `cbor:"13,keyasint,omitempty"` // one record for each copy
 }
 
-// Copy is one copy of a mailbox database.
+// Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.
+// Slack is a safety margin for DataThrough.
 type Copy struct {
-	Name        string        `cbor:"1,keyasint" json:"name"`
-	Addr        string        `cbor:"2,keyasint" json:"address"` // lmtp://, smtp://, maildir:
-	Site        string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
-	Lag         mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
-	Preference  int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"`
-	Slack       mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`      // replication slack; 0: that of the parameter
-	DataThrough mail.Time     `cbor:"7,keyasint,omitempty" json:"data_through,omitempty"` // it has all mail delivered before this time; 0: unknown
-	Live        bool          `cbor:"8,keyasint,omitempty" json:"live,omitempty"`         // it is complete whenever it is healthy
-	Suspended   *Stop         `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"`    // set if the Active Manager must not activate it
-	IMAP        string        `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`        // where it can be asked which mail it has
+	Name       string        `cbor:"1,keyasint" json:"name"`
+	Addr       string        `cbor:"2,keyasint" json:"address"` // lmtp://, smtp://, maildir:
+	Site       string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
+	Lag        mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
+	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"`
+	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"` // 0: that of the parameter
+	// The copy has all mail delivered before this time; 0: unknown.
+	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitempty"`
+	Live        bool      `cbor:"8,keyasint,omitempty" json:"live,omitempty"`      // it is complete whenever it is healthy
+	Suspended   *Stop     `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate it
+	IMAP        string    `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`     // where it can be asked which mail it has
 }
 
 // Text returns the settings of the copy on one line.

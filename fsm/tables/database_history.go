@@ -6,9 +6,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// History is the history of a mailbox database. It is kept when the database is
-// removed, because late outcomes may still have old activation numbers. If a
-// database with the same name is added again, its numbers continue from here.
+// History shows operators what has happened to a mailbox database: how its copies (the mailbox servers
+// that store it) have changed, and which copy became the active one when and why.
+//
+// The history is kept when the database is removed, because late delivery reports may still have old
+// activation numbers. If a database with the same name is added again, its numbers continue from here.
 type History struct {
 	Name       string         `cbor:"1,keyasint"`
 	Activation uint64         `cbor:"2,keyasint"` // last activation number
@@ -26,8 +28,9 @@ type HistoryEvent struct {
 	By         string      `cbor:"7,keyasint,omitempty" json:"by,omitempty"`
 	Reason     string      `cbor:"8,keyasint,omitempty" json:"reason,omitempty"`
 	Text       string      `cbor:"9,keyasint,omitempty" json:"text,omitempty"`
-	Times      int         `cbor:"10,keyasint,omitempty" json:"times,omitempty"`   // report: number of consecutive reports that this event stands for
-	Vacated    bool        `cbor:"11,keyasint,omitempty" json:"vacated,omitempty"` // activation: the server of From was vacated
+	// report: number of consecutive reports that this event stands for
+	Times   int  `cbor:"10,keyasint,omitempty" json:"times,omitempty"`
+	Vacated bool `cbor:"11,keyasint,omitempty" json:"vacated,omitempty"` // activation: the server of From was vacated
 }
 
 // HistoryKind is what happened to a database. The numbers are stored: never change
@@ -51,9 +54,21 @@ const (
 	HistorySet        HistoryKind = 13 // an operator changed a property of the database
 )
 
-var historyNames = map[HistoryKind]string{HistoryAdd: "add", HistoryRemove: "remove", HistoryCopyAdd: "copy-add", HistoryCopySet: "copy-set",
-	HistoryCopyRemove: "copy-remove", HistoryReport: "report", HistorySuspend: "suspend-activation", HistoryResume: "resume-activation",
-	HistoryActivate: "activate", HistoryFailover: "failover", HistoryUnhealthy: "unhealthy", HistoryHealthy: "healthy", HistorySet: "set"}
+var historyNames = map[HistoryKind]string{
+	HistoryAdd:        "add",
+	HistoryRemove:     "remove",
+	HistoryCopyAdd:    "copy-add",
+	HistoryCopySet:    "copy-set",
+	HistoryCopyRemove: "copy-remove",
+	HistoryReport:     "report",
+	HistorySuspend:    "suspend-activation",
+	HistoryResume:     "resume-activation",
+	HistoryActivate:   "activate",
+	HistoryFailover:   "failover",
+	HistoryUnhealthy:  "unhealthy",
+	HistoryHealthy:    "healthy",
+	HistorySet:        "set",
+}
 
 // String returns the kind in lower case.
 func (k HistoryKind) String() string { return historyNames[k] }

@@ -7,10 +7,29 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file stores the directory, which says where the mail for an address goes, and lets package
+// directory look it up. A mailbox has a row under each of its addresses, so that a lookup is one read.
+// Groups have versions, because a large group is expanded over many log entries, and must not change
+// meanwhile.
+
+// The parts of the directory. Their letter follows tabDirectory in a key.
+const (
+	dirDomain       = 'd' // name
+	dirMailbox      = 'm' // address or alias
+	dirGroup        = 'G' // address: the number of the current version
+	dirGroupVersion = 'g' // address, version
+	dirNextHop      = 'n' // address
+	dirRefusal      = 'r' // source of the import
+)
+
+// directoryKey returns the beginning of the keys in a part of the directory.
+func directoryKey(part byte) Key { return Tab(tabDirectory).Byte(part) }
+
 // Domain implements directory.Lookup. All domains of a verified database are verified.
 func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 	read := func() (d directory.Domain, ok bool) {
-		if d, ok = t.StoredDomain(name); ok && d.Kind == directory.Accepted && !d.Verify {
+		d, ok = t.StoredDomain(name)
+		if ok && d.Kind == directory.Accepted && !d.Verify {
 			db, _ := t.Database(d.Database)
 			d.Verify = db.Verify
 		}
@@ -24,14 +43,14 @@ func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 
 // StoredDomain returns a domain with its own settings, without those of its database.
 func (t Tables) StoredDomain(name string) (d directory.Domain, ok bool) {
-	ok = t.Load(Tab(tabDirectory).Byte('d').Text(name), &d)
+	ok = t.Load(directoryKey(dirDomain).Text(name), &d)
 	return d, ok
 }
 
 // Mailbox implements directory.Lookup.
 func (t Tables) Mailbox(k string) (m directory.Mailbox, ok bool) {
 	read := func() (m directory.Mailbox, ok bool) {
-		ok = t.Load(Tab(tabDirectory).Byte('m').Text(k), &m)
+		ok = t.Load(directoryKey(dirMailbox).Text(k), &m)
 		return m, ok
 	}
 	if t.CachedSettings == nil {
@@ -45,14 +64,14 @@ func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	if version == 0 && t.CachedSettings != nil && t.CachedSettings.Names.isKnownNoGroup(k) {
 		return g, false
 	}
-	if version == 0 && !t.Load(Tab(tabDirectory).Byte('G').Text(k), &version) {
+	if version == 0 && !t.Load(directoryKey(dirGroup).Text(k), &version) {
 		if t.CachedSettings != nil {
 			t.CachedSettings.Names.rememberNoGroup(k)
 		}
 		return g, false
 	}
 	var row GroupRow
-	ok = t.Load(Tab(tabDirectory).Byte('g').Str(k).U64(version), &row)
+	ok = t.Load(directoryKey(dirGroupVersion).Str(k).U64(version), &row)
 	return row.Group, ok
 }
 
@@ -66,7 +85,7 @@ type GroupRow struct {
 // RefGroup adds by to the references to a version of a group, and removes the
 // version when none are left. It returns false if there is no such version.
 func (t *Tx) RefGroup(address string, version uint64, by int) bool {
-	k := Tab(tabDirectory).Byte('g').Str(address).U64(version)
+	k := directoryKey(dirGroupVersion).Str(address).U64(version)
 	var row GroupRow
 	if !t.Load(k, &row) {
 		return false
@@ -87,14 +106,14 @@ func (t *Tx) PutGroup(g directory.Group) {
 	b.LastGroupVersion++
 	t.PutBoundary(b)
 	g.Version = b.LastGroupVersion
-	t.Put(Tab(tabDirectory).Byte('g').Str(g.Key()).U64(g.Version), GroupRow{Group: g, Refs: 1})
-	t.Put(Tab(tabDirectory).Byte('G').Text(g.Key()), g.Version)
+	t.Put(directoryKey(dirGroupVersion).Str(g.Key()).U64(g.Version), GroupRow{Group: g, Refs: 1})
+	t.Put(directoryKey(dirGroup).Text(g.Key()), g.Version)
 }
 
 // DeleteGroup deletes the current version of a group. It returns false if there is no
 // such group.
 func (t *Tx) DeleteGroup(k string) bool {
-	current := Tab(tabDirectory).Byte('G').Text(k)
+	current := directoryKey(dirGroup).Text(k)
 	var version uint64
 	if !t.Load(current, &version) {
 		return false
@@ -105,42 +124,42 @@ func (t *Tx) DeleteGroup(k string) bool {
 }
 
 // PutDomain writes a domain.
-func (t *Tx) PutDomain(d directory.Domain) { t.Put(Tab(tabDirectory).Byte('d').Text(d.Key()), d) }
+func (t *Tx) PutDomain(d directory.Domain) { t.Put(directoryKey(dirDomain).Text(d.Key()), d) }
 
 // DeleteDomain deletes a domain.
-func (t *Tx) DeleteDomain(d directory.Domain) { t.Delete(Tab(tabDirectory).Byte('d').Text(d.Key())) }
+func (t *Tx) DeleteDomain(d directory.Domain) { t.Delete(directoryKey(dirDomain).Text(d.Key())) }
 
 // PutMailbox writes a mailbox under each of its addresses.
 func (t *Tx) PutMailbox(m directory.Mailbox) {
 	for _, k := range m.Keys() {
-		t.Put(Tab(tabDirectory).Byte('m').Text(k), m)
+		t.Put(directoryKey(dirMailbox).Text(k), m)
 	}
 }
 
 // DeleteMailbox deletes a mailbox with its aliases.
 func (t *Tx) DeleteMailbox(m directory.Mailbox) {
 	for _, k := range m.Keys() {
-		t.Delete(Tab(tabDirectory).Byte('m').Text(k))
+		t.Delete(directoryKey(dirMailbox).Text(k))
 	}
 }
 
 // Domains iterates over the domains by name.
 func (t Tables) Domains() iter.Seq[directory.Domain] {
-	return Rows[directory.Domain](t, Tab(tabDirectory).Byte('d'))
+	return Rows[directory.Domain](t, directoryKey(dirDomain))
 }
 
 // Mailboxes iterates over the mailboxes by key. A mailbox comes once for each of its
 // addresses.
 func (t Tables) Mailboxes() iter.Seq[directory.Mailbox] {
-	return Rows[directory.Mailbox](t, Tab(tabDirectory).Byte('m'))
+	return Rows[directory.Mailbox](t, directoryKey(dirMailbox))
 }
 
 // MailboxKeys iterates over the addresses of mailboxes, including aliases, without
 // reading the mailboxes.
-func (t Tables) MailboxKeys() iter.Seq[string] { return t.texts(Tab(tabDirectory).Byte('m')) }
+func (t Tables) MailboxKeys() iter.Seq[string] { return t.texts(directoryKey(dirMailbox)) }
 
 // GroupKeys iterates over the addresses of groups.
-func (t Tables) GroupKeys() iter.Seq[string] { return t.texts(Tab(tabDirectory).Byte('G')) }
+func (t Tables) GroupKeys() iter.Seq[string] { return t.texts(directoryKey(dirGroup)) }
 
 // Groups iterates over the current versions of all groups.
 func (t Tables) Groups() iter.Seq[directory.Group] {
@@ -155,19 +174,19 @@ func (t Tables) Groups() iter.Seq[directory.Group] {
 
 // NextHop returns the settings for exactly this address, or false if it has none.
 func (t Tables) NextHop(address string) (h directory.NextHop, ok bool) {
-	ok = t.Load(Tab(tabDirectory).Byte('n').Text(directory.NextHopKey(address)), &h)
+	ok = t.Load(directoryKey(dirNextHop).Text(directory.NextHopKey(address)), &h)
 	return h, ok
 }
 
 // PutNextHop writes the settings of a next hop.
-func (t *Tx) PutNextHop(h directory.NextHop) { t.Put(Tab(tabDirectory).Byte('n').Text(h.Key()), h) }
+func (t *Tx) PutNextHop(h directory.NextHop) { t.Put(directoryKey(dirNextHop).Text(h.Key()), h) }
 
 // DeleteNextHop deletes the settings of a next hop.
-func (t *Tx) DeleteNextHop(h directory.NextHop) { t.Delete(Tab(tabDirectory).Byte('n').Text(h.Key())) }
+func (t *Tx) DeleteNextHop(h directory.NextHop) { t.Delete(directoryKey(dirNextHop).Text(h.Key())) }
 
 // NextHops iterates over the next hops by address.
 func (t Tables) NextHops() iter.Seq[directory.NextHop] {
-	return Rows[directory.NextHop](t, Tab(tabDirectory).Byte('n'))
+	return Rows[directory.NextHop](t, directoryKey(dirNextHop))
 }
 
 // ImportRefusal says why an import has changed nothing although its file was valid.
@@ -180,7 +199,7 @@ type ImportRefusal struct {
 
 // PutImportRefusal records the refusal of an import. Without a text, it deletes the one before.
 func (t *Tx) PutImportRefusal(r ImportRefusal) {
-	k := Tab(tabDirectory).Byte('r').Text(r.Source)
+	k := directoryKey(dirRefusal).Text(r.Source)
 	if r.Text == "" {
 		t.Delete(k)
 	} else {
@@ -190,7 +209,7 @@ func (t *Tx) PutImportRefusal(r ImportRefusal) {
 
 // ImportRefusals iterates over the imports that were refused, and not successful since.
 func (t Tables) ImportRefusals() iter.Seq[ImportRefusal] {
-	return Rows[ImportRefusal](t, Tab(tabDirectory).Byte('r'))
+	return Rows[ImportRefusal](t, directoryKey(dirRefusal))
 }
 
 // AddressKey returns the form in which addresses are compared.

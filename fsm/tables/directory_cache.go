@@ -6,9 +6,11 @@ import (
 	"mailraft/internal/directory"
 )
 
-// directoryCache remembers the results of lookups in the directory, because most
-// mail is for few domains, and for addresses that had mail before. For groups it
-// only remembers which addresses are none.
+// directoryCache remembers the results of lookups in the directory of domains, mailboxes and groups. Each
+// recipient needs several lookups, and most mail is for few domains, and for addresses that had mail
+// before. For groups the cache only remembers which addresses are none.
+//
+// The cache is part of Settings, which are replaced when the directory changes, so it is never stale.
 type directoryCache struct {
 	Mu        sync.Mutex
 	Domains   map[string]cached[directory.Domain]
@@ -27,35 +29,35 @@ const cacheMax = 10_000
 
 // lookUp returns a result from one of the maps of the cache, or calls read and
 // remembers its result.
-func lookUp[T any](n *directoryCache, which *map[string]cached[T], name string, read func() (T, bool)) (T, bool) {
-	n.Mu.Lock()
-	f, known := (*which)[name]
-	n.Mu.Unlock()
+func lookUp[T any](c *directoryCache, results *map[string]cached[T], name string, read func() (T, bool)) (T, bool) {
+	c.Mu.Lock()
+	result, known := (*results)[name]
+	c.Mu.Unlock()
 	if known {
-		return f.Row, f.Ok
+		return result.Row, result.Ok
 	}
-	f.Row, f.Ok = read()
-	n.Mu.Lock()
-	defer n.Mu.Unlock()
-	if *which == nil || len(*which) >= cacheMax {
-		*which = map[string]cached[T]{}
+	result.Row, result.Ok = read()
+	c.Mu.Lock()
+	defer c.Mu.Unlock()
+	if *results == nil || len(*results) >= cacheMax {
+		*results = map[string]cached[T]{}
 	}
-	(*which)[name] = f
-	return f.Row, f.Ok
+	(*results)[name] = result
+	return result.Row, result.Ok
 }
 
-func (n *directoryCache) isKnownNoGroup(name string) bool {
-	n.Mu.Lock()
-	defer n.Mu.Unlock()
-	_, ok := n.Groups[name]
+func (c *directoryCache) isKnownNoGroup(name string) bool {
+	c.Mu.Lock()
+	defer c.Mu.Unlock()
+	_, ok := c.Groups[name]
 	return ok
 }
 
-func (n *directoryCache) rememberNoGroup(name string) {
-	n.Mu.Lock()
-	defer n.Mu.Unlock()
-	if n.Groups == nil || len(n.Groups) >= cacheMax {
-		n.Groups = map[string]struct{}{}
+func (c *directoryCache) rememberNoGroup(name string) {
+	c.Mu.Lock()
+	defer c.Mu.Unlock()
+	if c.Groups == nil || len(c.Groups) >= cacheMax {
+		c.Groups = map[string]struct{}{}
 	}
-	n.Groups[name] = struct{}{}
+	c.Groups[name] = struct{}{}
 }

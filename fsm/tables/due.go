@@ -10,12 +10,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Senders can ask for a DSN about a success (RFC 3461 §5.2), and are told about
-// delays. The log entry that makes such a report due also puts the message into
-// mail.NoticeQueue, whatever other queues it is in, and its owner writes the report. The
-// entry that stores the report removes the message from that queue, or is refused.
-// So no delivery waits for a report, and reports are neither lost nor sent twice
-// when the owner changes.
+// The delivery queues are the index TabDue. Its keys are sorted by the member that must deliver a message
+// (its primary server), then by destination, then by the time of the next attempt. So a member finds its
+// next work with one seek for each destination, and a long queue for one destination does not delay the
+// others.
+//
+// One destination is special: mail.NoticeQueue has the messages whose sender must be told of a success or
+// a delay, whatever other queues they are in.
 
 // Waiting is a message that waits for its next attempt.
 type Waiting struct {
@@ -29,8 +30,8 @@ func (t Tables) Destinations(primary mail.MemberID) []mail.QueueKey {
 	return Starts(nil).Destinations(t, primary)
 }
 
-// Destinations is like Tables.Destinations, but also returns the destinations in s,
-// for which no message may wait any more.
+// Destinations is like Tables.Destinations, but does not scan the queues that s knows, because that would
+// pass their removed keys. It returns them even if no message waits there any more.
 func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []mail.QueueKey) {
 	base := Tab(TabDue).Mem(primary)
 	known := slices.Sorted(maps.Keys(s))
@@ -39,12 +40,13 @@ func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []mail.QueueK
 		if len(known) > 0 {
 			high = Key(known[0])
 		}
-		next := t.firstDestination(base, low, high) // one that is not known
+		next := t.firstDestination(base, low, high) // a queue before the next known one
 		if next == "" {
 			if len(known) == 0 {
 				return all
 			}
-			next, known = strings.TrimSuffix(known[0][len(base):], "\x00"), known[1:]
+			next = strings.TrimSuffix(known[0][len(base):], "\x00")
+			known = known[1:]
 		}
 		all = append(all, mail.QueueKey(next))
 	}

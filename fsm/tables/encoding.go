@@ -4,8 +4,8 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Enc encodes rows and log entries. The encoding is deterministic, because all
-// members must have the same bytes.
+// Enc encodes rows and log entries as CBOR. The encoding is deterministic, because members compare their
+// states by a hash, so equal rows must have equal bytes.
 var Enc = func() cbor.UserBufferEncMode {
 	m, err := cbor.EncOptions{Sort: cbor.SortCoreDeterministic}.UserBufferEncMode()
 	if err != nil {

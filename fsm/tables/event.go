@@ -6,14 +6,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Event is one entry in the history of a message.
+// Event is one entry in the history of a message, from which an operator learns what has happened to it.
+// The history is part of the message's row, so it is replicated with the message, and must stay short.
 type Event struct {
 	Kind      EventKind     `cbor:"1,keyasint" json:"event"`
 	At        mail.Time     `cbor:"2,keyasint,omitempty" json:"time"`
 	Member    mail.MemberID `cbor:"3,keyasint,omitempty" json:"member,omitempty"`
 	Recipient string        `cbor:"4,keyasint,omitempty" json:"recipient,omitempty"`
 	Text      string        `cbor:"5,keyasint,omitempty" json:"text,omitempty"`
-	Times     int           `cbor:"6,keyasint,omitempty" json:"times,omitempty"` // DEFER: number of consecutive deferrals that this event stands for
+	// DEFER: number of consecutive deferrals that this event stands for
+	Times int `cbor:"6,keyasint,omitempty" json:"times,omitempty"`
 
 	// The events of delivery attempts name the server that has replied. Their Text is its reply.
 	Server string `cbor:"7,keyasint,omitempty" json:"server,omitempty"`
@@ -69,7 +71,8 @@ var eventNames = map[EventKind]string{
 	EventReceive: "RECEIVE", EventRedirect: "HAREDIRECT", EventShadow: "HARECEIVE", EventResolve: "RESOLVE",
 	EventExpand: "EXPAND", EventSend: "SEND", EventDeliver: "DELIVER", EventDuplicate: "DUPLICATEDELIVER",
 	EventDefer: "DEFER", EventFail: "FAIL", EventDSN: "DSN", EventDiscard: "HADISCARD", EventExpire: "EXPIRE",
-	EventTakeover: "TAKEOVER", EventUnshadowed: "HAREDIRECTFAIL", EventAdmin: "ADMIN", EventStale: "DELIVERSTALE", EventHolder: "HOLDER",
+	EventTakeover: "TAKEOVER", EventUnshadowed: "HAREDIRECTFAIL", EventAdmin: "ADMIN",
+	EventStale: "DELIVERSTALE", EventHolder: "HOLDER",
 	EventRedirected: "REDIRECT", EventPoison: "POISONMESSAGE",
 	EventResubmit: "RESUBMIT", EventResubmitDefer: "RESUBMITDEFER", EventResubmitFail: "RESUBMITFAIL",
 	EventFilter: "AGENTINFO", EventQuarantine: "QUARANTINE", EventUncertain: "DEFERUNCERTAIN",
@@ -93,10 +96,12 @@ const (
 // become one event that counts them.
 func (m *Message) Note(e Event) {
 	e.Text, e.Server, e.TLS = Short(e.Text), Short(e.Server), Short(e.TLS)
-	if n := len(m.Events); (e.Kind == EventDefer || e.Kind == EventUncertain || e.Kind == EventResubmitDefer) && n > 0 {
-		if l := &m.Events[n-1]; l.Kind == e.Kind && l.Recipient == e.Recipient && l.Member == e.Member {
-			e.Times = max(l.Times, 1) + 1
-			*l = e
+	isDeferral := e.Kind == EventDefer || e.Kind == EventUncertain || e.Kind == EventResubmitDefer
+	if n := len(m.Events); isDeferral && n > 0 {
+		last := &m.Events[n-1]
+		if last.Kind == e.Kind && last.Recipient == e.Recipient && last.Member == e.Member {
+			e.Times = max(last.Times, 1) + 1
+			*last = e
 			return
 		}
 	}
@@ -106,7 +111,8 @@ func (m *Message) Note(e Event) {
 	m.Events = append(m.Events, e)
 }
 
-// Short shortens text that is stored with a message. It does not split a character.
+// Short shortens text from outside before it is stored, so that rows stay small. It does not split a
+// character.
 func Short(s string) string {
 	if len(s) > eventTextMax {
 		return strings.ToValidUTF8(s[:eventTextMax], "")

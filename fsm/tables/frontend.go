@@ -8,14 +8,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Peer is a front end, or a client of the API, that may connect. Its certificate
-// must have one of the serial numbers in this row, so removing the row shuts it out
-// at once. Members need no such row, because former members are recorded instead.
+// This file stores who may connect to the cluster: the peers that have joined, and the tokens with which
+// hosts may join. Both are replicated, so that every member admits and refuses the same hosts.
+
+// Peer is a front end (an SMTP proxy), or a client of the admin API, that may connect. Its certificate
+// must have one of the serial numbers in this row, so removing the row shuts it out at once. Members need
+// no such row, because former members are recorded instead.
 type Peer struct {
-	Name           string    `cbor:"1,keyasint" json:"name"`
-	Site           string    `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
-	Serial         string    `cbor:"3,keyasint" json:"serial"`                              // serial number of its newest certificate
-	PreviousSerial string    `cbor:"4,keyasint,omitempty" json:"previous_serial,omitempty"` // serial number of the one before; still valid, because the answer with the new one may have been lost
+	Name   string `cbor:"1,keyasint" json:"name"`
+	Site   string `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
+	Serial string `cbor:"3,keyasint" json:"serial"` // serial number of its newest certificate
+	// Serial number of the certificate before. It is still valid, because the answer with the new one may have
+	// been lost.
+	PreviousSerial string    `cbor:"4,keyasint,omitempty" json:"previous_serial,omitempty"`
 	Joined         mail.Time `cbor:"5,keyasint" json:"joined"`
 	Renewed        mail.Time `cbor:"6,keyasint,omitempty" json:"renewed,omitzero"`
 	Token          [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token that it joined with
@@ -47,11 +52,11 @@ var ClientRoles = []Role{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
 func (r Role) IsClient() bool { return slices.Contains(ClientRoles, r) }
 
 // IsClient reports whether the peer is an API client, and not a front end.
-func (f *Peer) IsClient() bool { return f.Role != "" }
+func (p *Peer) IsClient() bool { return p.Role != "" }
 
 // HasSerial reports whether a certificate with this serial number is valid for the peer.
-func (f *Peer) HasSerial(serial string) bool {
-	return serial != "" && (serial == f.Serial || serial == f.PreviousSerial)
+func (p *Peer) HasSerial(serial string) bool {
+	return serial != "" && (serial == p.Serial || serial == p.PreviousSerial)
 }
 
 // Peer returns a front end or an API client. The case of the name does not

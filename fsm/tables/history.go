@@ -6,9 +6,13 @@ import (
 	"slices"
 )
 
-// Term records how a term of the boundary began. Index and term of Raft's log do not
-// identify an entry if a copy of the boundary was started separately: both elect leaders in
-// the same terms. Nonce is random, so the two have different terms.
+// Raft assumes that there is only one log. That is not true any more if members were started from copied
+// or older disks, or were recovered without the others: two histories then continue from a common past,
+// and mixing them would corrupt the state. This file finds where two histories part. Members check that
+// when they connect, and the salvage of an old disk uses it to tell which messages the cluster knows.
+
+// Term records how a Raft term began. Two histories elect leaders in the same terms, so index and term do
+// not identify an entry. The random Nonce tells their terms apart.
 type Term struct {
 	Term  uint64 `cbor:"1,keyasint" json:"term"`
 	Begin uint64 `cbor:"2,keyasint" json:"begin"` // its first log index
@@ -69,7 +73,9 @@ func (t *Tx) PutTerm(n Term) {
 func (t Tables) FindCommon(other []Term, end uint64) (last uint64, ok bool) {
 	own := slices.Collect(t.Terms())
 	for i, n := range slices.Backward(other) {
-		j, found := slices.BinarySearchFunc(own, n.Term, func(o Term, term uint64) int { return cmp.Compare(o.Term, term) })
+		j, found := slices.BinarySearchFunc(own, n.Term, func(o Term, term uint64) int {
+			return cmp.Compare(o.Term, term)
+		})
 		if !found || own[j] != n {
 			continue
 		}
@@ -92,8 +98,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	if p.Last.Term == 0 {
 		return 0, true
 	}
-	var own, next Term // the same term here, and the one after it
-	oldest := Term{}
+	var own, next, oldest Term // in this history: the other member's last term, the one after it, and the first
 	for n := range t.Terms() {
 		if oldest.Term == 0 {
 			oldest = n
@@ -106,18 +111,20 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 			break
 		}
 	}
+	hasTerm := own.Term != 0
+	hasLater := next.Term != 0
 	switch {
-	case p.Last.Term < oldest.Term: // too old to compare; it may have been set back
+	case p.Last.Term < oldest.Term: // too old to compare; the member may have been set back
 		return 0, true
-	case own.Term != 0 && own != p.Last:
+	case hasTerm && own != p.Last: // the term began differently
 		return min(own.Begin, p.Last.Begin), true
-	case own.Term != 0 && next.Term != 0 && p.Applied >= next.Begin && p.Term < next.Term:
+	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // there the term went on for longer
 		return next.Begin, true
-	case own.Term != 0:
+	case hasTerm:
 		return 0, true
-	case next.Term != 0:
+	case hasLater: // this history has skipped the term
 		return min(next.Begin, p.Last.Begin), true
-	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term:
+	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term: // these entries have another term here
 		return p.Last.Begin, true
 	}
 	return 0, false

@@ -7,9 +7,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The letters of the tables. The key of a replicated row is 'r', the letter of its
-// table, and what the comments list. Times and IDs are big endian, so they are
-// sorted by time.
+// The whole state is one sorted key-value store, so a table is a range of keys, and the order of the parts
+// of a key decides what can be found with one scan. An index is a table whose keys have no values.
+//
+// These are the letters of the tables. The key of a replicated row is 'r', the letter of its table, and
+// what the comments list. Times and IDs are big endian, so they are sorted by time. The letters are
+// stored: never change them.
 const (
 	tabApplied    = 'a' // one row
 	tabBoundary   = 'b' // one row
@@ -22,7 +25,7 @@ const (
 	TabMessageID  = 'i' // index: hash of the Message-ID, id
 	tabQueueStop  = 'j' // destination: suspended ones
 	tabToken      = 'k' // hash of the secret
-	tabChild      = 'l' // index: parent, id: messages that the expansion of the parent has created, and that are still held
+	tabChild      = 'l' // index: parent, id: unreleased messages that the expansion of the parent has created
 	TabMessage    = 'm' // id
 	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: resubmittable deliveries
 	TabOwner      = 'o' // index: primary server, id: active messages
@@ -35,7 +38,7 @@ const (
 	TabNeed       = 'w' // index: id: active messages without a shadow server, enough copies or a running owner
 	tabExpand     = 'x' // index: id: messages that are being expanded
 	tabDatabase   = 'y' // name in lower case
-	tabDirectory  = 'z' // 'd' domain, 'm' mailbox, 'g' group and version, 'G' current version of a group, 'n' next hop
+	tabDirectory  = 'z' // part, name; see directory.go
 
 	tabRequest      = 'R' // number
 	tabRequestOpen  = 'A' // index: number: requests that have not ended
@@ -49,7 +52,7 @@ const (
 	tabPeer         = 'F' // name in lower case: front ends and API clients
 	tabTerm         = 'T' // number: how a term of the boundary began
 	tabSalvage      = 'V' // begin and nonce of a term in another history: up to which index its messages were salvaged
-	tabRecipient    = 'K' // domain, key of the address: what mailbox servers have said about recipients; without a domain: one row with their number
+	tabRecipient    = 'K' // domain, key of the address: what mailbox servers have said about recipients
 	tabStranded     = 'U' // begin and nonce of that term, index, id: messages that can still be salvaged
 	tabEvents       = 'J' // log index: events of the boundary
 	tabFrequent     = 'Q' // index: number, log index: events that are deleted when there are too many

@@ -7,7 +7,12 @@ import (
 	"mailraft/internal/directory"
 )
 
-// RecipientTotals describes the table of remembered recipients.
+// For some domains, members ask the mailbox server whether a recipient exists. This table remembers the
+// accepted recipients for all members, so that mail for them is accepted even while the server is down.
+// The rows are sorted by domain, so that the recipients of one domain can be listed.
+
+// RecipientTotals is an extra row with the number of remembered recipients, so that their limit can be
+// checked without counting them.
 type RecipientTotals struct {
 	Count int    `cbor:"1,keyasint,omitempty"`
 	Next  []byte `cbor:"2,keyasint,omitempty"` // key at which the search for unused recipients continues

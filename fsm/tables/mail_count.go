@@ -10,8 +10,9 @@ import (
 // MailCountsKept is how long the rows of MailCount are kept.
 const MailCountsKept = 7 * 24 * time.Hour
 
-// MailCount is the mail that one member has handled in one minute. A member that restarts within a
-// minute writes two rows for that minute.
+// MailCount is the mail that one member has handled in one minute. The rows are replicated so that any
+// member can show the rates of the whole cluster, including those of members that are down. A member that
+// restarts within a minute writes two rows for that minute.
 type MailCount struct {
 	Minute    mail.Time `cbor:"1,keyasint"`           // when the minute began
 	Nonce     uint32    `cbor:"2,keyasint"`           // random, so that the rows of a minute have different keys

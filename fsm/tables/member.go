@@ -8,35 +8,47 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Member is a member of the boundary, or a retired one that something still refers
-// to.
+// Member is the row of one mailraft process in the cluster. From these rows all members decide alike who
+// can be given a message: who is up, and who has the bytes of which messages (content), which are not in
+// the Raft log.
+//
+// The row also has the progress of moving the member's mail to other members, so that any leader can
+// continue. That happens after a failure (takeover), or on an operator's order (drain). A removed member
+// is retired, and keeps its row until nothing refers to it.
 type Member struct {
-	ID              mail.MemberID `cbor:"1,keyasint"`
-	Name            string        `cbor:"2,keyasint"`
-	Site            string        `cbor:"3,keyasint,omitempty"`
-	Addr            string        `cbor:"4,keyasint"`           // cluster port, host:port
-	SMTP            string        `cbor:"5,keyasint,omitempty"` // address where it accepts mail, for display
-	Host            string        `cbor:"6,keyasint,omitempty"` // its host name in mail
-	Serial          string        `cbor:"7,keyasint,omitempty"` // serial number of its certificate
-	Up              bool          `cbor:"8,keyasint,omitempty"`
-	Draining        bool          `cbor:"9,keyasint,omitempty"`
-	Since           mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
-	Joined          mail.Time     `cbor:"11,keyasint,omitempty"`
-	Complete        uint64        `cbor:"12,keyasint,omitempty"`          // it has the content of all messages up to this log index, except given up ones
-	Phase           Phase         `cbor:"13,keyasint,omitempty"`          // progress of the takeover of its messages
-	TakeoverCursor  []byte        `cbor:"14,keyasint,omitempty"`          // last index key that the phase has processed
-	Token           *[32]byte     `cbor:"15,keyasint,omitempty" json:"-"` // hash of the token that it joined with; the first member has none
-	Retired         mail.Time     `cbor:"16,keyasint,omitempty"`          // when it became a former member; the row stays until nothing refers to it
-	Leaving         bool          `cbor:"17,keyasint,omitempty"`          // it is removed after it is drained
-	Drained         mail.Time     `cbor:"18,keyasint,omitempty"`          // when it was completely drained
-	Remaining       int           `cbor:"19,keyasint,omitempty"`          // messages that still referred to it in the last complete pass over all messages
-	RemainingInPass int           `cbor:"20,keyasint,omitempty"`          // such messages in the current pass so far
-	DrainCursor     []byte        `cbor:"21,keyasint,omitempty"`          // last message of the current pass
-	HandOverNumber  uint64        `cbor:"22,keyasint,omitempty"`          // number that a HandOver must name to be valid; it grows with each one
-	By              string        `cbor:"23,keyasint,omitempty"`          // operator that drains or removes it
-	Reason          string        `cbor:"24,keyasint,omitempty"`
-	Commit          uint64        `cbor:"25,keyasint,omitempty"` // highest commit index that it has reported; it must never return with a shorter log
-	Starts          uint64        `cbor:"26,keyasint,omitempty"` // highest start counter that it has reported
+	ID       mail.MemberID `cbor:"1,keyasint"`
+	Name     string        `cbor:"2,keyasint"`
+	Site     string        `cbor:"3,keyasint,omitempty"`
+	Addr     string        `cbor:"4,keyasint"`           // cluster port, host:port
+	SMTP     string        `cbor:"5,keyasint,omitempty"` // address where it accepts mail, for display
+	Host     string        `cbor:"6,keyasint,omitempty"` // its host name in mail
+	Serial   string        `cbor:"7,keyasint,omitempty"` // serial number of its certificate
+	Up       bool          `cbor:"8,keyasint,omitempty"`
+	Draining bool          `cbor:"9,keyasint,omitempty"`
+	Since    mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
+	Joined   mail.Time     `cbor:"11,keyasint,omitempty"`
+	// Complete is the log index up to which the member has the content of all messages, except for lost
+	// content.
+	Complete       uint64 `cbor:"12,keyasint,omitempty"`
+	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover of its messages
+	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key that the phase has processed
+	// Token is the hash of the token that the member joined with. The first member has none.
+	Token   *[32]byte `cbor:"15,keyasint,omitempty" json:"-"`
+	Retired mail.Time `cbor:"16,keyasint,omitempty"` // when it became a former member
+	Leaving bool      `cbor:"17,keyasint,omitempty"` // it is removed after it is drained
+	Drained mail.Time `cbor:"18,keyasint,omitempty"` // when it was completely drained
+	// Remaining counts the messages that still referred to the member in the last complete pass of a drain.
+	Remaining       int    `cbor:"19,keyasint,omitempty"`
+	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // such messages in the current pass so far
+	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // last message of the current pass
+	// HandOverNumber is the number that a HandOver must name to be valid. It grows with each one.
+	HandOverNumber uint64 `cbor:"22,keyasint,omitempty"`
+	By             string `cbor:"23,keyasint,omitempty"` // operator that drains or removes it
+	Reason         string `cbor:"24,keyasint,omitempty"`
+	// Commit is the highest commit index that the member has reported. It must never return with a shorter
+	// log.
+	Commit uint64 `cbor:"25,keyasint,omitempty"`
+	Starts uint64 `cbor:"26,keyasint,omitempty"` // how often its data directory was opened, as reported
 	// CompleteActive is like Complete, but only for active messages.
 	CompleteActive uint64 `cbor:"27,keyasint,omitempty"`
 	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin of the newest CA that it trusts
@@ -50,14 +62,16 @@ type Member struct {
 // drained or removed.
 func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
 
-// Has reports whether the member has the content of a message. CompleteActive only
-// counts for active messages: the member need not have fetched a content whose
-// message was finished by then. If the content was given up, only Holders have it.
+// Has reports whether the member has the content of a message. CompleteActive only counts for active
+// messages, because the member need not have fetched a content whose message was finished by then. If the
+// content was marked as lost, only Holders have it.
 func (m *Member) Has(msg *Message) bool {
 	if slices.Contains(msg.Holders, m.ID) {
 		return true
 	}
-	return !msg.ContentLost && (m.Complete >= msg.ID.Index() || msg.Active() && m.CompleteActive >= msg.ID.Index())
+	created := msg.ID.Index()
+	hasFetched := m.Complete >= created || msg.Active() && m.CompleteActive >= created
+	return hasFetched && !msg.ContentLost
 }
 
 // Phase is the progress of the takeover from a member that is down.

@@ -8,42 +8,54 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Message is the row of a message: everything that the boundary knows about it,
-// except its content. The same row describes the message in the queues of its
-// primary and shadow server, and later in their Safety Nets.
+// Message is the row of a message: everything that the cluster knows about it, except its bytes (the
+// content). One member, the primary server, delivers the message. Another, the shadow server, takes over
+// if the primary server fails. After the delivery both keep the message for a while in their Safety Nets,
+// so that it can be sent again (resubmitted). One row describes all of this, so the two servers cannot
+// contradict each other.
 type Message struct {
 	ID       mail.ID       `cbor:"1,keyasint,omitzero"`
 	Content  mail.Content  `cbor:"2,keyasint"`
 	Envelope mail.Envelope `cbor:"3,keyasint"`
 	Trace    mail.Trace    `cbor:"4,keyasint"`
 	Fields   mail.Fields   `cbor:"5,keyasint"`
-	Overlay  *mail.Overlay `cbor:"26,keyasint,omitempty"` // changes that filters made to the header; the stored content is as received
+	// Overlay has the changes that filters made to the header. The stored content is as received.
+	Overlay  *mail.Overlay `cbor:"26,keyasint,omitempty"`
 	Accepted mail.Time     `cbor:"6,keyasint,omitempty"`
 
 	// Servers, protection and delivery.
-	Primary     mail.MemberID   `cbor:"7,keyasint"`            // the owner: it delivers the message, or has done so
-	Shadow      mail.MemberID   `cbor:"8,keyasint,omitempty"`  // shadow server; zero: none
-	Holders     []mail.MemberID `cbor:"12,keyasint,omitempty"` // members known to have the content; those that have it by Member.Complete need not be listed
-	ContentLost bool            `cbor:"29,keyasint,omitempty"` // the content was missing on all members; since then only Holders have it, if any
-	Risks       Risks           `cbor:"18,keyasint,omitzero"`
-	Status      Status          `cbor:"9,keyasint,omitempty"`
-	Hold        *Hold           `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: nothing holds it back
-	Faults      int             `cbor:"27,keyasint,omitempty"` // how many of the last attempts in a row crashed the member, or failed because of an internal error
-	Recipients  []Recipient     `cbor:"11,keyasint"`
-	Events      []Event         `cbor:"13,keyasint,omitempty"`
+	Primary mail.MemberID `cbor:"7,keyasint"`           // the owner: it delivers the message, or has done so
+	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"` // shadow server; zero: none
+	// Holders are known to have the content. Members that have it according to Member.Complete need not be
+	// listed.
+	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`
+	// ContentLost is set if the content was missing on all members. Since then only Holders have it, if any.
+	ContentLost bool   `cbor:"29,keyasint,omitempty"`
+	Risks       Risks  `cbor:"18,keyasint,omitzero"`
+	Status      Status `cbor:"9,keyasint,omitempty"`
+	Hold        *Hold  `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: nothing holds it back
+	// Faults counts the last attempts in a row that crashed the member, or failed because of an internal
+	// error.
+	Faults     int         `cbor:"27,keyasint,omitempty"`
+	Recipients []Recipient `cbor:"11,keyasint"`
+	Events     []Event     `cbor:"13,keyasint,omitempty"`
 
 	// Safety Net.
 	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active
 	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // StatusShadowOnly: when the hold time of the shadow begins
 	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // request for which it is kept after its hold time
-	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // former member that had it in its Primary Safety Net, which was lost
+	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // former member whose Primary Safety Net had it, and was lost
 
 	// Expansion of large groups.
-	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // set if the expansion of this message has created the present one
+	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // message whose expansion has created this one
 	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups that must still be expanded
 	Groups        []directory.GroupRef `cbor:"21,keyasint,omitempty"` // versions of groups that are kept for the expansion
-	OnRelease     *OnRelease           `cbor:"19,keyasint,omitempty"` // StatusExpanding: what happens to the pieces; nil: they are delivered
-	Expanded      []int                `cbor:"28,keyasint,omitempty"` // expanded envelope recipients about which the sender must still be sent a DSN
+	// OnRelease is what happens to the pieces of a message in StatusExpanding. If it is nil, they are
+	// delivered.
+	OnRelease *OnRelease `cbor:"19,keyasint,omitempty"`
+	// Expanded has the positions of expanded envelope recipients about which the sender must still be sent a
+	// DSN.
+	Expanded []int `cbor:"28,keyasint,omitempty"`
 
 	// DSNs and resubmissions.
 	Origin  mail.ID `cbor:"14,keyasint,omitzero"`  // DSN: the message that it is about; resubmission: the original message
@@ -64,17 +76,19 @@ func (m *Message) Bounce() bool { return m.Envelope.ReversePath == "" }
 // Silent reports whether no DSN is sent when the message cannot be delivered.
 func (m *Message) Silent() bool { return m.Bounce() || m.Request != 0 }
 
-// Expands reports whether the expansion of large groups has work to do. The pieces are
-// released together with the message. While the message is held back they are, too, so
-// that a later deletion or bounce applies to them.
+// Expands reports whether the expansion of large groups has work to do: it creates messages for their
+// members (pieces), and then releases these. While the message is held back, its pieces are not released,
+// so that a later deletion or bounce applies to them.
 func (m *Message) Expands() bool {
-	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || m.Hold == nil || m.OnRelease != nil)
+	canRelease := m.Hold == nil || m.OnRelease != nil
+	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || canRelease)
 }
 
 // NeedsNotice reports whether the sender must still be sent a DSN about a success, a delay
 // or an expansion.
 func (m *Message) NeedsNotice() bool {
-	return len(m.Expanded) > 0 || slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.PendingNotices != 0 })
+	return len(m.Expanded) > 0 ||
+		slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.PendingNotices != 0 })
 }
 
 // OriginOf returns the message as it was first accepted: for a resubmission the
@@ -105,11 +119,16 @@ func (m *Message) Top() []byte {
 // resubmission, or the result of an earlier attempt is unknown. The attempts to a former
 // destination count, because the mailbox may have moved together with its mail.
 func (m *Message) MayHaveArrived(r *Recipient) bool {
-	return m.Request != 0 || r.Attempts > 0 || r.InDoubt || len(m.Events) >= eventsMax || // an event may be missing in a long history
-		slices.ContainsFunc(m.Events, func(e Event) bool {
-			return e.Kind == EventTakeover || e.Kind == EventStale || e.Kind == EventRedirected
-		}) ||
-		slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Redirected }) // without an event if there are many
+	if m.Request != 0 || r.Attempts > 0 || r.InDoubt {
+		return true
+	}
+	hidesAttempt := func(e Event) bool {
+		return e.Kind == EventTakeover || e.Kind == EventStale || e.Kind == EventRedirected
+	}
+	// Such an event may be missing: a full history drops events, and a redirect of many recipients has none.
+	return slices.ContainsFunc(m.Events, hidesAttempt) ||
+		len(m.Events) >= eventsMax ||
+		slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Redirected })
 }
 
 // Marks returns header fields that tell recipients about a resubmission, each with

@@ -8,7 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Edit is a message that the current entry changes. Save writes it.
+// Edit is a message that the current log entry changes. A command gets it from Open or Create, changes its
+// fields, and calls Save or Drop. Edit remembers what the stored row implied, so these can update the
+// indexes and counts by the difference, and no command can forget to do so.
 type Edit struct {
 	*Message
 	Before  []Key    // its stored index keys
@@ -21,7 +23,7 @@ func (t *Tx) Open(id mail.ID) *Edit {
 	if !ok {
 		return nil
 	}
-	return &Edit{m, m.Indexes(), m.outcomes()}
+	return &Edit{Message: m, Before: m.Indexes(), counted: m.outcomes()}
 }
 
 // Create returns a new message with the given content, and counts its reference to

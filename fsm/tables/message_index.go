@@ -9,8 +9,10 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Indexes returns the index keys of a message, sorted. They depend only on its row,
-// so Save can find out which keys to add and remove.
+// Indexes returns the index keys of a message, sorted. The indexes are the lists of work of the cluster:
+// what each member must deliver and when, what needs repair, what expires next. key.go describes each. The
+// keys depend only on the row, so Save can find out which keys to add and remove, and the indexes cannot
+// disagree with the messages.
 func (m *Message) Indexes() []Key {
 	ks := make([]Key, 0, 8) // most messages have fewer
 	if m.Active() {
@@ -55,7 +57,8 @@ func (m *Message) Indexes() []Key {
 		r := &m.Recipients[i]
 		if r.Held() {
 			ks = append(ks, m.DeliveryKey(i))
-			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 { // otherwise its deliveries stay as long as the row
+			// A delivery expires by itself, unless the whole message is kept for longer.
+			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 {
 				ks = append(ks, Tab(TabExpiry).Time(r.Done).Id(m.ID))
 			}
 		}
@@ -100,4 +103,7 @@ func (m *Message) dueKeys() []Key {
 func MessageIDHash(s string) uint64 { return xxhash.Sum64String(s) }
 
 // IndexTables are the tables whose keys Message.Indexes computes.
-var IndexTables = []byte{tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue, TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked}
+var IndexTables = []byte{
+	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
+	TabShadow, TabNeed, tabExpand, TabOrigin, TabPinned, tabLost, tabParked,
+}

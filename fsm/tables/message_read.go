@@ -6,6 +6,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// These are the ways to find messages. Most use an index (message_index.go), because the table also has
+// all the delivered mail that is kept, and is far too large to scan for each question. A message is active
+// until all its recipients have an outcome. Its primary server, or owner, is the member that delivers it,
+// and its shadow server is the standby.
+
 // Message returns a message. It returns an empty one and false if there is none.
 func (t Tables) Message(id mail.ID) (*Message, bool) {
 	k := Tab(TabMessage).Id(id)

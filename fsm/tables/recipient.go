@@ -6,8 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Recipient is one delivery of a message. The categorizer sets its destination when
-// the message is accepted.
+// Recipient is one delivery of a message: where it goes, and what has become of it. Each recipient has its
+// own state, so that a retry or a takeover does not repeat the successful deliveries. The destination
+// comes from the directory when the message is accepted. A delivery to a mailbox then stays in the Safety
+// Net for a while, from where it can be sent again in a resubmission.
 type Recipient struct {
 	Address       string         `cbor:"1,keyasint"`
 	Original      string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
@@ -27,14 +29,20 @@ type Recipient struct {
 	Resubmitted bool `cbor:"15,keyasint,omitempty"` // part of a resubmission: waits behind new mail
 	Duplicate   bool `cbor:"16,keyasint,omitempty"` // part of a resubmission: the mailbox had the message already
 
-	DSNPosition    int         `cbor:"17,keyasint,omitempty"` // position in Envelope.DSNParams of what the sender requested for it, from 1; zero: nothing
+	// DSNPosition is the position in Envelope.DSNParams of the notifications that the sender has requested,
+	// counted from 1. Zero means none.
+	DSNPosition    int         `cbor:"17,keyasint,omitempty"`
 	PendingNotices mail.Notify `cbor:"18,keyasint,omitempty"` // DSNs that the sender must still be sent: success, delay
 	DelayNotified  bool        `cbor:"19,keyasint,omitempty"` // a DSN about the delay was sent, or is in PendingNotices
 
 	BouncedByOperator bool `cbor:"20,keyasint,omitempty"` // Pending: bounced by an operator; Reply is for the DSN
-	RedirectedTo      int  `cbor:"21,keyasint,omitempty"` // Redirected: position of the recipient in its place, from 1; zero: that one was a recipient already
-	HasDomainRoute    bool `cbor:"22,keyasint,omitempty"` // NextHop is that of its domain, and not of the default route
-	Unrouted          bool `cbor:"23,keyasint,omitempty"` // Pending: the directory has no destination for it any more; Database or NextHop is the last one
+	// RedirectedTo is the position of the recipient that replaces a Redirected one, counted from 1. It is zero
+	// if the new address was a recipient already.
+	RedirectedTo   int  `cbor:"21,keyasint,omitempty"`
+	HasDomainRoute bool `cbor:"22,keyasint,omitempty"` // NextHop is that of its domain, and not of the default route
+	// Unrouted is set while the directory has no destination for a pending recipient. Database or NextHop is
+	// the last destination.
+	Unrouted bool `cbor:"23,keyasint,omitempty"`
 
 	Missing         bool `cbor:"24,keyasint,omitempty"` // part of a resubmission: the mailbox was searched, and lacked the message
 	InDoubt         bool `cbor:"25,keyasint,omitempty"` // an attempt has sent the whole message, but its result does not count
@@ -68,7 +76,9 @@ const (
 	Rejected RecipientState = 8
 )
 
-var recipientStates = []string{"pending", "delivered", "relayed", "failed", "expired", "deleted", "undelivered", "redirected", "rejected"}
+var recipientStates = []string{
+	"pending", "delivered", "relayed", "failed", "expired", "deleted", "undelivered", "redirected", "rejected",
+}
 
 // String returns the state in lower case.
 func (s RecipientState) String() string { return recipientStates[s] }

@@ -6,7 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Replication is what reports have said about a copy at its present address.
+// Replication is what the system that replicates mailboxes has reported about one copy of a database, at
+// its present address. Operators see in it whether the replication works. It also has the last values of
+// Copy.DataThrough, the time up to which the copy has all mail. They are needed when another copy is
+// filled from this one, because that copy only gets what this one had when the run began.
 type Replication struct {
 	Copy     string          `cbor:"1,keyasint"`
 	Addr     string          `cbor:"2,keyasint"`

@@ -9,14 +9,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Request is a resubmit request: an order to send mail from the Safety Net again
-// that was delivered in an interval. The activation of a database copy creates one
-// for the mail that the copy lacks, and operators create others. Package safetynet
-// processes requests.
+// Request is a resubmit request: an order to send the mail again that was delivered in an interval. The
+// mail comes from the Safety Net, where members keep it after its delivery. The activation of a database
+// copy creates a request for the mail that the copy lacks, and operators create others. The row has the
+// progress, too, so that any leader can continue. Package safetynet processes requests.
 //
-// A shadow request is a part of another request, its parent. It counts the messages
-// that Shadow Safety Nets send in place of one unavailable Primary Safety Net. The
-// parent does its work.
+// Normally the member that delivered a message sends it again, from its Primary Safety Net. If that member
+// is unavailable, standby members do so from their Shadow Safety Nets. A shadow request counts these
+// messages. It is a part of another request, its parent, which does its work.
 type Request struct {
 	ID         uint64        `cbor:"1,keyasint"`
 	Parent     uint64        `cbor:"2,keyasint,omitempty"` // set for a shadow request
@@ -35,7 +35,7 @@ type Request struct {
 	ResubmitTo   string          `cbor:"11,keyasint,omitempty"` // mailbox that gets everything instead of the original recipients
 	Unresponsive []mail.MemberID `cbor:"12,keyasint,omitempty"` // members not to wait for, and to use only as a last resort
 	Activation   uint64          `cbor:"13,keyasint,omitempty"` // activation that created it; zero: an operator did
-	Again        bool            `cbor:"14,keyasint,omitempty"` // store the mail even if the mailbox has it, or another request is sending it
+	Again        bool            `cbor:"14,keyasint,omitempty"` // send even what the mailbox has, or another request is sending
 	Rate         int             `cbor:"15,keyasint,omitempty"` // messages per second; zero: only the parameter limits it
 	Correlation  string          `cbor:"16,keyasint,omitempty"` // free text by which the operator finds it
 	Reason       string          `cbor:"17,keyasint,omitempty"`
@@ -108,10 +108,11 @@ type RequestCounts struct {
 	Failed     int `cbor:"7,keyasint,omitempty" json:"failed"`     // given up, or deleted by an operator
 
 	// Skipped deliveries, by reason.
-	AlreadySent int `cbor:"8,keyasint,omitempty" json:"already_sent"` // this request has sent the message to the mailbox, or another one is sending it
-	Moved       int `cbor:"9,keyasint,omitempty" json:"moved"`        // the mailbox is in another database now
-	Removed     int `cbor:"10,keyasint,omitempty" json:"removed"`     // the mailbox was removed
-	Outside     int `cbor:"11,keyasint,omitempty" json:"outside"`     // the address leads outside now
+	// This request has sent the message to the mailbox, or another one is sending it.
+	AlreadySent int `cbor:"8,keyasint,omitempty" json:"already_sent"`
+	Moved       int `cbor:"9,keyasint,omitempty" json:"moved"`    // the mailbox is in another database now
+	Removed     int `cbor:"10,keyasint,omitempty" json:"removed"` // the mailbox was removed
+	Outside     int `cbor:"11,keyasint,omitempty" json:"outside"` // the address leads outside now
 
 	Underway int `cbor:"12,keyasint,omitempty" json:"underway"` // part of AlreadySent: sent by another request that has no outcome yet
 	Deferred int `cbor:"13,keyasint,omitempty" json:"deferred"` // pending recipients whose last attempt was deferred (4xx)
@@ -130,10 +131,11 @@ type RequestWait struct {
 
 // RequestGap is a part of the interval from which some mail is not held any more.
 type RequestGap struct {
-	Start  mail.Time     `cbor:"1,keyasint" json:"start"`
-	End    mail.Time     `cbor:"2,keyasint" json:"end"`
-	Member mail.MemberID `cbor:"3,keyasint,omitempty" json:"member,omitzero"` // member that had it in its Safety Net; zero: it has expired
-	Count  int           `cbor:"4,keyasint,omitempty" json:"count"`           // deliveries known to be missing; zero: unknown
+	Start mail.Time `cbor:"1,keyasint" json:"start"`
+	End   mail.Time `cbor:"2,keyasint" json:"end"`
+	// member that had the mail in its Safety Net; zero: the mail has expired
+	Member mail.MemberID `cbor:"3,keyasint,omitempty" json:"member,omitzero"`
+	Count  int           `cbor:"4,keyasint,omitempty" json:"count"` // deliveries known to be missing; zero: unknown
 }
 
 // RequestServer counts the recipients that one member sends to.

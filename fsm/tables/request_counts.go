@@ -1,9 +1,16 @@
 package tables
 
-// outcomes are the numbers that a resubmission adds to the counts of its request.
+// A resubmit request sends delivered mail again by creating new messages, its resubmissions. Its counts
+// show the progress, and decide when it is complete. No command updates them: Save compares what a
+// resubmission contributes before and after each change, so the counts are right whichever command has
+// changed the message.
+
+// outcomes are the numbers that a resubmission contributes to its request; see RequestCounts.
 type outcomes struct {
-	messages, expanding, sent, delivered, duplicates, missing, failed, deferred int
-	bytes                                                                       int64
+	messages, expanding int // 0 or 1
+	bytes               int64
+
+	sent, delivered, duplicates, missing, failed, deferred int // recipients
 }
 
 // outcomes returns the zero value for a message that is no resubmission.
@@ -15,7 +22,9 @@ func (m *Message) outcomes() (o outcomes) {
 		o.expanding = 1
 	}
 	if len(m.Recipients) > 0 {
-		o.messages, o.bytes, o.sent = 1, m.Content.Size, len(m.Recipients)
+		o.messages = 1
+		o.bytes = m.Content.Size
+		o.sent = len(m.Recipients)
 	}
 	for i := range m.Recipients {
 		switch rc := &m.Recipients[i]; rc.State {

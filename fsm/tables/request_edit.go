@@ -5,17 +5,17 @@ import (
 	"slices"
 )
 
-// RequestEdit is a request that the current entry reads or changes.
+// RequestEdit is a resubmit request, an order to send delivered mail again, that the current log entry
+// reads or changes. One entry may have a thousand outcomes that all change the counts of one request. So
+// the request is decoded once, shared by all code in the entry, and written once at its end.
 type RequestEdit struct {
 	*Request
 	storedIndexes []Key
 	storedRow     []byte // empty if the request is new
 }
 
-// EditRequest returns a request for reading and changing, or nil if there is none.
-// All callers within one entry share the same RequestEdit, and it is written once,
-// at the end of the entry. So a thousand outcomes for one request cause a single
-// write.
+// EditRequest returns a request for reading and changing, or nil if there is none. The caller does not
+// save it.
 func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	if e, ok := t.Edited[id]; ok {
 		return e
@@ -27,7 +27,7 @@ func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	}
 	r := new(Request)
 	t.Decode(k, b, r)
-	return t.shareRequest(&RequestEdit{r, r.Indexes(), b})
+	return t.shareRequest(&RequestEdit{Request: r, storedIndexes: r.Indexes(), storedRow: b})
 }
 
 func (t *Tx) shareRequest(e *RequestEdit) *RequestEdit {
@@ -42,7 +42,7 @@ func (t *Tx) shareRequest(e *RequestEdit) *RequestEdit {
 func (t *Tx) NewRequest(r Request) *RequestEdit {
 	b, _ := t.Boundary()
 	b.LastRequest++
-	t.Put(Tab(tabBoundary), b)
+	t.PutBoundary(b)
 	r.ID = b.LastRequest
 	return t.shareRequest(&RequestEdit{Request: &r})
 }

@@ -9,6 +9,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// The Safety Net is the delivered mail that members keep, so that it can be sent again if a mailbox server
+// loses it. The question is then always: what was delivered to this database in this interval? So the
+// index TabSafetyNet has one key for each delivery, sorted by database and time. A delivery is "held"
+// while it is in the Safety Net.
+
 // Delivery is one delivery in the Safety Net that can be resubmitted.
 type Delivery struct {
 	At        mail.Time
@@ -61,11 +66,12 @@ func (m *Message) DeliverySuffix(i int) Key {
 
 // DeliveryOf returns the delivery that a key in TabSafetyNet or TabWaiting ends with.
 func DeliveryOf(k []byte) Delivery {
-	tail := k[len(k)-8-len(mail.ID{})-2:]
+	const timeSize, idSize, recipientSize = 8, len(mail.ID{}), 2
+	tail := k[len(k)-timeSize-idSize-recipientSize:]
 	return Delivery{
 		At:        mail.Time(binary.BigEndian.Uint64(tail)),
-		ID:        mail.ID(tail[8 : 8+len(mail.ID{})]),
-		Recipient: int(binary.BigEndian.Uint16(tail[8+len(mail.ID{}):])),
+		ID:        mail.ID(tail[timeSize : timeSize+idSize]),
+		Recipient: int(binary.BigEndian.Uint16(tail[timeSize+idSize:])),
 	}
 }
 

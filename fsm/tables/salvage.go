@@ -6,8 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Stranded is an undelivered message that another history of the boundary has accepted. It
-// can be sent from a data directory that has this history.
+// Stranded is an undelivered message on an old disk, which the cluster does not know. That happens if the
+// cluster was recovered or restored without this disk, whose log is then another history. "mailraft
+// salvage" submits such messages again. The state lists them until they are accepted, so that each is sent
+// once, even if several old disks have it.
 type Stranded struct {
 	ID mail.ID `cbor:"1,keyasint" json:"id"`
 	// Recipients are the positions of the pending recipients. It is empty if the groups of
@@ -64,7 +66,9 @@ func MergeStranded(known []Stranded, end uint64, found []Stranded) (list []Stran
 			if len(s.Recipients) == 0 {
 				s.Recipients = others
 			} else if len(others) > 0 {
-				s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), func(r int) bool { return !slices.Contains(others, r) })
+				s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), func(r int) bool {
+					return !slices.Contains(others, r)
+				})
 				if len(s.Recipients) == 0 {
 					continue
 				}

@@ -9,9 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Settings are the rows that nearly every entry and every client command needs. They
-// are read once, and again after one of them has changed. All callers share them and
-// must not change them.
+// Settings caches the rows that nearly every log entry and every SMTP command needs, so that they are not
+// decoded each time. They are read once, and again after one of them has changed. All callers share them
+// and must not change them.
 type Settings struct {
 	Params   params.Params
 	Boundary Boundary
@@ -51,10 +51,9 @@ func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
 // Voter reports whether the member has a vote.
 func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 
-// CanShadow reports whether a member can be the shadow server of messages of the
-// primary server: it is another member, it is in service, and
-// shadow-message-preference allows its site. Uploads wait for such a member to
-// store the content, because Accept is refused without one.
+// CanShadow reports whether a member can be the shadow server, the standby, for messages that the primary
+// server delivers: it is another member, it is in service, and shadow-message-preference allows its site.
+// Uploads wait for such a member to store the content, because Accept is refused without one.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 	if m.ID == primary || !m.InService() {
 		return false

@@ -9,15 +9,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Starts remembers, for indexes that are sorted by time, up to which time they are
-// empty. Its keys are the prefixes that precede the time.
+// Starts speeds up finding the first key of an index that is sorted by time, such as a delivery queue. A
+// removed key stays in the storage for a while, and a scan from the beginning of the index has to pass all
+// removed keys. There may be hundreds of thousands. So Starts remembers up to which time each index is
+// empty, and scans begin there. Its keys are the prefixes that precede the time.
 //
-// A removed key stays in the storage for a while, and a scan from the beginning of an
-// index has to pass all of them. There may be hundreds of thousands.
-//
-// New index keys almost always have the present time or a later one. After an early
-// one (see isEarly), everything must be forgotten. A nil map remembers nothing. Each
-// map serves one goroutine.
+// This is right as long as new index keys have the present time or a later one, which is almost always so.
+// After a key with an earlier time (see isEarly), the map must be cleared. A nil map remembers nothing.
+// Each map serves one goroutine.
 type Starts map[string]mail.Time
 
 // Scan iterates over the keys that consist of prefix, a time, and more. now is the
@@ -65,7 +64,9 @@ func (t Tables) First(table byte) (at mail.Time, ok bool) {
 func isEarly(k Key, now mail.Time) bool {
 	switch k[1] {
 	case TabDue:
-		return timeAt(k, len(k)-len(mail.ID{})-8) < now && !bytes.HasPrefix(k[10:], []byte(mail.NoticeQueue+"\x00"))
+		at := timeAt(k, len(k)-len(mail.ID{})-8) // the key ends with the time and the ID
+		const queueOffset = 2 + 8                // after the table and the member
+		return at < now && !bytes.HasPrefix(k[queueOffset:], []byte(mail.NoticeQueue+"\x00"))
 	case TabExpiry, TabSubmitted, TabRequestEnded:
 		return timeAt(k, 2) < now
 	}

@@ -2,8 +2,12 @@ package tables
 
 import "mailraft/internal/mail"
 
-// Status is where a message is in its life. The numbers are stored: never change them.
-// TestRandomCommands checks that no other transitions happen than those listed here.
+// Status is where a message is in its life. After its delivery, a message is kept for a while so that it
+// can be sent again: in the Primary Safety Net of the member that delivered it, and in the Shadow Safety
+// Net of its standby, the shadow server.
+//
+// The numbers are stored: never change them. TestRandomCommands checks that no other transitions happen
+// than those listed here.
 type Status uint8
 
 // The statuses. A message is active before StatusFinished.
@@ -43,7 +47,7 @@ type HoldReason uint8
 const (
 	HoldOperator HoldReason = 1
 	HoldFilter   HoldReason = 2 // a filter has put the message into quarantine
-	HoldPoison   HoldReason = 3 // attempts have repeatedly crashed the member or caused internal errors; no DSN is written either
+	HoldPoison   HoldReason = 3 // attempts have repeatedly crashed the member or caused internal errors; stops DSNs, too
 )
 
 // HeldBy reports whether the message is held back for the given reason.

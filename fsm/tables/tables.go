@@ -10,8 +10,10 @@ import (
 	"mailraft/store/state"
 )
 
-// Tables reads the replicated rows as they are at one moment: in a view, or in the
-// batch of the entries that are being applied.
+// Tables reads the replicated rows as they are at one moment. The rest of a member gets it from a View of
+// the committed state, and commands get it from their Tx, where it includes their own changes. So both use
+// the same lookups. These return no errors, because a member whose state is damaged cannot continue: they
+// call Fatal.
 type Tables struct {
 	state.Reader
 	Fatal          func(error) // stops the process

@@ -12,15 +12,16 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Tx applies log entries: it reads the state with the changes that it has made so
-// far, and collects them in one batch.
+// Tx is the transaction in which commands change the state. It reads the state with the changes that it
+// has made so far, and collects them in one batch, so that several log entries are committed together or
+// not at all. It also notes what the changes mean for the caches and for the rest of the member.
 type Tx struct {
 	Tables
 	Batch           *state.Batch
 	At              Applied      // position and time of the entry that is being applied
 	MessagesCreated int          // messages that the current entry has created
-	Freed           int64        // contents that lost their last message in this batch
-	Held            []HeldChange // changes of the Safety Net in this batch
+	Freed           int64        // contents (bytes of messages) that lost their last message in this batch
+	Held            []HeldChange // changes of the Safety Net, the delivered mail that is kept, in this batch
 
 	Events           []BoundaryEvent // that the current entry has caused so far
 	DirectoryChanged bool            // by this batch
@@ -76,7 +77,7 @@ func (t *Tx) DeleteRange(low, high Key) {
 func (t *Tx) forgetSettings(k Key) {
 	switch k[1] {
 	case tabDirectory:
-		if k[2] == 'g' || k[2] == 'n' || k[2] == 'r' { // versions of groups, next hops and refused imports are not cached
+		if k[2] == dirGroupVersion || k[2] == dirNextHop || k[2] == dirRefusal { // these parts are not cached
 			return
 		}
 		t.CachedSettings, t.DirectoryChanged = nil, true

@@ -6,9 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Verify reads all replicated rows, and calls bad for each error that it finds: rows
-// that do not decode, missing or extra index keys, and wrong reference counts of
-// contents. It returns the number of messages.
+// Verify checks the state for an operator who doubts a disk. The checksums of the storage only show that
+// bytes are as they were written. Verify also checks that the rows agree with each other. It reads all
+// replicated rows, and calls bad for each error that it finds: messages that do not decode, missing or
+// extra index keys, and wrong reference counts of contents. It returns the number of messages.
 func (t Tables) Verify(bad func(error)) (messages int) {
 	t.Fatal = bad
 	keys := map[byte]int{} // number of expected index keys, by table
@@ -17,7 +18,8 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 		messages++
 		refs[m.Content.ID]++
 		for _, k := range m.Indexes() {
-			if keys[k[1]]++; !t.Has(k) {
+			keys[k[1]]++
+			if !t.Has(k) {
 				bad(fmt.Errorf("message %s: index key %q is missing", m.ID, k))
 			}
 		}
