@@ -9,6 +9,13 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A mailbox database has copies on several mailbox servers, and only the active copy gets mail. The other
+// copies are replicated with a delay, so a copy that becomes active lacks the latest mail. This file works
+// out since when it may lack mail, and creates a resubmit request that sends this mail again from the
+// Safety Net, where members keep delivered mail. Both happen in the entry that activates the copy, so no
+// crash can separate them. In doubt the request begins earlier, because a duplicate is better than a lost
+// message.
+
 // Activate applies the command Activate. Answer.Text names the resubmit request, and
 // the time from which on mail is missing.
 func Activate(t *tables.Tx, c command.Activate) command.Answer {
@@ -26,11 +33,14 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	start := MissingSince(t.Tables, d, c.Copy, c.DataThrough, t.Now())
 	recordDataThrough(t, &d, c.Copy)
 	r := createRequest(t, d, start, c)
-	x := d.Copy(c.Copy)
+	next := d.Copy(c.Copy)
 	// The copy is known to be complete only up to the start of its request. If it is
 	// replaced later, recordDataThrough takes the progress of the request into account.
-	x.DataThrough = min(r.Start.Add(x.Lag.Std()+safetynet.Slack(t.Params(), *x)), t.Now())
-	d.Active, d.Activation, d.Since, d.Request, d.MissingFrom = x.Name, r.Activation, t.Now(), r.ID, 0
+	margin := next.Lag.Std() + safetynet.Slack(t.Params(), *next)
+	next.DataThrough = min(r.Start.Add(margin), t.Now())
+	d.Active, d.Activation = next.Name, r.Activation
+	d.Since = t.Now()
+	d.Request, d.MissingFrom = r.ID, 0
 	recordProgress(t, &d)
 	t.PutDatabase(d)
 	if r.Start < start.At {
@@ -38,7 +48,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	}
 	e := tables.HistoryEvent{
 		Kind:       tables.HistoryActivate,
-		Copy:       x.Name,
+		Copy:       next.Name,
 		From:       c.From,
 		Activation: d.Activation,
 		Request:    r.ID,
@@ -51,7 +61,8 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 		e.Kind = tables.HistoryFailover
 	}
 	addHistory(t, d, e)
-	return command.Answer{Count: 1, Text: fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)}
+	text := fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)
+	return command.Answer{Count: 1, Text: text}
 }
 
 // CheckActivation refuses an activation that is invalid, or that was decided before the
@@ -66,7 +77,9 @@ func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail
 	case c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Copy, d.Name)
 	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto):
-		return mail.Replyf(550, "5.5.0", "copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME", c.Copy, d.Name)
+		return mail.Replyf(550, "5.5.0",
+			"copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME",
+			c.Copy, d.Name)
 	}
 	return checkDataThrough(d.Name, c.Copy, c.DataThrough, now)
 }
@@ -79,7 +92,8 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 	case c.DataThrough != 0:
 		return mail.Replyf(501, "5.5.4", "an automatic activation must not set a data-through time")
 	case t.Settings().Boundary.Restored.Suspended():
-		return mail.Replyf(450, "4.3.2", "no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
+		return mail.Replyf(450, "4.3.2",
+			"no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
 	case d.Suspended != nil || d.Copy(c.Copy).Suspended != nil:
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:
@@ -92,10 +106,13 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 
 // Start is the delivery time from which on a copy may lack mail.
 type Start struct {
-	At              mail.Time `json:"start"`
-	Through         mail.Time `json:"data_through,omitzero"`       // the copy is known to be complete up to this time; zero: nothing is known
-	BeyondSafetyNet bool      `json:"beyond_safety_net,omitempty"` // the Safety Net does not go back to At, so some mail cannot be sent again
-	Text            string    `json:"text"`                        // how At was computed, for the operator
+	At mail.Time `json:"start"`
+	// the copy is known to be complete up to this time; zero: nothing is known
+	Through mail.Time `json:"data_through,omitzero"`
+	// the Safety Net does not go back to At, so some mail cannot be sent again
+	BeyondSafetyNet bool `json:"beyond_safety_net,omitempty"`
+	// how At was computed, for the operator
+	Text string `json:"text"`
 }
 
 // MissingSince returns from when on mail must be sent again if a copy of the database is
@@ -103,26 +120,30 @@ type Start struct {
 // time as through. If through is zero, the reports of the copy's replication and health
 // count. If nothing is known, all mail in the Safety Net must be sent.
 func MissingSince(t tables.Tables, d tables.Database, name string, through, now mail.Time) (s Start) {
-	p, held := t.Params(), safetynet.HeldSince(t, now)
+	held := safetynet.HeldSince(t, now)
 	c := d.Copy(name)
 	if c == nil {
 		c = &tables.Copy{Name: name}
 	}
 	word := "data-through"
-	if s.Through = through; through == 0 {
+	s.Through = through
+	if through == 0 {
 		s.Through = c.DataThrough
 		if live := t.HealthOf(d, name).DataThrough; c.Live && live > s.Through {
 			s.Through, word = live, "seen healthy"
 		}
 	}
 	if s.Through == 0 {
-		s.At, s.Text = held, fmt.Sprintf("it is unknown what copy %s has, so this is everything that the Safety Net holds, since %s", name, held)
+		s.At = held
+		s.Text = fmt.Sprintf("it is unknown what copy %s has, so this is everything that the Safety Net holds, since %s", name, held)
 		return s
 	}
-	s.Through = min(s.Through, now)                                   // the clock of the reporting system may be ahead
-	s.At = max(s.Through.Add(-c.Lag.Std()-safetynet.Slack(p, *c)), 1) // zero means that no time is set
-	s.Text = fmt.Sprintf("%s %s − lag %s − slack %s", word, s.Through, mail.FormatDuration(c.Lag.Std()), mail.FormatDuration(safetynet.Slack(p, *c)))
-	if s.BeyondSafetyNet = max(s.At, t.Settings().Boundary.Created) < held; s.BeyondSafetyNet {
+	s.Through = min(s.Through, now) // the clock of the reporting system may be ahead
+	lag, slack := c.Lag.Std(), safetynet.Slack(t.Params(), *c)
+	s.At = max(s.Through.Add(-lag-slack), 1) // at least 1, because zero means that no time is set
+	s.Text = fmt.Sprintf("%s %s − lag %s − slack %s", word, s.Through, mail.FormatDuration(lag), mail.FormatDuration(slack))
+	s.BeyondSafetyNet = max(s.At, t.Settings().Boundary.Created) < held
+	if s.BeyondSafetyNet {
 		s.Text += fmt.Sprintf(", but the Safety Net only holds mail delivered since %s", held)
 	}
 	return s

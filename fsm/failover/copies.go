@@ -14,6 +14,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file applies an operator's changes to the copies of a mailbox database, which are the mailbox
+// servers that store it. The delicate property is DataThrough, the time up to which a copy has all mail.
+// After a failover, older mail is not sent to the copy again, so a time that is too late would lose mail.
+// Therefore a given time is lowered to what is known for certain.
+
 // addCopies adds copies to a database. The first copy that a database ever has becomes
 // the active one.
 func addCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply {
@@ -30,7 +35,8 @@ func addCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 		e.addEvent(tables.HistoryCopyAdd, n.Name, n.Text())
 		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
 		if e.Active == "" {
-			e.Active, e.Activation, e.Since = n.Name, e.Activation+1, t.Now()
+			e.Active, e.Since = n.Name, t.Now()
+			e.Activation++
 			e.events[len(e.events)-1].Activation = e.Activation
 		}
 	}
@@ -46,12 +52,12 @@ func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 			return unknownCopy(&e.Database, n.Name)
 		}
 		n.Suspended = old.Suspended
-		switch same := n.Addr == old.Addr; {
-		case n.Name == e.Active: // its completeness depends on its resubmit request
+		switch sameAddr := n.Addr == old.Addr; {
+		case n.Name == e.Active: // the completeness of the active copy depends on its resubmit request
 			n.DataThrough = old.DataThrough
-		case same && n.DataThrough == 0:
+		case sameAddr && n.DataThrough == 0:
 			n.DataThrough = old.DataThrough
-		case !same && n.DataThrough == old.DataThrough: // that was known about the store at the old address
+		case !sameAddr && n.DataThrough == old.DataThrough: // this time is about the store at the old address
 			n.DataThrough = 0
 		}
 		if r := checkCopy(t, &e.Database, n); r != nil {
@@ -65,7 +71,8 @@ func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 			limitToSources(t, e, &n, known)
 		}
 		if n.Addr != old.Addr && n.Name == e.Active {
-			e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; if that is another store, run: mailraft database activate %s --copy %s --data-through TIME",
+			e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
+				"if that is another store, run: mailraft database activate %s --copy %s --data-through TIME",
 				n.Name, e.Name, old.Addr, n.Addr, e.Name, n.Name))
 		}
 		*old = n
@@ -90,9 +97,9 @@ func removeCopies(e *databaseEdit, copies []tables.Copy) *mail.Reply {
 	return nil
 }
 
-// limitToSources corrects a time that an operator gives without naming the source of the mail.
-// The source may be any other copy, so the time counts only as far as all of them are known to be
-// complete. The copy keeps the time known, which it had before.
+// limitToSources corrects a DataThrough that an operator gives without naming the source of the mail. The
+// source may be any other copy, so the time counts only as far as all copies are known to be complete.
+// Such a source does not lower it below known, the time that the copy had before.
 func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Time) {
 	limitDataThrough(t, e, c)
 	given := c.DataThrough
@@ -117,7 +124,9 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	c.DataThrough = min(c.DataThrough, t.Now()) // the clock of the reporting system may be ahead
 	if to := completeThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
-		e.addWarning(fmt.Sprintf("copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet", c.Name, e.Name, to, e.Active))
+		e.addWarning(fmt.Sprintf(
+			"copy %s of %s only counts as complete up to %s, because the active copy %s has not received later mail yet",
+			c.Name, e.Name, to, e.Active))
 	}
 }
 
@@ -154,9 +163,13 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 	case c.Lag < 0 || c.Slack < 0 || c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Name, d.Name)
 	case c.Name == "" || strings.ContainsAny(c.Name, "/ \x00"):
-		return mail.Replyf(501, "5.5.4", "copy name %q of database %s: it must not be empty, or contain spaces or slashes", c.Name, d.Name)
+		return mail.Replyf(501, "5.5.4",
+			"copy name %q of database %s: it must not be empty, or contain spaces or slashes",
+			c.Name, d.Name)
 	case !copyAddr.MatchString(c.Addr):
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:", c.Name, d.Name, c.Addr)
+		return mail.Replyf(501, "5.5.4",
+			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:",
+			c.Name, d.Name, c.Addr)
 	case lag > lagMax:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above 14d", c.Name, d.Name, mail.FormatDuration(lag))
 	case lag > p.SafetyNetHoldTime:
@@ -180,7 +193,9 @@ var (
 // checkIMAP refuses an IMAP address that may lead to the mailboxes of another copy, such as that of a proxy. Mail
 // that is found there would never be sent to this copy.
 func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
-	imap, own := imapAddr.FindStringSubmatch(c.IMAP), hostInAddr.FindStringSubmatch(c.Addr)
+	imap := imapAddr.FindStringSubmatch(c.IMAP)
+	own := hostInAddr.FindStringSubmatch(c.Addr)
+	sharesIMAP := func(other tables.Copy) bool { return other.Name != c.Name && other.IMAP == c.IMAP }
 	switch {
 	case c.IMAP == "":
 		return nil
@@ -188,9 +203,10 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: IMAP address %q: want imaps://HOST or imap://HOST, with or without a port",
 			c.Name, d.Name, c.IMAP)
 	case own == nil || !strings.EqualFold(imap[1], own[1]):
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: the IMAP address %s must have the host of %s, so that both lead to the same mailboxes",
+		return mail.Replyf(501, "5.5.4",
+			"copy %s of %s: the IMAP address %s must have the host of %s, so that both lead to the same mailboxes",
 			c.Name, d.Name, c.IMAP, c.Addr)
-	case slices.ContainsFunc(d.Copies, func(other tables.Copy) bool { return other.Name != c.Name && other.IMAP == c.IMAP }):
+	case slices.ContainsFunc(d.Copies, sharesIMAP):
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: another copy has the IMAP address %s", c.Name, d.Name, c.IMAP)
 	}
 	return nil
@@ -204,7 +220,8 @@ const aheadMax = time.Minute
 // delivered until then would never be sent again.
 func checkDataThrough(database, copy string, through, now mail.Time) *mail.Reply {
 	if through > now.Add(aheadMax) {
-		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through %s is ahead of the boundary's time %s", copy, database, through, now)
+		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through %s is ahead of the boundary's time %s",
+			copy, database, through, now)
 	}
 	return nil
 }

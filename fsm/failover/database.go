@@ -11,8 +11,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Database applies DatabaseChange. Answer.Text has the warnings for the operator, one on
-// each line.
+// Database applies DatabaseChange, with which an operator adds, changes or removes a mailbox database: a
+// group of mailboxes that is stored on one or more mailbox servers, its copies. The change is made on a
+// databaseEdit and written at the end, so a refused command changes nothing. Answer.Text has the warnings
+// for the operator, one on each line.
 func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	d, ok := t.Database(c.Name)
 	switch {
@@ -29,7 +31,9 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	}
 	e := &databaseEdit{Database: d}
 	if c.Op == ops.Add {
-		h, _ := t.History(c.Name) // a removed database of this name: continue its activation numbers
+		// If a database of this name was removed, its activation numbers continue, because late delivery reports
+		// may still have them.
+		h, _ := t.History(c.Name)
 		e.Database = tables.Database{Name: c.Name, Activation: h.Activation, Verify: c.Verify, TestMailbox: c.TestMailbox}
 		e.addEvent(tables.HistoryAdd, "", "")
 	}
@@ -113,7 +117,8 @@ func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) c
 	}
 	for r := range t.OpenRequests() {
 		if r.Parent == 0 && tables.SameName(r.Database, d.Name) {
-			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for its end or cancel it first", r.Name(), d.Name, r.State)
+			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for its end or cancel it first",
+				r.Name(), d.Name, r.State)
 		}
 	}
 	t.DeleteDatabase(d.Name)

@@ -8,6 +8,11 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// Members probe the copies of each mailbox database, and the leader proposes what a majority has found.
+// The result is replicated for two reasons: an automatic failover is only accepted from an unhealthy copy
+// to a healthy one, and a live copy, which is replicated continuously, counts as complete up to the time
+// when it was last healthy.
+
 // Health applies the command Health. Results from an earlier term are refused, because
 // the present leader may have newer ones. Results for a copy that was removed, or moved
 // to another address, are skipped.
@@ -16,13 +21,13 @@ func Health(t *tables.Tx, c command.Health) command.Answer {
 		return command.Refuse(450, "4.3.2", "outdated: checked in term %d, but the current term is %d", c.Term, t.At.Term)
 	}
 	n := 0
-	for _, v := range c.Copies {
-		d, ok := t.Database(v.Database)
+	for _, result := range c.Copies {
+		d, ok := t.Database(result.Database)
 		if !ok {
 			continue
 		}
-		if x := d.Copy(v.Copy); x != nil && x.Addr == v.Addr {
-			recordHealth(t, d, v)
+		if probed := d.Copy(result.Copy); probed != nil && probed.Addr == result.Addr {
+			recordHealth(t, d, result)
 			n++
 		}
 	}
@@ -31,40 +36,45 @@ func Health(t *tables.Tx, c command.Health) command.Answer {
 
 // recordHealth stores the result for a copy. The history gets an event if the copy was
 // not in this state before.
-func recordHealth(t *tables.Tx, d tables.Database, v command.CopyHealth) {
+func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 	records := t.Health(d.Name)
-	i, known := slices.BinarySearchFunc(records, v.Copy, func(r tables.CopyRecord, name string) int { return strings.Compare(r.Copy, name) })
+	i, known := slices.BinarySearchFunc(records, result.Copy, func(r tables.CopyRecord, name string) int {
+		return strings.Compare(r.Copy, name)
+	})
 	if !known {
-		records = slices.Insert(records, i, tables.CopyRecord{Copy: v.Copy, Addr: v.Addr})
+		records = slices.Insert(records, i, tables.CopyRecord{Copy: result.Copy, Addr: result.Addr})
 	}
 	r := &records[i]
-	if !known || r.Healthy != v.Healthy {
-		e := tables.HistoryEvent{Kind: tables.HistoryUnhealthy, Copy: v.Copy, Text: v.Text}
-		if v.Healthy {
+	if !known || r.Healthy != result.Healthy {
+		e := tables.HistoryEvent{Kind: tables.HistoryUnhealthy, Copy: result.Copy, Text: result.Text}
+		if result.Healthy {
 			e.Kind = tables.HistoryHealthy
 		}
 		addHistory(t, d, e)
-		r.Healthy, r.Since = v.Healthy, t.Now()
+		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
-	r.StoresNothing = v.StoresNothing
-	r.NeedsTest = !v.Healthy && (r.NeedsTest || v.StoresNothing)
-	if r.Text = tables.Short(v.Text); v.Healthy {
-		r.Text, r.LastHealthy = "", t.Now()
+	r.StoresNothing = result.StoresNothing
+	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.StoresNothing)
+	r.Text = tables.Short(result.Text)
+	if result.Healthy {
+		r.Text = ""
+		r.LastHealthy = t.Now()
 	}
-	if v.Healthy && feedsLiveCopies(d) {
+	if result.Healthy && feedsLiveCopies(d) {
 		r.DataThrough = completeThrough(t, d)
 		// An active copy that is down replicates nothing. So the other copies are
 		// complete only up to the time when it was last healthy, however long ago that is.
-		if a := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active }); a >= 0 && records[a].LastHealthy != 0 {
-			r.DataThrough = min(r.DataThrough, records[a].LastHealthy)
+		active := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active })
+		if active >= 0 && records[active].LastHealthy != 0 {
+			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
 		}
 	}
 	t.PutHealth(d.Name, records)
 }
 
-// feedsLiveCopies reports whether the live copies of a database get the mail of the active copy.
-// They share their mail with each other, and with the copy that the database began with. They do
-// not get the mail of another server that stands in for them.
+// feedsLiveCopies reports whether the live copies of a database get the mail of the active copy. Live
+// copies share their mail with each other, and with the copy that the database began with. They do not get
+// the mail of any other copy that becomes active.
 func feedsLiveCopies(d tables.Database) bool {
 	isFirstActivation := d.Request == 0
 	return isFirstActivation || d.ActiveCopy().Live

@@ -7,6 +7,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// Each mailbox database has a history, in which operators see which copy was active when, and why. The
+// history is one row, so its length is limited. Frequent events, such as changes of health, are dropped
+// first.
+
 // Limits of a database's history, in events.
 const (
 	// historyFirst is the number of events at the beginning that are only dropped if they
@@ -28,12 +32,20 @@ func addHistory(t *tables.Tx, d tables.Database, events ...tables.HistoryEvent) 
 	t.PutHistory(h)
 }
 
-// reportEvent adds an event of a database to those of the boundary. Other changes are recorded by the
-// administrators' commands.
+// reportEvent also adds changes of health and activations to the audit trail of the whole cluster. The
+// other kinds of events get there through the record of the administrator's command.
 func reportEvent(t *tables.Tx, database string, e tables.HistoryEvent) {
 	copy := tables.BoundaryEvent{Object: ops.Copy, Name: database + "/" + e.Copy, Reason: tables.Short(e.Text)}
-	activation := tables.BoundaryEvent{Kind: tables.BoundaryActivate, Object: ops.Database, Name: database, From: e.From, To: e.Copy, Count: int(e.Request),
-		By: tables.Short(e.By), Reason: tables.Short(e.Reason)}
+	activation := tables.BoundaryEvent{
+		Kind:   tables.BoundaryActivate,
+		Object: ops.Database,
+		Name:   database,
+		From:   e.From,
+		To:     e.Copy,
+		Count:  int(e.Request),
+		By:     tables.Short(e.By),
+		Reason: tables.Short(e.Reason),
+	}
 	switch e.Kind {
 	case tables.HistoryUnhealthy:
 		copy.Kind = tables.BoundaryCopyDown

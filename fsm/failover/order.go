@@ -8,7 +8,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// InOrder returns the copies of a database in the order in which they should be activated.
+// InOrder returns the copies of a mailbox database in the order in which they should be activated. The
+// automatic failover and the vacating of a mailbox server both use it, so that they choose alike.
 func InOrder(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
 	for _, c := range d.Copies {
@@ -17,13 +18,18 @@ func InOrder(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	return sortCopies(d.Copies, through)
 }
 
-// sortCopies puts copies with a replay lag last. Then the order is by preference, where 0
-// means none, by completeness, and by name.
+// sortCopies puts copies with a replay lag last, because they are kept behind on purpose. Then the order
+// is by the operator's preference, where 0 means none, then by completeness, so that the least mail must
+// be sent again, and then by name. through has the time up to which each copy is complete.
 func sortCopies(copies []tables.Copy, through map[string]mail.Time) []tables.Copy {
 	lagged := func(c tables.Copy) int { return min(int(c.Lag), 1) }
 	preference := func(c tables.Copy) uint { return uint(c.Preference) - 1 } // makes 0 the largest number
 	return slices.SortedFunc(slices.Values(copies), func(a, b tables.Copy) int {
-		return cmp.Or(cmp.Compare(lagged(a), lagged(b)), cmp.Compare(preference(a), preference(b)),
-			cmp.Compare(through[b.Name], through[a.Name]), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(
+			cmp.Compare(lagged(a), lagged(b)),
+			cmp.Compare(preference(a), preference(b)),
+			cmp.Compare(through[b.Name], through[a.Name]),
+			cmp.Compare(a.Name, b.Name),
+		)
 	})
 }

@@ -11,6 +11,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// mailraft does not replicate mailboxes itself. The system that does so reports each run: which copy of a
+// database it has filled, from which source, and when the run began. From this we derive DataThrough, the
+// time up to which the copy has all mail. A failover sends only later mail again, so DataThrough must
+// never be too late. In particular, a copy does not become more complete than its source was.
+
 // reportCopies records that copies were filled from another one, as reported by the system
 // that replicates them. Reports about the active copy are not recorded, because that system
 // does not know which mail is still to be resubmitted to it.
@@ -26,8 +31,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return unknownCopy(&e.Database, c.From)
 	}
 	for _, n := range c.Copies {
-		x := e.Copy(n.Name)
-		if x == nil {
+		filled := e.Copy(n.Name)
+		if filled == nil {
 			return unknownCopy(&e.Database, n.Name)
 		}
 		if n.DataThrough == 0 && len(c.Failed) == 0 {
@@ -43,7 +48,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		}
 		text := "filled from " + source.Name
 		if n.DataThrough != 0 {
-			text += ", " + applyReportedTime(t, e, x, *source, n.DataThrough)
+			text += ", " + applyReportedTime(t, e, filled, *source, n.DataThrough)
 		}
 		if c.Failures > 0 {
 			text += fmt.Sprintf(", failed mailboxes: %d", c.Failures)
@@ -71,13 +76,15 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 	} else {
 		// The copy keeps what it had. Otherwise two passive copies that synchronize with
 		// each other would both fall back to the less complete one.
-		x.DataThrough = min(began, max(x.DataThrough, inheritedThrough(t, e.Database, *x, source, began)))
+		inherited := inheritedThrough(t, e.Database, *x, source, began)
+		x.DataThrough = min(began, max(x.DataThrough, inherited))
 		if x.DataThrough < began && x.DataThrough != 0 {
 			e.addWarning(fmt.Sprintf("copy %s of %s only counts as complete up to %s, because its source %s was not the active copy",
 				x.Name, e.Name, x.DataThrough, source.Name))
 		}
 	}
-	if live := t.HealthOf(e.Database, x.Name).DataThrough; x.Live && began < live {
+	live := t.HealthOf(e.Database, x.Name).DataThrough
+	if x.Live && began < live {
 		e.addWarning(fmt.Sprintf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
 			"to change this, run: mailraft database copy set %s %s --replication none", x.Name, e.Name, live, e.Name, x.Name))
 	}
@@ -98,7 +105,8 @@ func inheritedThrough(t *tables.Tx, d tables.Database, x, source tables.Copy, be
 	if source.Live && health.Healthy && max(health.Since, d.Since) < began {
 		through = max(through, health.DataThrough)
 	}
-	// A failover to the source would subtract its own margins, so they must not get lost.
+	// A failover to the source would subtract the lag and the slack of the source. A failover to x must go
+	// back as far.
 	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), x), 0)
 	return max(through.Add(-source.Lag.Std()-extraSlack), 0)
 }
@@ -110,7 +118,8 @@ const FailedMax = 10
 func recordReport(t *tables.Tx, d *tables.Database, name string, c command.DatabaseChange) {
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(name)
-	r.Reported, r.Failures, r.Failed = t.Now(), c.Failures, nil
+	r.Reported = t.Now()
+	r.Failures, r.Failed = c.Failures, nil
 	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: cleanText(f.Mailbox), Error: cleanText(f.Error)})
 	}
@@ -125,8 +134,9 @@ func cleanText(text string) string {
 // began before the oldest one does not make another copy more complete.
 const progressMax = 16
 
-// recordProgress must be called before a changed database is written. It notes new values of
-// DataThrough, and drops the records of copies that were removed or have another address.
+// recordProgress keeps the recent values of DataThrough for each copy, so that inheritedThrough knows what
+// a source had when a run began. It also drops the records of copies that were removed or have another
+// address. It must be called before a changed database is written.
 func recordProgress(t *tables.Tx, d *tables.Database) {
 	var records []tables.Replication
 	for _, c := range d.Copies {
@@ -138,7 +148,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			kept := slices.Clone(r.Progress[max(n+1-progressMax, 0):])
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
-		if c.Name == d.Active { // no report about the active copy would ever remove them
+		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
 			r.Failures, r.Failed = 0, nil
 		}
 		records = append(records, r)

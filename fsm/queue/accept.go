@@ -10,6 +10,13 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
+// This file decides whether a client gets 250 for its message. Before the command, the receiving member
+// (the primary server) has stored the bytes of the message, its content, and has sent them to other
+// members (the holders). Unless the parameters allow less, the message is accepted only if it can survive
+// the failure of the primary server: a majority of the voters has the content, and a holder becomes the
+// shadow server, which takes over. The checks are repeated here, because members may have changed since
+// the upload.
+
 // Accept applies the command Accept. If the submission was answered before, that answer
 // is returned again, so a repeated command creates no second message.
 func Accept(t *tables.Tx, c command.Accept) command.Answer {
@@ -19,11 +26,12 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	}
 	var a command.Answer
 	if from := c.Salvages; from != nil && !t.IsStranded(from.Term, from.ID) {
-		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished", from.ID)
-	} else if adm, refusal := admitSubmission(t, s); refusal != nil {
+		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished",
+			from.ID)
+	} else if admitted, refusal := admitSubmission(t, s); refusal != nil {
 		a.Refused = refusal
 	} else {
-		a.ID = createMessage(t, s, adm, mail.ID{})
+		a.ID = createMessage(t, s, admitted, mail.ID{})
 		if from != nil {
 			t.DeleteStranded(from.Term, from.ID)
 		}
@@ -55,7 +63,9 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
-	a.shadow = ChooseShadow(t, s.Primary, s.Content.ID, func(m tables.Member) bool { return slices.Contains(s.Holders, m.ID) })
+	a.shadow = ChooseShadow(t, s.Primary, s.Content.ID, func(m tables.Member) bool {
+		return slices.Contains(s.Holders, m.ID)
+	})
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
@@ -83,16 +93,16 @@ func CheckShape(s mail.Submission) *mail.Reply {
 // checkPrimary refuses a submission if its primary server may not accept mail now or
 // lacks the content, or if the upload is too old.
 func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
-	now := t.Settings()
-	primary := now.Member(s.Primary)
+	settings := t.Settings()
+	primary := settings.Member(s.Primary)
 	switch {
-	case !now.Boundary.Opened:
+	case !settings.Boundary.Opened:
 		return reply.NoVoters.Reply()
 	case t.Now() >= s.Content.NotAfter: // members may have deleted the content
 		return reply.UploadExpired.Reply()
 	case s.Content.NotAfter > t.Now().Add(notAfterMax):
 		return reply.ClocksDiffer.Reply()
-	case primary == nil || !primary.InService() || !now.Voter(s.Primary):
+	case primary == nil || !primary.InService() || !settings.Voter(s.Primary):
 		return reply.PrimaryNotAccepting.Reply()
 	case !slices.Contains(s.Holders, s.Primary):
 		return reply.PrimaryWithoutContent.Reply()
@@ -119,16 +129,18 @@ func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Re
 	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.NextVoters, holds), len(b.NextVoters))
 }
 
-// findDrainingShadow returns a holder that is still being drained, or zero. The primary
-// server may have stored the content before it knew of the drain. The drain ends only
-// when another member is the shadow server, so there must be one that can be.
+// findDrainingShadow returns a holder that is still being drained, or zero. Such a member normally gets no
+// new mail, but the primary server may have sent it the content before it knew of the drain. The drain can
+// only end when another member takes over as shadow server, so such a member must exist.
 func findDrainingShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
-	now := t.Settings()
-	if !slices.ContainsFunc(now.Members, func(m tables.Member) bool { return now.CanShadow(&m, s.Primary) }) {
+	settings := t.Settings()
+	if !slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return settings.CanShadow(&m, s.Primary) }) {
 		return 0
 	}
-	for _, m := range now.Members {
-		if m.ID != s.Primary && m.Up && m.Draining && m.Drained == 0 && m.Retired == 0 && slices.Contains(s.Holders, m.ID) {
+	for _, m := range settings.Members {
+		isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
+		isHolder := m.ID != s.Primary && slices.Contains(s.Holders, m.ID)
+		if m.Up && isDraining && isHolder {
 			return m.ID
 		}
 	}
@@ -140,13 +152,15 @@ func findDrainingShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace, e.Fields = s.Envelope, s.Trace, s.Fields
-	e.Primary, e.Shadow, e.Holders, e.Risks, e.Origin = s.Primary, a.shadow, s.Holders, a.lacks, origin
+	e.Primary, e.Shadow = s.Primary, a.shadow
+	e.Holders, e.Risks = s.Holders, a.lacks
+	e.Origin = origin
 	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
 	NoteShadow(t, e.Message)
 	addFilterResults(t, e.Message, s)
 	relay := s.Envelope.Relay || !origin.IsZero() // our own DSNs may go to any address
-	now, rest := directory.Resolve(t.Tables, s.Envelope.Recipients, relay, command.RecipientsPerRow)
-	addRecipients(t, e.Message, now)
+	resolved, rest := directory.Resolve(t.Tables, s.Envelope.Recipients, relay, command.RecipientsPerRow)
+	addRecipients(t, e.Message, resolved)
 	oweExpansions(e.Message, rest)
 	if len(rest) > 0 {
 		BeginExpansion(t, e.Message, rest)
@@ -180,19 +194,30 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 	m.Note(tables.Event{Kind: tables.EventQuarantine, At: t.Now(), Member: m.Primary, Text: s.Quarantine})
 }
 
+// recipientEventsMax is the largest number of recipients that get an event each in the history of a
+// message. The members of a large group would fill the history.
+const recipientEventsMax = 20
+
 // addRecipients adds the recipients that the directory has found for the envelope. They
 // are due at once.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
 	asked := indexAsked(m)
 	for _, r := range resolved {
-		rc := tables.Recipient{Address: r.Address, Database: r.Database, NextHop: r.NextHop, Next: t.Now(), Via: r.Via, Resubmitted: m.Request != 0}
+		rc := tables.Recipient{
+			Address:     r.Address,
+			Database:    r.Database,
+			NextHop:     r.NextHop,
+			Next:        t.Now(),
+			Via:         r.Via,
+			Resubmitted: m.Request != 0,
+		}
 		if r.Original != r.Address {
 			rc.Original = r.Original
 			kind := tables.EventResolve
 			if len(r.Via) > 0 {
 				kind = tables.EventExpand
 			}
-			if len(resolved) <= 20 { // the members of a large group would fill the history
+			if len(resolved) <= recipientEventsMax {
 				m.Note(tables.Event{Kind: kind, At: t.Now(), Recipient: r.Address, Text: r.Original})
 			}
 		}

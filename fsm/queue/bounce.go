@@ -8,11 +8,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// bounceMessage returns a message to its sender. Its pending recipients are marked as
-// Returned, which puts them into the queue "fail". There the primary server gives them up and
-// sends the DSN. A delivery that has already begun may still succeed. The sender reads the
-// reply in the DSN. So it contains the text for the sender, but not the name and the reason of
-// the operator.
+// bounceMessage returns a queued message to its sender, because an operator has ordered that. The state
+// machine cannot write the delivery status notification (DSN) itself. So it only marks the pending
+// recipients, which puts them into the queue "fail". There the member that delivers the message gives them
+// up and sends the DSN. A delivery that has already begun may still succeed.
+//
+// The sender reads the reply in the DSN, so the reply has neither the name nor the reason of the operator.
 func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if e.Request != 0 {
 		return false // senders are never notified of resubmissions
@@ -24,7 +25,8 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
-		e.PendingGroups, e.OnRelease = nil, &tables.OnRelease{Bounce: true, Reply: reply}
+		e.PendingGroups = nil
+		e.OnRelease = &tables.OnRelease{Bounce: true, Reply: reply} // for the recipients that were expanded already
 	}
 	clearHold(e.Message)
 	return bouncePending(t, e.Message, reply) || expanding
@@ -35,7 +37,8 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 func addGroupsAsRecipients(m *tables.Message) {
 	asked := indexAsked(m)
 	for _, g := range m.PendingGroups {
-		if !g.Expanded() && !slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return r.Address == g.Original }) {
+		isGroup := func(r tables.Recipient) bool { return r.Address == g.Original }
+		if !g.Expanded() && !slices.ContainsFunc(m.Recipients, isGroup) {
 			m.Recipients = append(m.Recipients, tables.Recipient{Address: g.Original, DSNPosition: asked[g.Original]})
 		}
 	}
@@ -46,7 +49,9 @@ func addGroupsAsRecipients(m *tables.Message) {
 func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (done bool) {
 	for i := range m.Recipients {
 		if r := &m.Recipients[i]; r.State == tables.Pending && !r.BouncedByOperator {
-			r.BouncedByOperator, r.Reply, r.Remote, r.Next = true, reply, "", t.Now()
+			r.BouncedByOperator = true
+			r.Reply, r.Remote = reply, ""
+			r.Next = t.Now()
 			done = true
 		}
 	}

@@ -11,8 +11,9 @@ import (
 //
 //   - The member itself proposes HandOver for its active messages, because only it knows
 //     which of them it is delivering at the moment.
-//   - The leader proposes Takeover for the rest: messages that the member shadows, and
-//     finished messages in its Safety Net. Each pass looks at all messages, a piece at a time.
+//   - The leader proposes Takeover for the rest: messages for which the member is the standby
+//     (shadow server), and delivered messages that it keeps (its Safety Net). Each pass looks at
+//     all messages, a piece at a time.
 //     Messages that cannot be moved yet are tried again in the next pass.
 //
 // The drain ends after a pass that finds no message with the member. After the removal of a
@@ -27,7 +28,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
 	case m.Retired != 0:
 		return command.Refuse(550, "5.5.0", "%s was removed", m.Name)
-	case m.Draining != c.Stop:
+	case m.Draining != c.Stop: // the member is in the requested state already
 		return command.Answer{}
 	}
 	if c.Stop {
@@ -71,7 +72,8 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	case !ok || !m.Up || !m.Draining:
 		return command.Refuse(450, "4.3.2", "%s is not being drained", c.Member)
 	case c.Number != m.HandOverNumber:
-		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d", c.Number, m.HandOverNumber)
+		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d",
+			c.Number, m.HandOverNumber)
 	}
 	m.HandOverNumber++
 	t.PutMember(m)
@@ -90,8 +92,9 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	var after mail.ID
 	copy(after[:], m.DrainCursor)
-	looked, n, last := 0, 0, true
-	var named []mail.ID
+	looked, moved := 0, 0
+	last := true
+	var named []mail.ID // messages that name the member
 	for msg := range t.Messages(after) {
 		if msg.ID == after {
 			continue
@@ -111,14 +114,14 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		if e.Primary == m.ID || e.Shadow == m.ID {
 			m.RemainingInPass++
 		} else {
-			n++
+			moved++
 		}
 		t.Save(e)
 	}
 	if last {
 		endPass(t, m)
 	}
-	return command.Answer{Count: n, More: !last}
+	return command.Answer{Count: moved, More: !last}
 }
 
 // endPass ends a pass over all messages. If no message names the member any more, the drain
@@ -146,7 +149,11 @@ func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	if msg.Primary == m.ID && !m.Up {
 		replacePrimary(t, msg, m.ID)
 	}
-	if msg.Shadow == m.ID && (!m.Up || findShadow(t, msg) != 0 || t.IsContentMissing(msg)) {
+	if msg.Shadow != m.ID {
+		return
+	}
+	// A running shadow server stays until it has a successor, unless the content is lost anyway.
+	if !m.Up || findShadow(t, msg) != 0 || t.IsContentMissing(msg) {
 		replaceShadow(t, msg)
 	}
 }

@@ -60,22 +60,25 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if len(found) == 0 {
 		return
 	}
-	p := t.Create(e.Content)
-	p.Envelope = e.Envelope
-	p.Trace, p.Fields, p.Overlay, p.Accepted = e.Trace, e.Fields, e.Overlay, e.Accepted
-	p.Primary, p.Shadow, p.Holders, p.Risks, p.ContentLost = e.Primary, e.Shadow, e.Holders, e.Risks, e.ContentLost
-	p.Parent, p.Status, p.Request, p.Origin = e.ID, tables.StatusPiece, e.Request, e.Origin
+	piece := t.Create(e.Content)
+	piece.Status, piece.Parent = tables.StatusPiece, e.ID
+	piece.Envelope, piece.Accepted = e.Envelope, e.Accepted
+	piece.Trace, piece.Fields, piece.Overlay = e.Trace, e.Fields, e.Overlay
+	piece.Primary, piece.Shadow = e.Primary, e.Shadow
+	piece.Holders, piece.Risks, piece.ContentLost = e.Holders, e.Risks, e.ContentLost
+	piece.Request, piece.Origin = e.Request, e.Origin
 	kind := tables.EventReceive
-	if p.Request != 0 {
+	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
-	p.Note(tables.Event{Kind: kind, At: t.Now(), Member: e.Primary, Text: "piece of " + e.ID.String()})
-	addRecipients(t, p.Message, found)
-	p.Envelope.Recipients, p.Envelope.DSNParams = nil, copyAsked(p.Message)
-	for i := range p.Recipients {
-		markReached(t, e.ID, &p.Recipients[i])
+	piece.Note(tables.Event{Kind: kind, At: t.Now(), Member: e.Primary, Text: "piece of " + e.ID.String()})
+	addRecipients(t, piece.Message, found)
+	piece.Envelope.DSNParams = copyAsked(piece.Message)
+	piece.Envelope.Recipients = nil
+	for i := range piece.Recipients {
+		markReached(t, e.ID, &piece.Recipients[i])
 	}
-	t.Save(p)
+	t.Save(piece)
 }
 
 // releaseMax is how many pieces one entry releases.
@@ -133,6 +136,7 @@ func keepGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	}
 }
 
+// dropGroups releases the versions of groups that keepGroups has kept.
 func dropGroups(t *tables.Tx, m *tables.Message) {
 	for _, g := range m.Groups {
 		t.RefGroup(g.Address, g.Version, -1)

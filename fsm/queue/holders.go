@@ -5,53 +5,72 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A finished message has up to two holders, which can send it again: the primary server has it
-// in its Primary Safety Net, and the shadow server in its Shadow Safety Net.
+// A finished message is kept for a while, so that it can be sent again if a mailbox server loses it. It
+// has up to two holders for that: the member that delivered it (msg.Primary) has it in its Primary Safety
+// Net, and the standby (msg.Shadow) in its Shadow Safety Net. This file replaces a holder that is drained
+// or removed, so that the message keeps two holders if possible.
 
 // replaceHolder finds new holders for a finished message of the member. The new holder must
 // have the content. If no member has it now but one may get it later, the message stays with
 // the member for the time being. If there is no such member either, the other holder keeps the
 // message alone.
 func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
+	// If only the Shadow Safety Net has the message, the shadow server must stay, and the primary server needs
+	// no content.
+	isShadowOnly := msg.Status == tables.StatusShadowOnly
+
 	// A running shadow server first confirms with Discard that the message is finished.
 	if msg.Shadow == m.ID && (!m.Up || msg.Status != tables.StatusFinished) {
-		switch s := findHolder(t, msg, msg.Primary, true); {
-		case s != 0:
-			msg.Shadow = s
-			msg.Note(tables.Event{Kind: tables.EventHolder, At: t.Now(), Member: s, Text: "Shadow Safety Net, from " + m.ID.String()})
-		case msg.Status != tables.StatusShadowOnly && !canWaitForHolder(t, msg, m.ID):
+		switch shadow := findHolder(t, msg, msg.Primary, true); {
+		case shadow != 0:
+			msg.Shadow = shadow
+			msg.Note(tables.Event{
+				Kind:   tables.EventHolder,
+				At:     t.Now(),
+				Member: shadow,
+				Text:   "Shadow Safety Net, from " + m.ID.String(),
+			})
+		case !isShadowOnly && !canWaitForHolder(t, msg, m.ID):
 			msg.Shadow, msg.Status = 0, tables.StatusFinished
 		}
 	}
 	if msg.Primary != m.ID {
 		return
 	}
-	p := findHolder(t, msg, msg.Shadow, msg.Status != tables.StatusShadowOnly)
-	if p == 0 && msg.Status != tables.StatusShadowOnly && msg.Shadow != 0 && msg.Shadow != m.ID && !canWaitForHolder(t, msg, m.ID) {
-		p, msg.Shadow, msg.Status = msg.Shadow, 0, tables.StatusFinished
+	primary := findHolder(t, msg, msg.Shadow, !isShadowOnly)
+	canPromoteShadow := !isShadowOnly && msg.Shadow != 0 && msg.Shadow != m.ID
+	if primary == 0 && canPromoteShadow && !canWaitForHolder(t, msg, m.ID) {
+		primary = msg.Shadow
+		msg.Shadow, msg.Status = 0, tables.StatusFinished
 	}
-	if p != 0 {
-		if m.Retired != 0 && msg.LostWith == 0 {
-			msg.LostWith = m.ID // its Primary Safety Net is lost; the new holder only keeps the message
-		}
-		msg.Primary = p
-		msg.Note(tables.Event{Kind: tables.EventHolder, At: t.Now(), Member: p, Text: "Primary Safety Net, from " + m.ID.String()})
+	if primary == 0 {
+		return
 	}
+	if m.Retired != 0 && msg.LostWith == 0 {
+		msg.LostWith = m.ID // its Primary Safety Net is lost; the new holder only keeps the message
+	}
+	msg.Primary = primary
+	msg.Note(tables.Event{
+		Kind:   tables.EventHolder,
+		At:     t.Now(),
+		Member: primary,
+		Text:   "Primary Safety Net, from " + m.ID.String(),
+	})
 }
 
-// findHolder returns a member that can be a holder beside the other one, or zero. If content
-// is true, it must have the content, unless the content is lost: then any member can wait for
-// it.
-func findHolder(t *tables.Tx, msg *tables.Message, other mail.MemberID, content bool) mail.MemberID {
-	content = content && !t.IsContentMissing(msg)
-	return chooseMember(t, other, msg.Content.ID, func(m tables.Member) bool { return !content || m.Has(msg) })
+// findHolder returns a member that can be a holder beside the other one, or zero. If needsContent is true,
+// the member must have the content. If the content is lost, any member can wait for it.
+func findHolder(t *tables.Tx, msg *tables.Message, other mail.MemberID, needsContent bool) mail.MemberID {
+	needsContent = needsContent && !t.IsContentMissing(msg)
+	return chooseMember(t, other, msg.Content.ID, func(m tables.Member) bool { return !needsContent || m.Has(msg) })
 }
 
 // canWaitForHolder reports whether a third member exists that may become a holder later. It
 // may be down now, or lack the content.
 func canWaitForHolder(t *tables.Tx, msg *tables.Message, gone mail.MemberID) bool {
 	for m := range t.Members() {
-		if m.ID != gone && m.ID != msg.Primary && m.ID != msg.Shadow && m.Retired == 0 && !m.Draining {
+		isThird := m.ID != gone && m.ID != msg.Primary && m.ID != msg.Shadow
+		if isThird && m.Retired == 0 && !m.Draining {
 			return true
 		}
 	}

@@ -7,7 +7,10 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// ContentLost applies the command ContentLost.
+// ContentLost applies the command ContentLost: it marks messages whose bytes (content) no member has any
+// more. Each member must fetch the content of all messages before it counts as complete, so without the
+// mark no member would ever be complete again. The messages stay queued, and are delivered if a member
+// finds the content.
 func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
@@ -25,8 +28,8 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	})
 }
 
-// addFinder records that a member has found the content of lost messages. Protect then finds
-// a primary server for those that wait.
+// addFinder records that a member has found the content of lost messages. The command Protect then finds a
+// member to deliver the messages that have none.
 func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.FoundOn)

@@ -23,15 +23,18 @@ func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 		return
 	}
 	for i, text := range m.Envelope.Recipients {
-		if n := m.Envelope.DSNParamsOf(i).Notify; n.Wants(mail.NotifySuccess) &&
-			(slices.ContainsFunc(rest, func(g directory.GroupRef) bool { return g.Original == text }) ||
-				slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == i+1 })) {
+		if !m.Envelope.DSNParamsOf(i).Notify.Wants(mail.NotifySuccess) {
+			continue
+		}
+		isThisGroup := func(g directory.GroupRef) bool { return g.Original == text }
+		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == i+1 }
+		if slices.ContainsFunc(rest, isThisGroup) || slices.ContainsFunc(m.Recipients, isGroupMember) {
 			m.Expanded = append(m.Expanded, i)
 		}
 	}
 }
 
-// Delays applies the command Delays.
+// Delays applies the command Delays: the senders of the listed messages must be told that their mail is late.
 func Delays(t *tables.Tx, c command.Delays) command.Answer {
 	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return oweDelays(e.Message, acceptedBy) })
@@ -51,7 +54,8 @@ func oweDelays(m *tables.Message, before mail.Time) (owed bool) {
 		return false
 	}
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
+		r := &m.Recipients[i]
+		if r.State == tables.Pending && !r.DelayNotified && m.Asked(r).Notify.Wants(mail.NotifyDelay) {
 			r.DelayNotified, owed = true, true
 			r.PendingNotices |= mail.NotifyDelay
 		}
@@ -76,7 +80,7 @@ func applyNotices(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.R
 		}
 	}
 	for _, x := range r.Notified {
-		if x.Event == 0 {
+		if x.Event == 0 { // the notice is about a group, and x.Recipient is its position in the envelope
 			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
 		} else {
 			m.Recipients[x.Recipient].PendingNotices &^= x.Event
@@ -93,7 +97,8 @@ func isOwed(m *tables.Message, x mail.NoticeEvent) bool {
 	if x.Event == 0 {
 		return slices.Contains(m.Expanded, x.Recipient)
 	}
-	return x.Recipient >= 0 && x.Recipient < len(m.Recipients) && m.Recipients[x.Recipient].PendingNotices&x.Event == x.Event
+	isRecipient := x.Recipient >= 0 && x.Recipient < len(m.Recipients)
+	return isRecipient && m.Recipients[x.Recipient].PendingNotices&x.Event == x.Event
 }
 
 // dropNotices removes all pending notices of a message.

@@ -7,11 +7,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file applies what operators do to queued mail: they suspend or resume a destination, and retry,
+// suspend, resume, delete, bounce or redirect single messages. These are log entries, so that they still
+// hold when another member takes over the mail.
+
 // destinationMax is the longest name of a destination, in bytes. The name becomes part of a
 // key.
 const destinationMax = 1024
 
-// Queue applies QueueChange.
+// Queue applies QueueChange: it suspends or resumes the delivery to one destination, or to all.
 func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 	if len(c.Key) > destinationMax {
 		return command.Refuse(501, "5.5.4", "destination too long: %d bytes", len(c.Key))
@@ -20,7 +24,7 @@ func Queue(t *tables.Tx, c command.QueueChange) command.Answer {
 		t.PutSuspension(tables.Suspension{Key: c.Key, Reason: c.Reason, By: c.By, At: t.Now()})
 		return command.Answer{Count: 1}
 	}
-	if c.Key == "" {
+	if c.Key == mail.EveryQueue {
 		markResumed(t)
 	}
 	if !t.DeleteSuspension(c.Key) {
@@ -106,7 +110,8 @@ func describeOrder(c command.MessageChange) string {
 // retryMessage makes pending recipients due now.
 func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	for i := range e.Recipients {
-		if r := &e.Recipients[i]; r.State == tables.Pending && (c.Queue == "" || r.Destination() == c.Queue) {
+		r := &e.Recipients[i]
+		if r.State == tables.Pending && (c.Queue == "" || r.Destination() == c.Queue) {
 			r.Next = t.Now()
 		}
 	}

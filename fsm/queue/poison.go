@@ -5,8 +5,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// faultsMax is how many attempts in a row may end in a fault: they crash the member, or fail
-// because of an internal error. Then the message is poison. It is not tried again until an
+// A message that crashes the member which delivers it would crash the next member, too, and so stop the
+// whole cluster. So the state counts faults: attempts that crash the member, or fail because of an
+// internal error. After faultsMax faults in a row, the message is poison. It is not tried again until an
 // operator resumes, bounces or deletes it.
 const faultsMax = 2
 
@@ -29,8 +30,8 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 		m.Hold = &tables.Hold{Cause: tables.HoldPoison, At: t.Now(), Text: tables.Short(f.Text)}
 		return
 	}
-	// Nothing is delivered any more, or not now, so a notice to the sender has caused the faults. If an operator
-	// or a filter holds the message, that reason stays.
+	// The message is finished or held back, so no delivery has caused the faults, but a notice to the sender.
+	// Only the notices are given up. If an operator or a filter holds the message, that reason stays.
 	m.Faults = 0
 	dropNotices(m)
 }

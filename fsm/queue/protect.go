@@ -8,9 +8,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Protect applies the command Protect. It repairs the next active messages that have no
-// shadow server, no running primary server, or too few copies of their content. When it has
-// reached the last one, it begins again. The progress is in the boundary's row.
+// Protect applies the command Protect, which restores the redundancy of queued messages. A message may
+// have been accepted with too few copies of its content. After a failure it may also lack a running member
+// that delivers it (primary server), or a standby (shadow server).
+//
+// Each entry repairs the next few of these messages as far as possible, and after the last one Protect
+// begins again. The progress is in the boundary's row, so another leader can continue.
 func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	b, ok := t.Boundary()
 	if !ok {
@@ -24,7 +27,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 		if e == nil {
 			continue
 		}
-		before, _ := tables.Enc.Marshal(e.Message)
+		before, _ := tables.Enc.Marshal(e.Message) // to write only messages that have changed
 		repairMessage(t, e.Message, b)
 		if after, _ := tables.Enc.Marshal(e.Message); !bytes.Equal(before, after) {
 			t.Save(e)

@@ -32,14 +32,15 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 		}
 		return directory.Resolved{Kind: directory.ToMailbox, Database: d.Name}, nil
 	}
-	now, rest := directory.Resolve(t, []string{c.To}, true, 1)
+	const relay, limit = true, 1
+	found, rest := directory.Resolve(t, []string{c.To}, relay, limit)
 	switch {
-	case len(rest) > 0 || len(now) != 1 || len(now[0].Via) > 0:
+	case len(rest) > 0 || len(found) != 1 || len(found[0].Via) > 0:
 		return to, mail.Replyf(501, "5.5.4", "redirect to %s: this is a group; name one mailbox or outside recipient", c.To)
-	case now[0].Kind == directory.Failed:
-		return to, now[0].Reply
+	case found[0].Kind == directory.Failed:
+		return to, found[0].Reply
 	}
-	return now[0], nil
+	return found[0], nil
 }
 
 // Redirectable reports whether a recipient is pending and can be redirected. Only mailboxes
@@ -57,7 +58,9 @@ func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 
 // leadsTo reports whether a recipient is pending with that address and destination.
 func leadsTo(r *tables.Recipient, to directory.Resolved) bool {
-	return r.State == tables.Pending && !r.BouncedByOperator && !r.Unrouted && r.Address == to.Address && tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
+	isDeliverable := r.State == tables.Pending && !r.BouncedByOperator && !r.Unrouted
+	sameRoute := tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
+	return isDeliverable && sameRoute && r.Address == to.Address
 }
 
 // redirectMessage replaces the recipients of a message that c names, or all that can be
@@ -85,10 +88,16 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		if !own {
 			r.RedirectedTo = n + 1
 		}
-		r.State, r.Done, r.Next, r.PendingNotices = tables.Redirected, t.Now(), 0, 0
+		r.State, r.Done = tables.Redirected, t.Now()
+		r.Next, r.PendingNotices = 0, 0
 		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), describeOrder(c))
-		if len(from) <= 20 {
-			e.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: r.Address, Text: to.Address + " in " + string(to.Destination())})
+		if len(from) <= recipientEventsMax {
+			e.Note(tables.Event{
+				Kind:      tables.EventRedirected,
+				At:        t.Now(),
+				Recipient: r.Address,
+				Text:      to.Address + " in " + string(to.Destination()),
+			})
 		}
 	}
 	return true
@@ -104,8 +113,17 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		return n, len(findReplaced(m, n)) == 0
 	}
 	r := &m.Recipients[i]
-	to := tables.Recipient{Address: r.Address, Original: r.Original, Database: target.Database, NextHop: target.NextHop,
-		Next: t.Now(), Via: r.Via, DSNPosition: r.DSNPosition, DelayNotified: r.DelayNotified, HasDomainRoute: target.Listed}
+	to := tables.Recipient{
+		Address:        r.Address,
+		Original:       r.Original,
+		Database:       target.Database,
+		NextHop:        target.NextHop,
+		Next:           t.Now(),
+		Via:            r.Via,
+		DSNPosition:    r.DSNPosition,
+		DelayNotified:  r.DelayNotified,
+		HasDomainRoute: target.Listed,
+	}
 	if to.Original == "" {
 		to.Original = r.Address
 	}
@@ -130,14 +148,19 @@ func findReplaced(m *tables.Message, n int) (from []int) {
 // may not be necessary any more: it is deleted if all recipients that it replaces have the
 // message.
 func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
-	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected { // the replacement was redirected, too
+	// The replacement may have been redirected, too. RedirectedTo counts from 1.
+	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected {
 		r = &m.Recipients[r.RedirectedTo-1]
 	}
-	if r.RedirectedTo == 0 || m.Recipients[r.RedirectedTo-1].State != tables.Pending || !isUnnecessary(m, r.RedirectedTo-1) {
+	if r.RedirectedTo == 0 {
 		return
 	}
 	to := &m.Recipients[r.RedirectedTo-1]
-	to.State, to.Done, to.Next, to.PendingNotices = tables.Deleted, t.Now(), 0, 0
+	if to.State != tables.Pending || !isUnnecessary(m, r.RedirectedTo-1) {
+		return
+	}
+	to.State, to.Done = tables.Deleted, t.Now()
+	to.Next, to.PendingNotices = 0, 0
 	to.Reply = mail.Replyf(250, "2.1.5", "delivered before it could be redirected")
 }
 
@@ -146,6 +169,7 @@ func isUnnecessary(m *tables.Message, n int) bool {
 	from := findReplaced(m, n)
 	return len(from) > 0 && !slices.ContainsFunc(from, func(i int) bool {
 		s := m.Recipients[i].State
-		return s != tables.Delivered && s != tables.Relayed && (s != tables.Redirected || !isUnnecessary(m, i))
+		hasMessage := s == tables.Delivered || s == tables.Relayed || s == tables.Redirected && isUnnecessary(m, i)
+		return !hasMessage
 	})
 }

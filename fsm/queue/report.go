@@ -10,6 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
+// After each attempt, a member reports what became of the recipients. This file records these outcomes,
+// until no recipient is pending and the message is finished. Reports may arrive late, twice, or from a
+// member that has lost the message to another one. Two rules keep them from losing mail: a delivery counts
+// only if the message has reached the mailbox server that is in use now, and a failure counts only
+// together with the notification (DSN) to the sender, if one is necessary.
+
 // Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each
 // message. It is nil if the report was applied. Otherwise it is the reason why failures could not be
 // recorded, or why a notice to the sender could not be accepted.
@@ -41,7 +47,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	if owner {
 		followDirectory(t, e.Message, r.Outcomes)
 	}
-	hasFailures := owner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool { return isFailure(e.Message, o) })
+	hasFailures := owner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool {
+		return isFailure(e.Message, o)
+	})
 	if hasFailures {
 		dsn, refusal = admitFailures(t, e.Message, r)
 	}
@@ -58,16 +66,17 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		case !isFailure(e.Message, o):
 		case refusal == nil:
 			applyFailure(t, e.Message, o, by)
-		default:
+		default: // the failure cannot be recorded, so the recipient is tried again
 			e.Recipients[o.Recipient].Next = t.Now().Add(refusedPause)
 		}
 	}
-	if hasFailures && refusal == nil && r.DSN != nil && !e.Silent() {
+	failuresRecorded := hasFailures && refusal == nil
+	if failuresRecorded && r.DSN != nil && !e.Silent() {
 		createDSN(t, e.Message, *r.DSN, dsn)
 	}
 	if owner && len(r.Notified) > 0 {
-		if not := applyNotices(t, e.Message, r); refusal == nil {
-			refusal = not
+		if noticeRefusal := applyNotices(t, e.Message, r); refusal == nil {
+			refusal = noticeRefusal
 		}
 	}
 	finishMessage(t, e.Message)
@@ -78,8 +87,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 // isFailure reports whether the outcome ends the delivery to a pending recipient without
 // success.
 func isFailure(m *tables.Message, o mail.Outcome) bool {
-	return (o.Result == mail.Failed || o.Result == mail.Expired) &&
-		o.Recipient >= 0 && o.Recipient < len(m.Recipients) && m.Recipients[o.Recipient].State == tables.Pending
+	hasFailed := o.Result == mail.Failed || o.Result == mail.Expired
+	isRecipient := o.Recipient >= 0 && o.Recipient < len(m.Recipients)
+	return hasFailed && isRecipient && m.Recipients[o.Recipient].State == tables.Pending
 }
 
 // admitFailures decides whether the failures in a report can be recorded. They are recorded
@@ -151,7 +161,8 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		ev.Kind = tables.EventStale
 		m.Note(ev)
 		if r.State == tables.Pending {
-			r.Next, r.InDoubt, r.DeliveredBefore = t.Now(), true, true
+			r.Next = t.Now()
+			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return
 	}
@@ -170,9 +181,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 	if m.Request != 0 {
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
-		// A message that is only found must leave the Safety Net some day, however many requests find it. Otherwise
-		// it would outlive the folder for deleted mail, and come back. After a doubt, we may have stored it ourselves.
-		r.LeftSafetyNet = o.Duplicate && !r.InDoubt && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
+		// If the mailbox already had an old message, this delivery does not begin a new hold time. Otherwise
+		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. An
+		// earlier attempt with an unknown result may have stored the message, so then it counts as a delivery.
+		wasOnlyFound := o.Duplicate && !r.InDoubt
+		r.LeftSafetyNet = wasOnlyFound && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
 	if !m.Silent() && !o.NotifiesSender && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
 		r.PendingNotices |= mail.NotifySuccess
@@ -209,7 +222,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		kind = tables.EventResubmitDefer
 	}
 	m.Note(attemptEvent(t, kind, by, r, o))
-	if hasMoved(r, o) || isOutdated(t, r.Database, o) { // the destination of today may accept the message
+	if hasMoved(r, o) || isOutdated(t, r.Database, o) { // the new destination may accept the message at once
 		r.Next = t.Now()
 		return
 	}
@@ -238,7 +251,8 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Attempts++
 	r.PendingNotices &^= mail.NotifyDelay
-	r.Done, r.Next, r.Reply, r.Remote = t.Now(), 0, &o.Reply, o.Remote
+	r.Done, r.Next = t.Now(), 0
+	r.Reply, r.Remote = &o.Reply, o.Remote
 	r.Doubt = mail.Doubt{}
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
@@ -256,9 +270,9 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 	}
 }
 
-// finishMessage moves a message from the active queue into the Primary Safety Net if none of
-// its recipients is pending. When the row is saved, its index keys change as well: one of
-// them asks the shadow server for a Discard.
+// finishMessage ends the delivery of a message if none of its recipients is pending. The message stays in
+// the Primary Safety Net, from which it can be sent again. When the row is saved, a new index key asks the
+// shadow server, the standby for this message, to confirm the end with Discard.
 func finishMessage(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
@@ -268,7 +282,8 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 			return
 		}
 	}
-	m.Status, m.Finished, m.Risks = tables.StatusFinished, t.Now(), tables.Risks{}
+	m.Status, m.Finished = tables.StatusFinished, t.Now()
+	m.Risks = tables.Risks{}
 	clearHold(m)
 }
 

@@ -55,21 +55,27 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 // it now. moved is false if the recipient keeps its destination.
 func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
-	if m.Status != tables.StatusQueued || m.Request != 0 || to.State != tables.Pending || to.BouncedByOperator || to.Database == "" && to.NextHop == "" {
+	isQueued := m.Status == tables.StatusQueued && m.Request == 0
+	isPending := to.State == tables.Pending && !to.BouncedByOperator
+	hasRoute := to.Database != "" || to.NextHop != ""
+	if !isQueued || !isPending || !hasRoute {
 		return to, false
 	}
 	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.HasDomainRoute)
-	renamed := ok && now.Kind == directory.ToMailbox && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
+	isMailbox := ok && now.Kind == directory.ToMailbox
+	renamed := isMailbox && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
+	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {
 	case !ok && to.Unrouted:
 		return to, false
-	case ok && !to.Unrouted && !renamed && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop:
+	case ok && sameRoute && !renamed:
 		return to, false
 	case isDatabaseChosen(m, i):
 		return to, false
 	}
-	to.Unrouted, to.Attempts, to.Reply, to.Remote = !ok, 0, nil, ""
-	to.Doubt = mail.Doubt{}
+	to.Unrouted = !ok
+	to.Attempts = 0
+	to.Reply, to.Remote, to.Doubt = nil, "", mail.Doubt{}
 	if !ok {
 		return to, true
 	}
@@ -94,13 +100,14 @@ func isDatabaseChosen(m *tables.Message, i int) bool {
 	return false
 }
 
-// followDirectory is called before the outcomes of an attempt are applied. If one is not a
-// success, the directory may have another destination for the recipient since the attempt
-// began. Then hasMoved returns true for that outcome.
+// followDirectory reroutes the recipients whose attempt has not succeeded, because the directory may have
+// changed since the attempt began. It is called before the outcomes are applied, so that hasMoved can
+// recognize an outcome from the old destination.
 func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
-		if o.Result == mail.Delivered || o.Result == mail.Relayed || o.Recipient < 0 || o.Recipient >= len(m.Recipients) {
+		isSuccess := o.Result == mail.Delivered || o.Result == mail.Relayed
+		if isSuccess || o.Recipient < 0 || o.Recipient >= len(m.Recipients) {
 			continue
 		}
 		if o.Queue == "" {

@@ -8,12 +8,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Package safetynet creates resubmissions. The functions here update their requests while
-// the messages are expanded and delivered.
+// A resubmission is a message that sends delivered mail again, because a resubmit request asks for it.
+// Package safetynet creates resubmissions, and this package expands and delivers them like other mail. The
+// functions here keep the counts and waits of the request right meanwhile. They are not in safetynet,
+// because that package imports this one.
 
-// filterExpanded gets the recipients to which the next part of a resubmission's groups
-// leads. It returns those that the request asks for, and counts them. The expansion has
-// already left out recipients that have the message.
+// filterExpanded returns those of the next members of a resubmission's groups that the request asks for,
+// and counts them. The expansion has already left out recipients that have the message.
 func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) []directory.Resolved {
 	r := t.EditRequest(m.Request)
 	if r == nil {
@@ -21,13 +22,14 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 	}
 	next = slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
 	if len(next) > 0 {
-		CountServed(r.Request, m.Primary, true, len(next)) // only Shadow Safety Nets resolve groups again
+		const shadow = true // only a shadow server resolves groups again
+		CountServed(r.Request, m.Primary, shadow, len(next))
 	}
 	return next
 }
 
-// CountServed adds n to the recipients to which a member sends mail for a request. shadow means
-// that it does so in place of the member with the Primary Safety Net.
+// CountServed adds n to the recipients to which a member sends mail for a request. shadow means that the
+// member does so in place of the member that delivered the mail first.
 func CountServed(r *tables.Request, by mail.MemberID, shadow bool, n int) {
 	for i := range r.ServedBy {
 		if s := &r.ServedBy[i]; s.Member == by && s.Shadow == shadow {

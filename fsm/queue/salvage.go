@@ -7,13 +7,22 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// After a recovery or a restore, an old disk may turn up with undelivered messages that the cluster does
+// not know: they are stranded. "mailraft salvage" submits them again. It lists them in the state first,
+// and Accept removes each from the list. So a message is accepted once, even if the tool runs twice or
+// several disks have the message.
+
 // Salvage applies the command Salvage: from now on, the listed messages can be accepted from
 // any disk with the same history, each of them once.
 func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
-	known := t.SalvagedTo(c.Term)
-	if c.End < c.From || known != 0 && c.From > known+1 || len(c.Messages) > command.StrandedMax ||
-		slices.ContainsFunc(c.Messages, func(s tables.Stranded) bool { return s.ID.Index() < c.From || s.ID.Index() > c.End }) {
-		return command.Refuse(501, "5.5.4", "the messages are not between entries %d and %d, or others are missing before them", c.From, c.End)
+	knownTo := t.SalvagedTo(c.Term)
+	leavesGap := knownTo != 0 && c.From > knownTo+1
+	isOutside := func(s tables.Stranded) bool { return s.ID.Index() < c.From || s.ID.Index() > c.End }
+	isMalformed := c.End < c.From || len(c.Messages) > command.StrandedMax || slices.ContainsFunc(c.Messages, isOutside)
+	if leavesGap || isMalformed {
+		return command.Refuse(501, "5.5.4",
+			"the messages are not between entries %d and %d, or others are missing before them",
+			c.From, c.End)
 	}
 	list := FindStranded(t.Tables, c)
 	t.PutStranded(c.Term, c.From, c.End, list)

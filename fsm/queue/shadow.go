@@ -6,35 +6,44 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Each message has a primary server, the member that delivers it, and a shadow server, a second member
+// that has its content and takes over if the primary server fails. This file chooses the shadow server. By
+// default it prefers another site, so that the loss of one site does not hit both. All members must choose
+// alike, so the random ID of the content stands in for a random number.
+
 // ChooseShadow returns the shadow server for a message of the primary server: one of the
 // members that CanShadow allows and that qualify, or zero if there is none. The spread
 // distributes messages among equally good members.
-func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID, qualifies func(tables.Member) bool) mail.MemberID {
+func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID,
+	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {
 		return 0
 	}
-	now := t.Settings()
-	return chooseMember(t, primary, spread, func(m tables.Member) bool { return now.CanShadow(&m, primary) && qualifies(m) })
+	settings := t.Settings()
+	return chooseMember(t, primary, spread, func(m tables.Member) bool {
+		return settings.CanShadow(&m, primary) && qualifies(m)
+	})
 }
 
 // chooseMember returns one of the members in service that qualify, except other, or zero
 // if there is none. It prefers members at another site, or at the same site if
 // shadow-message-preference is local-only.
-func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID, qualifies func(tables.Member) bool) mail.MemberID {
-	now := t.Settings()
+func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID,
+	qualifies func(tables.Member) bool) mail.MemberID {
+	settings := t.Settings()
 	var remote, local []mail.MemberID
-	for _, m := range now.Members {
+	for _, m := range settings.Members {
 		if m.ID == other || !m.InService() || !qualifies(m) {
 			continue
 		}
-		if now.SameSite(&m, other) {
+		if settings.SameSite(&m, other) {
 			local = append(local, m.ID)
 		} else {
 			remote = append(remote, m.ID)
 		}
 	}
 	best, second := remote, local
-	if now.Params.ShadowMessagePreference == params.LocalOnly {
+	if settings.Params.ShadowMessagePreference == params.LocalOnly {
 		best, second = local, remote
 	}
 	if len(best) == 0 {

@@ -8,9 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member repeats Accept until it knows the result, and the client may get a temporary
-// error before that. So the first answer to a submission is stored under the id of its
-// content, and never changes.
+// A submission is a received message that a member proposes with Accept. The member repeats Accept until
+// it knows the result, which must not create a second message. It may also give up and send the client a
+// temporary error, and after its Withdraw no late Accept may succeed. So the first answer to a submission
+// is stored under the id of its content, and never changes.
 
 // SubmissionLife is how long the answer to a submission is kept, in the time of the state
 // machine. An upload is refused after its not-after time, which is at most notAfterMax

@@ -10,10 +10,10 @@ import (
 
 // When a member fails, other members take over its mail:
 //
-//  1. The leader no longer renews the member's lease. When the last lease is over, the member
-//     cannot deliver anything, and MemberDown is proposed.
-//  2. Takeover is repeated until all active messages of the member have another primary
-//     server and another shadow server. A message stays if no running member has its content.
+//  1. The leader no longer renews the member's lease, its permission to deliver for a few seconds.
+//     When the last lease is over, the member cannot deliver anything, and MemberDown is proposed.
+//  2. Takeover is repeated until other members deliver its active messages (as primary server) and
+//     stand by for them (as shadow server). A message stays if no running member has its content.
 //     Each Takeover does a piece of the work. The progress is in the member's row, so another
 //     leader can continue.
 //  3. Only then MemberUp is accepted. So a member that returns knows all messages that it no
@@ -34,7 +34,8 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	if !m.Up {
 		return command.Answer{}
 	}
-	m.Up, m.Since, m.Phase, m.TakeoverCursor = false, t.Now(), tables.PhasePrimaries, nil
+	m.Up, m.Since = false, t.Now()
+	m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	t.PutMember(m)
 	return command.Answer{Count: 1}
 }
@@ -79,15 +80,16 @@ func Takeover(t *tables.Tx, c command.MemberChange) (a command.Answer) {
 	return a
 }
 
-// reassignMessages gives the next active messages of a failed member another primary server,
-// and after all of these, the next messages that it shadows another shadow server.
+// reassignMessages does the next piece of a failed member's takeover. In PhasePrimaries, the messages that
+// the member delivers get another primary server. In PhaseShadows, the messages for which it stands by get
+// another shadow server.
 func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	table := byte(tables.TabOwner)
 	if m.Phase == tables.PhaseShadows {
 		table = tables.TabShadow
 	}
-	counts := m.Phase == tables.PhasePrimaries
-	if counts && m.TakeoverCursor == nil {
+	movesPrimaries := m.Phase == tables.PhasePrimaries
+	if movesPrimaries && m.TakeoverCursor == nil {
 		m.TakenOver = 0
 	}
 	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
@@ -97,12 +99,12 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		if e == nil {
 			continue
 		}
-		if m.Phase == tables.PhasePrimaries {
+		if movesPrimaries {
 			replacePrimary(t, e.Message, m.ID)
 		} else {
 			replaceShadow(t, e.Message)
 		}
-		if counts && e.Primary != m.ID {
+		if movesPrimaries && e.Primary != m.ID {
 			m.TakenOver++
 		}
 		t.Save(e)
@@ -110,7 +112,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	if last {
 		m.TakeoverCursor = nil
 		switch {
-		case m.Phase == tables.PhasePrimaries:
+		case movesPrimaries:
 			m.Phase = tables.PhaseShadows
 		case m.Retired != 0:
 			m.Phase = tables.PhaseHolders
@@ -152,23 +154,24 @@ func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 // member, where it waits for its content.
 func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) mail.MemberID {
 	owner, _ := t.Member(from)
-	anybody := (owner.Draining || owner.Retired != 0) && t.IsContentMissing(m)
-	has := func(mb tables.Member) bool { return anybody || mb.Has(m) }
-	s, ok := t.Member(m.Shadow)
-	if ok && s.InService() && has(s) {
-		return s.ID
+	needsNoContent := (owner.Draining || owner.Retired != 0) && t.IsContentMissing(m)
+	qualifies := func(mb tables.Member) bool { return needsNoContent || mb.Has(m) }
+	shadow, ok := t.Member(m.Shadow)
+	shadowQualifies := ok && qualifies(shadow)
+	if shadowQualifies && shadow.InService() {
+		return shadow.ID
 	}
 	var up []mail.MemberID
 	for mb := range t.Members() {
-		if mb.InService() && mb.ID != from && has(mb) {
+		if mb.InService() && mb.ID != from && qualifies(mb) {
 			up = append(up, mb.ID)
 		}
 	}
 	switch {
 	case len(up) > 0:
-		return up[int(m.ID[len(m.ID)-3])%len(up)]
-	case ok && s.Up && s.Retired == 0 && has(s) && !owner.Up:
-		return s.ID
+		return up[int(m.ID[len(m.ID)-3])%len(up)] // a byte of the queue id spreads the messages, alike on all members
+	case shadowQualifies && shadow.Up && shadow.Retired == 0 && !owner.Up:
+		return shadow.ID
 	}
 	return 0
 }

@@ -9,6 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// The Safety Net is the delivered mail that members keep, so that it can be sent again if a mailbox server
+// loses it. This file removes mail from it when its hold time is over. The leader proposes that as a
+// command, so that all members remove the same messages at the same point of the log.
+
 // Expire applies Expire: it removes mail from the Safety Net after its hold time,
 // the oldest first, and at most c.Rows messages. The hold time begins with the
 // delivery to each recipient, even if others are still pending. Mail that an open
@@ -28,14 +32,16 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 			n++
 		}
 	}
-	forgot, retained := queue.ForgetSubmissions(t, limit), removeOldRequests(t, limit)
-	events := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit)
-	return command.Answer{Count: n, More: forgot || retained || unpinned || len(due) == limit || events == limit}
+	moreAnswers := queue.ForgetSubmissions(t, limit)
+	moreRequests := removeOldRequests(t, limit)
+	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
+	moreMessages := unpinned || len(due) == limit
+	return command.Answer{Count: n, More: moreMessages || moreAnswers || moreRequests || moreEvents}
 }
 
-// expiredMessages returns at most limit messages with something whose hold time is
-// over. The same message may be there several times in a row. There are none while
-// everything must be held.
+// expiredMessages returns at most limit messages of which a delivery, or the message itself, has outlived
+// its hold time. The same message may be there several times in a row. Nothing expires for a while after
+// an outage or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 	if _, kept := t.HeldAfterRestore(t.Now()); kept || isHolding(t) {
 		return nil
@@ -48,21 +54,25 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 
 // Expirable reports whether Expire would have something to do at the given time.
 func Expirable(t tables.Tables, now mail.Time) bool {
-	first := func(table byte, age time.Duration) bool {
+	hasOlder := func(table byte, age time.Duration) bool {
 		at, ok := t.First(table)
 		return ok && at < now.Add(-age)
 	}
 	p := t.Params()
 	_, holding := WhyHeld(t, now)
 	_, kept := t.HeldAfterRestore(now)
-	return !holding && !kept && first(tables.TabExpiry, p.SafetyNetHoldTime) || first(tables.TabSubmitted, queue.SubmissionLife+time.Minute) ||
-		first(tables.TabRequestEnded, p.RequestRetention) || len(releasablePins(t)) > 0 || t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
+	return !holding && !kept && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
+		hasOlder(tables.TabSubmitted, queue.SubmissionLife+time.Minute) ||
+		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
+		len(releasablePins(t)) > 0 ||
+		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
 
 // expireMessage removes the expired deliveries of a message from the Safety Net, and
 // the message itself if nothing holds it any more.
 func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) {
-	if e.KeptForRequest = findPinning(t, e.Message, pinning); e.KeptForRequest != 0 {
+	e.KeptForRequest = findPinning(t, e.Message, pinning)
+	if e.KeptForRequest != 0 {
 		t.Save(e)
 		return
 	}
@@ -71,15 +81,16 @@ func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) 
 	for i := range e.Recipients {
 		// If only the Shadow Safety Net still has the message, its deliveries stay until
 		// the message is removed.
-		if r := &e.Recipients[i]; r.Held() && r.Done < cut && e.Status != tables.StatusShadowOnly {
+		r := &e.Recipients[i]
+		if r.Held() && r.Done < cut && e.Status != tables.StatusShadowOnly {
 			r.LeftSafetyNet = true
 		}
 	}
 	switch {
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
-		// The message expires in the Primary Safety Net. The shadow server has not
-		// acknowledged the discard, so it keeps the message for
+		// The message expires on the member that delivered it (Primary Safety Net). Its standby, the shadow
+		// server, has not acknowledged that the message is finished, so it keeps the message for
 		// message-expiration-timeout longer.
 		e.Note(tables.Event{Kind: tables.EventExpire, At: t.Now(), Member: e.Primary})
 		e.Status, e.ShadowHoldStart = tables.StatusShadowOnly, e.Finished.Add(p.MessageExpirationTimeout)

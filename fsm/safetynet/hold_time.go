@@ -9,6 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Members keep delivered mail in the Safety Net for the hold time. A failover to another copy of a mailbox
+// database can only restore mail that is still there. This file says how far back the Safety Net reaches,
+// when mail is kept for longer, and when the hold time is too short for a copy.
+
 // HeldSince returns the time since which the Safety Net is complete: all mail that
 // was delivered at this time or later can still be resubmitted.
 func HeldSince(t tables.Tables, now mail.Time) mail.Time {
@@ -84,13 +88,15 @@ func HoldWarning(p params.Params, database string, c tables.Copy) string {
 	if p.SafetyNetHoldTime >= need {
 		return ""
 	}
-	f := mail.FormatDuration
-	return fmt.Sprintf("safety-net-hold-time %s is below %s, which a failover of %s to copy %s may need (lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
-		f(p.SafetyNetHoldTime), f(need), database, c.Name, f(c.Lag.Std()), f(slack), f(p.FailoverAfter), f(p.UnresponsivePrimaryTimeout))
+	text := mail.FormatDuration
+	return fmt.Sprintf("safety-net-hold-time %s is below %s, which a failover of %s to copy %s may need "+
+		"(lag %s, slack %s, failover-after %s, unresponsive-primary-timeout %s)",
+		text(p.SafetyNetHoldTime), text(need), database, c.Name,
+		text(c.Lag.Std()), text(slack), text(p.FailoverAfter), text(p.UnresponsivePrimaryTimeout))
 }
 
-// Slack returns the replication slack of a copy. It is subtracted from the time up
-// to which the copy is known to be complete.
+// Slack returns the replication slack of a copy: a safety margin that is subtracted from the time up to
+// which the copy is known to be complete.
 func Slack(p params.Params, c tables.Copy) time.Duration {
 	if c.Slack != 0 {
 		return c.Slack.Std()

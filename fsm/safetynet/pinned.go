@@ -8,11 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Mail that an open request still has to send must not expire. Creating a request
-// marks no messages, because there may be very many. Instead, when Expire finds a
-// message whose hold time is over, it pins the message if an open request needs it.
-// A pinned message has one key in TabPinned, instead of those in TabExpiry. When the
-// request does not need it any more, the message is unpinned and expires.
+// Delivered mail expires after its hold time, but not while an open resubmit request still has to send it
+// again. Creating a request marks no messages, because there may be very many. Instead, when Expire finds
+// a message whose hold time is over, it pins the message if an open request needs it. A pinned message has
+// one key in TabPinned, instead of those in TabExpiry. When the request has nothing more to send, the
+// message is unpinned and expires.
 
 // pinningRequests returns the requests that messages may be kept for.
 func pinningRequests(t *tables.Tx) (rs []*tables.RequestEdit) {
@@ -75,8 +75,8 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 	return len(ids) >= limit
 }
 
-// releasablePins returns the requests that messages are kept for, although they do
-// not need them any more.
+// releasablePins returns the requests that still pin messages although they have nothing more to send. It
+// reads only the first key of each request.
 func releasablePins(t tables.Tables) (ids []uint64) {
 	low := tables.Tab(tables.TabPinned)
 	for {

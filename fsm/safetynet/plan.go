@@ -11,11 +11,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Plan is the result of a dry run: a request as it would end if it ran now, in no
-// time, with the members that are up. Its requests have no numbers.
+// Plan is the result of a dry run. It shows an operator how much mail a resubmit request would send again,
+// and what would be missing, before the request is made. A dry run makes the same decisions as a real
+// request (see decider), but only counts them. It assumes that no time passes and that no member comes up.
+// Its requests have no numbers.
 type Plan struct {
 	Request tables.Request   // with its counts, gaps, and the members that would serve it or be waited for
-	Shadows []tables.Request // its shadow requests
+	Shadows []tables.Request // its parts that standby members would send in place of an unavailable member
 	Rate    int              // messages per second, at most
 }
 
@@ -67,14 +69,15 @@ func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Tim
 			c, _ := t.Request(id)
 			gaps = append(gaps, c.Gaps...)
 		}
-		if gap := firstKnownGap(gaps); isActivationOf(&old, d.Name) && hasUnsent(&old, gap) {
+		gap := firstKnownGap(gaps)
+		if isActivationOf(&old, d.Name) && hasUnsent(&old, gap) {
 			extend(t, &r, &old, firstUnsent(t, &old, gap), now)
 		}
 	}
 	return r
 }
 
-// planRequest runs a request that needs nothing more than a number.
+// planRequest does the dry run of a request that was checked, but is not stored.
 func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
 	d, refusal := newDecider(t, &r, now)
 	if refusal != nil {
@@ -157,7 +160,8 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.OnBehalfOf == c.source.onBehalf })
 	if i < 0 {
 		i = len(p.Shadows)
-		p.Shadows = append(p.Shadows, shadowRequest(r, lostPart{c.source.onBehalf, r.Start, r.End}))
+		part := lostPart{member: c.source.onBehalf, start: r.Start, end: r.End}
+		p.Shadows = append(p.Shadows, shadowRequest(r, part))
 	}
 	return &p.Shadows[i]
 }

@@ -8,11 +8,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// readMessages reads the found messages. A message that was removed meanwhile is nil. It
-// reads the rows in the order in which they are stored, and with several goroutines,
-// because a plan spends nearly all of its time on reading.
+// readMessages reads the messages that the dry run of a resubmit request has found, and returns them in
+// the same order. A message that was removed meanwhile is nil. An operator waits for the dry run, which
+// spends nearly all of its time on reading. So the rows are read in the order in which they are stored,
+// and by several goroutines.
 func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
-	order := make([]int, len(found))
+	order := make([]int, len(found)) // positions in found, sorted by message ID
 	for i := range order {
 		order[i] = i
 	}
@@ -21,18 +22,19 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	for i, at := range order {
 		keys[i] = tables.Tab(tables.TabMessage).Id(found[at].id)
 	}
-	ms := make([]*tables.Message, len(found))
+	messages := make([]*tables.Message, len(found))
 	var readers sync.WaitGroup
 	for part := range messageReaders {
 		readers.Go(func() {
-			from, to := len(keys)*part/messageReaders, len(keys)*(part+1)/messageReaders
+			from := len(keys) * part / messageReaders
+			to := len(keys) * (part + 1) / messageReaders
 			for i, b := range t.GetAll(keys[from:to]) {
-				ms[order[from+i]] = t.MessageOf(keys[from+i], b)
+				messages[order[from+i]] = t.MessageOf(keys[from+i], b)
 			}
 		})
 	}
 	readers.Wait()
-	return ms
+	return messages
 }
 
 // messageReaders is how many goroutines read rows.

@@ -10,6 +10,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// A resubmit request sends delivered mail again from the Safety Net, where members keep it for a while.
+// This file checks and stores a new request; resubmit.go then does the work. It also notes from the start
+// what cannot be sent as usual, so that the operator sees it: mail that has expired is a gap, and mail
+// that a lost member had delivered gets a shadow request, which counts what other members send in its
+// place.
+
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
 func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if r, ok := requestByKey(t.Tables, c.IdempotencyKey); ok {
@@ -23,16 +29,29 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
 	r = AddRequest(t, r)
-	t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryRequest, Object: ops.Request, Name: r.Name(), To: describeSelection(c), By: tables.Short(r.By), Reason: tables.Short(r.Reason)})
+	t.AddEvent(tables.BoundaryEvent{
+		Kind:   tables.BoundaryRequest,
+		Object: ops.Request,
+		Name:   r.Name(),
+		To:     describeSelection(c),
+		By:     tables.Short(r.By),
+		Reason: tables.Short(r.Reason),
+	})
 	return command.Answer{Count: 1, Text: r.Name()}
 }
 
 // describeSelection returns the properties of the deliveries that a request sends again.
 func describeSelection(c command.RequestAdd) string {
 	text := ""
-	for _, p := range [][2]string{{"database", c.Database}, {"recipient", c.Recipient}, {"sender", c.Sender}, {"message-id", c.MessageID}, {"resubmit-to", c.ResubmitTo}} {
-		if p[1] != "" {
-			text += " " + p[0] + "=" + p[1]
+	for _, filter := range []struct{ name, value string }{
+		{"database", c.Database},
+		{"recipient", c.Recipient},
+		{"sender", c.Sender},
+		{"message-id", c.MessageID},
+		{"resubmit-to", c.ResubmitTo},
+	} {
+		if filter.value != "" {
+			text += " " + filter.name + "=" + filter.value
 		}
 	}
 	return tables.Short(strings.TrimSpace(text))
@@ -68,7 +87,7 @@ func countOpen(t tables.Tables) (n int) {
 	return n
 }
 
-// parseRequest checks a command and returns the request that it asks for.
+// parseRequest checks a command and returns the request that it asks for, with the gap of expired mail.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, refusal *mail.Reply) {
 	r = tables.Request{
 		Database:       c.Database,
@@ -228,7 +247,7 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	for f := range t.Formers() {
 		start, end := max(r.Start, f.Joined), min(r.End, f.At)
 		if f.SafetyNetLost && start < end && end > held {
-			parts = append(parts, lostPart{f.ID, start, end})
+			parts = append(parts, lostPart{member: f.ID, start: start, end: end})
 		}
 	}
 	return parts

@@ -8,6 +8,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file has the life cycle of a resubmit request, an order to send delivered mail again. Operators and
+// back pressure, the automatic protection against overload, suspend and resume it. It ends by itself when
+// all its mail has an outcome, and its last state tells the operator whether mail is missing. Parts of a
+// request that standby members send (shadow requests) follow their parent.
+
 // RequestChange applies RequestChange. A cancelled request creates no more
 // messages. Those that it has created stay queued like any other mail.
 func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
@@ -20,20 +25,23 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	case !slices.Contains([]ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, c.Op):
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	case r.Parent != 0:
-		return command.Refuse(550, "5.5.0", "request %d is part of request %d; %s request %d instead", r.ID, r.Parent, c.Op, r.Parent)
+		return command.Refuse(550, "5.5.0", "request %d is part of request %d; %s request %d instead",
+			r.ID, r.Parent, c.Op, r.Parent)
 	case !r.Open() && c.Op == ops.Cancel:
 		return command.Answer{}
 	case !r.Open():
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
 	}
+	isSuspended := r.State == tables.RequestSuspended
 	switch {
 	case c.Op == ops.Cancel:
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
-	case c.Op == ops.Suspend && (r.State != tables.RequestSuspended || r.ByBackPressure && !c.ByBackPressure):
+	case c.Op == ops.Suspend && (!isSuspended || r.ByBackPressure && !c.ByBackPressure):
 		// An operator's order replaces that of back pressure, not the reverse.
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
 		r.ByBackPressure = c.ByBackPressure
-	case c.Op == ops.Resume && r.State == tables.RequestSuspended && (r.ByBackPressure || !c.ByBackPressure):
+	case c.Op == ops.Resume && isSuspended && (r.ByBackPressure || !c.ByBackPressure):
+		// Back pressure does not resume what an operator has suspended.
 		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
 	default:
@@ -46,7 +54,9 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 func setState(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reason, by string) {
 	r.State, r.StateReason, r.StateBy = s, reason, by
 	if !r.Open() {
-		r.Ended, r.ByBackPressure, r.RetryCursor, r.Waiting = t.Now(), false, nil, nil
+		r.Ended = t.Now()
+		r.ByBackPressure = false
+		r.RetryCursor, r.Waiting = nil, nil
 	}
 	for _, id := range r.Children {
 		if c := t.EditRequest(id); c != nil && c.Open() {
@@ -63,9 +73,9 @@ func endRequest(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reas
 	t.DeleteRange(k, k.End())
 }
 
-// recordMissing must be called when a request ends. If the request belongs to the
-// present activation of a database and has not sent everything, it records in the
-// database since when mail is missing.
+// recordMissing notes in the database since when its active copy lacks mail, if the request of its
+// activation ends without having sent everything. Otherwise copies that are filled from the active one
+// would count as complete. It must be called before the request ends.
 func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 	d, ok := t.Database(r.Database)
 	if !ok || r.Parent != 0 || r.Activation != d.Activation {

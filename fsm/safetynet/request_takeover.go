@@ -9,10 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Each activation of a database copy makes a request for the mail that this copy
-// lacks. If another copy is activated before that request has sent everything, the
-// new request takes over the rest, so that a database has at most one scanning
-// request.
+// When another copy of a mailbox database becomes active, a resubmit request sends it the delivered mail
+// that it lacks. If a further copy is activated before that request has sent everything, this copy may
+// lack the rest, too. So the new request takes over the rest, and a database has at most one such request
+// that still scans. A gap is a part of a request's interval whose mail cannot be sent.
 
 // TakeOverRequests ends the unfinished requests of earlier activations of the
 // database, and extends next to cover their unsent mail. The caller then adds next,
@@ -21,7 +21,8 @@ import (
 func TakeOverRequests(t *tables.Tx, next *tables.Request) {
 	number := t.Settings().Boundary.LastRequest + 1
 	for _, r := range unsentRequests(t, next.Database) {
-		extend(t.Tables, next, r.Request, firstUnsent(t.Tables, r.Request, firstGap(t, r.Request)), t.Now())
+		unsent := firstUnsent(t.Tables, r.Request, firstGap(t, r.Request))
+		extend(t.Tables, next, r.Request, unsent, t.Now())
 		endRequest(t, r, tables.RequestCancelled, fmt.Sprintf("taken over by request %d", number), "")
 	}
 }
@@ -35,8 +36,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// If r has something unsent that its scan has passed, and was created before
-	// the hold time began, that part may have expired.
+	// Mail that the scan of r has passed without sending it may have expired, if r is older than the hold time.
 	if unsent < r.Position() && r.Created < HeldSince(t, now) {
 		for _, g := range expiredGaps(t, tables.Request{Start: unsent, End: r.End}, now) {
 			addGap(g)
@@ -77,7 +77,8 @@ func cutGaps(gaps []tables.RequestGap, from, to mail.Time) (left []tables.Reques
 // to there. It returns false if everything was sent.
 func FirstUnsentTo(t *tables.Tx, database string) (first mail.Time, ok bool) {
 	for _, r := range unsentRequests(t, database) {
-		if at := firstUnsent(t.Tables, r.Request, firstGap(t, r.Request)); !ok || at < first {
+		at := firstUnsent(t.Tables, r.Request, firstGap(t, r.Request))
+		if !ok || at < first {
 			first, ok = at, true
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // because the database copy that received it was lost. The mail comes from the
 // Safety Net: for two days after its delivery, unless configured otherwise, each
 // message is held by the member that delivered it (in its Primary Safety Net) and
-// by the message's shadow server (in its Shadow Safety Net).
+// by the message's standby, the shadow server (in its Shadow Safety Net).
 //
 // This is what happens to a request, from beginning to end:
 //
@@ -69,6 +69,8 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 const (
 	messagesMax = 200  // messages created
 	resolvedMax = 2000 // recipients looked up in the directory again
+
+	resolvedMessagesMax = 8 // waiting deliveries that are looked up again; each may lead to many recipients
 )
 
 // CanAdvance reports whether Advance would do something for the request at the
@@ -132,7 +134,7 @@ func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (i
 // them.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
-		rows = min(rows, 8) // each message may lead to many recipients
+		rows = min(rows, resolvedMessagesMax)
 	}
 	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, messagesMax))
 	var found []foundMessage
@@ -209,7 +211,7 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 		}
 		return s
 	}
-	return addShadowRequest(t, r, lostPart{c.source.onBehalf, r.Start, r.End})
+	return addShadowRequest(t, r, lostPart{member: c.source.onBehalf, start: r.Start, end: r.End})
 }
 
 // createResubmission creates the message that sends the selected deliveries again.
@@ -225,7 +227,8 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 		UTF8:        old.Envelope.UTF8,
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
-	e.Request, e.Origin, e.Recategorized = r.ID, c.origin, c.resolvedAgain
+	e.Request, e.Origin = r.ID, c.origin
+	e.Recategorized = c.resolvedAgain
 	e.Recipients = c.recipients
 	e.ContentLost = old.ContentLost
 

@@ -8,6 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A resubmit request counts what it does with each delivery that it finds, so that the operator can see
+// what was sent again, what was skipped and why, and what is lost. Real requests and dry runs both count
+// with these functions, so their numbers agree. A choice is the decision about the deliveries of one
+// message.
+
 // count adds a choice to the counts of a request. The outcomes of the new message
 // are counted when it is saved.
 func count(r *tables.Request, c choice) {
@@ -39,8 +44,8 @@ func countSkipped(r *tables.Request, c choice) {
 	n.Outside += c.outside
 }
 
-// countLost notes a delivery whose content no member has. Each member whose Safety
-// Net it was in has one gap, which grows to cover all of them.
+// countLost notes a delivery whose content no member has. The request has one gap, an interval with
+// missing mail, for each member that should have had such content. The gap grows to cover the delivery.
 func countLost(r *tables.Request, at mail.Time, member mail.MemberID) {
 	for i := range r.Gaps {
 		if g := &r.Gaps[i]; g.Member == member && g.Count > 0 {

@@ -11,10 +11,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A decider decides about the deliveries that a request's scan finds: which member
-// sends them again, and to which recipients. It only reads. Advance carries its
-// choices out, and Plan only counts them, so a dry run always agrees with the real
-// one.
+// A decider decides about the deliveries that a resubmit request finds: which member sends them again, and
+// to which recipients. Normally that is the member that delivered the message, from its Primary Safety
+// Net. If that member is not available, the message's standby sends it from its Shadow Safety Net.
+//
+// A decider only reads. Advance carries its choices out, and Plan only counts them, so a dry run always
+// agrees with the real one.
 type decider struct {
 	tables.Tables
 	request    *tables.Request
@@ -66,8 +68,12 @@ type choice struct {
 	envelope      []string
 	resolvedAgain bool // recipients come from the original envelope
 
-	// Skipped deliveries, by reason; see RequestCounts.
-	already, underway, moved, gone, outside int
+	// Numbers of skipped deliveries, by reason.
+	already  int // the message was sent to the mailbox, or is being sent
+	underway int // part of already: another request is sending it
+	moved    int // the mailbox is in another database now
+	gone     int // the mailbox was removed
+	outside  int // the address leads to another mail system now
 }
 
 // sends reports whether a new message is created.
@@ -175,6 +181,7 @@ func (d *decider) chooseSource(m *tables.Message) source {
 	return d.missingContent(m, 0)
 }
 
+// shadowSource returns the source of a message that its primary server cannot send.
 func (d *decider) shadowSource(m *tables.Message) source {
 	onBehalf := cmp.Or(m.LostWith, m.Primary)
 	if id := d.findServer(m, m.Shadow, m.Primary); id != 0 {
@@ -267,7 +274,12 @@ func (d *decider) selectSameRecipients(c *choice) {
 		default:
 			c.selected = append(c.selected, i)
 			// The database may have been renamed since: use its present name.
-			c.addRecipient(tables.Recipient{Address: rc.Address, Original: rc.Original, Database: database, Via: rc.Via}, d.now)
+			c.addRecipient(tables.Recipient{
+				Address:  rc.Address,
+				Original: rc.Original,
+				Database: database,
+				Via:      rc.Via,
+			}, d.now)
 		}
 	}
 }
@@ -292,7 +304,9 @@ func (d *decider) selectResubmitTo(c *choice) {
 // many deliveries came from it. Groups that are too large for one entry are
 // expanded later, like those of any message.
 func (d *decider) selectFromEnvelope(c *choice) {
-	envelope := slices.DeleteFunc(d.originalEnvelope(c), func(a string) bool { return slices.Contains(c.sent.envelope, a) })
+	envelope := slices.DeleteFunc(d.originalEnvelope(c), func(address string) bool {
+		return slices.Contains(c.sent.envelope, address)
+	})
 	if len(envelope) == 0 {
 		c.already = len(c.matched)
 		return
@@ -332,6 +346,7 @@ func (d *decider) originalEnvelope(c *choice) []string {
 	return known
 }
 
+// resubmissionTo returns the recipient of a new message for a mailbox that the directory has found.
 func resubmissionTo(x directory.Resolved) tables.Recipient {
 	rc := tables.Recipient{Address: x.Address, Database: x.Database, Via: x.Via, Resubmitted: true}
 	if x.Original != x.Address {

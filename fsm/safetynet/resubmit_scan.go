@@ -8,10 +8,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The scan of a resubmit request goes through the index of the Safety Net: one
-// database after the other, each in order of delivery time. Request.Cursor is the
-// last key that it has passed. A request with a Message-ID goes through the index
-// of Message-IDs instead.
+// The scan finds the deliveries that a resubmit request must send again. It goes through the index of the
+// Safety Net, the delivered mail that members keep: one database after the other, each in order of
+// delivery time. A request with a Message-ID goes through the index of Message-IDs instead.
+//
+// One log entry scans only a little. Request.Cursor is the last key that the scan has passed, and it moves
+// in the entry that creates the new messages, so a crash neither skips nor repeats a delivery.
 
 // foundMessage is a message that the scan has found. Deliveries of one message that
 // are neighbours in the index are resubmitted together.
@@ -94,7 +96,7 @@ func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.K
 		return prefix
 	}
 	for k := range t.Scan(start, tables.Tab(tables.TabSafetyNet).End()) {
-		nameEnd := 2 + bytes.IndexByte(k[2:], 0)
+		nameEnd := 2 + bytes.IndexByte(k[2:], 0) // after the two bytes of the table, the name ends with a zero byte
 		return slices.Clone(k[:nameEnd+1])
 	}
 	return nil
@@ -161,7 +163,8 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.Sender != "" && r.Sender != tables.SenderKey(m.Envelope.ReversePath):
 		return false
-	case r.Recipient != "" && r.Recipient != tables.AddressKey(rc.Address) && r.Recipient != tables.AddressKey(rc.Original):
+	case r.Recipient != "" && r.Recipient != tables.AddressKey(rc.Address) &&
+		r.Recipient != tables.AddressKey(rc.Original):
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
 		return false // it went to the copy that this activation made active, or to a later one

@@ -8,10 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A request sends a message to each recipient once, and not while another request is
-// sending it. There is no separate record of this: the messages that requests have
-// created are the record. A finished delivery of another request is no reason to skip
-// a message, because the mailbox may have lost it since. Only the mailbox knows that.
+// This file keeps resubmit requests, which send delivered mail again, from causing duplicates. A request
+// sends a message to each recipient once, and not while another request is sending it. There is no
+// separate record of this: the messages that requests have created are the record. A finished delivery of
+// another request is no reason to skip a message, because the mailbox may have lost it since. Only the
+// mailbox knows that.
 
 // sentBefore lists the recipients that must be skipped, because of an earlier
 // resubmission of the message.
@@ -93,7 +94,7 @@ type resubmittedIDs struct {
 func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
 	between := bytes.Compare(s.last[:], id[:]) < 0 && bytes.Compare(id[:], s.next[:]) < 0
 	if !between {
-		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id)))
+		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // after all IDs, in case no resubmitted message follows
 		for k := range t.Scan(tables.Tab(tables.TabOrigin).Id(id), tables.Tab(tables.TabOrigin).End()) {
 			copy(s.next[:], k[2:])
 			break

@@ -7,6 +7,11 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A resubmit request cannot send a message again while the member that keeps it is down, or while no
+// running member has its content. That must not hold up the other mail. So such deliveries are set aside,
+// each with a key in TabWaiting, and the request counts them in one wait for each member. This file adds
+// deliveries to a wait, and decides when a wait is over.
+
 // nextServable returns the first wait of a request that is over. It returns false
 // if there is none.
 func nextServable(t tables.Tables, r *tables.Request, now mail.Time) (w tables.RequestWait, ok bool) {
@@ -70,7 +75,11 @@ func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait
 	})
 	if i < 0 {
 		i = len(r.Waiting)
-		r.Waiting = append(r.Waiting, tables.RequestWait{Member: c.source.waitFor, Since: now, ContentMissing: c.source.needsContent})
+		r.Waiting = append(r.Waiting, tables.RequestWait{
+			Member:         c.source.waitFor,
+			Since:          now,
+			ContentMissing: c.source.needsContent,
+		})
 	}
 	r.Waiting[i].Count += len(c.selected)
 	return r.Waiting[i]
