@@ -14,8 +14,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// applyLog applies one entry of the Raft log. mark is true if the state must be
-// hashed at this entry.
+// applyLog applies one entry of the Raft log. Every change of the replicated state passes through here:
+// applyLog advances the time, calls the handler for the kind of the command, and records the events that
+// the entry has caused. mark is true if the entry is a Mark, which asks all members to hash their state.
 func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 	switch l.Type {
 	case raft.LogConfiguration:
@@ -60,9 +61,9 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 	return a, kind == command.KindMark
 }
 
-// advanceTime sets the state machine time, which never goes back. After an outage it
-// records when that began and ended, because nothing in the Safety Net may expire
-// until the databases are healthy again; see safetynet.WhyHeld.
+// advanceTime sets the state machine time, which never goes back. A long pause between two entries means
+// that the cluster had no quorum, and advanceTime records when that outage began and ended. No failover
+// was possible meanwhile, so delivered mail must be kept for a late one; see safetynet.WhyHeld.
 func advanceTime(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
 	t.At.Time = max(was, at)
@@ -131,7 +132,7 @@ func init() {
 		command.KindRecipients:    handler(recordRecipients),
 		command.KindUseFormat:     handler(setFormat),
 		command.KindMailCounts:    handler(recordMailCounts),
-		command.KindMark:          handler(func(t *tables.Tx, _ command.Mark) command.Answer { return command.Answer{} }),
+		command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Answer { return command.Answer{} }),
 	}
 }
 
@@ -153,8 +154,9 @@ func refuseMalformed(t *tables.Tx, err error) command.Answer {
 	return command.Refuse(451, "4.3.0", "malformed entry")
 }
 
-// saveRequests updates the states of the resubmit requests that the entry has read
-// or changed, and writes those that have changed.
+// saveRequests updates the states of the resubmit requests that the entry has read or changed, and writes
+// the changed ones. Doing this once, after the handler, spares each handler from checking whether it has
+// completed a request. A shadow request is a part of another request, its parent; see tables.Request.
 func saveRequests(t *tables.Tx) {
 	for _, id := range t.RequestIDs() {
 		r := t.Edited[id]
@@ -165,9 +167,9 @@ func saveRequests(t *tables.Tx) {
 			continue // a shadow request whose parent was removed before it
 		}
 		// Shadow requests come first, because their parent is complete only after them.
-		for _, c := range r.Children {
-			if s := t.EditRequest(c); s != nil && r.Scanned {
-				safetynet.UpdateState(t, s)
+		for _, childID := range r.Children {
+			if child := t.EditRequest(childID); child != nil && r.Scanned {
+				safetynet.UpdateState(t, child)
 			}
 		}
 		safetynet.UpdateState(t, r)

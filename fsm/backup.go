@@ -11,8 +11,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// WriteBackup writes the state in the format of a snapshot, but without the private
-// keys of the CA. A restored boundary gets a new CA.
+// A backup lets an operator start anew after all members of a boundary (the cluster) were lost. It
+// contains the replicated rows. A restore reads them into the empty state of one new member, and the
+// command Refound then turns that state into a new boundary, to which the old members have no access.
+
+// WriteBackup writes the state in the format of a snapshot. It leaves out the private keys of the CA, so
+// that a backup cannot be used to issue certificates. A restored boundary gets a new CA.
 func WriteBackup(t tables.Tables, w io.Writer) error {
 	return writeRows(w, func(yield func(k, v []byte) bool) {
 		for k, v := range t.Scan(tables.ReplicatedLow, tables.ReplicatedHigh) {
@@ -55,21 +59,30 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 // because it is not known what was delivered after the backup.
 func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	b, _ := t.Boundary()
-	_, was := t.Member(c.First.ID)
-	_, former := t.Former(c.First.ID)
+	_, isMember := t.Member(c.First.ID)
+	_, isFormer := t.Former(c.First.ID)
+	hasOwnIdentity := c.Boundary != "" && c.Boundary != b.Boundary
 	switch {
 	case b.Boundary == "":
 		return command.Refuse(550, "5.5.0", "there is no boundary to restore")
-	case c.Boundary == "" || c.Boundary == b.Boundary || c.First.ID == 0 || c.First.Name == "":
+	case !hasOwnIdentity || c.First.ID == 0 || c.First.Name == "":
 		return command.Refuse(501, "5.5.4", "a restored boundary needs an identity of its own, and a first member")
-	case was || former:
+	case isMember || isFormer:
 		return command.Refuse(550, "5.5.0", "%s was a member of the boundary that the backup is of", c.First.ID)
 	case !slices.Equal(b.Voters, []mail.MemberID{c.First.ID}):
 		return command.Refuse(550, "5.5.0", "%s is not the only voter", c.First.Name)
 	}
 	why := fmt.Sprintf("restored from the backup of %s", t.Now())
-	b.Restored = &tables.Restored{PreviousID: b.Boundary, Index: c.Index, BackupTime: t.Now(), By: c.By, Reason: c.Reason}
-	b.Boundary, b.CA, b.CAKey, b.Rotation, b.Opened = c.Boundary, c.CA, c.CAKey, nil, false
+	b.Restored = &tables.Restored{
+		PreviousID: b.Boundary,
+		Index:      c.Index,
+		BackupTime: t.Now(),
+		By:         c.By,
+		Reason:     c.Reason,
+	}
+	b.Boundary = c.Boundary
+	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
+	b.Opened = false // the new boundary must reach min-voters before it accepts mail
 	if c.Name != "" {
 		b.Name = c.Name
 	}
@@ -85,8 +98,8 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	m.Complete = t.At.Index // earlier entries have marked all missing content as lost
 	t.PutMember(m)
 	inheritLostName(t, m)
-	t.DeleteTokens() // they contain the pin of the old CA
-	t.DeletePeers()  // their certificates are from the old CA
+	t.DeleteTokens() // the tokens name the old CA
+	t.DeletePeers()  // front ends and API clients have certificates from the old CA
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
 	openBoundary(t)
 	return command.Answer{Count: 1}

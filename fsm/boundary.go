@@ -11,6 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// The boundary is the Raft group of all members. This file creates it, and copies what only Raft and the
+// leader know into the replicated state: who leads, who votes, and how much each member has stored.
+// Commands about messages need these facts, and may read nothing but the state.
+
 // createBoundary applies Found, the first command in the log of a boundary.
 func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 	if b, ok := t.Boundary(); ok && b.Boundary != "" {
@@ -23,8 +27,12 @@ func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 		return a
 	}
 	b, _ := t.Boundary()
-	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0 // before there were members there were no leases and no deliveries
-	b.Boundary, b.Name, b.Generation, b.CA, b.CAKey, b.Created = c.Boundary, c.Name, 1, c.CA, c.CAKey, t.Now()
+	// setParameters has noted what depends on the old values, but no lease and no delivery exists yet.
+	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0
+	b.Boundary, b.Name = c.Boundary, c.Name
+	b.CA, b.CAKey = c.CA, c.CAKey
+	b.Generation = 1
+	b.Created = t.Now()
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
 	openBoundary(t)
@@ -42,7 +50,7 @@ func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	return m
 }
 
-// startTerm applies TermStart.
+// startTerm applies TermStart: it records the new leader.
 func startTerm(t *tables.Tx, c command.TermStart) command.Answer {
 	b, _ := t.Boundary()
 	b.Term, b.Leader = c.Term, c.Leader
@@ -51,22 +59,25 @@ func startTerm(t *tables.Tx, c command.TermStart) command.Answer {
 	return command.Answer{}
 }
 
-// beginHistory records that from the log index begin on, the boundary has a history that no
-// other boundary with the same members has.
+// beginHistory records that the present term begins at the log index begin. The random nonce lets members
+// notice later that their logs differ from there on, even if indexes and terms are equal. That happens if
+// a copy of the boundary was started separately; see tables.Term.
 func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick: it records what members have reported about their
-// content and log. Impossible reports are ignored.
+// recordProgress applies Tick: it records what members have reported about their content and log. The
+// numbers only grow. A report about an entry that does not exist yet is ignored.
 func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 	for _, r := range c.Complete {
 		m, ok := t.Member(r.Member)
-		if !ok || r.Index > t.At.Index || r.Commit > t.At.Index || r.Active > t.At.Index {
+		if !ok || max(r.Index, r.Commit, r.Active) > t.At.Index {
 			continue
 		}
-		was := m.Complete + m.CompleteActive + m.Commit + m.Starts
-		m.Complete, m.Commit, m.Starts = max(m.Complete, r.Index), max(m.Commit, r.Commit), max(m.Starts, r.Starts)
+		was := m.Complete + m.CompleteActive + m.Commit + m.Starts // the sum changes if any of the numbers grows
+		m.Commit = max(m.Commit, r.Commit)
+		m.Starts = max(m.Starts, r.Starts)
+		m.Complete = max(m.Complete, r.Index)
 		m.CompleteActive = max(m.CompleteActive, r.Active)
 		if m.Complete+m.CompleteActive+m.Commit+m.Starts != was {
 			t.PutMember(m)
@@ -78,9 +89,10 @@ func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 // applyConfiguration records the voters and learners of a Raft configuration.
 func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []byte) {
 	b, _ := t.Boundary()
-	b.Config, b.ConfigIndex, b.Voters, b.Learners = slices.Clone(raw), index, nil, nil
-	// Any configuration ends the announcement of another set of voters. If this is
-	// not the announced one, that one was never appended and never will be.
+	b.Config, b.ConfigIndex = slices.Clone(raw), index
+	b.Voters, b.Learners = nil, nil
+	// Any configuration ends an announced change of the voters (voters.go). If this configuration is not the
+	// announced one, the announced one was never appended and never will be.
 	b.NextVoters, b.NextVotersIndex, b.NextVotersBase = nil, 0, 0
 	for _, s := range c.Servers {
 		id, err := mail.ParseMemberID(string(s.ID))

@@ -11,6 +11,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// The directory says where the mail for an address goes: it has the domains, mailboxes and groups, and the
+// settings of next hops (other mail servers). This file applies an administrator's changes to it. It makes
+// sure that each address belongs to one object only, because otherwise the destination of mail would be
+// ambiguous.
+
 // changeDirectory applies Directory: it removes and writes objects, all or none. New
 // objects may have addresses of removed ones.
 func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
@@ -45,13 +50,13 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	return command.Answer{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
 }
 
-// databaseName returns the name of a database with the case in which it was created.
-// The queue of a database has its name, and there must be only one.
-func databaseName(t *tables.Tx, s string) string {
-	if d, ok := t.Database(s); ok {
+// databaseName returns the name of a database with the case in which it was created. Queues are named
+// after databases, so another spelling would create a second queue.
+func databaseName(t *tables.Tx, name string) string {
+	if d, ok := t.Database(name); ok {
 		return d.Name
 	}
-	return s
+	return name
 }
 
 // checkObjects refuses objects that are invalid, or that have an address of another

@@ -11,8 +11,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Objects that are in use are removed only if the command forces it. The administrator gets a
-// list of them before, from the same functions. The state machine checks it again, because
+// This file protects administrators from changes of the directory that would cut off mail, such as the
+// removal of a domain that still has mailboxes. Such a change needs Force. The admin API calls the
+// exported functions to warn before it proposes the change. The state machine checks again, because
 // another administrator may have changed the directory since.
 
 // checkUse refuses a change that would cut off mail: mailboxes and groups in domains that do not
@@ -22,7 +23,8 @@ func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 	if r := checkHomes(t, c); r != nil {
 		return r
 	}
-	// Only the planner can afford to search all groups for the removed addresses.
+	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
+	// result is outdated if a group was written since.
 	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 {
 		return mail.Replyf(451, "4.3.0", "a group was changed at the same time; try again")
 	}
@@ -76,16 +78,20 @@ func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (direct
 // still has addresses of them, and those whose queued mail would have no next hop any more.
 func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 	after := DomainsAfter(t, c)
-	lost := map[string]*addressCount{} // by domain that receives no mail after the change
+	lost := map[string]*addressCount{} // by key of a domain that has no local addresses after the change
 	var names []string
 	consider := func(name string) {
 		key := directory.DomainKey(name)
-		now, ok := t.Domain(key)
-		next, left := after(key)
-		if ok && now.Kind == directory.Relay && !left && isQueuedOnlyFor(t, now, after) {
-			used = append(used, fmt.Sprintf("domain %s: mail is queued for its next hop %s, and would wait until the domain is there again", name, now.NextHop))
+		old, exists := t.Domain(key)
+		next, remains := after(key)
+		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
+		if isRemovedRelay && isQueuedOnlyFor(t, old, after) {
+			used = append(used, fmt.Sprintf(
+				"domain %s: mail is queued for its next hop %s, and would wait until the domain is there again",
+				name, old.NextHop))
 		}
-		if lost[key] == nil && (!left || next.Kind == directory.Relay && ok && now.Kind == directory.Accepted) {
+		becomesRelay := exists && old.Kind == directory.Accepted && next.Kind == directory.Relay
+		if lost[key] == nil && (!remains || becomesRelay) {
 			lost[key] = new(addressCount)
 			names = append(names, name)
 		}
@@ -103,9 +109,10 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 	}
 	countAddresses(t, lost, c)
 	for _, name := range names {
-		if l := lost[directory.DomainKey(name)]; l.n > 0 {
-			used = append(used, fmt.Sprintf("domain %s: %d of its addresses are in the directory, such as %s; their mailboxes and groups would get no more mail",
-				name, l.n, strings.Join(l.examples, ", ")))
+		if count := lost[directory.DomainKey(name)]; count.n > 0 {
+			used = append(used, fmt.Sprintf(
+				"domain %s: %d of its addresses are in the directory, such as %s; their mailboxes and groups would get no more mail",
+				name, count.n, strings.Join(count.examples, ", ")))
 		}
 	}
 	return used
@@ -114,17 +121,20 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 // addressCount counts the addresses of a domain.
 type addressCount struct {
 	n        int
-	examples []string // the first three
+	examples []string // the first addresses, at most examplesMax
 }
+
+const examplesMax = 3
 
 // countAddress counts an address if its domain is one of those in lost.
 func countAddress(lost map[string]*addressCount, address string) {
-	l := lost[address[strings.LastIndexByte(address, '@')+1:]]
-	if l == nil {
+	count := lost[address[strings.LastIndexByte(address, '@')+1:]]
+	if count == nil {
 		return
 	}
-	if l.n++; l.n <= 3 {
-		l.examples = append(l.examples, address)
+	count.n++
+	if count.n <= examplesMax {
+		count.examples = append(count.examples, address)
 	}
 }
 
@@ -156,7 +166,8 @@ func countUnchanged(t tables.Tables, lost map[string]*addressCount, changed map[
 		if lost[address[strings.LastIndexByte(address, '@')+1:]] == nil {
 			continue
 		}
-		if m, _ := t.Mailbox(address); !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] { // the address may be an alias
+		m, _ := t.Mailbox(address) // the address may be an alias
+		if !changed[command.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] {
 			countAddress(lost, address)
 		}
 	}
@@ -197,8 +208,8 @@ func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	return false
 }
 
-// NextHopsInUse describes the next hops whose settings are needed for queued mail. Without them,
-// it would be sent without password or encryption, or not at all.
+// NextHopsInUse describes the next hops whose settings are needed for queued mail. Without the settings,
+// that mail would be sent without password or encryption, or not at all.
 func NextHopsInUse(t tables.Tables, addresses []string) (used []string) {
 	for _, address := range addresses {
 		h, ok := t.NextHop(address)
@@ -213,10 +224,13 @@ func NextHopsInUse(t tables.Tables, addresses []string) (used []string) {
 				}
 			}
 		}
-		if hasQueued(t, func(queue mail.QueueKey) bool {
+		usesHop := func(queue mail.QueueKey) bool {
 			return queues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
-		}) {
-			used = append(used, fmt.Sprintf("next hop %s: mail is queued for it, and would be sent without these settings: %s", address, h.Settings()))
+		}
+		if hasQueued(t, usesHop) {
+			used = append(used, fmt.Sprintf(
+				"next hop %s: mail is queued for it, and would be sent without these settings: %s",
+				address, h.Settings()))
 		}
 	}
 	return used

@@ -10,9 +10,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// recordEvents writes the events that the present entry has caused into one row. Most of them are
-// differences between the settings before and after the entry, so the handlers of commands do not
-// have to report them. record is that of an administrator, or nil.
+// recordEvents adds the present entry to the audit trail of the boundary, in which operators see what
+// happened, who did it, and why. It writes all events of the entry into one row.
+//
+// Most events are found by comparing the settings before and after the entry, so no handler of a command
+// can forget to report them. record has the name, the reason and the changes of an administrator, and is
+// nil if no administrator has ordered the entry.
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
 	events := t.Events
 	t.Events = nil
@@ -23,10 +26,13 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 	}
 	row := tables.BoundaryEvents{Index: t.At.Index, At: t.Now(), Events: events}
 	if record != nil && record.Order != 0 && !isRecorded(t, record.Order) {
-		row.Order, row.By, row.Reason, row.Omitted = record.Order, tables.Short(record.By), tables.Short(record.Reason), record.Omitted
+		row.Order = record.Order
+		row.By, row.Reason = tables.Short(record.By), tables.Short(record.Reason)
+		row.Omitted = record.Omitted
 		for _, c := range record.Changes {
 			// If the change has caused an event about the same object, that event is more specific.
-			if !slices.ContainsFunc(events, func(e tables.BoundaryEvent) bool { return e.Object == c.Object && e.Name == c.Name }) {
+			sameObject := func(e tables.BoundaryEvent) bool { return e.Object == c.Object && e.Name == c.Name }
+			if !slices.ContainsFunc(events, sameObject) {
 				row.Events = append(row.Events, c)
 			}
 		}
@@ -60,13 +66,33 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 			events = append(events, e)
 		}
 	}
-	add(b.Leader != was.Leader, tables.BoundaryEvent{Kind: tables.BoundaryLeader, Object: ops.Member, Name: nameMembers(after, b.Leader), From: nameMembers(before, was.Leader)})
-	add(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{Kind: tables.BoundaryVoters, From: nameMembers(before, was.Voters...), To: nameMembers(after, b.Voters...)})
+	add(b.Leader != was.Leader, tables.BoundaryEvent{
+		Kind:   tables.BoundaryLeader,
+		Object: ops.Member,
+		Name:   nameMembers(after, b.Leader),
+		From:   nameMembers(before, was.Leader),
+	})
+	add(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{
+		Kind: tables.BoundaryVoters,
+		From: nameMembers(before, was.Voters...),
+		To:   nameMembers(after, b.Voters...),
+	})
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRecovered, Object: ops.Member, Name: nameMembers(after, r.Survivor), By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{
+			Kind:   tables.BoundaryRecovered,
+			Object: ops.Member,
+			Name:   nameMembers(after, r.Survivor),
+			By:     r.By,
+			Reason: r.Reason,
+		})
 	}
 	if r := b.Restored; r != nil && b.Boundary != was.Boundary {
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRestored, From: r.BackupTime.String(), By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{
+			Kind:   tables.BoundaryRestored,
+			From:   r.BackupTime.String(),
+			By:     r.By,
+			Reason: r.Reason,
+		})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
@@ -74,7 +100,14 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restored boundary has another CA
 	case r != nil && old == nil:
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: r.Pin, Action: ops.Rotate, By: r.By, Reason: r.Reason})
+		add(true, tables.BoundaryEvent{
+			Kind:   tables.BoundaryCA,
+			Object: ops.CA,
+			Name:   r.Pin,
+			Action: ops.Rotate,
+			By:     r.By,
+			Reason: r.Reason,
+		})
 	case r != nil && r.NewCASigns != old.NewCASigns:
 		add(true, tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA, Name: r.Pin, Action: ops.Use})
 	case r == nil && old != nil:
@@ -99,12 +132,22 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 		}
 		add(was.Up && !m.Up && m.Retired == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
 		add(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
-		add(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{Kind: tables.BoundaryMemberAddress, From: was.Addr, To: m.Addr})
-		add(was.Phase == tables.PhasePrimaries && m.Phase != was.Phase && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
+		add(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
+			Kind: tables.BoundaryMemberAddress,
+			From: was.Addr,
+			To:   m.Addr,
+		})
+		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
+		add(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
-			f, _ := t.Former(m.ID)
-			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberLeft, Action: ops.Op(f.Cause), By: f.By, Reason: f.Reason})
+			former, _ := t.Former(m.ID)
+			add(true, tables.BoundaryEvent{
+				Kind:   tables.BoundaryMemberLeft,
+				Action: ops.Op(former.Cause),
+				By:     former.By,
+				Reason: former.Reason,
+			})
 		}
 	}
 	return events

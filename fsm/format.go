@@ -7,8 +7,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// A format is the set of kinds, versions and fields of log entries that a release
-// knows. Each release that adds any has a new format.
+// Formats let operators upgrade one member after the other. A format is the set of kinds, versions and
+// fields of log entries that a release knows. Each release that adds any has a new format.
 //
 // During an upgrade, members of two releases run at the same time, and an entry that
 // a member does not know would stop it. So the boundary has a format, too. It

@@ -6,12 +6,18 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// changeFrontend applies FrontendChange.
+// Two kinds of hosts connect to the members without being members: front ends, which are SMTP proxies, and
+// clients of the admin API. Both are called peers. The state has the serial numbers of the valid
+// certificates of each peer, so that all members admit the same peers, and shut out a removed peer at
+// once.
+
+// changeFrontend applies FrontendChange: a peer joins, renews its certificate, reports which CA it trusts,
+// or is removed.
 func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
-	f, known := t.Peer(c.Name)
+	peer, known := t.Peer(c.Name)
 	switch c.Op {
 	case ops.Join:
-		return joinFrontend(t, c, f, known)
+		return joinFrontend(t, c, peer, known)
 	case ops.Renew, ops.Trust, ops.Remove:
 	default:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
@@ -20,55 +26,70 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no front end %q", c.Name)
 	case c.Op == ops.Remove:
-		t.DeletePeer(f)
+		t.DeletePeer(peer)
 		return command.Answer{Count: 1}
-	case c.Op == ops.Renew && c.Serial == "" || !f.HasSerial(c.PreviousSerial): // the certificate that the front end presented
-		return command.Refuse(535, "5.7.8", "this certificate of front end %s is not valid any more", f.Name)
+	case c.Op == ops.Renew && c.Serial == "",
+		!peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
+		return command.Refuse(535, "5.7.8", "this certificate of front end %s is not valid any more", peer.Name)
 	case c.Op == ops.Trust:
-		f.SigningCA, f.TrustedCA = c.SigningCA, c.TrustedCA
-	default: // FrontendRenew
-		f.Serial, f.PreviousSerial, f.Renewed = c.Serial, c.PreviousSerial, t.Now()
+		peer.SigningCA, peer.TrustedCA = c.SigningCA, c.TrustedCA
+	default: // ops.Renew
+		peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
+		peer.Renewed = t.Now()
 		if t.Settings().Boundary.Rotation != nil {
-			f.SigningCA, f.TrustedCA = "", "" // unknown until the front end reports them with FrontendTrust
+			peer.SigningCA, peer.TrustedCA = "", "" // unknown until the front end reports them with ops.Trust
 		}
 	}
-	t.PutPeer(f)
+	t.PutPeer(peer)
 	return command.Answer{Count: 1}
 }
 
-// joinFrontend adds a front end or API client that shows a token. If it did not get
-// the answer, it can repeat the command without using the token again, until it has
-// renewed its certificate or the token has expired.
-func joinFrontend(t *tables.Tx, c command.FrontendChange, old tables.Peer, known bool) command.Answer {
-	k, ok := t.Token(c.Token)
-	again := known && old.Token == c.Token && old.Renewed == 0 && ok && t.Now() < k.Until
+// joinFrontend adds a peer that shows a token, the secret invitation of an administrator. A peer that did
+// not get the answer can repeat the command without using up the token, until it has renewed its
+// certificate or the token has expired. If known is true, peer is the existing row with this name.
+func joinFrontend(t *tables.Tx, c command.FrontendChange, peer tables.Peer, known bool) command.Answer {
+	token, ok := t.Token(c.Token)
+	joinedWithToken := known && peer.Token == c.Token && peer.Renewed == 0
+	isRepeated := joinedWithToken && ok && t.Now() < token.Until
 	switch {
 	case c.Name == "" || c.Serial == "":
 		return command.Refuse(501, "5.5.4", "a %s needs a name and a certificate", c.What())
-	case again: // accepted, whatever uses the token has left
-	case !ok || k.Uses < 1:
-		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
-	case k.Until <= t.Now():
-		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
-	case !c.Client && k.Role != tables.RoleFrontend || c.Client && !k.Role.IsClient():
-		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", k.Role, c.What())
+	case isRepeated: // accepted even if the token has no uses left
+	case !ok || token.Uses < 1:
+		return command.Refuse(535, "5.7.8",
+			"the token is unknown or used up; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
+	case token.Until <= t.Now():
+		return command.Refuse(535, "5.7.8",
+			"the token has expired; create another with: mailraft boundary token --role %s", commandNoun(c.Client))
+	case !c.Client && token.Role != tables.RoleFrontend, c.Client && !token.Role.IsClient():
+		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", token.Role, c.What())
 	case known:
-		return command.Refuse(550, "5.5.0", "%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s", old.Name, commandNoun(old.IsClient()), old.Name)
+		return command.Refuse(550, "5.5.0",
+			"%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s",
+			peer.Name, commandNoun(peer.IsClient()), peer.Name)
 	case t.CountPeers() >= frontendsMax:
 		return command.Refuse(452, "4.3.1", "there are %d front ends already, which is the maximum", frontendsMax)
 	}
-	if !again {
-		k.Uses--
-		t.PutToken(k)
-		old = tables.Peer{Joined: t.Now()}
+	if !isRepeated {
+		token.Uses--
+		t.PutToken(token)
+		peer = tables.Peer{Joined: t.Now()}
 		if c.Client {
-			old.Role = k.Role
+			peer.Role = token.Role
 		}
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryClientJoined, Object: ops.Frontend, Name: c.Name, To: string(k.Role), By: k.By})
+		t.AddEvent(tables.BoundaryEvent{
+			Kind:   tables.BoundaryClientJoined,
+			Object: ops.Frontend,
+			Name:   c.Name,
+			To:     string(token.Role),
+			By:     token.By,
+		})
 	}
-	old.Name, old.Site, old.Serial, old.PreviousSerial, old.Token = c.Name, c.Site, c.Serial, "", c.Token
-	old.SigningCA, old.TrustedCA = c.SigningCA, c.TrustedCA
-	t.PutPeer(old)
+	peer.Name, peer.Site = c.Name, c.Site
+	peer.Token = c.Token
+	peer.Serial, peer.PreviousSerial = c.Serial, ""
+	peer.SigningCA, peer.TrustedCA = c.SigningCA, c.TrustedCA
+	t.PutPeer(peer)
 	return command.Answer{Count: 1}
 }
 

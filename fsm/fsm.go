@@ -14,15 +14,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// FSM applies the log to the state of one member. It implements raft.BatchingFSM.
-// The result of each entry is an encoded command.Answer.
+// FSM is the replicated state of one member. Raft hands it the committed log entries, and it applies them
+// to the rows on disk. The rest of the member reads the rows through View, and waits for news with
+// Changed.
+//
+// FSM implements raft.BatchingFSM. The result of each entry is an encoded command.Answer.
 type FSM struct {
 	db     *state.DB
 	fatal  func(error)
 	log    hclog.Logger
 	hashes hashes
 
-	coverage *coverage.Sums
+	coverage *coverage.Sums // how much delivered mail is kept for each database
 
 	install func(index, term uint64) error // set by OnInstall
 	streams sync.WaitGroup                 // snapshots that are being sent to other members
@@ -30,10 +33,10 @@ type FSM struct {
 	// settings are those of the committed state, or nil while they are changing.
 	settings atomic.Pointer[tables.Settings]
 	freed    atomic.Int64 // returned by Freed
-	early    atomic.Int64 // how often early keys were written; see tables.Starts
+	early    atomic.Int64 // returned by Early
 	routes   atomic.Int64 // returned by DirectoryChanges
 
-	starts tables.Starts // of the transactions
+	starts tables.Starts // cache of the transactions: up to when the time indexes are empty
 
 	mu      sync.Mutex
 	applied tables.Applied // guarded by mu; position of the committed state
@@ -58,7 +61,8 @@ func (f *FSM) Coverage() *coverage.Sums { return f.coverage }
 
 // View opens a view of the present state. The caller must close it.
 func (f *FSM) View() *tables.View {
-	// If the settings are the same before and after, they belong to this view.
+	// A commit may change the settings at any moment. The cached settings belong to the view only if they are
+	// the same before and after it is opened.
 	s := f.settings.Load()
 	v := f.db.View()
 	if s != f.settings.Load() {
@@ -67,9 +71,9 @@ func (f *FSM) View() *tables.View {
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, CachedSettings: s}, V: v}
 }
 
-// Early returns a number that changes after early keys were written. A reader that
-// keeps tables.Starts must call it before it opens a view, and forget them if the
-// number has changed.
+// Early tells readers when their tables.Starts, a cache of up to when the time indexes are empty, has
+// become wrong. The number changes after an index key with a past time was written. A reader must call
+// Early before it opens a view, and clear its cache if the number has changed.
 func (f *FSM) Early() int64 { return f.early.Load() }
 
 // DirectoryChanges returns a number that changes after domains, mailboxes or groups have
@@ -144,9 +148,13 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 // begin starts a transaction on the committed state.
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
-	t := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load()}, Batch: b, Log: f.log, Starts: f.starts}
-	t.At = f.position()
-	return t
+	return &tables.Tx{
+		Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load()},
+		Batch:  b,
+		Log:    f.log,
+		Starts: f.starts,
+		At:     f.position(),
+	}
 }
 
 // commit makes the changes of a transaction visible, and then updates what the state
@@ -155,7 +163,7 @@ func (f *FSM) commit(t *tables.Tx) {
 	defer f.freed.Add(t.Freed)
 	t.Put(tables.AppliedKey, t.At)
 	if s := t.Settings(); s != f.settings.Load() {
-		f.settings.Store(nil)
+		f.settings.Store(nil) // so that no view combines new rows with old settings
 		defer f.settings.Store(s)
 	}
 	t.Batch.Commit()
@@ -164,7 +172,7 @@ func (f *FSM) commit(t *tables.Tx) {
 		f.routes.Add(1)
 	}
 	if t.Starts == nil {
-		f.forgetStarts() // after the commit, but before others learn of it through Changed
+		f.forgetStarts() // after the commit, but before Changed wakes the readers
 	}
 	f.setPosition(t.At)
 }
@@ -186,19 +194,22 @@ func (f *FSM) Sync() { f.db.Sync() }
 // delete.
 func (f *FSM) Freed() int64 { return f.freed.Load() }
 
-// Own returns one of this member's own rows. These are not replicated, and are kept
-// when a snapshot is installed.
+// ownPrefix begins the keys of the rows that are local to this member.
+const ownPrefix = "l"
+
+// Own returns one of this member's own rows, such as the progress of its repair work. Own rows are not
+// replicated, and are kept when a snapshot is installed.
 func (f *FSM) Own(name string) ([]byte, bool) {
 	v := f.View()
 	defer v.Close()
-	return v.Get([]byte("l" + name))
+	return v.Get([]byte(ownPrefix + name))
 }
 
 // SetOwn writes one of this member's own rows. Like every row it is durable after
 // the next Sync.
 func (f *FSM) SetOwn(name string, value []byte) {
 	b := f.db.NewBatch()
-	b.Set([]byte("l"+name), value)
+	b.Set([]byte(ownPrefix+name), value)
 	b.Commit()
 }
 

@@ -7,8 +7,9 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// StateHash is the hash of the state at a Mark command. Members compare it to find out whether
-// their states are equal.
+// StateHash lets operators verify that all members have the same state. Members apply entries at different
+// moments, so their present states cannot be compared. Instead a Mark command is put into the log, and
+// each member hashes its state at exactly that entry.
 type StateHash struct {
 	Done chan struct{}     // closed when Sum is set
 	Sum  [sha256.Size]byte // SHA-256 of all replicated rows
@@ -35,7 +36,8 @@ func (h *hashes) compute(v *tables.View, index uint64) {
 	if h.at == nil {
 		h.at = map[uint64]*StateHash{}
 	}
-	h.at[index], h.seq = s, append(h.seq, index)
+	h.at[index] = s
+	h.seq = append(h.seq, index)
 	if len(h.seq) > hashesKept {
 		delete(h.at, h.seq[0])
 		h.seq = h.seq[1:]

@@ -8,6 +8,10 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// A member that lacks more entries than the leader's log has gets a snapshot of the whole state instead.
+// This file installs such a snapshot. The state and the Raft log are stored separately and cannot be
+// replaced in one step, so keyInstalling marks the time in which they may not fit together.
+
 // Restore implements raft.FSM. It replaces all replicated rows with those of a
 // received snapshot, or none. The state never goes back to an earlier index, because
 // a lease may depend on the index that this member has reached.
@@ -58,11 +62,10 @@ func (f *FSM) checkNotOlder(v []byte) error {
 // the leader did not get an answer and sends it again.
 var ErrOlder = errors.New("the snapshot is older than the state")
 
-// keyInstalling is a row of this member's own. It exists from before a snapshot is
-// installed until the log fits to the new state. If the process stops in between,
-// the row shows that the log is not damaged, although it lacks the last entry of the
-// state.
-var keyInstalling = []byte("linstalling")
+// keyInstalling is a row that is not replicated. It exists from before a snapshot is installed until the
+// log fits to the new state. If the process stops in between, the log lacks the last entry of the state.
+// The row tells the next start that this is no damage.
+var keyInstalling = []byte(ownPrefix + "installing")
 
 // OnInstall sets the function that makes the log fit to a newly installed snapshot,
 // raftlog.MatchState. It must be called before Raft is started.
@@ -76,7 +79,7 @@ func (f *FSM) Installing() bool {
 	return ok
 }
 
-// Settled records that the log fits to the state.
+// Settled records that the log fits to the state again, so that no installation is in progress.
 func (f *FSM) Settled() {
 	b := f.db.NewBatch()
 	b.Delete(keyInstalling)

@@ -10,6 +10,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// A host becomes a member in two steps. An administrator creates a token, a secret invitation of which the
+// state has only the hash (TokenAdd). Then the host presents the token (MemberAdd). A token may also let a
+// host replace a member that has lost its disk: the host gets the same name but a new ID, because it has
+// none of the old member's data.
+
 // addToken applies TokenAdd. It also removes expired tokens.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
@@ -21,7 +26,8 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		if !ok && len(findLostNamed(t, c.Replace)) == 0 {
 			return command.Refuse(550, "5.1.0", "there is no member %s to replace", c.Replace)
 		}
-		row.Replace, row.Uses = old.ID, 1 // old.ID is zero if the member was lost before a recovery, which makes its name free
+		row.Replace = old.ID // zero if the member was lost before a recovery, which makes its name free
+		row.Uses = 1
 	}
 	for _, k := range slices.Collect(t.Tokens()) {
 		if k.Until <= t.Now() {
@@ -29,7 +35,14 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		}
 	}
 	if _, repeated := t.Token(c.Hash); !repeated {
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryToken, Object: ops.Token, Name: string(c.Role), To: describeToken(c), By: tables.Short(c.By), Reason: tables.Short(c.Reason)})
+		t.AddEvent(tables.BoundaryEvent{
+			Kind:   tables.BoundaryToken,
+			Object: ops.Token,
+			Name:   string(c.Role),
+			To:     describeToken(c),
+			By:     tables.Short(c.By),
+			Reason: tables.Short(c.Reason),
+		})
 	}
 	t.PutToken(row)
 	return command.Answer{}
@@ -57,17 +70,20 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	}
 	k, ok := t.Token(c.Token)
 	old, known := t.Member(c.Member.ID)
-	isNew := known && old.Name == c.Member.Name && old.Starts == 0 && old.Retired == 0
+	notStarted := old.Starts == 0 && old.Retired == 0
+	isNew := known && old.Name == c.Member.Name && notStarted
 	sameToken := isNew && old.Token != nil && *old.Token == c.Token
+	isUsable := ok && (k.Uses >= 1 || sameToken)
 	switch {
-	case !ok || k.Uses < 1 && !sameToken:
+	case !isUsable:
 		return command.Refuse(535, "5.7.8", "the token is unknown or used up; create another with: mailraft boundary token")
 	case k.Until <= t.Now():
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
 	case k.Role != tables.RoleMember:
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
 	}
-	if sameToken || isNew && (k.Replace == 0 || k.Replace == old.ID) {
+	replacesOther := k.Replace != 0 && k.Replace != old.ID
+	if sameToken || isNew && !replacesOther {
 		return updateNewMember(t, c, old, k, sameToken)
 	}
 	if a := checkName(t, c.Member, k); a.Refused != nil {
@@ -113,7 +129,8 @@ func updateNewMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k table
 		t.PutToken(k)
 		m.Token = &c.Token
 	}
-	m.Addr, m.Serial, m.SMTP, m.Host, m.Site = c.Member.Addr, c.Member.Serial, c.Member.SMTP, c.Member.Host, c.Member.Site
+	m.Addr, m.Serial = c.Member.Addr, c.Member.Serial
+	m.SMTP, m.Host, m.Site = c.Member.SMTP, c.Member.Host, c.Member.Site
 	t.PutMember(m)
 	return command.Answer{}
 }
@@ -128,7 +145,9 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 		return command.Refuse(550, "5.5.0", "member %s already exists; choose another name", old.Name)
 	}
 	if old, ok := t.MemberNamed(m.Name); ok && old.ID != k.Replace {
-		return command.Refuse(550, "5.5.0", "member %s already exists; choose another name, or, if it has lost its disk, create a token with --replace %s", old.Name, old.Name)
+		return command.Refuse(550, "5.5.0",
+			"member %s already exists; choose another name, or, if it has lost its disk, create a token with --replace %s",
+			old.Name, old.Name)
 	}
 	return command.Answer{}
 }
@@ -136,9 +155,13 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 // checkAddr refuses a new member if its address belongs to a member that it does not
 // replace, because Raft requires unique addresses.
 func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Answer {
-	for o := range t.Members() {
-		if o.Addr == m.Addr && m.Addr != "" && o.ID != m.ID && o.ID != replaces && o.Retired == 0 && !o.Leaving {
-			return command.Refuse(550, "5.5.0", "%s is the address of member %s; set another (advertise), remove %s first, or create a token with --replace %s", o.Addr, o.Name, o.Name, o.Name)
+	for other := range t.Members() {
+		stays := other.ID != replaces && other.Retired == 0 && !other.Leaving
+		hasAddr := m.Addr != "" && other.Addr == m.Addr
+		if stays && hasAddr && other.ID != m.ID {
+			return command.Refuse(550, "5.5.0",
+				"%s is the address of member %s; set another (advertise), remove %s first, or create a token with --replace %s",
+				other.Addr, other.Name, other.Name, other.Name)
 		}
 	}
 	return command.Answer{}
@@ -149,7 +172,9 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 	old, ok := t.Member(k.Replace)
 	switch {
 	case !ok || old.Retired != 0:
-		return command.Refuse(535, "5.7.8", "the member that the token is for was replaced or removed already; create another with: mailraft boundary token --replace %s", m.Name)
+		return command.Refuse(535, "5.7.8",
+			"the member that the token is for was replaced or removed already; create another with: mailraft boundary token --replace %s",
+			m.Name)
 	case !tables.SameName(old.Name, m.Name):
 		return command.Refuse(535, "5.7.8", "the token is only for replacing %s, not for %s", old.Name, m.Name)
 	}
@@ -168,8 +193,8 @@ func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 	return lost
 }
 
-// inheritLostName makes a new member the successor of the lost members with its name, so
-// that the gap in their Primary Safety Net is shown as its own.
+// inheritLostName makes a new member the successor of the lost members with its name. The status then
+// shows under this name that the delivered mail which they kept (their Primary Safety Net) is missing.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID

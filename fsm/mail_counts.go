@@ -5,8 +5,10 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// recordMailCounts applies MailCounts, and deletes expired counts. A repeated entry writes the same
-// rows again, so nothing is counted twice.
+// recordMailCounts applies MailCounts, with which a member reports how much mail it has handled per
+// minute. The counts are replicated so that any member can show the rates of the whole cluster, including
+// members that are down. Expired counts are deleted here, too. A repeated entry writes the same rows
+// again, so nothing is counted twice.
 func recordMailCounts(t *tables.Tx, c command.MailCounts) command.Answer {
 	if len(c.Counts) > command.MailCountsMax {
 		return command.Refuse(501, "5.5.4", "more than %d counts of mail", command.MailCountsMax)

@@ -9,8 +9,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// updateMember applies MemberSet. Raft does not allow two members with the same
-// address.
+// This file changes and removes existing members; join.go adds them. A removal must lose neither mail nor
+// the quorum. So a running member is drained first, which moves its mail to other members. Then it is
+// retired: it is shut out, but its row stays until no message refers to it.
+
+// updateMember applies MemberSet. It refuses the address of another member, because Raft requires unique
+// addresses.
 func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
@@ -19,11 +23,12 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	case c.Addr == "" && c.Settings == nil:
 		return command.Refuse(501, "5.5.4", "a member needs an address")
 	}
-	addr, says := cmp.Or(c.Addr, m.Addr), m.Settings()
+	addr := cmp.Or(c.Addr, m.Addr)
+	settings := m.Settings()
 	if c.Settings != nil {
-		says = *c.Settings
+		settings = *c.Settings
 	}
-	if m.Addr == addr && m.Settings() == says {
+	if m.Addr == addr && m.Settings() == settings {
 		return command.Answer{}
 	}
 	for o := range t.Members() {
@@ -31,19 +36,22 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 			return command.Refuse(550, "5.5.0", "%s is the address of %s", c.Addr, o.Name)
 		}
 	}
-	m.Addr, m.SMTP, m.Host, m.Site = addr, says.SMTP, says.Host, says.Site
+	m.Addr = addr
+	m.SMTP, m.Host, m.Site = settings.SMTP, settings.Host, settings.Site
 	t.PutMember(m)
 	return command.Answer{Count: 1}
 }
 
-// recordCertificate applies MemberCert.
+// recordCertificate applies MemberCert. An exchange of the CA waits for these reports; see changeCA.
 func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	m, ok := t.Member(c.Member)
 	if !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
 	}
 	was := [...]string{m.Serial, m.SigningCA, m.TrustedCA}
-	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
+	m.Serial = c.Serial
+	m.SigningCA = cmp.Or(c.SigningCA, m.SigningCA)
+	m.TrustedCA = cmp.Or(c.TrustedCA, m.TrustedCA)
 	if was == [...]string{m.Serial, m.SigningCA, m.TrustedCA} {
 		return command.Answer{}
 	}
@@ -68,12 +76,17 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		return a
 	}
 	if m.Up && !c.Now {
-		m.Leaving, m.By, m.Reason = true, c.By, c.Reason
+		m.Leaving = true
+		m.By, m.Reason = c.By, c.Reason
 		queue.BeginDrain(t, &m)
 		t.PutMember(m)
 		return command.Answer{Count: 1}
 	}
-	retireMember(t, m, tables.FormerMember{Cause: tables.CauseRemoved, By: cmp.Or(c.By, m.By), Reason: cmp.Or(c.Reason, m.Reason)})
+	retireMember(t, m, tables.FormerMember{
+		Cause:  tables.CauseRemoved,
+		By:     cmp.Or(c.By, m.By),
+		Reason: cmp.Or(c.Reason, m.Reason),
+	})
 	return command.Answer{Count: 1}
 }
 
@@ -91,27 +104,29 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 			up++
 		}
 	}
-	with := up
+	upBefore := up // running voters until the member is removed
 	if m.Up && !now {
-		with++ // it votes until it is drained
+		upBefore++ // the member votes until it is drained
 	}
 	switch {
 	case rest == 0:
 		return command.Refuse(550, "5.5.0", "%s is the only voter", m.Name)
-	case up <= rest/2, with <= len(b.Voters)/2:
+	case up <= rest/2, upBefore <= len(b.Voters)/2:
 		return command.Refuse(450, "4.3.2", "without %s only %d of %d voters are up, which is no majority", m.Name, up, len(b.Voters))
 	}
 	return command.Answer{}
 }
 
-// retireMember makes a member a former one. From now on its certificates are
-// refused, and it gets no leases and no messages. Its messages are taken over when
-// MemberDown confirms that its last lease has expired.
-func retireMember(t *tables.Tx, m tables.Member, f tables.FormerMember) {
-	f.ID, f.Name, f.Serial, f.Joined, f.At = m.ID, m.Name, m.Serial, m.Joined, t.Now()
-	f.SafetyNetLost = m.Drained == 0
-	t.PutFormer(f)
-	m.Retired, m.Remaining, m.RemainingInPass, m.DrainCursor = t.Now(), 0, 0, nil
+// retireMember makes a member a former one. From now on its certificates are refused, and it gets no
+// messages and no lease, the leader's permission to deliver for a few seconds. Its messages are taken over
+// when MemberDown confirms that its last lease has expired. The caller sets the cause in former.
+func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
+	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
+	former.Joined, former.At = m.Joined, t.Now()
+	former.SafetyNetLost = m.Drained == 0
+	t.PutFormer(former)
+	m.Retired = t.Now()
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

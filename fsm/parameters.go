@@ -13,21 +13,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// setParameters applies Configure. It sets all of the parameters, or none.
+// setParameters applies Configure, with which an administrator changes the parameters of the whole
+// cluster. It sets all of the parameters, or none. Package params checks each value by itself. This file
+// adds the checks that need the state, so that no value makes failovers or the acceptance of mail
+// impossible.
 func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	p := t.Params()
 	b, _ := t.Boundary()
 	names := slices.Sorted(maps.Keys(c.Set))
 	for _, name := range names {
-		d, ok := params.FindParameter(name)
+		param, ok := params.FindParameter(name)
 		if !ok {
 			return command.Refuse(501, "5.5.4", "there is no parameter %q", name)
 		}
-		if !b.Uses(d.SinceFormat) {
+		if !b.Uses(param.SinceFormat) {
 			return command.Refuse(451, "4.3.0",
 				"%s: some members run an older version that does not know this parameter; see \"mailraft boundary members\"", name)
 		}
-		if err := d.Set(&p, cmp.Or(c.Set[name], d.Default)); err != nil {
+		if err := param.Set(&p, cmp.Or(c.Set[name], param.Default)); err != nil {
 			return command.Refuse(501, "5.5.4", "%v", err)
 		}
 	}
@@ -45,14 +48,15 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 			t.DeleteParam(name)
 			continue
 		}
-		d, _ := params.FindParameter(name)
-		t.PutParam(name, d.Text(p))
+		param, _ := params.FindParameter(name)
+		t.PutParam(name, param.Text(p))
 	}
 	openBoundary(t)
 	return command.Answer{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkParams refuses parameters that contradict the settings of databases.
+// checkParams refuses a hold time that is shorter than the replay lag of a database copy. The mail that
+// such a copy lacks could expire before a failover to it.
 func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
@@ -65,9 +69,9 @@ func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 	return nil
 }
 
-// checkPreference refuses a shadow-message-preference with which no member could
-// have a shadow server. A boundary with a single member accepts all, because the
-// sites of the others are not known yet.
+// checkPreference refuses a shadow-message-preference with which no member could have a shadow server, the
+// second member that stores each message. A boundary with a single member accepts every value, because the
+// sites of future members are not known yet.
 func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	sites := map[string]int{}
 	members := 0
@@ -87,8 +91,9 @@ func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	return nil
 }
 
-// rememberOldParams records what still depends on the old parameters: how long
-// existing leases are valid, and which mail may have expired already.
+// rememberOldParams records what still depends on the old parameters. Leases (permissions to deliver) that
+// were granted under the old time span stay valid, so a takeover must wait for them. A longer hold time
+// does not bring back mail that has expired under the old one.
 func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	b, _ := t.Boundary()
 	if was.ShadowResubmitTimeSpan != p.ShadowResubmitTimeSpan {
@@ -106,13 +111,16 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 
 // holdWarnings returns warnings about databases for which the new hold time may be
 // too short. It returns none if nothing relevant was changed.
-func holdWarnings(t *tables.Tx, was, p params.Params) (w []string) {
-	if was.SafetyNetHoldTime == p.SafetyNetHoldTime && was.ReplicationSlack == p.ReplicationSlack &&
-		was.FailoverAfter == p.FailoverAfter && was.UnresponsivePrimaryTimeout == p.UnresponsivePrimaryTimeout {
+func holdWarnings(t *tables.Tx, was, p params.Params) (warnings []string) {
+	sameHoldTime := was.SafetyNetHoldTime == p.SafetyNetHoldTime
+	sameMargins := was.ReplicationSlack == p.ReplicationSlack &&
+		was.FailoverAfter == p.FailoverAfter &&
+		was.UnresponsivePrimaryTimeout == p.UnresponsivePrimaryTimeout
+	if sameHoldTime && sameMargins {
 		return nil
 	}
 	for d := range t.Databases() {
-		w = append(w, safetynet.HoldWarnings(p, d)...)
+		warnings = append(warnings, safetynet.HoldWarnings(p, d)...)
 	}
-	return w
+	return warnings
 }

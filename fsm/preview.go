@@ -8,28 +8,34 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Preview returns the state as it would be after more entries. They must be in the
-// order of their indexes. Nothing is written. The caller must call end.
+// The functions here apply entries to a transaction that is never committed. Offline tools use Preview to
+// see what the log of a stopped member contains, without changing its disk. The admin API uses Try to find
+// out whether the commands of a change would be refused, before it proposes any of them.
+
+// Preview returns the state as it would be after more entries, which must be in the order of their
+// indexes. The caller must call end.
 func (f *FSM) Preview(logs func(yield func(*raft.Log) bool)) (t tables.Tables, end func()) {
-	x := f.begin()
-	x.Starts = nil // keys that are removed here still exist afterwards
+	tx := f.begin()
+	tx.Starts = nil // this cache must not learn of removed keys, because they still exist afterwards
 	for l := range logs {
-		replayEntry(x, l)
+		replayEntry(tx, l)
 	}
-	x.Put(tables.AppliedKey, x.At)
-	x.CachedSettings = nil
-	return x.Tables, x.Batch.Discard
+	tx.Put(tables.AppliedKey, tx.At)
+	tx.CachedSettings = nil
+	return tx.Tables, tx.Batch.Discard
 }
 
-// Try returns how commands would be answered now if they were applied in this order.
-// Nothing is written. It is not a guarantee, because other entries may be applied
-// meanwhile. If such an entry disturbs it, there are fewer answers than commands.
+// Try returns how commands would be answered now if they were applied in this order. That is no guarantee,
+// because Raft may apply other entries meanwhile. If such an entry makes the rows that Try reads
+// contradict each other, Try stops and returns fewer answers than commands.
 func (f *FSM) Try(entries [][]byte) (answers []command.Answer) {
 	type inconsistentRead struct{ error }
 	t := f.begin()
 	defer t.Batch.Discard()
-	t.Log, t.Starts = hclog.NewNullLogger(), nil
-	t.Fatal = func(err error) { panic(inconsistentRead{err}) } // other entries may be applied meanwhile, so that rows contradict each other
+	t.Log = hclog.NewNullLogger()
+	t.Starts = nil // as in Preview
+	// Contradicting rows are no damage here, so they must not stop the process.
+	t.Fatal = func(err error) { panic(inconsistentRead{err}) }
 	defer func() {
 		if r := recover(); r != nil {
 			if _, ok := r.(inconsistentRead); !ok {

@@ -9,6 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// For some domains, members ask the mailbox server whether a recipient exists before they accept mail.
+// This file remembers the accepted recipients for all members. Mail for them is then accepted without
+// asking, even while the mailbox server is down or wrongly refuses everybody.
+
 const (
 	// refusedFor is how long a mailbox server must refuse a recipient that it has accepted before,
 	// until mail for it is rejected. While the user database of a mailbox server is down, the server
@@ -53,6 +57,7 @@ func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Answer {
 	return command.Answer{Count: n}
 }
 
+// recipientKey returns the key of a recipient's row, or false if the address is invalid or has no domain.
 func recipientKey(address string) (string, bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil || a.Domain == "" {
@@ -75,12 +80,17 @@ func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a
 		if r.Since == 0 {
 			r.Since = t.Now()
 		}
-		t.PutKnownRecipient(key, directory.Recipient{Address: a.Address, Since: r.Since, Accepted: t.Now(), Forgotten: r.Forgotten})
+		t.PutKnownRecipient(key, directory.Recipient{
+			Address:   a.Address,
+			Since:     r.Since,
+			Accepted:  t.Now(),
+			Forgotten: r.Forgotten,
+		})
 		return true
-	case r.Since == 0:
+	case r.Since == 0: // a refusal matters only for a recipient that was accepted before
 		return false
 	case r.Refused == 0 || t.Now().Sub(r.Repeated) > refusalGap:
-		r.Refused = t.Now()
+		r.Refused = t.Now() // a new period of refusals begins
 	}
 	if t.Now().Sub(r.Refused) >= refusedFor {
 		t.DeleteKnownRecipient(key)

@@ -11,9 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// recoverBoundary applies Recover. All members except the survivor are retired.
-// Their messages are taken over like those of any retired member, after their last
-// leases have expired.
+// recoverBoundary applies Recover, with which an operator continues with one surviving member after the
+// majority was lost for good. The cluster gets the next generation number, which counts such recoveries.
+// All other members are retired, so they are shut out if they return. Their messages are taken over when
+// their last leases (permissions to deliver) have expired.
 func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
@@ -53,16 +54,17 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 // Replay applies entries of a log that Raft does not apply, because it belongs to a
 // stopped member whose boundary is being recovered or restored.
 func (f *FSM) Replay(logs func(yield func(*raft.Log) bool)) {
-	const batch = 1000
-	x, n := f.begin(), 0
+	const entriesPerCommit = 1000
+	t, n := f.begin(), 0
 	for l := range logs {
-		replayEntry(x, l)
-		if n++; n%batch == 0 {
-			f.commit(x)
-			x = f.begin()
+		replayEntry(t, l)
+		n++
+		if n%entriesPerCommit == 0 {
+			f.commit(t)
+			t = f.begin()
 		}
 	}
-	f.commit(x)
+	f.commit(t)
 	f.Sync()
 }
 

@@ -5,20 +5,26 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// recordRollback applies Rollback. Several members report the same event. The time of a report is
-// that of a disk, so it is later than any event that this disk knows.
+// recordRollback applies Rollback. If a majority of the members was set back to older disks, for example
+// to snapshots of virtual machines, the mail since then may be missing. The state keeps this interval as a
+// warning until an operator confirms it.
+//
+// Several members report the same rollback. c.From is the time of the newest disk, so a report from before
+// the end of the recorded interval is not about a new rollback.
 func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
 	b, _ := t.Boundary()
 	was := b.Rollback
+	isReport := c.From != 0 // otherwise the command is the confirmation
 	switch {
-	case c.From != 0 && was != nil && c.From < was.Until:
+	case isReport && was != nil && c.From < was.Until:
 		return command.Answer{}
-	case c.From != 0:
+	case isReport:
 		b.Rollback = &tables.Rollback{From: c.From, Until: t.Now()}
 	case was == nil || was.Confirmed != 0:
 		return command.Answer{}
 	default:
-		b.Rollback = &tables.Rollback{From: was.From, Until: was.Until, Confirmed: t.Now(), By: c.By, Reason: c.Reason}
+		b.Rollback.Confirmed = t.Now()
+		b.Rollback.By, b.Rollback.Reason = c.By, c.Reason
 	}
 	t.PutBoundary(b)
 	return command.Answer{Count: 1}

@@ -14,10 +14,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Snapshots is Raft's snapshot store. It stores no snapshots of its own, because the
-// live state is the snapshot: taking one only makes the state durable, and sending
-// one to another member streams it from a view. Index, configuration and rows are
-// all from that view.
+// Snapshots is Raft's snapshot store. Raft needs snapshots to shorten its log, and to update a member that
+// is far behind. The state is on disk already, so a copy would only cost space and time. Instead the live
+// state is the snapshot: taking one only makes the state durable, and sending one streams it from a view.
+// Index, configuration and rows are all from that view.
 //
 // It implements raft.SnapshotStore.
 type Snapshots struct {
@@ -65,8 +65,14 @@ func snapshotMeta(v *tables.View) (raft.SnapshotMeta, bool) {
 	if !ok || a.Index == 0 || b.Config == nil {
 		return raft.SnapshotMeta{}, false
 	}
-	return raft.SnapshotMeta{Version: raft.SnapshotVersionMax, ID: liveID, Index: a.Index, Term: a.Term,
-		Configuration: raft.DecodeConfiguration(b.Config), ConfigurationIndex: b.ConfigIndex}, true
+	return raft.SnapshotMeta{
+		Version:            raft.SnapshotVersionMax,
+		ID:                 liveID,
+		Index:              a.Index,
+		Term:               a.Term,
+		Configuration:      raft.DecodeConfiguration(b.Config),
+		ConfigurationIndex: b.ConfigIndex,
+	}, true
 }
 
 // Snapshot implements raft.FSM. It copies nothing; see Snapshots.
@@ -100,21 +106,28 @@ func (liveSnapshot) Release() {}
 
 // Create returns a sink for a new snapshot. Raft then calls Persist to take a local
 // one, or writes one that it receives from the leader.
-func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64,
+	_ raft.Transport) (raft.SnapshotSink, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.n++
-	id := fmt.Sprintf("received-%d", s.n)
-	return &liveSink{s: s, meta: raft.SnapshotMeta{Version: raft.SnapshotVersionMax, ID: id, Index: index, Term: term,
-		Configuration: c, ConfigurationIndex: ci}}, nil
+	meta := raft.SnapshotMeta{
+		Version:            raft.SnapshotVersionMax,
+		ID:                 fmt.Sprintf("received-%d", s.n),
+		Index:              index,
+		Term:               term,
+		Configuration:      c,
+		ConfigurationIndex: configIndex,
+	}
+	return &liveSink{s: s, meta: meta}, nil
 }
 
 // liveSink takes a local snapshot, or receives one from the leader into a file.
 type liveSink struct {
 	s    *Snapshots
 	meta raft.SnapshotMeta
-	live bool
-	f    *os.File
+	live bool     // set by Persist: this is a local snapshot
+	f    *os.File // of a received snapshot; nil before the first Write
 }
 
 func (k *liveSink) ID() string { return k.meta.ID }

@@ -15,10 +15,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// A snapshot stream begins with streamMagic. Rows follow in key order, each with the
-// length of its key, the length of its value, the key and the value. After them are
-// two zero lengths, and a CRC-32C of everything before it. Lengths and the checksum
-// have 4 bytes, big endian.
+// A stream carries all replicated rows to another member as a snapshot, or into a backup. The reader
+// checks the whole stream, so that a damaged or incomplete one never replaces a good state.
+//
+// A stream begins with streamMagic. Rows follow in key order, each with the length of its key, the length
+// of its value, the key and the value. After them are two zero lengths, and a CRC-32C of everything before
+// it. Lengths and the checksum have 4 bytes, big endian.
 const (
 	streamMagic = "mailraft state 1\n"
 	lengths     = 8                        // bytes of the two lengths before each row
@@ -44,7 +46,8 @@ func writeStream(w io.Writer, t tables.Tables) error {
 }
 
 func writeRows(w io.Writer, rows iter.Seq2[[]byte, []byte]) error {
-	b, sum := append(make([]byte, 0, 2*writeSize), streamMagic...), uint32(0)
+	b := append(make([]byte, 0, 2*writeSize), streamMagic...)
+	var sum uint32
 	for k, v := range rows {
 		b = appendRow(b, k, v)
 		if len(b) < writeSize {
@@ -75,7 +78,7 @@ var ErrSnapshot = errors.New("malformed or damaged snapshot")
 // only be used after fault has returned nil.
 type streamReader struct {
 	r        io.Reader
-	position func(v []byte) error // if set, is called with the row of the position; its error ends the reading
+	position func(v []byte) error // if set, checks the row tables.AppliedKey; its error ends the reading
 	err      error
 }
 
@@ -91,7 +94,7 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 		}
 		sum := crc32.Checksum(b, castagnoli)
 		var last []byte
-		look := s.position
+		checkPosition := s.position // nil after the position was checked
 		for {
 			k, v, err := readRow(in, &b)
 			if err != nil {
@@ -102,22 +105,23 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 			if len(k) == 0 {
 				break
 			}
-			if string(k) <= string(last) || k[0] != 'r' {
+			if string(k) <= string(last) || !bytes.HasPrefix(k, tables.ReplicatedLow) {
 				s.err = fmt.Errorf("%w: row out of order", ErrSnapshot)
 				return
 			}
-			if look != nil && bytes.Equal(k, tables.AppliedKey) {
-				if s.err = look(v); s.err != nil {
+			if checkPosition != nil && bytes.Equal(k, tables.AppliedKey) {
+				if s.err = checkPosition(v); s.err != nil {
 					return
 				}
-				look = nil
+				checkPosition = nil
 			}
 			last = append(last[:0], k...)
 			if !yield(k, v) {
 				return
 			}
 		}
-		if s.err = checkChecksum(in, sum); s.err == nil && look != nil {
+		s.err = checkChecksum(in, sum)
+		if s.err == nil && checkPosition != nil {
 			s.err = fmt.Errorf("%w: it has no position", ErrSnapshot)
 		}
 	}
@@ -132,16 +136,17 @@ func readRow(r io.Reader, b *[]byte) (k, v []byte, err error) {
 	if _, err := io.ReadFull(r, *b); err != nil {
 		return nil, nil, err
 	}
-	kl, vl := int(binary.BigEndian.Uint32(*b)), int(binary.BigEndian.Uint32((*b)[4:]))
-	if kl > keyMax || vl > valueMax {
-		return nil, nil, fmt.Errorf("row of %d and %d bytes", kl, vl)
+	keySize := int(binary.BigEndian.Uint32(*b))
+	valueSize := int(binary.BigEndian.Uint32((*b)[4:]))
+	if keySize > keyMax || valueSize > valueMax {
+		return nil, nil, fmt.Errorf("row of %d and %d bytes", keySize, valueSize)
 	}
-	*b = slices.Grow(*b, kl+vl)[:lengths+kl+vl]
+	*b = slices.Grow(*b, keySize+valueSize)[:lengths+keySize+valueSize]
 	row := (*b)[lengths:]
 	if _, err := io.ReadFull(r, row); err != nil {
 		return nil, nil, err
 	}
-	return row[:kl:kl], row[kl:], nil
+	return row[:keySize:keySize], row[keySize:], nil
 }
 
 func checkChecksum(r io.Reader, sum uint32) error {

@@ -7,16 +7,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Answer is the result of applying a command. The member that proposed the command
-// receives it.
+// Answer is the result of applying a command. Every member computes the same answer, and the member that
+// proposed the command receives it. A refusal has the form of an SMTP reply, so that a refused message can
+// be answered with it.
 type Answer struct {
 	Refused *mail.Reply   `cbor:"1,keyasint,omitempty"` // why the command changed nothing; nil if it was applied
 	ID      mail.ID       `cbor:"2,keyasint,omitempty"` // Accept: the queue id
 	Index   uint64        `cbor:"3,keyasint,omitempty"` // of the entry
 	Items   []*mail.Reply `cbor:"4,keyasint,omitempty"` // Report: one for each message, nil if its report was applied
 	Count   int           `cbor:"5,keyasint,omitempty"` // rows changed
-	More    bool          `cbor:"6,keyasint,omitempty"` // Takeover, Expire, Expand, Protect, Advance: propose the command again, there is more to do
-	Text    string        `cbor:"7,keyasint,omitempty"` // RequestAdd: the number of the request; Activate, DatabaseChange: text for the operator
+
+	// More asks the proposer to repeat the command, because it has done only a piece of its work. Takeover,
+	// Expire, Expand, Protect and Advance set it.
+	More bool `cbor:"6,keyasint,omitempty"`
+	// Text is the number of the request for RequestAdd, and text for the operator for Activate, DatabaseChange
+	// and Configure.
+	Text string `cbor:"7,keyasint,omitempty"`
 }
 
 // Refuse returns the answer of a command that changed nothing.

@@ -7,6 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// These are the commands about the boundary, the Raft group of all members, as a whole: its creation, its
+// time and parameters, and its recovery after a disaster. Package fsm applies them.
+
 // Found creates the boundary. It is the first command of its log.
 type Found struct {
 	Boundary string        `cbor:"1,keyasint"` // random identity
@@ -18,16 +21,16 @@ type Found struct {
 	Set map[string]string `cbor:"6,keyasint,omitempty"`
 }
 
-// TermStart is the first entry of a leader. The leader grants no lease before the
-// entry is applied.
+// TermStart is the first entry of a leader. Before the entry is applied, the leader grants no lease, which
+// is the permission of a member to deliver mail for a few seconds.
 type TermStart struct {
 	Term   uint64        `cbor:"1,keyasint"`
 	Leader mail.MemberID `cbor:"2,keyasint"`
 	Nonce  uint64        `cbor:"3,keyasint,omitempty"` // random; see tables.Term
 }
 
-// Tick advances the time of the state machine, and records which content each member
-// has.
+// Tick advances the time of the state machine, and records which content each member has. The bytes of
+// messages are not in the log, so Raft does not know which members could take over a message.
 type Tick struct {
 	Complete []Complete `cbor:"1,keyasint,omitempty"`
 }
@@ -73,7 +76,7 @@ type MailCounts struct {
 // MailCountsMax limits the counts of one entry.
 const MailCountsMax = 300
 
-// Mark asks every member for the hash of its state at this entry.
+// Mark asks every member for the hash of its state at this entry, so that the states can be compared.
 type Mark struct{}
 
 // Recover continues a boundary that has lost the majority of its members for good.

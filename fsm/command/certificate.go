@@ -5,6 +5,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// Members, front ends (SMTP proxies) and API clients identify themselves with certificates from the
+// cluster's own certificate authority (CA). These commands keep the CA and the valid certificates in the
+// replicated state. A pin is the hash of the public key of a CA.
+
 // CAChange replaces the CA of the boundary in three steps, so that members always
 // trust each other's certificates:
 //

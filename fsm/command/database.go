@@ -6,9 +6,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// A mailbox database is a group of mailboxes that is stored on one or more mailbox servers, its copies.
+// Only the active copy gets mail. These commands manage the copies, and switch to another one. Package
+// failover applies them.
+
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	Op     ops.Op        `cbor:"1,keyasint"` // add, set, remove, copy-add, copy-set, copy-remove, report, suspend-activation, resume-activation
+	// Op is add, set, remove, copy-add, copy-set, copy-remove, report, suspend-activation or
+	// resume-activation.
+	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
 	By     string        `cbor:"4,keyasint,omitempty"`
@@ -18,7 +24,8 @@ type DatabaseChange struct {
 	TestMailbox string `cbor:"11,keyasint,omitempty"` // add, set: see tables.Database
 	Vacate      bool   `cbor:"16,keyasint,omitempty"` // suspend-activation: see tables.Stop
 
-	// The rest of a report. Copies has the copies that were filled, and the time at which the run began.
+	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
+	// the copies that the run has filled, with the time at which it began as DataThrough.
 	From     string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
@@ -34,7 +41,7 @@ type Activate struct {
 	// read. The command is refused if they have changed.
 	From       string `cbor:"4,keyasint"`
 	Activation uint64 `cbor:"5,keyasint"`
-	Auto       bool   `cbor:"6,keyasint,omitempty"` // decided by the Active Manager
+	Auto       bool   `cbor:"6,keyasint,omitempty"` // decided by the leader's Active Manager, not by an operator
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // Auto: term of the leader that decided it
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`

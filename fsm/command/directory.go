@@ -6,6 +6,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// These commands change what the cluster knows about addresses: the directory, which says where the mail
+// for an address goes, the settings for passing mail to other servers (next hops), and the answers of
+// mailbox servers about recipients.
+
 // Directory adds, replaces and removes objects of the directory, all or none.
 type Directory struct {
 	Domains   []directory.Domain  `cbor:"1,keyasint,omitempty"`
@@ -13,11 +17,13 @@ type Directory struct {
 	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // their versions are assigned when the command is applied
 	Remove    []ObjectName        `cbor:"4,keyasint,omitempty"`
 	Force     bool                `cbor:"5,keyasint,omitempty"` // also remove objects that are in use
-	// GroupsAsOf is one more than Boundary.LastGroupVersion was when the sender searched the groups for
-	// removed addresses. The change is refused if a group was written since. Zero means that this
-	// does not matter.
-	GroupsAsOf uint64                 `cbor:"6,keyasint,omitempty"`
-	Refused    []tables.ImportRefusal `cbor:"7,keyasint,omitempty"` // imports that need the consent of an administrator; without a text, the import was successful
+	// GroupsAsOf protects the proposer's search of all groups for removed addresses: the change is refused if
+	// a group was written since. It is Boundary.LastGroupVersion at the time of the search, plus one. Zero
+	// turns the check off.
+	GroupsAsOf uint64 `cbor:"6,keyasint,omitempty"`
+	// Refused records imports that need the consent of an administrator. An element without a text records
+	// that the import was successful.
+	Refused []tables.ImportRefusal `cbor:"7,keyasint,omitempty"`
 }
 
 // ObjectName names an object to remove.

@@ -9,6 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file defines the bytes of a log entry: kind, version, the leader's time, and the command in CBOR.
+// The time is in the entry because all members must reach the same result, whatever their clocks say.
+
 // Kind is the first byte of a log entry. It determines the type of the body. Logs on
 // disk contain these numbers, so never change or reuse one. To add a kind, follow the
 // list in CONTRIBUTING.md.
@@ -111,7 +114,10 @@ func Stamp(e []byte, t mail.Time) { binary.BigEndian.PutUint64(e[2:HeaderSize], 
 // Header returns the parts of an entry, except for its Record. It does not decode the body. The
 // error is ErrEntry.
 func Header(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
-	if len(e) < HeaderSize || e[0] == 0 || e[1] != Version && !hasRecord(e) {
+	if len(e) < HeaderSize || e[0] == 0 {
+		return 0, 0, nil, ErrEntry
+	}
+	if e[1] != Version && !hasRecord(e) {
 		return 0, 0, nil, ErrEntry
 	}
 	_, body, err = splitRecord(e)

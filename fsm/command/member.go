@@ -5,6 +5,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// These commands follow a member through its life: it joins with a token, goes down and comes up, may be
+// drained, which moves all its mail to other members, and is removed.
+
 // TokenAdd creates an invitation to join. The state contains only the hash of the
 // token.
 type TokenAdd struct {
@@ -25,15 +28,17 @@ type MemberAdd struct {
 	Token  [32]byte      `cbor:"2,keyasint"` // hash
 }
 
-// MemberChange is the body of MemberDown, MemberUp and Takeover.
+// MemberChange is the body of MemberDown, MemberUp and Takeover. Takeover gives some messages of a failed
+// or drained member to other members.
 type MemberChange struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover: messages to look at, at most
-	Addr   string        `cbor:"3,keyasint,omitempty"` // MemberUp: cluster address; if empty, the next three fields are ignored too
-	SMTP   string        `cbor:"4,keyasint,omitempty"` // MemberUp: address for SMTP clients
-	Host   string        `cbor:"5,keyasint,omitempty"` // MemberUp: host name in mail
-	Site   string        `cbor:"6,keyasint,omitempty"` // MemberUp
-	Term   uint64        `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that decided it
+	// Addr is the cluster address, for MemberUp. If it is empty, SMTP, Host and Site are ignored, too.
+	Addr string `cbor:"3,keyasint,omitempty"`
+	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp: address for SMTP clients
+	Host string `cbor:"5,keyasint,omitempty"` // MemberUp: host name in mail
+	Site string `cbor:"6,keyasint,omitempty"` // MemberUp
+	Term uint64 `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that decided it
 }
 
 // MemberSet changes the cluster address of a member, which is then also changed in

@@ -6,6 +6,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// These commands follow a message from its acceptance to the outcomes of its deliveries, and let operators
+// change queued mail. Package queue applies them. The bytes of a message, its content, are not in the
+// commands: members store them before.
+
 // Accept accepts a message. It is queued on its primary server, which delivers it, and
 // on its shadow server, which keeps a copy.
 type Accept struct {
@@ -15,8 +19,9 @@ type Accept struct {
 	Salvages *StrandedID `cbor:"2,keyasint,omitempty"`
 }
 
-// StrandedID identifies a message that another history of the boundary has accepted. Two
-// histories may have messages with the same queue id.
+// StrandedID identifies a message on an old disk whose log has diverged from that of the cluster, for
+// example because the cluster was recovered without this disk. Two such histories may have messages with
+// the same queue id, so the term is part of the identity.
 type StrandedID struct {
 	Term tables.Term `cbor:"1,keyasint"` // in which it was accepted
 	ID   mail.ID     `cbor:"2,keyasint"`

@@ -8,8 +8,9 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Recorded is a command of an administrator together with a record of what it changes. Both are in
-// the same log entry, so no crash can separate them. If the command is refused, nothing is recorded.
+// Recorded is a command of an administrator together with a record for the audit trail: who has changed
+// what, and why. Both are in the same log entry, so no crash can separate them. If the command is refused,
+// nothing is recorded.
 type Recorded struct {
 	Command any // the struct of the kind
 	Record  Record
@@ -85,9 +86,12 @@ func splitRecord(e []byte) (record, body []byte, err error) {
 		return nil, e[HeaderSize:], nil
 	}
 	rest := e[HeaderSize:]
-	if len(rest) < recordLength || uint64(len(rest)-recordLength) < uint64(binary.BigEndian.Uint32(rest)) {
+	if len(rest) < recordLength {
 		return nil, nil, ErrEntry
 	}
-	end := recordLength + int(binary.BigEndian.Uint32(rest))
+	end := recordLength + uint64(binary.BigEndian.Uint32(rest))
+	if uint64(len(rest)) < end {
+		return nil, nil, ErrEntry
+	}
 	return rest[recordLength:end], rest[end:], nil
 }

@@ -5,6 +5,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// A resubmit request sends delivered mail again, for example after a mailbox server was restored from a
+// backup. The mail comes from the Safety Net, where members keep it for a while after its delivery.
+// Package safetynet applies these commands.
+
 // RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender and
 // MessageID is required. A delivery matches if it has all the given properties.
 type RequestAdd struct {
@@ -12,30 +16,32 @@ type RequestAdd struct {
 	Recipient      string    `cbor:"2,keyasint,omitempty"`
 	Sender         string    `cbor:"3,keyasint,omitempty"`
 	MessageID      string    `cbor:"4,keyasint,omitempty"`
-	Start          mail.Time `cbor:"5,keyasint,omitempty"` // delivery time; zero: the oldest in the Safety Net
-	End            mail.Time `cbor:"6,keyasint,omitempty"` // zero: now
-	ResubmitTo     string    `cbor:"7,keyasint,omitempty"`
-	Unresponsive   string    `cbor:"8,keyasint,omitempty"` // name of a member not to wait for
-	Correlation    string    `cbor:"9,keyasint,omitempty"`
+	Start          mail.Time `cbor:"5,keyasint,omitempty"`  // delivery time; zero: the oldest in the Safety Net
+	End            mail.Time `cbor:"6,keyasint,omitempty"`  // zero: now
+	ResubmitTo     string    `cbor:"7,keyasint,omitempty"`  // mailbox that gets the mail instead of its recipients
+	Unresponsive   string    `cbor:"8,keyasint,omitempty"`  // name of a member not to wait for
+	Correlation    string    `cbor:"9,keyasint,omitempty"`  // free text by which the operator finds the request
 	Rate           int       `cbor:"10,keyasint,omitempty"` // messages per second; zero: only the parameter limits it
-	Again          bool      `cbor:"11,keyasint,omitempty"`
+	Again          bool      `cbor:"11,keyasint,omitempty"` // store the mail even if the mailbox has it
 	Reason         string    `cbor:"12,keyasint,omitempty"`
 	By             string    `cbor:"13,keyasint,omitempty"`
-	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // idempotency key: a repeated command creates no second request
+	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // a repeated command with this key creates no second request
 }
 
-// Advance does the next piece of work of a resubmit request, including that of its
-// shadow requests.
+// Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so
+// that a large request does not hold up new mail.
 type Advance struct {
 	Request uint64 `cbor:"1,keyasint"`
 	Rows    int    `cbor:"2,keyasint"` // deliveries to look at, at most
 }
 
-// RequestChange suspends, resumes or cancels a request and its shadow requests.
+// RequestChange suspends, resumes or cancels a request, including its parts (shadow requests).
 type RequestChange struct {
-	Op             ops.Op `cbor:"1,keyasint"` // suspend, resume, cancel
-	Request        uint64 `cbor:"2,keyasint"`
-	ByBackPressure bool   `cbor:"3,keyasint,omitempty"` // ordered by back pressure, which resumes only requests that it has suspended
+	Op      ops.Op `cbor:"1,keyasint"` // suspend, resume, cancel
+	Request uint64 `cbor:"2,keyasint"`
+	// ByBackPressure is set if the order comes from the automatic protection against overload, which resumes
+	// only requests that it has suspended itself.
+	ByBackPressure bool   `cbor:"3,keyasint,omitempty"`
 	Reason         string `cbor:"4,keyasint,omitempty"`
 	By             string `cbor:"5,keyasint,omitempty"`
 }

@@ -5,15 +5,20 @@ import "mailraft/fsm/tables"
 // countRows is how many rows Count reads between two calls of pause.
 const countRows = 1000
 
-// Count reads all deliveries of a state that open returns. It calls pause regularly, so that the caller
-// can limit the processor time, and ends if pause returns an error. If the state is replaced meanwhile, the
-// sums stay incomplete, and the caller must call Count again.
+// Count builds the sums from the state that open returns. That is necessary after a start or a snapshot,
+// because the sums are only in memory. Reading all deliveries takes long, so entries are applied
+// meanwhile: Follow collects their changes, and Count adds them at the end.
+//
+// Count calls pause regularly, so that the caller can limit the processor time, and ends if pause returns
+// an error. If the state is replaced meanwhile, the sums stay incomplete, and the caller must call Count
+// again.
 func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	c := &count{}
 	s.mu.Lock()
-	s.complete, s.databases, s.count = false, nil, c
+	s.complete, s.databases = false, nil
+	s.count = c
 	s.mu.Unlock()
-	v := open() // after that, so that no change is missed
+	v := open() // only now that Follow collects the changes, so that none is missed
 	defer v.Close()
 	counted := Sums{databases: map[string]*series{}}
 	err := counted.countDeliveries(v, pause)
@@ -27,11 +32,13 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	index := v.Tables.Applied().Index
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.count != c {
+	if s.count != c { // Reset was called
 		return nil
 	}
-	s.complete, s.databases, s.counted, s.count = true, counted.databases, index, nil
-	for _, x := range c.changes { // the view has the earlier ones
+	s.complete, s.databases = true, counted.databases
+	s.counted = index
+	s.count = nil
+	for _, x := range c.changes { // the view includes the changes up to index
 		if x.index > index {
 			s.apply(x)
 		}

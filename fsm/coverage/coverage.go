@@ -1,5 +1,6 @@
-// Package coverage sums up the deliveries in the Safety Net by database and time, so that a member
-// can say at any moment how much mail an activation would send again.
+// Package coverage sums up the deliveries in the Safety Net, the delivered mail that members keep, by
+// database and time. So a member can tell an operator at any moment how much mail a failover would send
+// again, without reading all of it.
 //
 // Each member has its own sums in memory. Count reads the deliveries once, after the start of the
 // member or after it has installed a snapshot. From then on, the sums follow the log entries. They
@@ -23,7 +24,7 @@ type Sums struct {
 	count     *count             // guarded by mu; nil if Count is not running
 }
 
-// count has the changes since a call of Count has begun.
+// count collects the changes that entries make while Count is running.
 type count struct{ changes []change }
 
 // Sum is a number of deliveries and the size of their messages.
@@ -47,7 +48,7 @@ type change struct {
 	size     int64
 }
 
-// New returns the sums for a state. Those of an empty state are complete. Others need Count.
+// New returns the sums for a state. The sums of an empty state are complete. Any other state needs Count.
 func New(empty bool) *Sums { return &Sums{complete: empty, databases: map[string]*series{}} }
 
 // Reset forgets all sums, because the state was replaced. They need Count again.
@@ -130,8 +131,8 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 	return hours
 }
 
-// Since returns the sum of the deliveries to a database from a time on. If this time is within a span,
-// it reads the deliveries of this span from t.
+// Since returns the sum of the deliveries to a database from a time on. The sums are kept for short spans
+// of time. If start is within a span, Since reads the later deliveries of that span from t.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
 	s.mu.Lock()
 	x := s.read(database)

@@ -7,7 +7,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// series has the deliveries to one database.
+// series sums up the deliveries to one database over time. A record for each delivery would take too much
+// memory, and a sum for each hour would leave Sums.Since too many rows to read. So a series has spans of
+// about spanMax deliveries.
 type series struct {
 	spans []span    // in the order of their times
 	last  mail.Time // of the latest delivery
@@ -34,9 +36,11 @@ func (s *series) find(at mail.Time) int {
 // change adds deliveries, or removes them if n is negative.
 func (s *series) change(at mail.Time, n int, bytes int64) {
 	i := s.find(at)
-	// All other deliveries of the found span are earlier, so the new one cannot separate them from it.
-	isLater := i == len(s.spans)-1 && at > s.last
-	if i < 0 || hourOf(s.spans[i].begin) != hourOf(at) || isLater && s.spans[i].n >= spanMax {
+	// A full span ends only at a delivery that is later than all of its own. Otherwise find would look for
+	// some of them in the new span.
+	isLatest := i == len(s.spans)-1 && at > s.last
+	hasSpan := i >= 0 && hourOf(s.spans[i].begin) == hourOf(at)
+	if !hasSpan || isLatest && s.spans[i].n >= spanMax {
 		i++
 		s.spans = slices.Insert(s.spans, i, span{begin: at})
 	}
@@ -50,8 +54,8 @@ func (s *series) change(at mail.Time, n int, bytes int64) {
 	}
 }
 
-// remove removes a span without deliveries. Most of them are the oldest one, whose deliveries have
-// expired.
+// remove removes a span without deliveries. That is usually the oldest span, whose deliveries have
+// expired, so this case copies nothing.
 func (s *series) remove(i int) {
 	if i == 0 {
 		s.spans = s.spans[1:]

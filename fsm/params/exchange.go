@@ -10,9 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// FromExchange translates a setting with the name of a parameter in Exchange Server,
-// such as SafetyNetHoldTime=2.00:00:00. Upper and lower case do not matter. It returns
-// all other settings unchanged. The log contains only translated settings.
+// FromExchange lets administrators who know Microsoft Exchange Server use its names and values, such as
+// SafetyNetHoldTime=2.00:00:00. It translates such a setting into ours, and returns all other settings
+// unchanged. Upper and lower case do not matter. The log contains only translated settings.
 func FromExchange(name, value string) (string, string) {
 	for _, d := range Parameters {
 		if d.ExchangeName != "" && strings.EqualFold(d.ExchangeName, name) {
@@ -46,12 +46,11 @@ func (d Parameter) fromExchange(value string) string {
 	switch d.Field(new(Params)).(type) {
 	case *time.Duration:
 		if m := timeSpan.FindStringSubmatch(value); m != nil {
-			var n [5]time.Duration
-			for i, digits := range m {
-				v, _ := strconv.Atoi(digits) // an omitted part is 0
-				n[i] = time.Duration(v)
+			part := func(group int) time.Duration {
+				n, _ := strconv.Atoi(m[group]) // an omitted part is 0
+				return time.Duration(n)
 			}
-			return mail.FormatDuration(n[1]*Day + n[2]*time.Hour + n[3]*time.Minute + n[4]*time.Second)
+			return mail.FormatDuration(part(1)*Day + part(2)*time.Hour + part(3)*time.Minute + part(4)*time.Second)
 		}
 	case *int64:
 		if m := binarySize.FindStringSubmatch(value); m != nil {

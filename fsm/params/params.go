@@ -24,8 +24,9 @@ const (
 	OriginalRecipients = "original"
 )
 
-// Params are the parameters of the boundary. They are part of the replicated state, so
-// all members have the same values at the same log index. Parameters describes each.
+// Params are the parameters of the boundary, the cluster of all members. Unlike the configuration file of
+// a member, they are part of the replicated state, because the result of a log entry depends on them and
+// must be the same everywhere. Parameters describes each.
 type Params struct {
 	SafetyNetHoldTime            time.Duration
 	MessageExpirationTimeout     time.Duration
@@ -50,7 +51,8 @@ type Params struct {
 	TrackingSubjects             bool
 }
 
-// Parameter describes one field of Params.
+// Parameter describes one field of Params. Parsing, checking and the documentation all use this
+// description, so they cannot disagree.
 type Parameter struct {
 	Name         string
 	SinceFormat  uint64 // first format of log entries in which it can be set, see fsm.Format; required
@@ -420,7 +422,7 @@ func isAddress(v any) error {
 	return err
 }
 
-var trueOrFalse = limit{"true or false", func(any) error { return nil }}
+var trueOrFalse = limit{text: "true or false", check: func(any) error { return nil }}
 
 func between(low, high time.Duration) limit {
 	return newRange(low, high, mail.FormatDuration)
@@ -435,7 +437,7 @@ func sizeBetween(low, high int64) limit {
 }
 
 func newRange[T cmp.Ordered](low, high T, format func(T) string) limit {
-	return limit{format(low) + " to " + format(high), func(v any) error {
+	return limit{text: format(low) + " to " + format(high), check: func(v any) error {
 		if n := v.(T); n < low || n > high {
 			return fmt.Errorf("%s is not between %s and %s", format(n), format(low), format(high))
 		}
@@ -445,7 +447,7 @@ func newRange[T cmp.Ordered](low, high T, format func(T) string) limit {
 
 func oneOf(words ...string) limit {
 	list := strings.Join(words, ", ")
-	return limit{list, func(v any) error {
+	return limit{text: list, check: func(v any) error {
 		if !slices.Contains(words, v.(string)) {
 			return fmt.Errorf("%q is none of %s", v, list)
 		}
