@@ -47,9 +47,6 @@ type Response struct {
 	Cert     []byte `cbor:"3,keyasint"`
 	CA       []byte `cbor:"4,keyasint"`
 	Secret   []byte `cbor:"5,keyasint"` // only for members; it decrypts the CA key
-	// Generation counts the recoveries of the boundary after it had lost its majority, as the
-	// member that answers knows them.
-	Generation uint64 `cbor:"6,keyasint,omitempty"`
 	// OtherCA is also trusted while the CA is replaced.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that names these CAs

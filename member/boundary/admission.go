@@ -90,12 +90,11 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 // newJoinResponse returns what every new member, front end and client receives. b is the boundary at the log index at.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
 	return enroll.Response{
-		Boundary:   b.Boundary,
-		Cert:       cert,
-		CA:         b.CA,
-		Generation: b.Generation,
-		OtherCA:    rotationCA(b),
-		Index:      at,
+		Boundary: b.Boundary,
+		Cert:     cert,
+		CA:       b.CA,
+		OtherCA:  rotationCA(b),
+		Index:    at,
 	}
 }
 

@@ -42,7 +42,6 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 		return nil, err
 	}
 	id.Boundary = a.Boundary
-	id.Generation = a.Generation
 	id.CAIndex = a.Index
 	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: a.Secret}); err != nil {
 		return nil, err

@@ -30,10 +30,6 @@ type Identity struct {
 	Boundary string        `json:"boundary"`
 	Addr     string        `json:"address"`
 	Starts   uint64        `json:"starts"` // how often the member was started
-	// Generation is the generation of the boundary when this member joined. Each recovery
-	// without a majority begins a new generation. Until the member has the state, it uses
-	// this number to reject members of earlier generations.
-	Generation uint64 `json:"generation,omitempty"`
 	// CAIndex is the log index at which the CA certificates in this directory were
 	// valid. A state that has not reached it contains older CAs, and must not be used
 	// to change them.

@@ -238,7 +238,6 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	}
 	r.Boundary, r.Name = b.Boundary, b.Name
 	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
-	f.Identity.Generation = b.Generation
 	f.Identity.CAIndex = v.Tables.Applied().Index
 	return f, nil
 }
