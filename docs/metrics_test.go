@@ -17,7 +17,7 @@ import (
 var metricGroups = []struct{ title, dir string }{
 	{"Boundary and member", "admin/status"},
 	{"SMTP", "smtpd/ingress"},
-	{"Delivery, milters and stored content", "member"},
+	{"Delivery, milters and stored content", "member/report"},
 	{"Front ends", "frontend"},
 }
 
