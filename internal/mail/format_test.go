@@ -8,7 +8,8 @@ import (
 
 func TestDuration(t *testing.T) {
 	for text, want := range map[string]time.Duration{
-		"2d": 48 * time.Hour, "1d12h": 36 * time.Hour, "90s": 90 * time.Second, "1m30s": 90 * time.Second, "0": 0, "250ms": 250 * time.Millisecond, "14d": 336 * time.Hour,
+		"2d": 48 * time.Hour, "1d12h": 36 * time.Hour, "90s": 90 * time.Second, "1m30s": 90 * time.Second, "0": 0,
+		"250ms": 250 * time.Millisecond, "14d": 336 * time.Hour,
 	} {
 		got, err := ParseDuration(text)
 		if err != nil || got != want {

@@ -165,7 +165,9 @@ func TestBackPressure(t *testing.T) {
 
 func TestSmallMessagesUseSmallBuffers(t *testing.T) {
 	s := mustOpen(t, Options{FS: vfs.NewMem()})
-	for _, c := range []struct{ size, held int }{{1, 4 << 10}, {4 << 10, 4 << 10}, {5000, 16 << 10}, {60 << 10, 64 << 10}, {200 << 10, chunkMax}, {1 << 20, chunkMax}} {
+	for _, c := range []struct{ size, held int }{
+		{1, 4 << 10}, {4 << 10, 4 << 10}, {5000, 16 << 10}, {60 << 10, 64 << 10}, {200 << 10, chunkMax}, {1 << 20, chunkMax},
+	} {
 		u := begin(s, newLedger(), c.size, c.size)
 		for u.done < c.size {
 			u.write(1000)

@@ -41,7 +41,8 @@ func TestExtend(t *testing.T) {
 		}
 		last, _ := s.LastIndex()
 		current, _ := s.GetUint64([]byte("CurrentTerm"))
-		if last != c.first+1 || one.Term != c.wantTerm || two.Term != c.wantTerm || current != c.wantTerm || one.Type != raft.LogConfiguration || string(two.Data) != "r" {
+		if last != c.first+1 || one.Term != c.wantTerm || two.Term != c.wantTerm || current != c.wantTerm ||
+			one.Type != raft.LogConfiguration || string(two.Data) != "r" {
 			t.Errorf("%s: last %d, current term %d, %+v, %+v", name, last, current, one, two)
 		}
 		if err := s.Close(); err != nil {

@@ -134,7 +134,12 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	records, at := make([]Record, 2000), monday.Add(18*time.Hour-5*time.Second) // midnight is among them
 	for i := range records {
 		at += mail.Time(rng.IntN(1 + rng.IntN(40)))
-		records[i] = Record{ID: mail.NewID(at, uint64(1+i), 0), Terms: []string{randomTerm(), randomTerm(), randomTerm()}, Body: fmt.Append(nil, i), IsFirst: true}
+		records[i] = Record{
+			ID:      mail.NewID(at, uint64(1+i), 0),
+			Terms:   []string{randomTerm(), randomTerm(), randomTerm()},
+			Body:    fmt.Append(nil, i),
+			IsFirst: true,
+		}
 	}
 	batches := slices.Collect(slices.Chunk(slices.Clone(records), 70))
 	for range 30 {
