@@ -3,6 +3,7 @@ package params
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -311,18 +312,7 @@ func (d Parameter) Set(p *Params, text string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Name, err)
 	}
-	switch f := d.Field(p).(type) {
-	case *time.Duration:
-		*f = v.(time.Duration)
-	case *bool:
-		*f = v.(bool)
-	case *string:
-		*f = v.(string)
-	case *int64:
-		*f = v.(int64)
-	case *int:
-		*f = v.(int)
-	}
+	reflect.ValueOf(d.Field(p)).Elem().Set(reflect.ValueOf(v)) // parse returns the type of the field
 	return nil
 }
 
