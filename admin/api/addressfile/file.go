@@ -44,8 +44,15 @@ type Options struct {
 type File struct {
 	Document api.Document
 	Problems []Problem
-	Skipped  []Problem // entries that were left out because of Options.Skip
-	lines    map[string]int
+	Skipped  []Problem         // entries that were left out because of Options.Skip
+	objects  map[string]object // by address in lower case
+}
+
+// object is a mailbox or group where the file first lists it.
+type object struct {
+	line   int
+	kind   ops.Object
+	values []string // database and aliases of a mailbox, or members of a group
 }
 
 // Problem is a problem in one line.
@@ -64,7 +71,7 @@ func (p Problem) String() string {
 
 // Parse reads a file. Document is complete only if there are no problems.
 func Parse(content []byte, o Options) *File {
-	f := &File{lines: map[string]int{}}
+	f := &File{objects: map[string]object{}}
 	r := reader{File: f, Options: o}
 	content = bytes.TrimPrefix(content, []byte("\ufeff")) // Windows programs write it
 	switch o.Format {
@@ -87,7 +94,12 @@ func Parse(content []byte, o Options) *File {
 }
 
 // Line returns the line of a mailbox or group, or 0.
-func (f *File) Line(kind ops.Object, address string) int { return f.lines[string(kind)+" "+address] }
+func (f *File) Line(kind ops.Object, address string) int {
+	if o := f.objects[strings.ToLower(address)]; o.kind == kind {
+		return o.line
+	}
+	return 0
+}
 
 var (
 	ldifLine  = regexp.MustCompile(`(?i)^(version: *1|dn::? )`)
@@ -167,54 +179,37 @@ func (r *reader) parseAddress(line int, text string) (string, bool) {
 
 // addMailbox adds a mailbox. Without a list of aliases, the existing ones stay.
 func (r *reader) addMailbox(line int, address, database string, aliases []string) {
-	x := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
-	if r.isNew(line, ops.Mailbox, address, func() bool {
-		return slices.ContainsFunc(r.Document.Mailboxes, func(o api.DocumentMailbox) bool {
-			return sameAddress(o.Address, address) && o.Database == x.Database && slices.Equal(o.Aliases, aliases)
-		})
-	}) {
-		r.Document.Mailboxes = append(r.Document.Mailboxes, x)
+	if r.isNew(address, object{line: line, kind: ops.Mailbox, values: append([]string{database}, aliases...)}) {
+		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
+		r.Document.Mailboxes = append(r.Document.Mailboxes, mailbox)
 	}
 }
 
 // addTargets adds an address whose mail goes to others. If it goes only to the address itself, that
 // is a mailbox.
 func (r *reader) addTargets(line int, address string, targets []string) {
-	others := slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return sameAddress(t, address) })
+	others := slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return strings.EqualFold(t, address) })
 	switch {
-	case len(targets) == 0:
-		return
+	case len(targets) == 0: // the problems of all targets have been reported
 	case len(others) == 0:
 		r.addMailbox(line, address, "", nil)
-		return
 	case len(others) < len(targets):
 		r.refuse(line, "%s forwards its mail and keeps a copy; do this on the mailbox server", address)
-		return
-	}
-	if r.isNew(line, ops.Group, address, func() bool {
-		return slices.ContainsFunc(r.Document.Groups, func(o api.DocumentGroup) bool {
-			return sameAddress(o.Address, address) && slices.Equal(o.Members, others)
-		})
-	}) {
+	case r.isNew(address, object{line: line, kind: ops.Group, values: others}):
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: others})
 	}
 }
 
-// isNew reports whether the file has no object with an address yet. It is a problem if there is one
-// with other values.
-func (r *reader) isNew(line int, kind ops.Object, address string, isRepeated func() bool) bool {
+// isNew reports whether the file lists an address for the first time, and then remembers its object. A file
+// may repeat an object, but the same address with other values is a problem.
+func (r *reader) isNew(address string, o object) bool {
 	key := strings.ToLower(address)
-	for _, k := range []ops.Object{ops.Mailbox, ops.Group} {
-		if first, ok := r.lines[string(k)+" "+key]; ok {
-			if k != kind || !isRepeated() {
-				r.fail(line, "%s is already in line %d, with another value", address, first)
-			}
-			return false
-		}
+	first, isKnown := r.objects[key]
+	switch {
+	case !isKnown:
+		r.objects[key] = o
+	case first.kind != o.kind || !slices.Equal(first.values, o.values):
+		r.fail(o.line, "%s is already in line %d, with another value", address, first.line)
 	}
-	r.lines[string(kind)+" "+key] = line
-	r.lines[string(kind)+" "+address] = line
-	return true
+	return !isKnown
 }
-
-func sameAddress(a, b string) bool { return strings.EqualFold(a, b) }

@@ -55,7 +55,9 @@ func (r *reader) readLDIF(content []byte) {
 			if a = trimProxy(a); a == "" {
 				continue
 			}
-			if a, ok := r.parseAddress(e.line, a); ok && !sameAddress(a, address) && !slices.ContainsFunc(aliases, func(x string) bool { return sameAddress(x, a) }) {
+			a, ok := r.parseAddress(e.line, a)
+			isSame := func(other string) bool { return strings.EqualFold(other, a) }
+			if ok && !isSame(address) && !slices.ContainsFunc(aliases, isSame) {
 				aliases = append(aliases, a)
 			}
 		}

@@ -31,13 +31,18 @@ func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 	return lines, orphan
 }
 
-// readTable calls add for each entry of a Postfix table.
-func (r *reader) readTable(content []byte, add func(line int, key, value string)) {
+// readLines returns the entries of a Postfix table, and reports a continuation that has no entry.
+func (r *reader) readLines(content []byte) []logicalLine {
 	lines, orphan := logicalLines(content)
 	if orphan != 0 {
 		r.fail(orphan, "the first entry must not begin with white space")
 	}
-	for _, l := range lines {
+	return lines
+}
+
+// readTable calls add for each entry of a Postfix table.
+func (r *reader) readTable(content []byte, add func(line int, key, value string)) {
+	for _, l := range r.readLines(content) {
 		if l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ") {
 			r.refuse(l.number, "regular expressions are not possible")
 			continue
@@ -85,11 +90,7 @@ func (r *reader) readVirtual(content []byte) {
 
 // readAliases reads aliases(5).
 func (r *reader) readAliases(content []byte) {
-	lines, orphan := logicalLines(content)
-	if orphan != 0 {
-		r.fail(orphan, "the first entry must not begin with white space")
-	}
-	for _, l := range lines {
+	for _, l := range r.readLines(content) {
 		name, value, ok := cutName(l.text)
 		if !ok || strings.TrimSpace(value) == "" {
 			r.fail(l.number, "%q is not an alias: want NAME: ADDRESS, ADDRESS", l.text)
