@@ -126,40 +126,26 @@ func (s *Server) pollActiveCopy(w http.ResponseWriter, r *http.Request) {
 		writeProblem(w, err)
 		return
 	}
-	timeout := time.NewTimer(wait)
-	defer timeout.Stop()
-	for last := wait == 0; ; {
+	waiting, stopWaiting := context.WithTimeout(r.Context(), wait)
+	defer stopWaiting()
+	defer context.AfterFunc(s.running, stopWaiting)()
+	for {
+		isLast := waiting.Err() != nil
 		changed := s.State.Changed() // before the state is read, so that no change is missed
-		a, err := s.readActiveCopy(r)
-		if err != nil || a.Activation > after || last {
-			writeReply(w, a, err)
+		active, err := s.readActiveCopy(r)
+		if err != nil || active.Activation > after || isLast {
+			writeReply(w, active, err)
 			return
 		}
 		select {
 		case <-changed:
-			last = s.delayPoll(r, timeout.C)
-		case <-timeout.C:
-			last = true
-		case <-s.stopped:
-			last = true
-		case <-r.Context().Done():
-			return
+		case <-waiting.Done():
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-waiting.Done():
 		}
 	}
-}
-
-// delayPoll waits for pollInterval. It returns true if the request must be answered now.
-func (s *Server) delayPoll(r *http.Request, timeout <-chan time.Time) bool {
-	t := time.NewTimer(pollInterval)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return false
-	case <-timeout:
-	case <-s.stopped:
-	case <-r.Context().Done():
-	}
-	return true
 }
 
 func parsePoll(after, wait string) (number uint64, d time.Duration, err error) {

@@ -46,7 +46,8 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, x api.Mailbox
 	if exists {
 		c.before = old.Keys()
 	}
-	c.item = d.describeChange(ops.Mailbox, x.Address, exists, formatMailbox(old), formatMailbox(x), x.Validate(), x.Database)
+	item := api.ChangeItem{Kind: ops.Mailbox, Name: x.Address, From: formatMailbox(old), To: formatMailbox(x)}
+	c.item = d.checkChange(item, exists, x.Validate(), x.Database)
 	if x.Validate() == nil { // without valid addresses, no other check makes sense
 		d.changes = append(d.changes, c)
 	}
@@ -71,7 +72,8 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, x api.Addr
 	if exists {
 		c.before = c.after
 	}
-	c.item = d.describeChange(ops.Group, x.Address, exists, formatGroup(old), formatGroup(x), x.Validate(), "")
+	item := api.ChangeItem{Kind: ops.Group, Name: x.Address, From: formatGroup(old), To: formatGroup(x)}
+	c.item = d.checkChange(item, exists, x.Validate(), noDatabase)
 	if x.Validate() == nil {
 		d.changes = append(d.changes, c)
 	}

@@ -89,25 +89,18 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 
 // frontends returns the front ends that have a certificate.
 func frontends(v *tables.View) iter.Seq[api.FrontendInfo] {
-	return filterFrontends(v, func(f api.FrontendInfo) bool { return !f.IsClient() })
+	isClient := func(peer tables.Peer) bool { return peer.IsClient() }
+	return slices.Values(slices.DeleteFunc(slices.Collect(v.Peers()), isClient))
 }
 
 // apiClients returns the clients of the API that have a certificate.
 func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
-	return filterFrontends(v, func(f api.FrontendInfo) bool { return f.IsClient() })
+	isFrontend := func(peer tables.Peer) bool { return !peer.IsClient() }
+	return slices.Values(slices.DeleteFunc(slices.Collect(v.Peers()), isFrontend))
 }
 
-func filterFrontends(v *tables.View, isWanted func(api.FrontendInfo) bool) iter.Seq[api.FrontendInfo] {
-	return func(yield func(api.FrontendInfo) bool) {
-		for f := range v.Peers() {
-			if isWanted(f) && !yield(f) {
-				return
-			}
-		}
-	}
-}
-
-func planFrontend(r *http.Request, v *tables.View, order api.FrontendOrder) (p plan, err error) {
+// planFrontend plans to remove a front end or a client of the API, after which its certificate is refused.
+func planFrontend(r *http.Request, v *tables.View, order api.Order) (p plan, err error) {
 	f, ok := v.Peer(r.PathValue("name"))
 	if !ok {
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))

@@ -38,6 +38,15 @@ func skipItem(item *api.ChangeItem, reason string) {
 	item.Action, item.From, item.To, item.Reason = ops.Skip, "", "", reason
 }
 
+// setItem returns the item with the action "set", or with "none" if its value stays the same.
+func setItem(item api.ChangeItem) api.ChangeItem {
+	item.Action = ops.Set
+	if item.From == item.To {
+		item.Action = ops.None
+	}
+	return item
+}
+
 // isChange reports whether the item is a change, and not one that is skipped or unnecessary.
 func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 

@@ -25,22 +25,16 @@ func listDatabaseEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[a
 	if !ok {
 		return nil, api.NotFoundf("there is no database %q, and there never was", r.PathValue("name"))
 	}
-	return func(yield func(api.DatabaseEvent) bool) {
-		for _, e := range h.Events {
-			if !yield(describeDatabaseEvent(h.Name, e)) {
-				return
-			}
-		}
-	}, nil
+	var events []api.DatabaseEvent
+	for _, e := range h.Events {
+		events = append(events, describeDatabaseEvent(h.Name, e))
+	}
+	return slices.Values(events), nil
 }
 
 func describeDatabaseEvent(database string, e tables.HistoryEvent) api.DatabaseEvent {
-	x := api.DatabaseEvent{Time: e.At, Event: e.Kind.String(), Database: database, Copy: e.Copy, From: e.From, Activation: e.Activation,
-		By: e.By, Reason: e.Reason, Text: e.Text, Times: e.Times}
-	if e.Request != 0 {
-		x.Request = view.RequestID(e.Request)
-	}
-	return x
+	return api.DatabaseEvent{Time: e.At, Event: e.Kind.String(), Database: database, Copy: e.Copy, From: e.From, Activation: e.Activation,
+		Request: view.RequestID(e.Request), By: e.By, Reason: e.Reason, Text: e.Text, Times: e.Times}
 }
 
 // Failovers returns the automatic activations of all databases after a time, oldest first.
@@ -182,27 +176,19 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 // describeCopyChange returns the item for a change of a copy, without its name.
 func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeItem, error) {
 	known := d.Copy(c.Name)
-	if op == ops.CopySet && known != nil {
+	needsCopy := op == ops.CopySet || op == ops.CopyRemove
+	switch {
+	case known == nil && needsCopy:
+		return api.ChangeItem{}, noSuchCopy(d, c.Name)
+	case known == nil:
+		return api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: c.Text()}, nil
+	case op == ops.CopyRemove:
+		return api.ChangeItem{Kind: ops.Copy, Action: ops.Remove, From: known.Text()}, nil
+	case op == ops.CopySet:
 		c.DataThrough = keepDataThrough(*known, c)
+		return setItem(api.ChangeItem{Kind: ops.Copy, From: known.Text(), To: c.Text()}), nil
 	}
-	item := api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: c.Text()}
-	switch op {
-	case ops.CopySet, ops.CopyRemove:
-		if known == nil {
-			return item, noSuchCopy(d, c.Name)
-		}
-		item.Action, item.From = ops.Set, known.Text()
-		if op == ops.CopyRemove {
-			item.Action, item.To = ops.Remove, ""
-		} else if item.From == item.To {
-			item.Action = ops.None
-		}
-	default:
-		if known != nil {
-			return item, api.Problemf(http.StatusConflict, "database %s already has a copy %s; change it with copy set", d.Name, c.Name)
-		}
-	}
-	return item, nil
+	return api.ChangeItem{}, api.Problemf(http.StatusConflict, "database %s already has a copy %s; change it with copy set", d.Name, c.Name)
 }
 
 // keepDataThrough returns the time up to which a changed copy is known to be complete. The known

@@ -23,8 +23,7 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 	default:
 		return plan{}, api.BadRequestf("mode: %q is neither add nor set", order.Mode)
 	}
-	d := newDirectoryPlan(v, order.Force)
-	d.mode, d.verifying = order.Mode, s.newVerifying(r, v)
+	d := &directoryPlan{v: v, mode: order.Mode, force: order.Force, verifying: s.newVerifying(r, v)}
 	d.addNextHops(order.NextHops, order.Remove)
 	d.addDomains(order.Domains, order.Remove)
 	for _, m := range order.Mailboxes {
@@ -67,10 +66,6 @@ type directoryPlan struct {
 	imported     int                 // number of addresses that earlier imports of the source have added
 }
 
-func newDirectoryPlan(v *tables.View, force bool) *directoryPlan {
-	return &directoryPlan{v: v, force: force}
-}
-
 // fail adds a problem of an object.
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
 	text := fmt.Sprintf(format, a...)
@@ -83,7 +78,8 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
 		old, ok := d.v.StoredDomain(x.Key())
-		item := d.describeChange(ops.Domain, x.Name, ok, formatDomain(old), formatDomain(x), x.Validate(), x.Database)
+		item := api.ChangeItem{Kind: ops.Domain, Name: x.Name, From: formatDomain(old), To: formatDomain(x)}
+		item = d.checkChange(item, ok, x.Validate(), x.Database)
 		d.plan.add(item)
 		if isChange(item) {
 			d.domains.Domains = append(d.domains.Domains, x)
@@ -133,7 +129,8 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 			invalid = errors.New("ca: it contains no certificate in PEM format")
 		}
 		old, ok := d.v.NextHop(x.Address)
-		item := d.describeChange(ops.NextHop, x.Address, ok, old.Settings(), x.Settings(), invalid, "")
+		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
+		item = d.checkChange(item, ok, invalid, noDatabase)
 		d.plan.add(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
@@ -159,28 +156,29 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 	end()
 }
 
-// describeChange returns the item for an object that is added or changed. Its action is "none" if
-// the object stays the same. from and to describe the object before and after the change.
-func (d *directoryPlan) describeChange(kind ops.Object, name string, exists bool, from, to string, invalid error, database string) api.ChangeItem {
-	if !exists {
-		from = ""
-	}
-	item := api.ChangeItem{Kind: kind, Name: name, Action: ops.Add, From: from, To: to}
+// noDatabase is the database of an object that needs none.
+const noDatabase = ""
+
+// checkChange notes the problems of an object that is added or changed, and returns its item with the action
+// "add", "set" or "none". invalid is the result of validating the object, and database must exist.
+func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid error, database string) api.ChangeItem {
+	kind, name := item.Kind, item.Name
 	switch {
 	case invalid != nil:
-		d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %v", kind, name, invalid)
-	case database != "" && !d.hasDatabase(database):
-		d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: there is no database %q", kind, name, database)
+		d.failObject(kind, name, invalid.Error())
+	case database != noDatabase && !d.hasDatabase(database):
+		d.failObject(kind, name, fmt.Sprintf("there is no database %q", database))
 	case exists && d.mode == ops.Add:
 		d.fail(http.StatusConflict, kind, name, "there is already a %s %s; change it with set", kind, name)
 	case !exists && d.mode == ops.Set:
 		d.fail(http.StatusNotFound, kind, name, "there is no %s %s; create it with add", kind, name)
 	}
-	if exists {
-		item.Action = ops.Set
+	if !exists {
+		item.From = ""
 	}
-	if from == to {
-		item.Action = ops.None
+	item = setItem(item)
+	if !exists && isChange(item) {
+		item.Action = ops.Add
 	}
 	return item
 }
@@ -203,10 +201,8 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	for _, u := range d.inUse {
 		d.plan.warnings = append(d.plan.warnings, u.Text)
 	}
-	if len(d.domains.Domains) > 0 {
-		for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
-			d.plan.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
-		}
+	for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
+		d.plan.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
 	}
 	d.addEntries()
 	for _, n := range d.domains.Remove {

@@ -24,12 +24,12 @@ const checkEvery = 5 * time.Second
 
 // Run looks for faults until ctx ends.
 func (f *Faults) Run(ctx context.Context) {
-	for ticks := time.NewTicker(checkEvery); ; {
+	ticks := time.Tick(checkEvery)
+	for {
 		select {
 		case <-ctx.Done():
-			ticks.Stop()
 			return
-		case <-ticks.C:
+		case <-ticks:
 			f.Update()
 		}
 	}

@@ -48,8 +48,7 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 // planImport adds the objects of a document, and changes those that differ. Other objects stay,
 // except those that only earlier imports of the same source have added.
 func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrder) (plan, error) {
-	d := newDirectoryPlan(v, order.Force)
-	d.verifying, d.database = s.newVerifying(r, v), order.Database
+	d := &directoryPlan{v: v, force: order.Force, database: order.Database, verifying: s.newVerifying(r, v)}
 	doc := order.Document
 	for _, x := range doc.Databases {
 		if err := s.importDatabase(d, x, order.Order); err != nil {
@@ -92,7 +91,7 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	if err == nil {
 		err = fmt.Errorf("its database is missing; use --database NAME, or set the database of domain %s", domain.Name)
 	}
-	d.fail(http.StatusUnprocessableEntity, ops.Mailbox, m.Address, "mailbox %s: %v", m.Address, err)
+	d.failObject(ops.Mailbox, m.Address, err.Error())
 	return m, false
 }
 

@@ -29,7 +29,8 @@ type hostPlan struct {
 	reason string
 }
 
-func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.MailboxHostOrder) (plan, error) {
+// planMailboxHost plans the operation in the path for all copies on a host.
+func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Order) (plan, error) {
 	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), op: pathOp(r), by: order.By}
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate {

@@ -73,14 +73,12 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 		return c, err
 	}
 	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: order.Address}
-	if !order.DryRun {
-		if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
-			return c, api.Problemf(http.StatusConflict, "%s does not answer at %s: %v", m.Name, order.Address, err)
-		}
-	}
 	c = api.Change{AsOf: as, DryRun: order.DryRun, Count: 1, Items: []api.ChangeItem{item}}
 	if order.DryRun {
 		return c, nil
+	}
+	if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
+		return c, api.Problemf(http.StatusConflict, "%s does not answer at %s: %v", m.Name, order.Address, err)
 	}
 	if s.Host.Reports(r.Context()).Own().Leader != 0 { // it may not reach the other member either
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
@@ -225,21 +223,13 @@ func (s *Server) testAlert(r *http.Request, order api.Order) (api.AlertTest, err
 // tokenRoles are the roles for which a token can be created.
 var tokenRoles = append([]tables.Role{tables.RoleMember, tables.RoleFrontend}, tables.ClientRoles...)
 
-func listRoles() string {
-	var names []string
-	for _, role := range tokenRoles {
-		names = append(names, string(role))
-	}
-	return strings.Join(names, ", ")
-}
-
 const tokenLifeMax = 7 * 24 * time.Hour
 
 func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token, err error) {
 	t = api.Token{Role: cmp.Or(order.Role, tables.RoleMember), Uses: cmp.Or(order.Uses, 1), Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds()))}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
-		return t, api.BadRequestf("role: %q is not one of %s", t.Role, listRoles())
+		return t, api.BadRequestf("role: %q is not one of %s", t.Role, ops.List(tokenRoles))
 	case order.Replace != "" && t.Uses != 1:
 		return t, api.BadRequestf("uses: a token that replaces a member can be used only once")
 	case t.Uses < 1 || t.Uses > 100:

@@ -67,9 +67,7 @@ func findMessage(r *http.Request, v *tables.View) (*tables.Message, error) {
 // changes of milters. With raw=true it sends the content as it was received.
 func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 	var m *tables.Message
-	var index uint64
-	err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
-		index = as.Index
+	err := s.readView(r.Context(), func(v *tables.View, _ api.AsOf) (err error) {
 		m, err = findMessage(r, v)
 		return err
 	})
@@ -87,7 +85,6 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 	if isTrue(r.URL.Query(), "raw") {
 		top, overlay = nil, nil
 	}
-	w.Header().Set(api.HeaderIndex, strconv.FormatUint(index, 10))
 	w.Header().Set("Content-Type", "message/rfc822")
 	w.Header().Set("Content-Length", strconv.FormatInt(int64(len(top))+overlay.Size(m.Content.Size), 10))
 	if _, err := io.Copy(w, io.MultiReader(bytes.NewReader(top), overlay.Apply(content))); err != nil {
@@ -116,7 +113,7 @@ func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter
 	var events []api.Event
 	// Several messages can have the same Message-ID, and some of them may have expired.
 	if len(held) == 0 || v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 {
-		if events, silent, err = s.findTrackedEvents(r); err != nil {
+		if events, silent, err = s.findTrackedEvents(r, filter.IDs); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -26,16 +26,13 @@ func listParameters(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.P
 			return nil, err
 		}
 	}
-	return func(yield func(api.Parameter) bool) {
-		for _, d := range params.Parameters {
-			if len(wanted) > 0 && !slices.Contains(wanted, d.Name) {
-				continue
-			}
-			if !yield(api.Parameter{Name: d.Name, Value: d.Text(p), Default: d.Default, Exchange: d.Exchange, Doc: d.Doc}) {
-				return
-			}
+	var list []api.Parameter
+	for _, d := range params.Parameters {
+		if len(wanted) == 0 || slices.Contains(wanted, d.Name) {
+			list = append(list, api.Parameter{Name: d.Name, Value: d.Text(p), Default: d.Default, Exchange: d.Exchange, Doc: d.Doc})
 		}
-	}, nil
+	}
+	return slices.Values(list), nil
 }
 
 func findParameter(name string) (params.Parameter, error) {
@@ -70,11 +67,7 @@ func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (
 		if err := d.Set(&next, cmp.Or(set[name], d.Default)); err != nil {
 			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
-		item := api.ChangeItem{Kind: ops.Parameter, Name: name, Action: ops.Set, From: d.Text(old), To: d.Text(next)}
-		if item.From == item.To {
-			item.Action = ops.None
-		}
-		p.add(item)
+		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
 	p.warnings = append(warnRisks(next, slices.Collect(v.Databases())), warnRefusals(v.Settings(), next)...)
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: order.Reason})

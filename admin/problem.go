@@ -40,12 +40,25 @@ func problemFromError(err error) *api.Problem {
 		return p
 	case errors.As(err, &r):
 		return problemFromReply(r)
-	case errors.Is(err, ErrNoQuorum), errors.Is(err, context.DeadlineExceeded):
-		return &api.Problem{Status: http.StatusServiceUnavailable, Code: 421, Enhanced: "4.3.2",
-			Text: "no quorum: the change was not committed in time, but may still be; check before you repeat it"}
+	case lacksQuorum(err):
+		return noQuorum("the change was not committed in time, but may still be; check before you repeat it")
 	default:
 		return api.Problemf(http.StatusInternalServerError, "%v", err)
 	}
+}
+
+// The SMTP codes that mark a problem as caused by a missing quorum.
+const (
+	noQuorumCode     = 421
+	noQuorumEnhanced = "4.3.2"
+)
+
+func noQuorum(text string) *api.Problem {
+	return &api.Problem{Status: http.StatusServiceUnavailable, Code: noQuorumCode, Enhanced: noQuorumEnhanced, Text: "no quorum: " + text}
+}
+
+func lacksQuorum(err error) bool {
+	return errors.Is(err, ErrNoQuorum) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // explainNoQuorum adds to an error about a missing quorum which members do not answer, since when, and
@@ -55,7 +68,7 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 		return nil
 	}
 	p := *problemFromError(err)
-	if p.Code != 421 || p.Enhanced != "4.3.2" {
+	if p.Code != noQuorumCode || p.Enhanced != noQuorumEnhanced {
 		return err
 	}
 	v, _ := s.openView()
@@ -77,10 +90,10 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 // withoutQuorum returns a problem with the given text if err means that there is no quorum, and other
 // errors unchanged.
 func withoutQuorum(err error, text string) error {
-	if !errors.Is(err, ErrNoQuorum) && !errors.Is(err, context.DeadlineExceeded) {
-		return err
+	if lacksQuorum(err) {
+		return noQuorum(text)
 	}
-	return &api.Problem{Status: http.StatusServiceUnavailable, Code: 421, Enhanced: "4.3.2", Text: "no quorum: " + text}
+	return err
 }
 
 func writeProblem(w http.ResponseWriter, err error) {

@@ -30,19 +30,22 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 	for name, g := range groups {
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup}
 	}
-	for sp := range v.Suspensions() {
-		if sp.Key != mail.EveryQueue && len(selection.Queues) > 0 && !slices.Contains(selection.Queues, sp.Key) {
+	for suspension := range v.Suspensions() {
+		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)
+		if !isSelected && suspension.Key != mail.EveryQueue {
 			continue
 		}
-		name := cmp.Or(string(sp.Key), api.AllQueues)
+		name := cmp.Or(string(suspension.Key), api.AllQueues)
 		q, ok := queues[name]
 		if !ok {
-			q.QueueGroup = api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
+			q.QueueGroup = newQueueGroup(name)
 		}
-		q.Suspended, q.SuspendedBy, q.SuspendedAt, q.Reason = true, sp.By, sp.At, sp.Reason
+		q.Suspended = true
+		q.SuspendedBy, q.SuspendedAt, q.Reason = suspension.By, suspension.At, suspension.Reason
 		queues[name] = q
 	}
-	return sortByKey(queues), nil
+	byName := func(a, b api.Queue) int { return cmp.Compare(a.Name, b.Name) }
+	return slices.Values(slices.SortedFunc(maps.Values(queues), byName)), nil
 }
 
 func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.QueueGroup], error) {
@@ -82,7 +85,7 @@ func groupRecipients(r *http.Request, selection *view.Selection, as api.AsOf, by
 			}
 			name := groupName(by, m, rc, selection.Names, as.Time)
 			if groups[name] == nil {
-				groups[name] = &groupCount{QueueGroup: api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}}
+				groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
 			}
 			groups[name].add(m, rc, as.Time)
 		}
@@ -147,15 +150,8 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	}
 }
 
-// sortByKey returns the values of a map in the order of their keys.
-func sortByKey[T any](m map[string]T) iter.Seq[T] {
-	return func(yield func(T) bool) {
-		for _, k := range slices.Sorted(maps.Keys(m)) {
-			if !yield(m[k]) {
-				return
-			}
-		}
-	}
+func newQueueGroup(name string) api.QueueGroup {
+	return api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
 }
 
 func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrder) (p plan, err error) {

@@ -9,15 +9,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// ratesRoute shows how much mail the boundary has accepted, delivered, deferred and rejected.
-func (s *Server) ratesRoute() route {
-	rt := showRoute(s, "GET /v1/rates", "Show the mail of the last minutes", func(r *http.Request, _ *tables.View, _ api.AsOf) (rates api.Rates, err error) {
-		minutes, err := strconv.Atoi(cmp.Or(r.URL.Query().Get("minutes"), "60"))
-		if err != nil || minutes < 1 || minutes > api.RatesMinutesMax {
-			return rates, api.BadRequestf("minutes: want a number from 1 to %d", api.RatesMinutesMax)
-		}
-		return s.Rates(minutes), nil
-	})
-	rt.query = []string{"minutes"}
-	return rt
+// showRates returns how much mail the boundary has accepted, delivered, deferred and rejected in the last
+// minutes. The console draws its charts from these numbers.
+func (s *Server) showRates(r *http.Request, _ *tables.View, _ api.AsOf) (api.Rates, error) {
+	minutes, err := strconv.Atoi(cmp.Or(r.URL.Query().Get("minutes"), "60"))
+	if err != nil || minutes < 1 || minutes > api.RatesMinutesMax {
+		return api.Rates{}, api.BadRequestf("minutes: want a number from 1 to %d", api.RatesMinutesMax)
+	}
+	return s.Rates(minutes), nil
 }

@@ -82,11 +82,7 @@ func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan,
 			}
 		}
 	}
-	item := api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Set, From: formatSettings(d), To: formatSettings(next)}
-	if item.From == item.To {
-		item.Action = ops.None
-	}
-	p.add(item)
+	p.add(setItem(api.ChangeItem{Kind: ops.Database, Name: d.Name, From: formatSettings(d), To: formatSettings(next)}))
 	p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Set, Name: d.Name, Verify: next.Verify, TestMailbox: next.TestMailbox,
 		By: by.By, Reason: by.Reason})
 	return p, nil

@@ -28,11 +28,23 @@ type route struct {
 	handler http.HandlerFunc
 }
 
+// withQuery returns the route with more query parameters. Only the OpenAPI document needs their names.
+func (rt route) withQuery(names ...string) route {
+	for _, name := range names {
+		if !slices.Contains(rt.query, name) {
+			rt.query = append(rt.query, name)
+		}
+	}
+	return rt
+}
+
+// readFunc makes a reply, or the items of a list, from the replicated state v.
+type readFunc[T any] func(r *http.Request, v *tables.View, as api.AsOf) (T, error)
+
 // listRoute returns a route with a list as the reply. Items are sent as they are found, so that long
 // lists need little memory.
-func listRoute[T any](s *Server, pattern, summary string, query []string,
-	find func(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[T], error)) route {
-	return searchRoute(s, pattern, summary, query, func(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[T], []string, error) {
+func listRoute[T any](s *Server, pattern, summary string, find readFunc[iter.Seq[T]]) route {
+	return searchRoute(s, pattern, summary, func(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[T], []string, error) {
 		items, err := find(r, v, as)
 		return items, nil, err
 	})
@@ -40,45 +52,38 @@ func listRoute[T any](s *Server, pattern, summary string, query []string,
 
 // searchRoute returns a route like listRoute, for a list whose items come from several members. find also
 // returns the names of the members that did not reply.
-func searchRoute[T any](s *Server, pattern, summary string, query []string,
+func searchRoute[T any](s *Server, pattern, summary string,
 	find func(r *http.Request, v *tables.View, as api.AsOf) (items iter.Seq[T], silent []string, err error)) route {
-	if !slices.Contains(query, "limit") {
-		query = append(slices.Clone(query), "limit")
-	}
-	return route{pattern: pattern, summary: summary, query: query, reply: api.List[T]{}, handler: func(w http.ResponseWriter, r *http.Request) {
+	handler := func(w http.ResponseWriter, r *http.Request) {
 		err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) error {
 			limit, err := api.ParseLimit(r.URL.Query())
 			if err != nil {
 				return err
 			}
 			items, silent, err := find(r, v, as)
-			if err != nil {
-				return err
-			}
-			w.Header().Set(api.HeaderIndex, fmt.Sprint(as.Index))
-			if r.Header.Get("Accept") == api.TypeLines {
-				writeLines(w, r, items, limit)
-			} else {
+			if err == nil {
 				writeList(w, r, as, items, limit, silent)
 			}
-			return nil
+			return err
 		})
 		if err != nil {
 			writeProblem(w, err)
 		}
-	}}
+	}
+	return route{pattern: pattern, summary: summary, query: []string{"limit"}, reply: api.List[T]{}, handler: handler}
 }
 
 // showRoute returns a route with one document as the reply.
-func showRoute[T any](s *Server, pattern, summary string, describe func(r *http.Request, v *tables.View, as api.AsOf) (T, error)) route {
-	return route{pattern: pattern, summary: summary, reply: *new(T), handler: func(w http.ResponseWriter, r *http.Request) {
+func showRoute[T any](s *Server, pattern, summary string, describe readFunc[T]) route {
+	handler := func(w http.ResponseWriter, r *http.Request) {
 		var reply T
 		err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
 			reply, err = describe(r, v, as)
 			return err
 		})
 		writeReply(w, reply, err)
-	}}
+	}
+	return route{pattern: pattern, summary: summary, reply: *new(T), handler: handler}
 }
 
 // orderRoute returns a route that carries out an order.
@@ -159,6 +164,7 @@ func writeReply(w http.ResponseWriter, doc any, err error) {
 	_ = mail.NewJSONEncoder(w).Encode(doc)
 }
 
+// writeLines sends a list with one JSON document in each line.
 func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T], limit int) {
 	w.Header().Set("Content-Type", api.TypeLines)
 	e := mail.NewJSONEncoder(w)
@@ -172,7 +178,13 @@ func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T]
 	}
 }
 
+// writeList sends an api.List, or only its items if the client asks for lines. It writes the JSON by hand,
+// so that the list need not be in memory. silent names the members that did not reply.
 func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items iter.Seq[T], limit int, silent []string) {
+	if r.Header.Get("Accept") == api.TypeLines {
+		writeLines(w, r, items, limit)
+		return
+	}
 	w.Header().Set("Content-Type", "application/json")
 	e := mail.NewJSONEncoder(w)
 	fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, as.Index, as.Time)

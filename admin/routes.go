@@ -17,40 +17,40 @@ func (s *Server) routes() []route {
 }
 
 func (s *Server) mailRoutes() []route {
-	filterAnd := func(names ...string) []string { return slices.Concat(api.FilterNames, names) }
-	changeMessages := changeRoute(s, "POST /v1/messages/{op}", "Change messages, such as retry or remove them", api.MessageVerbs, s.planMessages)
-	changeMessages.query = api.FilterNames
-	safetyNet := showRoute(s, "GET /v1/safetynet", "Sum up the Safety Net, and the mail that each passive copy would get", s.describeCoverage)
-	safetyNet.query = []string{"disk"}
 	return []route{
-		listRoute(s, "GET /v1/messages", "List messages", filterAnd("detail"), s.listMessages),
+		listRoute(s, "GET /v1/messages", "List messages", s.listMessages).withQuery(api.FilterNames...).withQuery("detail"),
 		showRoute(s, "GET /v1/messages/{id}", "Show a message with its recipients and history", s.showMessage),
 		{pattern: "GET /v1/messages/{id}/content", summary: "Get the content of a message", query: []string{"raw"},
 			media: "message/rfc822", handler: s.serveContent},
-		changeMessages,
+		changeRoute(s, "POST /v1/messages/{op}", "Change messages, such as retry or remove them",
+			api.MessageVerbs, s.planMessages).withQuery(api.FilterNames...),
 		searchRoute(s, "GET /v1/track", "List the history of a message, its resubmissions, or all messages with a Message-ID",
-			[]string{"id", "message_id", "administrator"}, s.listEvents),
-		s.trackingRoute(),
-		listRoute(s, "GET /v1/queues", "List queues", api.FilterNames, s.listQueues),
-		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property", filterAnd("by"), s.summarizeQueues),
-		changeRoute(s, "POST /v1/queues/{op}", "Suspend, resume or retry queues", []ops.Op{ops.Suspend, ops.Resume, ops.Retry}, s.planQueues),
-		safetyNet,
+			s.listEvents).withQuery("id", "message_id", "administrator"),
+		showRoute(s, "GET /v1/tracking", "Find out what became of messages, also after their hold time, and of rejected mail",
+			s.searchTracking).withQuery(api.TrackingNames...).withQuery("administrator"),
+		listRoute(s, "GET /v1/queues", "List queues", s.listQueues).withQuery(api.FilterNames...),
+		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property",
+			s.summarizeQueues).withQuery(api.FilterNames...).withQuery("by"),
+		changeRoute(s, "POST /v1/queues/{op}", "Suspend, resume or retry queues",
+			[]ops.Op{ops.Suspend, ops.Resume, ops.Retry}, s.planQueues),
+		showRoute(s, "GET /v1/safetynet", "Sum up the Safety Net, and the mail that each passive copy would get",
+			s.describeCoverage).withQuery("disk"),
 	}
 }
 
 func (s *Server) directoryRoutes() []route {
 	return []route{
-		listRoute(s, "GET /v1/parameters", "List the parameters of the boundary", []string{"name"}, listParameters),
+		listRoute(s, "GET /v1/parameters", "List the parameters of the boundary", listParameters).withQuery("name"),
 		changeRoute(s, "POST /v1/parameters", "Set parameters of the boundary", nil, planParameters),
-		listRoute(s, "GET /v1/domains", "List domains", nil, listObjects((*tables.View).Domains)),
+		listRoute(s, "GET /v1/domains", "List domains", listObjects((*tables.View).Domains)),
 		showRoute(s, "GET /v1/domains/{name}", "Show a domain", showDomain),
-		listRoute(s, "GET /v1/mailboxes", "List mailboxes", nil, listObjects(uniqueMailboxes)),
+		listRoute(s, "GET /v1/mailboxes", "List mailboxes", listObjects(uniqueMailboxes)),
 		showRoute(s, "GET /v1/mailboxes/{name}", "Show the mailbox with an address or alias", showMailbox),
-		listRoute(s, "GET /v1/groups", "List groups", nil, listObjects((*tables.View).Groups)),
+		listRoute(s, "GET /v1/groups", "List groups", listObjects((*tables.View).Groups)),
 		showRoute(s, "GET /v1/groups/{name}", "Show a group", showGroup),
-		listRoute(s, "GET /v1/next-hops", "List next hops", nil, listObjects((*tables.View).NextHops)),
+		listRoute(s, "GET /v1/next-hops", "List next hops", listObjects((*tables.View).NextHops)),
 		showRoute(s, "GET /v1/next-hops/{name}", "Show a next hop", showNextHop),
-		listRoute(s, "GET /v1/resolve", "Find out where mail to addresses goes", []string{"address"}, s.resolveAddresses),
+		listRoute(s, "GET /v1/resolve", "Find out where mail to addresses goes", s.resolveAddresses).withQuery("address"),
 		changeRoute(s, "POST /v1/recipients/forget", "Discard the remembered answers of mailbox servers about recipients", nil, planForgetting),
 		showRoute(s, "GET /v1/directory", "Export the directory and the databases", exportDirectory),
 		changeRoute(s, "POST /v1/directory", "Add, change and remove objects of the directory", nil, s.planDirectory),
@@ -60,11 +60,11 @@ func (s *Server) directoryRoutes() []route {
 
 func (s *Server) databaseRoutes() []route {
 	return []route{
-		listRoute(s, "GET /v1/databases", "List mailbox databases", nil, listObjects(view.Databases)),
+		listRoute(s, "GET /v1/databases", "List mailbox databases", listObjects(view.Databases)),
 		showRoute(s, "GET /v1/databases/{name}", "Show a mailbox database", showDatabase),
 		{pattern: "GET /v1/databases/{name}/active", summary: "Get the active copy of a database, or wait for the next activation",
 			query: []string{"after", "wait"}, reply: api.ActiveCopy{}, handler: s.pollActiveCopy},
-		listRoute(s, "GET /v1/databases/{name}/history", "List the history of a database, even if it was removed", nil, listDatabaseEvents),
+		listRoute(s, "GET /v1/databases/{name}/history", "List the history of a database, even if it was removed", listDatabaseEvents),
 		{pattern: "GET /v1/databases/{name}/verify", summary: "Compare the Safety Net with each mailbox of a copy",
 			query: []string{"copy", "recipient", "start"}, reply: api.List[api.MailboxCheck]{}, handler: s.serveVerification},
 		changeRoute(s, "POST /v1/databases", "Add, change and remove databases and copies", nil, s.planDatabase),
@@ -81,7 +81,7 @@ func (s *Server) reportRoute() route {
 
 func (s *Server) requestRoutes() []route {
 	return []route{
-		listRoute(s, "GET /v1/requests", "List resubmit requests", []string{"all", "database"}, listRequests),
+		listRoute(s, "GET /v1/requests", "List resubmit requests", listRequests).withQuery("all", "database"),
 		showRoute(s, "GET /v1/requests/{id}", "Show a resubmit request", showRequest),
 		orderRoute(s, "POST /v1/requests", "Add a resubmit request", s.addRequest),
 		changeRoute(s, "POST /v1/requests/{op}", "Suspend, resume or cancel resubmit requests", []ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, planRequests),
@@ -90,20 +90,20 @@ func (s *Server) requestRoutes() []route {
 
 func (s *Server) boundaryRoutes() []route {
 	return []route{
-		s.statusRoute(),
-		s.ratesRoute(),
+		showRoute(s, "GET /v1/status", "Show the status of the boundary", s.showStatus).withQuery("recent"),
+		showRoute(s, "GET /v1/rates", "Show the mail of the last minutes", s.showRates).withQuery("minutes"),
 		listRoute(s, "GET /v1/events", "List what happened to the boundary, and what administrators changed, the newest first",
-			api.EventFilterNames, listBoundaryEvents),
+			listBoundaryEvents).withQuery(api.EventFilterNames...),
 		orderRoute(s, "POST /v1/alerts/test", "Send a test alert from the member that replies", s.testAlert),
-		listRoute(s, "GET /v1/members", "List members", nil, s.listMembers),
-		listRoute(s, "GET /v1/members/former", "List members that were removed", nil, listObjects((*tables.View).Formers)),
+		listRoute(s, "GET /v1/members", "List members", s.listMembers),
+		listRoute(s, "GET /v1/members/former", "List members that were removed", listObjects((*tables.View).Formers)),
 		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member", []ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
 		orderRoute(s, "POST /v1/members/{name}/set", "Tell this member where another one is", s.findMovedMember),
 		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back", nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),
 		orderRoute(s, "POST /v1/tokens", "Create a token with which a member, front end or client can join", s.createToken),
-		listRoute(s, "GET /v1/frontends", "List front ends", nil, listObjects(frontends)),
-		listRoute(s, "GET /v1/clients", "List clients of the API", nil, listObjects(apiClients)),
+		listRoute(s, "GET /v1/frontends", "List front ends", listObjects(frontends)),
+		listRoute(s, "GET /v1/clients", "List clients of the API", listObjects(apiClients)),
 		changeRoute(s, "POST /v1/frontends/{name}/{op}", "Remove a front end or client", []ops.Op{ops.Remove}, planFrontend),
 		showRoute(s, "GET /v1/ca", "Show the CA and the progress of its rotation", s.showCA),
 		changeRoute(s, "POST /v1/ca/{op}", "Start or continue a rotation of the CA", []ops.Op{ops.Rotate, ops.Finish}, s.planCA),
@@ -115,6 +115,6 @@ func (s *Server) boundaryRoutes() []route {
 }
 
 // listObjects adapts a function that needs only the state to listRoute.
-func listObjects[T any](find func(*tables.View) iter.Seq[T]) func(*http.Request, *tables.View, api.AsOf) (iter.Seq[T], error) {
+func listObjects[T any](find func(*tables.View) iter.Seq[T]) readFunc[iter.Seq[T]] {
 	return func(_ *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[T], error) { return find(v), nil }
 }

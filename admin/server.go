@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"sync"
 
 	"mailraft/admin/api"
 	"mailraft/admin/status"
@@ -62,14 +61,15 @@ type Recipients interface {
 type Server struct {
 	Config
 	reporter *status.Reporter
-	stop     sync.Once
-	stopped  chan struct{} // closed by Stop
+	running  context.Context // ends when Stop is called
+	stop     context.CancelFunc
 }
 
 // New returns a server. It opens no listener: API, Remote and Health return handlers.
 func New(c Config) *Server {
 	r := &status.Reporter{State: c.State, Host: c.Host, CA: c.CA, CatchUp: c.CatchUp, Metrics: c.Metrics, Names: c.Names, Logger: c.Logger}
-	return &Server{Config: c, reporter: r, stopped: make(chan struct{})}
+	running, stop := context.WithCancel(context.Background())
+	return &Server{Config: c, reporter: r, running: running, stop: stop}
 }
 
 // Status returns the status of the boundary. The numbers of the queue may be some seconds old.
@@ -79,21 +79,17 @@ func (s *Server) Status(ctx context.Context) api.Status {
 	return s.reporter.RecentStatus(ctx, v)
 }
 
-// statusRoute returns the route for the status of the boundary. It counts the queue again, unless the
-// queue is long or the client accepts recent numbers.
-func (s *Server) statusRoute() route {
-	rt := showRoute(s, "GET /v1/status", "Show the status of the boundary", func(r *http.Request, v *tables.View, _ api.AsOf) (api.Status, error) {
-		if isTrue(r.URL.Query(), "recent") {
-			return s.reporter.RecentStatus(r.Context(), v), nil
-		}
-		return s.reporter.Status(r.Context(), v), nil
-	})
-	rt.query = []string{"recent"}
-	return rt
+// showStatus returns the status of the boundary. It counts the queue again, unless the queue is long
+// or the client accepts recent numbers.
+func (s *Server) showStatus(r *http.Request, v *tables.View, _ api.AsOf) (api.Status, error) {
+	if isTrue(r.URL.Query(), "recent") {
+		return s.reporter.RecentStatus(r.Context(), v), nil
+	}
+	return s.reporter.Status(r.Context(), v), nil
 }
 
 // Stop ends the requests that wait for an event, so that the HTTP server can shut down.
-func (s *Server) Stop() { s.stop.Do(func() { close(s.stopped) }) }
+func (s *Server) Stop() { s.stop() }
 
 // API returns the handler for all requests below /v1/. It allows everything, so it must be served
 // only on the Unix socket, and through Remote.
@@ -145,8 +141,7 @@ func (s *Server) openCurrentView(ctx context.Context) (*tables.View, api.AsOf, e
 	if s.CatchUp != nil {
 		if err := s.CatchUp(ctx); err != nil {
 			s.Logger.Debug("cannot read the current state", "error", err)
-			return nil, api.AsOf{}, &api.Problem{Status: http.StatusServiceUnavailable, Code: 421, Enhanced: "4.3.2",
-				Text: "no quorum: nothing was changed, because this member cannot tell whether it has the current state"}
+			return nil, api.AsOf{}, noQuorum("nothing was changed, because this member cannot tell whether it has the current state")
 		}
 	}
 	v, as := s.openView()

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"net/http"
-	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -12,14 +11,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// trackingRoute searches what became of messages. Each search is logged with the name of the
-// administrator, because the records are personal data.
-func (s *Server) trackingRoute() route {
-	rt := showRoute(s, "GET /v1/tracking", "Find out what became of messages, also after their hold time, and of rejected mail", s.searchTracking)
-	rt.query = append(slices.Clone(api.TrackingNames), "administrator")
-	return rt
-}
-
+// searchTracking answers the question "what became of this mail?". It searches the tracking records, which
+// members keep for longer than the messages, and also for mail that they have rejected. Each search is logged
+// with the name of the administrator, because the records are personal data.
 func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (found api.Tracked, err error) {
 	if v.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
@@ -49,14 +43,12 @@ func (s *Server) logAccess(r *http.Request, what string) {
 	s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), what, "by", o.By, "query", query.Encode())
 }
 
-// findTrackedEvents returns the events in the tracking records, and the members that did not reply.
-func (s *Server) findTrackedEvents(r *http.Request) (events []api.Event, silent []string, err error) {
-	query := r.URL.Query()
-	q := api.TrackingQuery{MessageID: query.Get("message_id"), Limit: eventsMessagesMax}
-	if text := query.Get("id"); text != "" {
-		if q.ID, err = mail.ParseID(text); err != nil {
-			return nil, nil, api.BadRequestf("%v", err)
-		}
+// findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may
+// be empty, and only its first ID counts.
+func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api.Event, silent []string, err error) {
+	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Limit: eventsMessagesMax}
+	if len(ids) > 0 {
+		q.ID = ids[0]
 	}
 	if s.Tracking == nil {
 		return nil, nil, nil

@@ -56,12 +56,7 @@ func (s *Server) serveVerification(w http.ResponseWriter, r *http.Request) {
 			_ = http.NewResponseController(w).Flush() // the next write fails as well
 		}
 	}
-	const noLimit = -1
-	if r.Header.Get("Accept") == api.TypeLines {
-		writeLines(w, r, checks, noLimit)
-	} else {
-		writeList(w, r, asOf, checks, noLimit, nil)
-	}
+	writeList(w, r, asOf, checks, api.NoLimit, nil)
 }
 
 // planVerification collects the deliveries that a request selects.

@@ -169,11 +169,6 @@ type ActivateOrder struct {
 	FromActivation uint64 `json:"from_activation,omitempty"`
 }
 
-// MailboxHostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
-type MailboxHostOrder struct {
-	Order
-}
-
 // Activation is the reply to an activation.
 type Activation struct {
 	AsOf

@@ -24,9 +24,5 @@ type List[T any] struct {
 	Unreachable []string `json:"unreachable_members,omitempty"`
 }
 
-// HeaderIndex is the reply header with the index of the state, for replies that are not
-// JSON documents.
-const HeaderIndex = "Mailraft-As-Of-Index"
-
 // TypeLines is the media type of lists with one JSON object per line.
 const TypeLines = "application/jsonl"

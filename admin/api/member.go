@@ -162,8 +162,3 @@ type Former = tables.FormerMember
 
 // FrontendInfo is a front end or a client of the API that has a certificate.
 type FrontendInfo = tables.Peer
-
-// FrontendOrder is the body of POST /v1/frontends/{name}/{op}.
-type FrontendOrder struct {
-	Order
-}

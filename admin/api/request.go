@@ -44,23 +44,16 @@ type RequestFilter struct {
 
 // RequestCounts has the results of a resubmit request, or the expected results in a plan.
 type RequestCounts struct {
-	Matched    int          `json:"matched"`    // deliveries that match
-	Messages   int          `json:"messages"`   // messages that were created from them
-	Sent       int          `json:"sent"`       // recipients of these messages
-	Bytes      int64        `json:"bytes"`      // content of these messages
-	Delivered  int          `json:"delivered"`  // recipients that got the message
-	Duplicates int          `json:"duplicates"` // delivered recipients that already had the message
-	Missing    int          `json:"missing"`    // delivered recipients whose mailboxes were searched, and lacked the message
-	Failed     int          `json:"failed"`     // recipients that did not get the message
-	First      mail.Time    `json:"first_delivery,omitzero"`
-	Last       mail.Time    `json:"last_delivery,omitzero"`
-	ServedBy   []ServedBy   `json:"served_by,omitempty"`
-	LeftOut    []LeftOut    `json:"left_out,omitempty"` // matching deliveries that were not sent again
-	Gaps       []RequestGap `json:"gaps,omitempty"`     // times for which deliveries are missing
+	RequestTotal
+	First    mail.Time    `json:"first_delivery,omitzero"`
+	Last     mail.Time    `json:"last_delivery,omitzero"`
+	ServedBy []ServedBy   `json:"served_by,omitempty"`
+	LeftOut  []LeftOut    `json:"left_out,omitempty"` // matching deliveries that were not sent again
+	Gaps     []RequestGap `json:"gaps,omitempty"`     // times for which deliveries are missing
 }
 
 // Unchecked returns the number of delivered recipients of which it is unknown whether they had the message.
-func (c RequestCounts) Unchecked() int { return c.Delivered - c.Duplicates - c.Missing }
+func (t *RequestTotal) Unchecked() int { return t.Delivered - t.Duplicates - t.Missing }
 
 // CountLeftOut returns the number of deliveries that this request does not send, although they match. Further
 // deliveries of a message that the request sends to the same mailbox do not count.
@@ -126,16 +119,16 @@ type OneRequest struct {
 	Shadows []Request    `json:"shadow_request_items,omitempty"`
 }
 
-// RequestTotal sums up the counts of a request and its shadow requests.
+// RequestTotal has the counts that can be summed up over a request and its shadow requests.
 type RequestTotal struct {
-	Matched    int   `json:"matched"`
-	Messages   int   `json:"messages"`
-	Sent       int   `json:"sent"`
-	Bytes      int64 `json:"bytes"`
-	Delivered  int   `json:"delivered"`
-	Duplicates int   `json:"duplicates"`
-	Missing    int   `json:"missing"`
-	Failed     int   `json:"failed"`
+	Matched    int   `json:"matched"`    // deliveries that match
+	Messages   int   `json:"messages"`   // messages that were created from them
+	Sent       int   `json:"sent"`       // recipients of these messages
+	Bytes      int64 `json:"bytes"`      // content of these messages
+	Delivered  int   `json:"delivered"`  // recipients that got the message
+	Duplicates int   `json:"duplicates"` // delivered recipients that already had the message
+	Missing    int   `json:"missing"`    // delivered recipients whose mailboxes were searched, and lacked the message
+	Failed     int   `json:"failed"`     // recipients that did not get the message
 }
 
 // AddRequestOrder is the body of POST /v1/requests. It needs a database, a recipient, a

@@ -112,7 +112,7 @@ func newFakeMember() *fakeMember {
 	m := newMessage()
 	hours := []api.CoverageHour{{Hour: now - 7_200_000, Deliveries: 10, Bytes: 1 << 20}, {Hour: now - 3_600_000, Deliveries: 20, Bytes: 2 << 20}}
 	queue := api.Queue{QueueGroup: api.QueueGroup{Name: "db/DB1", Messages: 3, Recipients: 3, Deferred: 3, LastError: "452 4.2.2 mailbox full"}}
-	request := api.Request{ID: "8", State: "running", RequestFilter: api.RequestFilter{Database: "DB1", End: now}, RequestCounts: api.RequestCounts{Matched: 10, Sent: 5, Delivered: 2}}
+	request := api.Request{ID: "8", State: "running", RequestFilter: api.RequestFilter{Database: "DB1", End: now}, RequestCounts: api.RequestCounts{RequestTotal: api.RequestTotal{Matched: 10, Sent: 5, Delivered: 2}}}
 	return &fakeMember{asked: map[string]int{}, replies: map[string]any{
 		"GET /v1/status":                      newStatus(),
 		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 does not answer"}}},

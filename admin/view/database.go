@@ -26,10 +26,7 @@ func Databases(v *tables.View) iter.Seq[api.Database] {
 // Database describes a database with the health of its copies.
 func Database(v *tables.View, d tables.Database) api.Database {
 	doc := api.Database{Name: d.Name, Active: d.Active, Activation: d.Activation, Since: d.Since, Suspended: d.Suspended, Verify: d.Verify,
-		TestMailbox: d.TestMailbox, Copies: []api.DatabaseCopy{}}
-	if d.Request != 0 {
-		doc.Request = RequestID(d.Request)
-	}
+		Request: RequestID(d.Request), TestMailbox: d.TestMailbox, Copies: []api.DatabaseCopy{}}
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		x := api.DatabaseCopy{Copy: c}

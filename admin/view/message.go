@@ -45,7 +45,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		ID: m.ID, State: StateOf(m, now), Sender: m.Envelope.ReversePath, Size: m.Content.Size,
 		MessageID: m.Fields.MessageID, Subject: m.Fields.Subject, Accepted: m.Accepted, Finished: m.Finished,
 		Primary: n.Name(m.Primary), Shadow: n.Name(m.Shadow), RecipientsTotal: len(m.Recipients),
-		Origin: m.Origin, Request: RequestOf(m), Parent: m.Parent, FewerCopies: m.Risks.FewerCopies, Acknowledged: m.Status == tables.StatusAcknowledged,
+		Origin: m.Origin, Request: RequestID(m.Request), Parent: m.Parent, FewerCopies: m.Risks.FewerCopies, Acknowledged: m.Status == tables.StatusAcknowledged,
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -118,13 +118,4 @@ func Events(m *tables.Message, n Names) []api.Event {
 			Recipient: e.Recipient, Server: e.Server, TLS: e.TLS, Text: e.Text, Times: e.Times})
 	}
 	return list
-}
-
-// RequestOf returns the ID of the resubmit request that created a message. It is empty for other
-// messages.
-func RequestOf(m *tables.Message) string {
-	if m.Request == 0 {
-		return ""
-	}
-	return RequestID(m.Request)
 }

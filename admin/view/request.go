@@ -14,15 +14,9 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 	x := api.Request{ID: r.Name(), State: api.RequestState(r.State.String()), OnBehalfOf: n.Name(r.OnBehalfOf), RequestFilter: requestFilter(r),
 		ResubmitTo: r.ResubmitTo, CorrelationID: r.Correlation, Activation: r.Activation, Again: r.Again, Rate: r.Rate,
 		Reason: r.Reason, By: r.By, Created: r.Created, Ended: r.Ended, BackPressure: r.ByBackPressure, StateReason: r.StateReason, StateBy: r.StateBy,
-		RequestCounts: requestCounts(r, n), Position: r.Position(), Scanned: r.Scanned}
-	if r.Parent != 0 {
-		x.Parent = RequestID(r.Parent)
-	}
+		RequestCounts: requestCounts(r, n), Position: r.Position(), Scanned: r.Scanned, Parent: RequestID(r.Parent), Unresponsive: n.Names(r.Unresponsive)}
 	for _, id := range r.Children {
 		x.Children = append(x.Children, RequestID(id))
-	}
-	for _, m := range r.Unresponsive {
-		x.Unresponsive = append(x.Unresponsive, n.Name(m))
 	}
 	for _, w := range r.Waiting {
 		x.Waiting = append(x.Waiting, api.RequestWait{Member: n.Name(w.Member), Count: w.Count, Since: w.Since, ContentMissing: w.ContentMissing})
@@ -44,8 +38,13 @@ func FindRequest(v *tables.View, id string) (tables.Request, error) {
 	return r, nil
 }
 
-// RequestID returns the ID of a resubmit request as text.
-func RequestID(n uint64) string { return strconv.FormatUint(n, 10) }
+// RequestID returns the ID of a resubmit request as text. For 0, which stands for no request, it is empty.
+func RequestID(number uint64) string {
+	if number == 0 {
+		return ""
+	}
+	return strconv.FormatUint(number, 10)
+}
 
 // Plan describes the expected results of a resubmit request.
 func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
@@ -68,9 +67,9 @@ func requestFilter(r tables.Request) api.RequestFilter {
 }
 
 func requestCounts(r tables.Request, n Names) api.RequestCounts {
-	c := api.RequestCounts{Matched: r.Counts.Matched, Messages: r.Counts.Messages, Sent: r.Counts.Sent, Bytes: r.Counts.Bytes,
-		Delivered: r.Counts.Delivered, Duplicates: r.Counts.Duplicates, Missing: r.Counts.Missing,
-		Failed: r.Counts.Failed, First: r.First, Last: r.Last}
+	total := api.RequestTotal{Matched: r.Counts.Matched, Messages: r.Counts.Messages, Sent: r.Counts.Sent, Bytes: r.Counts.Bytes,
+		Delivered: r.Counts.Delivered, Duplicates: r.Counts.Duplicates, Missing: r.Counts.Missing, Failed: r.Counts.Failed}
+	c := api.RequestCounts{RequestTotal: total, First: r.First, Last: r.Last}
 	for _, s := range r.ServedBy {
 		net := "primary"
 		if s.Shadow {

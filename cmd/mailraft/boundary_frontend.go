@@ -41,7 +41,7 @@ func accessCommand(name, host string, list func(*session) error) *cli.Command {
 				ArgsUsage: "NAME",
 				Flags:     memberChangeFlags(),
 				Action: askMember(oneArgument, func(s *session) error {
-					return s.sendChange(apiPath("frontends", s.Args().First(), "remove"), nil, api.FrontendOrder{Order: s.newOrder()})
+					return s.sendChange(apiPath("frontends", s.Args().First(), "remove"), nil, s.newOrder())
 				}),
 			},
 		},

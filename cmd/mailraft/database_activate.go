@@ -42,7 +42,7 @@ func changeHost(s *session, host string, op ops.Op) error {
 	if s.Args().Len() > 0 || s.String("copy") != "" {
 		return usageError("a host applies to all its databases; omit the database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, api.MailboxHostOrder{Order: s.newOrder()})
+	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, s.newOrder())
 	if err != nil {
 		return err
 	}

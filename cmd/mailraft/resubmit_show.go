@@ -115,8 +115,7 @@ func progressText(request *api.OneRequest) string {
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
 	if total.Delivered > 0 {
-		delivered := api.RequestCounts{Delivered: total.Delivered, Duplicates: total.Duplicates, Missing: total.Missing}
-		text += " (" + findingsText(delivered) + ")"
+		text += " (" + findingsText(total) + ")"
 	}
 	if n := request.CountLeftOut(); n > 0 {
 		text += fmt.Sprintf(", %s left out", formatCount(n))
@@ -134,7 +133,7 @@ func progressText(request *api.OneRequest) string {
 }
 
 // findingsText says how many of the delivered messages the mailboxes lacked, as far as this is known.
-func findingsText(c api.RequestCounts) string {
+func findingsText(c *api.RequestTotal) string {
 	var parts []string
 	if c.Missing > 0 || c.Duplicates > 0 {
 		parts = append(parts, formatCount(c.Missing)+" really missing", formatCount(c.Duplicates)+" already in the mailbox")
