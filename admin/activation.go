@@ -18,28 +18,39 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (a api.Activation, err error) {
+// activateCopy carries out a failover by hand: it makes another copy of a mailbox database the one that gets
+// the mail. The new copy may lack recent mail, so an activation also creates a resubmit request, which sends
+// that mail again from the Safety Net, the store of delivered messages.
+func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Activation, error) {
 	v, as, err := s.openCurrentView(r.Context())
 	if err != nil {
-		return a, err
+		return api.Activation{}, err
 	}
-	a, c, err := planActivation(r, v, as, &order)
+	reply, activate, err := planActivation(r, v, as, &order)
 	v.Close()
 	if err == nil && !order.DryRun {
-		err = s.commitActivation(r.Context(), &a, c)
+		err = s.commitActivation(r.Context(), &reply, activate)
 	}
-	return a, err
+	return reply, err
 }
 
 // planActivation returns the reply for an activation, and the command for it. The plan of the
 // resubmit request is included only for a dry run.
-func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.ActivateOrder) (a api.Activation, c command.Activate, err error) {
+func planActivation(r *http.Request, v *tables.View, as api.AsOf,
+	order *api.ActivateOrder) (a api.Activation, c command.Activate, err error) {
 	d, err := findDatabase(r, v)
 	if err != nil {
 		return a, c, err
 	}
-	c = command.Activate{Database: d.Name, Copy: order.Copy, DataThrough: order.DataThrough.Of(as.Time), Reason: order.Reason, By: order.By,
-		From: cmp.Or(order.From, d.Active), Activation: cmp.Or(order.FromActivation, d.Activation)}
+	c = command.Activate{
+		Database:    d.Name,
+		Copy:        order.Copy,
+		DataThrough: order.DataThrough.Of(as.Time),
+		Reason:      order.Reason,
+		By:          order.By,
+		From:        cmp.Or(order.From, d.Active),
+		Activation:  cmp.Or(order.FromActivation, d.Activation),
+	}
 	if refusal := failover.CheckActivation(d, c, as.Time); refusal != nil {
 		problem := problemFromReply(refusal)
 		if refusal.Temporary() { // another copy was activated meanwhile, so repeating the request would not help
@@ -48,13 +59,26 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.Act
 		return a, c, problem
 	}
 	start := failover.MissingSince(v.Tables, d, order.Copy, c.DataThrough, as.Time)
-	a = api.Activation{AsOf: as, DryRun: order.DryRun, Database: d.Name, From: d.Active, FromActivation: d.Activation, Copy: order.Copy,
-		Activation: d.Activation + 1, DataThrough: start.Through, Start: start.At, StartReason: start.Text, End: as.Time + 1}
+	a = api.Activation{
+		AsOf:           as,
+		DryRun:         order.DryRun,
+		Database:       d.Name,
+		From:           d.Active,
+		FromActivation: d.Activation,
+		Copy:           order.Copy,
+		Activation:     d.Activation + 1,
+		DataThrough:    start.Through,
+		Start:          start.At,
+		StartReason:    start.Text,
+		End:            as.Time + 1,
+	}
 	if !isKnownHealthy(v, d, order.Copy) {
 		a.Warnings = append(a.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
+	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through
-	if order.Copy != d.Active && known != 0 && known < c.DataThrough {
+	claimsMore := known != 0 && known < c.DataThrough
+	if order.Copy != d.Active && claimsMore {
 		a.Warnings = append(a.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
 			"unless it was filled from the active copy since then, activate it with this time", order.Copy, known))
 	}
@@ -69,11 +93,13 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf, order *api.Act
 	}
 	a.Plan = view.Plan(v, p, as)
 	if a.Plan.Start < a.Start {
-		a.Start, a.StartReason = a.Plan.Start, a.StartReason+", including mail that an earlier activation has not sent yet"
+		a.Start = a.Plan.Start
+		a.StartReason += ", including mail that an earlier activation has not sent yet"
 	}
 	return a, c, nil
 }
 
+// isKnownHealthy reports whether the members have checked a copy, and have found it healthy.
 func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 	for _, c := range view.Database(v, d).Copies {
 		if c.Name == copy {
@@ -92,14 +118,21 @@ func (s *Server) commitActivation(ctx context.Context, a *api.Activation, c comm
 	a.Index = done.Index
 	v, _ := s.openView()
 	defer v.Close()
-	h, _ := v.History(c.Database)
-	for _, e := range h.Events {
-		if x, ok := v.Request(e.Request); ok && e.Activation == a.Activation {
-			a.Request, a.Start, a.End, a.StartReason = x.Name(), x.Start, x.End, e.Text
+	history, _ := v.History(c.Database)
+	for _, event := range history.Events {
+		if request, ok := v.Request(event.Request); ok && event.Activation == a.Activation {
+			a.Request = request.Name()
+			a.Start, a.End = request.Start, request.End
+			a.StartReason = event.Text
 		}
 	}
-	s.logChanges(api.Order{By: c.By, Reason: c.Reason}, a.Index, api.ChangeItem{Kind: ops.Database, Name: a.Database, Action: ops.Activate,
-		From: fmt.Sprintf("copy %s, activation %d", a.From, a.FromActivation), To: fmt.Sprintf("copy %s, activation %d, request %s", a.Copy, a.Activation, a.Request)})
+	s.logChanges(api.Order{By: c.By, Reason: c.Reason}, a.Index, api.ChangeItem{
+		Kind:   ops.Database,
+		Name:   a.Database,
+		Action: ops.Activate,
+		From:   fmt.Sprintf("copy %s, activation %d", a.From, a.FromActivation),
+		To:     fmt.Sprintf("copy %s, activation %d, request %s", a.Copy, a.Activation, a.Request),
+	})
 	return nil
 }
 
@@ -117,8 +150,9 @@ const (
 	pollInterval = 100 * time.Millisecond // the state may change thousands of times a second
 )
 
-// pollActiveCopy replies at once if the activation number is higher than the parameter "after".
-// Otherwise it waits for the next activation, for at most the time in the parameter "wait".
+// pollActiveCopy lets programs that read mailboxes follow a failover without delay. It replies at once if the
+// activation number is higher than the parameter "after". Otherwise it waits for the next activation, for at
+// most the time in the parameter "wait".
 func (s *Server) pollActiveCopy(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	after, wait, err := parsePoll(q.Get("after"), q.Get("wait"))

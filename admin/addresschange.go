@@ -14,7 +14,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// addressChange adds, changes or removes a mailbox or a group.
+// This file is the part of a directoryPlan that deals with mailboxes and groups. Their changes depend on each
+// other, because an address can move from one object to another, and groups refer to addresses. So the plan
+// first collects all changes, then checks them together, and last divides them into log entries.
+
+// addressChange adds, changes or removes a mailbox or a group. The key of an address is the normalized form
+// by which the directory finds it.
 type addressChange struct {
 	item   api.ChangeItem
 	key    string                   // main address, by which the object is stored
@@ -30,7 +35,7 @@ const (
 	membersPerEntry = 5000
 )
 
-// putMailbox plans to add or change a mailbox as an administrator does.
+// putMailbox plans to add or change a mailbox by hand, that is, not as part of a repeated import.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.findMailbox(x.Address)
 	if d.writeMailbox(old, ok, x.KeepSources(old)) {
@@ -42,7 +47,12 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 // both are the same.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, x api.Mailbox) bool {
 	x.Database = d.canonicalDatabase(x.Database)
-	c := addressChange{key: x.Key(), after: x.Keys(), size: 1, write: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, x) }}
+	c := addressChange{
+		key:   x.Key(),
+		after: x.Keys(),
+		size:  1,
+		write: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, x) },
+	}
 	if exists {
 		c.before = old.Keys()
 	}
@@ -54,7 +64,7 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, x api.Mailbox
 	return isChange(c.item)
 }
 
-// putGroup plans to add or change a group as an administrator does.
+// putGroup plans to add or change a group by hand.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	old, ok := d.v.Group(x.Key(), 0)
 	x.Sources = old.Sources
@@ -67,8 +77,12 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 // are the same.
 func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, x api.AddressGroup) bool {
 	x.Version = 0
-	c := addressChange{key: x.Key(), after: []string{x.Key()}, size: 1 + len(x.Members)*objectsPerEntry/membersPerEntry,
-		write: func(c *command.Directory) { c.Groups = append(c.Groups, x) }}
+	c := addressChange{
+		key:   x.Key(),
+		after: []string{x.Key()},
+		size:  1 + len(x.Members)*objectsPerEntry/membersPerEntry,
+		write: func(c *command.Directory) { c.Groups = append(c.Groups, x) },
+	}
 	if exists {
 		c.before = c.after
 	}
@@ -92,15 +106,22 @@ func (d *directoryPlan) removeGroup(name string) {
 	d.warnImported(x.Sources, ops.Group, name)
 }
 
+// removeObject plans to remove a mailbox or group. from describes the object, and keys are those of its
+// addresses, with the main address first.
 func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
 	if !exists {
 		d.fail(http.StatusNotFound, kind, name, "there is no %s %q", kind, name)
 		return
 	}
-	d.changes = append(d.changes, addressChange{item: api.ChangeItem{Kind: kind, Name: name, Action: ops.Remove, From: from}, key: keys[0], before: keys, size: 1,
+	d.changes = append(d.changes, addressChange{
+		item:   api.ChangeItem{Kind: kind, Name: name, Action: ops.Remove, From: from},
+		key:    keys[0],
+		before: keys,
+		size:   1,
 		write: func(c *command.Directory) {
 			c.Remove = append(c.Remove, command.ObjectName{Kind: kind, Name: name})
-		}})
+		},
+	})
 }
 
 // findMailbox returns the mailbox with an address that is not an alias.
@@ -116,7 +137,7 @@ func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
 // warnImported warns an administrator who changes an imported object.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
-		d.plan.warnings = append(d.plan.warnings, string(kind)+" "+name+" comes from the import of "+strings.Join(sources, ", ")+"; the next import may undo this change")
+		d.plan.warnf("%s %s comes from the import of %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
 	}
 }
 
@@ -154,13 +175,15 @@ func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
 	d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %s", kind, name, reason)
 }
 
-// findMemberships finds groups that contain removed addresses after the change. Everybody who
-// writes to such a group would get a bounce.
+// findMemberships finds groups that would still contain a removed address, because the senders of mail to such
+// a group would get a bounce. written are the groups that the plan writes.
 func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
 	domains func(string) (api.Domain, bool)) {
 	rejected := map[string][]string{} // removed addresses, with the groups that contain them
 	for _, k := range d.removed {
-		if x, ok := domains(k[strings.LastIndexByte(k, '@')+1:]); ok && x.Kind == api.Accepted && !x.AnyMailbox && !x.Verify {
+		domain, ok := domains(k[strings.LastIndexByte(k, '@')+1:])
+		rejectsUnlisted := domain.Kind == api.Accepted && !domain.AnyMailbox && !domain.Verify
+		if ok && rejectsUnlisted {
 			rejected[k] = nil
 		}
 	}
@@ -185,24 +208,30 @@ func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[
 	}
 	for _, k := range d.removed {
 		if groups := rejected[k]; len(groups) > 0 {
-			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Mailbox, Name: k, Text: k + " is a member of " + mail.Truncate(strings.Join(groups, ", "), 200) + "; senders to the group would get a bounce"})
+			names := mail.Truncate(strings.Join(groups, ", "), namesMax)
+			d.requireForce(ops.Mailbox, k, "%s is a member of %s; senders to the group would get a bounce", k, names)
 		}
 	}
 }
 
-// addEntries adds the log entries for mailboxes and groups. If a later entry fails, the earlier ones
-// stay committed, and the request can be repeated. So an address that moves from one object to
-// another does so in one entry. Otherwise it would be unknown in between.
+// namesMax limits the bytes for the names of groups in an error.
+const namesMax = 200
+
+// addEntries divides the changes of mailboxes and groups into log entries. If a later entry fails, the earlier
+// entries stay committed, and the request can be repeated. So an address that moves from one object to
+// another must do so within one entry. Otherwise mail for the address would be rejected in between.
 func (d *directoryPlan) addEntries() {
 	b, _ := d.v.Boundary()
 	var entry command.Directory
-	size, groups := 0, b.LastGroupVersion+1
-	end := func() {
+	size := 0
+	nextGroupVersion := b.LastGroupVersion + 1
+	endEntry := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force {
-				entry.GroupsAsOf = groups
+				// The state machine refuses the entry if a group was written since findMemberships searched them.
+				entry.GroupsAsOf = nextGroupVersion
 			}
-			groups += uint64(len(entry.Groups))
+			nextGroupVersion += uint64(len(entry.Groups))
 			entry.Force = d.force
 			d.plan.addStep(command.KindDirectory, entry)
 		}
@@ -216,7 +245,7 @@ func (d *directoryPlan) addEntries() {
 			}
 		}
 		if size+n > objectsPerEntry {
-			end()
+			endEntry()
 		}
 		for _, c := range set {
 			d.plan.add(c.item)
@@ -226,7 +255,7 @@ func (d *directoryPlan) addEntries() {
 		}
 		size += n
 	}
-	end()
+	endEntry()
 }
 
 // connectChanges returns the changes in sets. Changes are in the same set if an address moves from
@@ -240,7 +269,7 @@ func connectChanges(changes []addressChange) (sets [][]addressChange) {
 		}
 		return i
 	}
-	first := map[string]int{}
+	first := map[string]int{} // the first change that concerns an address, by the key of the address
 	for i, c := range changes {
 		parent[i] = i
 		for _, k := range slices.Concat(c.before, c.after) {

@@ -12,8 +12,9 @@ import (
 // backup is written, the disk space of expired mail is not released.
 const backupStallMax = time.Minute
 
-// serveBackup sends a backup of this member's state and content. After an error it aborts the
-// connection. The client can tell that the backup is incomplete, because its end is missing.
+// serveBackup streams a backup of this member's state and of all mail to an administrator. Unless the request
+// allows a stale backup, the member first catches up with the leader. After an error in the middle it aborts
+// the connection. The client can then tell that the backup is incomplete, because its end is missing.
 func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
 	if !isTrue(r.URL.Query(), "stale") {
 		v, _, err := s.openCurrentView(r.Context())
@@ -26,11 +27,11 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
 	s.logAccess(r, "backup requested")
 	w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
-	out := &backupWriter{w: w, c: http.NewResponseController(w)}
-	b := bufio.NewWriterSize(out, 256<<10)
-	err := s.Backup.Save(r.Context(), b)
+	out := &backupWriter{reply: w, controller: http.NewResponseController(w)}
+	buffer := bufio.NewWriterSize(out, 256<<10)
+	err := s.Backup.Save(r.Context(), buffer)
 	if err == nil {
-		err = b.Flush()
+		err = buffer.Flush()
 	}
 	if err == nil {
 		s.Logger.Info("backup sent", "bytes", out.written, "took", time.Since(start).String())
@@ -45,15 +46,15 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
 
 // backupWriter limits the time for each write instead of the time for the whole reply.
 type backupWriter struct {
-	w       http.ResponseWriter
-	c       *http.ResponseController
-	written int64
+	reply      http.ResponseWriter
+	controller *http.ResponseController
+	written    int64
 }
 
 func (b *backupWriter) Write(p []byte) (int, error) {
-	_ = b.c.SetWriteDeadline(time.Now().Add(backupStallMax)) // fails only if there is no connection, as in tests
-	n, err := b.w.Write(p)
-	_ = b.c.SetWriteDeadline(time.Time{}) // the connection may be used for other requests
+	_ = b.controller.SetWriteDeadline(time.Now().Add(backupStallMax)) // fails only if there is no connection, as in tests
+	n, err := b.reply.Write(p)
+	_ = b.controller.SetWriteDeadline(time.Time{}) // the connection may be used for other requests
 	b.written += int64(n)
 	return n, err
 }

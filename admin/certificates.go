@@ -13,24 +13,37 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// Members, front ends and clients prove who they are with certificates from the boundary's own certificate
+// authority (CA). A rotation replaces the CA without an outage, in three steps: all hosts begin to trust the
+// new CA, then the new CA signs their certificates, and last they stop trusting the old CA. A host that is
+// behind when the next step is taken gets locked out, so each step waits for all hosts.
+
 // showCA returns the CA, and which members and front ends are ready for the next step of its
 // rotation.
 func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInfo, error) {
 	b, _ := v.Boundary()
-	i := api.CAInfo{AsOf: as, Rotation: b.Rotation, Members: []api.CAMember{}}
-	i.Pin, i.Expires = s.CA.CAEnd(b.CA)
+	info := api.CAInfo{AsOf: as, Rotation: b.Rotation, Members: []api.CAMember{}}
+	info.Pin, info.Expires = s.CA.CAEnd(b.CA)
 	for m := range v.Members() {
 		if m.Retired == 0 {
-			i.Members = append(i.Members, api.CAMember{Name: m.Name, TrustedCA: m.TrustedCA, SigningCA: m.SigningCA,
-				Behind: b.Rotation != nil && m.BehindCA(b.Rotation.Next(), b.Rotation.Pin)})
+			info.Members = append(info.Members, api.CAMember{
+				Name:      m.Name,
+				TrustedCA: m.TrustedCA,
+				SigningCA: m.SigningCA,
+				Behind:    b.Rotation != nil && m.BehindCA(b.Rotation.Next(), b.Rotation.Pin),
+			})
 		}
 	}
 	for f := range frontends(v) {
-		i.Frontends = append(i.Frontends, api.CAMember{Name: f.Name, TrustedCA: f.TrustedCA, SigningCA: f.SigningCA,
-			Behind: b.Rotation != nil && f.BehindCA(b.Rotation.Next(), b.Rotation.Pin)})
+		info.Frontends = append(info.Frontends, api.CAMember{
+			Name:      f.Name,
+			TrustedCA: f.TrustedCA,
+			SigningCA: f.SigningCA,
+			Behind:    b.Rotation != nil && f.BehindCA(b.Rotation.Next(), b.Rotation.Pin),
+		})
 	}
-	slices.SortFunc(i.Members, func(a, b api.CAMember) int { return strings.Compare(a.Name, b.Name) })
-	return i, nil
+	slices.SortFunc(info.Members, func(a, b api.CAMember) int { return strings.Compare(a.Name, b.Name) })
+	return info, nil
 }
 
 // planCA starts a rotation of the CA, or takes its next step.
@@ -57,10 +70,16 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 	}
 	op := b.Rotation.Next()
 	if op == ops.Use {
-		p.warnings = append(p.warnings, "the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
+		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
 	p.add(api.ChangeItem{Kind: ops.CA, Name: b.Rotation.Pin, Action: op})
-	p.addStep(command.KindCA, command.CAChange{Op: op, Pin: b.Rotation.Pin, Now: order.Now, By: order.By, Reason: order.Reason})
+	p.addStep(command.KindCA, command.CAChange{
+		Op:     op,
+		Pin:    b.Rotation.Pin,
+		Now:    order.Now,
+		By:     order.By,
+		Reason: order.Reason,
+	})
 	return p, nil
 }
 
@@ -73,13 +92,16 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 	}
 	for i, m := range slices.Concat(info.Members, info.Frontends) {
 		flags := "--replace " + m.Name
-		if i >= len(info.Members) {
-			m.Name, flags = "front end "+m.Name, "--role frontend"
+		if isFrontend := i >= len(info.Members); isFrontend {
+			m.Name = "front end " + m.Name
+			flags = "--role frontend"
 		}
 		switch {
 		case !m.Behind:
 		case now:
-			warnings = append(warnings, fmt.Sprintf("%s will be rejected, and must join again with a new token: mailraft boundary token %s", m.Name, flags))
+			warnings = append(warnings, fmt.Sprintf(
+				"%s will be rejected, and must join again with a new token: mailraft boundary token %s",
+				m.Name, flags))
 		default:
 			return nil, api.Problemf(http.StatusConflict, "%s is not ready; start it, or use --now, after which it must join again", m.Name)
 		}
@@ -106,6 +128,11 @@ func planFrontend(r *http.Request, v *tables.View, order api.Order) (p plan, err
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
 	}
 	p.add(api.ChangeItem{Kind: ops.Frontend, Name: f.Name, Action: pathOp(r), From: f.Serial})
-	p.addStep(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: f.Name, By: order.By, Reason: order.Reason})
+	p.addStep(command.KindFrontend, command.FrontendChange{
+		Op:     ops.Remove,
+		Name:   f.Name,
+		By:     order.By,
+		Reason: order.Reason,
+	})
 	return p, nil
 }

@@ -11,10 +11,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// plan is a change that is not committed yet.
+// plan is a change that an administrator has asked for, and that is not committed yet. Requests first make a
+// plan from the current state, so that a dry run can show exactly what the real run would do. A large change
+// needs several log entries, so a plan can have several steps.
 type plan struct {
-	items    []api.ChangeItem
-	steps    []step
+	items    []api.ChangeItem // what the administrator sees: one item for each object
+	steps    []step           // what the state machine gets
 	warnings []string
 }
 
@@ -27,10 +29,14 @@ type step struct {
 
 func (p *plan) add(items ...api.ChangeItem) { p.items = append(p.items, items...) }
 
-// addStep adds a command that completes the change of all items that were added before. The command is
-// recorded together with those items that no earlier command completes.
+func (p *plan) warnf(format string, a ...any) {
+	p.warnings = append(p.warnings, fmt.Sprintf(format, a...))
+}
+
+// addStep adds a command that carries out the items that were added since the previous step. These items
+// are recorded with the command, and appear in the events of the boundary.
 func (p *plan) addStep(kind command.Kind, body any) {
-	p.steps = append(p.steps, step{kind, body, len(p.items)})
+	p.steps = append(p.steps, step{kind: kind, body: body, done: len(p.items)})
 }
 
 // skipItem marks an item as unchanged, with the reason.
@@ -85,9 +91,9 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, o api.Order, p plan) (
 		s.logChanges(o, c.Index, items...)
 		recorded = st.done
 		if st.kind == command.KindActivate {
-			continue // the text describes the resubmit request
+			continue // its answer has no warnings, but describes the resubmit request
 		}
-		for line := range strings.Lines(a.Text) {
+		for line := range strings.Lines(a.Text) { // warnings of the state machine
 			if line = strings.TrimSuffix(line, "\n"); !slices.Contains(c.Warnings, line) {
 				c.Warnings = append(c.Warnings, line)
 			}
@@ -100,7 +106,7 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, o api.Order, p plan) (
 // ones.
 const trySteps = 10
 
-// tryPlan returns the error that the steps would cause.
+// tryPlan lets the state machine try the first steps without committing them, and returns its first refusal.
 func (s *Server) tryPlan(steps []step) error {
 	var entries [][]byte
 	for _, st := range steps[:min(len(steps), trySteps)] {

@@ -13,7 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeCoverage sums up the Safety Net by database. With disk=true, it also measures the disk usage.
+// describeCoverage tells an administrator how well a failover is covered. For each mailbox database it sums up
+// the Safety Net, which keeps delivered mail for the hold time, and the part of that mail that each passive
+// copy would get again if it were activated now. With disk=true, it also measures the disk usage.
 func (s *Server) describeCoverage(r *http.Request, v *tables.View, as api.AsOf) (api.CoverageList, error) {
 	sums := s.State.Coverage()
 	list := api.CoverageList{
@@ -68,12 +70,13 @@ func listHours(v *tables.View, known []coverage.Hour, now mail.Time) (hours []ap
 	return hours
 }
 
-// findMissingMail returns what an activation of a copy would send again. Its start is that of a dry run
-// of the activation.
+// findMissingMail returns what an activation of a copy would send again. It computes the start in the same
+// way as a dry run of the activation, so that both agree.
 func findMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
 	start := failover.MissingSince(v.Tables, d, name, 0, now).At
 	start = safetynet.RequestOfActivation(v.Tables, d, start, now).Start
 	sum := sums.Since(v.Tables, d.Name, start)
 	seconds := float64(sum.Deliveries) / float64(max(v.Params().ResubmitRate, 1))
-	return api.MissingMail{Copy: name, Start: start, Deliveries: sum.Deliveries, Bytes: sum.Bytes, Duration: mail.Duration(seconds * 1000)}
+	duration := mail.Duration(seconds * 1000) // in milliseconds
+	return api.MissingMail{Copy: name, Start: start, Deliveries: sum.Deliveries, Bytes: sum.Bytes, Duration: duration}
 }

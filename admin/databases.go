@@ -15,6 +15,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file answers the requests that show and set up mailbox databases. A database is a group of mailboxes
+// that is stored in one or more copies, usually on different mailbox servers. Only the active copy gets mail.
+
 func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
 	d, ok := v.Database(r.PathValue("name"))
 	return showObject(r, as, "database", view.Database(v, d), ok)
@@ -33,8 +36,19 @@ func listDatabaseEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[a
 }
 
 func describeDatabaseEvent(database string, e tables.HistoryEvent) api.DatabaseEvent {
-	return api.DatabaseEvent{Time: e.At, Event: e.Kind.String(), Database: database, Copy: e.Copy, From: e.From, Activation: e.Activation,
-		Request: view.RequestID(e.Request), By: e.By, Reason: e.Reason, Text: e.Text, Times: e.Times}
+	return api.DatabaseEvent{
+		Time:       e.At,
+		Event:      e.Kind.String(),
+		Database:   database,
+		Copy:       e.Copy,
+		From:       e.From,
+		Activation: e.Activation,
+		Request:    view.RequestID(e.Request),
+		By:         e.By,
+		Reason:     e.Reason,
+		Text:       e.Text,
+		Times:      e.Times,
+	}
 }
 
 // Failovers returns the automatic activations of all databases after a time, oldest first.
@@ -66,6 +80,7 @@ func noSuchCopy(d tables.Database, name string) error {
 	return api.NotFoundf("database %s has no copy %q", d.Name, name)
 }
 
+// planDatabase plans to add, change or remove a database, or some of its copies.
 func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.DatabaseOrder) (p plan, err error) {
 	old, exists := v.Database(order.Name)
 	next := withSettings(old, order.Verify, order.TestMailbox)
@@ -73,6 +88,7 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	case order.Op == ops.Add && exists:
 		return p, api.Problemf(http.StatusConflict, "there is already a database %s", old.Name)
 	case order.Op == ops.Add:
+		// A name is valid if a mailbox could refer to it.
 		if err := (api.Mailbox{Address: "x@x", Database: order.Name}).Validate(); err != nil {
 			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
@@ -101,9 +117,15 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	return p, err
 }
 
-// planCopies adds the changes of copies to a plan.
+// planCopies adds the changes of copies to a plan, and the command for the whole order. It builds the database
+// as it will be, in order to warn about the risks of the new and changed copies.
 func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order api.DatabaseOrder) error {
-	next := tables.Database{Name: order.Name, Active: old.Active, Replication: old.Replication, Copies: slices.Clone(old.Copies)}
+	next := tables.Database{
+		Name:        order.Name,
+		Active:      old.Active,
+		Replication: old.Replication,
+		Copies:      slices.Clone(old.Copies),
+	}
 	var changed []api.Copy
 	for _, c := range order.Copies {
 		item, err := describeCopyChange(old, order.Op, c)
@@ -124,15 +146,23 @@ func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order 
 		next.Active = cmp.Or(next.Active, c.Name)
 		changed = append(changed, c)
 	}
-	p.warnings = append(warnRisks(v.Params(), []tables.Database{{Name: order.Name, Copies: changed}}), s.warnResends(v, next, changed)...)
+	p.warnings = warnRisks(v.Params(), []tables.Database{{Name: order.Name, Copies: changed}})
+	p.warnings = append(p.warnings, s.warnResends(v, next, changed)...)
 	next = withSettings(next, order.Verify, order.TestMailbox)
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: order.Op, Name: order.Name, Copies: order.Copies,
-		By: order.By, Reason: order.Reason, Verify: next.Verify, TestMailbox: next.TestMailbox})
+	p.addStep(command.KindDatabase, command.DatabaseChange{
+		Op:          order.Op,
+		Name:        order.Name,
+		Copies:      order.Copies,
+		By:          order.By,
+		Reason:      order.Reason,
+		Verify:      next.Verify,
+		TestMailbox: next.TestMailbox,
+	})
 	return nil
 }
 
-// warnResends names those of the copies to which a failover would send all mail in the Safety Net
-// again.
+// warnResends returns a warning for each of the given copies whose content is unknown. A failover to such a
+// copy would send all delivered mail in the Safety Net again, and users would get duplicates.
 func (s *Server) warnResends(v *tables.View, d tables.Database, copies []api.Copy) (warnings []string) {
 	doc := view.Database(v, d)
 	for _, c := range copies {
@@ -191,8 +221,8 @@ func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeIte
 	return api.ChangeItem{}, api.Problemf(http.StatusConflict, "database %s already has a copy %s; change it with copy set", d.Name, c.Name)
 }
 
-// keepDataThrough returns the time up to which a changed copy is known to be complete. The known
-// time applies only while the address stays the same.
+// keepDataThrough returns the time up to which a changed copy is known to be complete. The known time
+// belongs to the server, so it is kept while the address stays the same, and dropped for another address.
 func keepDataThrough(old, c api.Copy) mail.Time {
 	switch {
 	case c.Addr == old.Addr && c.DataThrough == 0:

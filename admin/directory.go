@@ -11,6 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file answers the requests that read the directory: the domains, mailboxes, groups and next hops that
+// decide which recipients are accepted, and where their mail goes. directoryplan.go changes the directory.
+
 func showDomain(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Domain], error) {
 	d, ok := v.StoredDomain(directory.DomainKey(r.PathValue("name")))
 	return showObject(r, as, "domain", d, ok)
@@ -90,14 +93,25 @@ func (s *Server) resolveAddresses(r *http.Request, v *tables.View, _ api.AsOf) (
 // resolveAddress calls yield for each recipient of an address. It returns false if yield did.
 func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
-	rcpt, _ := directory.Verify(v.Tables, a, false).(*mail.Reply)
+	const mayRelay = false
+	rcpt, _ := directory.Verify(v.Tables, a, mayRelay).(*mail.Reply) // the refusal that a stranger would get at RCPT
 	seen := map[string]bool{}
 	resolved, rest := directory.Resolve(v.Tables, []string{text}, true, membersPerStep)
 	for {
 		for _, x := range resolved {
 			seen[x.Key()] = true
-			if !yield(api.Resolution{Original: x.Original, Address: x.Address, Kind: x.Kind.String(), Database: x.Database,
-				NextHop: x.NextHop, Via: x.Via, Reply: x.Reply, RCPT: rcpt, Server: s.describeAnswers(v, x.Address)}) {
+			resolution := api.Resolution{
+				Original: x.Original,
+				Address:  x.Address,
+				Kind:     x.Kind.String(),
+				Database: x.Database,
+				NextHop:  x.NextHop,
+				Via:      x.Via,
+				Reply:    x.Reply,
+				RCPT:     rcpt,
+				Server:   s.describeAnswers(v, x.Address),
+			}
+			if !yield(resolution) {
 				return false
 			}
 		}
@@ -108,10 +122,15 @@ func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Reso
 	}
 }
 
-// exportDirectory returns the directory and the databases. It leaves out what changes during
-// operation: which copy is active, suspensions, and up to which time copies are complete.
+// exportDirectory returns the directory and the databases as a document that can be imported again. It leaves
+// out what changes during operation: which copy is active, suspensions, and up to which time copies are complete.
 func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.ExportedDocument, error) {
-	d := api.Document{Databases: []api.DocumentDatabase{}, Domains: []api.Domain{}, Mailboxes: []api.DocumentMailbox{}, Groups: []api.DocumentGroup{}}
+	d := api.Document{
+		Databases: []api.DocumentDatabase{},
+		Domains:   []api.Domain{},
+		Mailboxes: []api.DocumentMailbox{},
+		Groups:    []api.DocumentGroup{},
+	}
 	for x := range v.Databases() {
 		copies := slices.Clone(x.Copies)
 		for i := range copies {
@@ -128,7 +147,11 @@ func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.Exported
 	}
 	d.Domains = slices.AppendSeq(d.Domains, v.Domains())
 	for m := range uniqueMailboxes(v) {
-		d.Mailboxes = append(d.Mailboxes, api.DocumentMailbox{Address: m.Address, Database: m.Database, Aliases: append([]string{}, m.Aliases...)})
+		d.Mailboxes = append(d.Mailboxes, api.DocumentMailbox{
+			Address:  m.Address,
+			Database: m.Database,
+			Aliases:  append([]string{}, m.Aliases...),
+		})
 	}
 	for g := range v.Groups() {
 		d.Groups = append(d.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})

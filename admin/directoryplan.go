@@ -17,6 +17,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// planDirectory plans an administrator's change of the directory: the domains, mailboxes, groups and next hops
+// that decide which recipients are accepted, and where their mail goes. A mistake here makes mail bounce, so
+// the whole order is checked first, and all its problems are reported at once.
 func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.DirectoryOrder) (plan, error) {
 	switch order.Mode {
 	case "", ops.Add, ops.Set:
@@ -38,7 +41,7 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 			d.removeMailbox(n.Name)
 		case ops.Group:
 			d.removeGroup(n.Name)
-		case ops.Domain, ops.NextHop:
+		case ops.Domain, ops.NextHop: // planned above
 		default:
 			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown kind of object %q", n.Kind)
 		}
@@ -51,25 +54,33 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 // anything is changed.
 type directoryPlan struct {
 	v            *tables.View
-	mode         ops.Op
-	force        bool     // also remove objects that are in use
-	newDatabases []string // databases that the plan adds
-	verifying    *verifying
+	mode         ops.Op     // ops.Add refuses existing objects, ops.Set refuses new objects, and "" allows both
+	force        bool       // also remove objects that are in use
+	newDatabases []string   // databases that the plan adds
+	verifying    *verifying // asks mailbox servers whether they can verify recipients
 	plan         plan
 	domains      command.Directory   // changes of domains
 	changes      []addressChange     // changes of mailboxes and groups
 	removed      []string            // keys of the addresses that no object has after the changes
-	problems     []*api.Problem      // each has one object
+	problems     []*api.Problem      // reasons why the plan is invalid; each concerns one object
 	inUse        []api.ObjectProblem // reasons why the plan needs "force"
-	database     string              // of new mailboxes in an import; empty: that of their domain
-	source       string              // name of the list that is imported; empty if an administrator changes objects
-	imported     int                 // number of addresses that earlier imports of the source have added
+
+	// These fields are set only for imports.
+	database string // for new mailboxes; if it is empty, they get the database of their domain
+	source   string // name of the list, if it is imported again and again
+	imported int    // number of addresses that earlier imports of the source have added
 }
 
 // fail adds a problem of an object.
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
 	text := fmt.Sprintf(format, a...)
-	d.problems = append(d.problems, &api.Problem{Status: status, Text: text, Objects: []api.ObjectProblem{{Kind: kind, Name: name, Text: text}}})
+	objects := []api.ObjectProblem{{Kind: kind, Name: name, Text: text}}
+	d.problems = append(d.problems, &api.Problem{Status: status, Text: text, Objects: objects})
+}
+
+// requireForce notes a harmful effect of the plan, which is then carried out only with "force".
+func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...any) {
+	d.inUse = append(d.inUse, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
 // addDomains plans the changes of domains. New domains come before their mailboxes in the log, and
@@ -107,10 +118,13 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	isDefault := func(x api.Domain) bool { return x.Key() == directory.DefaultRoute }
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	if !exists && slices.ContainsFunc(domains, isAccepted) && !slices.ContainsFunc(domains, isDefault) {
-		d.plan.warnings = append(d.plan.warnings, "there is no route to other domains, so their senders get no bounces; "+
+		d.plan.warnf("there is no route to other domains, so their senders get no bounces; " +
 			"add one: mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
 	}
 }
+
+// caBytesPerObject is how many bytes of certificates count as one object in the size of a log entry.
+const caBytesPerObject = 4096
 
 // addNextHops plans the changes of next hops. They come first in the log, before the domains that
 // use them.
@@ -134,7 +148,8 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		d.plan.add(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
-			if size += 1 + len(x.CA)/4096; size >= objectsPerEntry { // certificates are large
+			size += 1 + len(x.CA)/caBytesPerObject
+			if size >= objectsPerEntry {
 				end()
 			}
 		}
@@ -151,7 +166,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		c.Remove = append(c.Remove, n.Name)
 	}
 	for _, text := range fsm.NextHopsInUse(d.v.Tables, c.Remove) {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.NextHop, Text: text})
+		d.requireForce(ops.NextHop, "", "%s", text)
 	}
 	end()
 }
@@ -192,7 +207,12 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 		return plan{}, joinProblems(d.problems)
 	}
 	if len(d.inUse) > 0 && !d.force {
-		p := &api.Problem{Status: http.StatusConflict, Forceable: true, Objects: d.inUse, Text: "nothing was changed; to do it anyway, use --force:"}
+		p := &api.Problem{
+			Status:    http.StatusConflict,
+			Forceable: true,
+			Objects:   d.inUse,
+			Text:      "nothing was changed; to do it anyway, use --force:",
+		}
 		if len(d.inUse) == 1 {
 			p.Text = d.inUse[0].Text + "; to do it anyway, use --force"
 		}
@@ -215,7 +235,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	return d.plan, nil
 }
 
-// joinProblems returns one problem for several ones.
+// joinProblems returns one problem that lists the objects of all given problems.
 func joinProblems(list []*api.Problem) *api.Problem {
 	if len(list) == 1 {
 		return list[0]
@@ -234,18 +254,18 @@ func (d *directoryPlan) checkDomains() {
 		c.write(&all)
 	}
 	for _, text := range fsm.DomainsInUse(d.v.Tables, all) {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Domain, Text: text})
+		d.requireForce(ops.Domain, "", "%s", text)
 	}
 	for _, n := range d.domains.Remove {
 		if used := d.countVerified(n.Name); used > 0 {
-			d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Domain, Name: n.Name, Text: fmt.Sprintf(
-				"domain %s: the mailbox server has accepted %d of its recipients that are not in the directory; they would get no more mail", n.Name, used)})
+			d.requireForce(ops.Domain, n.Name, "domain %s: the mailbox server has accepted %d of its recipients "+
+				"that are not in the directory; they would get no more mail", n.Name, used)
 		}
 	}
 }
 
-// countVerified returns how many recipients of a verified domain the members know although the directory
-// does not list them.
+// countVerified returns how many recipients of a domain get mail only because its mailbox server has said
+// that they exist.
 func (d *directoryPlan) countVerified(domain string) (n int) {
 	key := directory.DomainKey(domain)
 	if x, _ := d.v.Domain(key); !x.Verify {
@@ -253,7 +273,9 @@ func (d *directoryPlan) countVerified(domain string) (n int) {
 	}
 	for r := range d.v.KnownRecipients(key, "") {
 		a, err := mail.ParseAddress(r.Address)
-		if _, asked := directory.FindUnlisted(d.v, a); err == nil && asked && r.Since != 0 {
+		_, isUnlisted := directory.FindUnlisted(d.v, a)
+		wasAccepted := r.Since != 0
+		if err == nil && isUnlisted && wasAccepted {
 			n++
 		}
 	}

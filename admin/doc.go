@@ -1,9 +1,10 @@
-// Package admin serves the HTTP API, with which people and programs see and change a boundary.
+// Package admin serves the HTTP API, with which people and programs see and change a boundary: the group of
+// members that replicate mail to each other with Raft. The command line and the console are its clients.
 //
-// The member that gets a request for information answers it from the state that it has applied,
-// and names the log index of that state. It plans a change from the current state, and sends the
-// commands to the leader. The package has no access to Raft and to disks of its own. The member
-// passes it the interfaces below. routes.go lists all requests.
+// Any member can answer. It answers a request for information from the state that it has applied, and
+// names the log index of that state. For a change, it makes a plan from the current state, and sends the
+// commands to the leader. The package itself touches neither Raft nor disks, so that it can be tested without
+// them. The member passes it the interfaces below. routes.go lists all requests.
 package admin
 
 import (
@@ -42,7 +43,7 @@ type Proposer interface {
 
 // Contents gives access to the content of messages.
 type Contents interface {
-	// Open opens content. If this member lacks it, it is read from another one.
+	// Open opens content. If this member lacks the content, Open reads it from another member.
 	Open(ctx context.Context, id mail.ContentID) (io.ReadSeekCloser, error)
 	// Unheld returns the messages whose content would be lost with a member, because no other
 	// member has it.
@@ -64,7 +65,7 @@ type Boundary interface {
 type CA interface {
 	// NewCA creates another CA, and returns the command that starts the rotation to it.
 	NewCA() (command.CAChange, error)
-	// CAExpires returns the pin of a CA certificate, and when it expires.
+	// CAEnd returns the pin (the fingerprint) of a CA certificate, and when the certificate expires.
 	CAEnd(der []byte) (pin string, end mail.Time)
 }
 

@@ -14,12 +14,14 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// eventFilter selects events of the boundary. See api.EventFilterNames.
+// eventFilter selects events of the boundary. These events are its audit trail: what administrators have
+// changed, and what happened by itself, such as a failover. Empty fields select all events.
 type eventFilter struct {
-	after      uint64
-	start, end mail.Time
+	after      uint64    // log index
+	start, end mail.Time // end is excluded
 	kinds      []api.BoundaryEventKind
-	by, object string
+	by         string // name of an administrator
+	object     string // name of an object, or a kind of objects
 }
 
 func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error) {
@@ -38,10 +40,16 @@ func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error)
 }
 
 func (f *eventFilter) matches(e api.BoundaryEvent) bool {
-	return (f.kinds == nil || slices.Contains(f.kinds, e.Kind)) &&
-		(f.by == "" || strings.EqualFold(f.by, e.By)) &&
-		(f.object == "" || strings.EqualFold(f.object, string(e.Object)) || strings.EqualFold(f.object, e.Name) ||
-			e.Object == ops.Copy && strings.HasPrefix(strings.ToLower(e.Name), strings.ToLower(f.object)+"/"))
+	matchesKind := f.kinds == nil || slices.Contains(f.kinds, e.Kind)
+	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By)
+	return matchesKind && matchesAuthor && (f.object == "" || concerns(e, f.object))
+}
+
+// concerns reports whether an event is about an object, or a kind of objects. The name of a database also
+// stands for its copies, whose names are DATABASE/COPY.
+func concerns(e api.BoundaryEvent, object string) bool {
+	isCopyOfObject := e.Object == ops.Copy && strings.HasPrefix(strings.ToLower(e.Name), strings.ToLower(object)+"/")
+	return isCopyOfObject || strings.EqualFold(object, string(e.Object)) || strings.EqualFold(object, e.Name)
 }
 
 // listBoundaryEvents returns the events of the boundary, the newest first.

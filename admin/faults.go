@@ -10,7 +10,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Faults knows which files and listeners of a server do not work. The server runs without them.
+// Faults knows which files and listeners of a member or front end do not work, such as an invalid certificate
+// file or a port that is in use. The process keeps running without them. Faults checks again every few
+// seconds, so that a repair needs no restart, and keeps the result for the status.
 type Faults struct {
 	// Find describes all current faults. It first tries to open the listeners that are closed.
 	Find   func() []string
@@ -39,15 +41,16 @@ func (f *Faults) Run(ctx context.Context) {
 func (f *Faults) Update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	was, now := f.List(), f.Find()
-	f.last.Store(&now)
-	for _, text := range now {
-		if !slices.Contains(was, text) {
+	previous := f.List()
+	current := f.Find()
+	f.last.Store(&current)
+	for _, text := range current {
+		if !slices.Contains(previous, text) {
 			f.Logger.Error("found a fault, will check again", "fault", text)
 		}
 	}
-	for _, text := range was {
-		if !slices.Contains(now, text) {
+	for _, text := range previous {
+		if !slices.Contains(current, text) {
 			f.Logger.Info("fault is gone", "fault", text)
 		}
 	}

@@ -7,8 +7,9 @@ import (
 	"mailraft/admin/api"
 )
 
-// The functions below describe objects in the items of a change. An object whose description stays
-// the same is not written, so the description must contain every field that a request can change.
+// The functions below describe objects of the directory as the old and new values that an administrator sees
+// for a change. A plan also compares both descriptions, and does not write an object if they are equal. So a
+// description must contain every field that a request can change.
 
 func formatDomain(d api.Domain) string {
 	s := d.Kind.String()
@@ -36,7 +37,7 @@ func formatMailbox(m api.Mailbox) string {
 		if source.Name != "" {
 			s += " source=" + source.Name
 		}
-		if len(source.Aliases) != len(m.Aliases) && len(source.Aliases) > 0 {
+		if hasOnlySome := len(source.Aliases) != len(m.Aliases) && len(source.Aliases) > 0; hasOnlySome {
 			s += "(" + strings.Join(source.Aliases, ",") + ")"
 		}
 	}

@@ -17,33 +17,42 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// importDirectory carries out an import. If it needs the consent of an administrator, that is
-// recorded, so that "check" reports it: most repeated imports run unattended.
+// importDirectory loads domains, mailboxes, groups and databases from a document. A document with a source,
+// such as an export from LDAP, is usually imported again and again by a timer, so no person sees an error. If
+// such an import needs the consent of an administrator, the refusal is therefore stored, and "check" reports
+// it until an import of that source succeeds.
 func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.Change, err error) {
 	v, as, err := s.openCurrentView(r.Context())
 	if err != nil {
 		return c, err
 	}
 	p, err := s.planImport(r, v, order)
-	wasRefused := slices.ContainsFunc(slices.Collect(v.ImportRefusals()), func(r tables.ImportRefusal) bool { return r.Source == order.Source })
+	isOfSource := func(refusal tables.ImportRefusal) bool { return refusal.Source == order.Source }
+	wasRefused := slices.ContainsFunc(slices.Collect(v.ImportRefusals()), isOfSource)
 	v.Close() // before the commands are applied
 	if err == nil {
 		c, err = s.commitPlan(r, as, order.Order, p)
 	}
 	var problem *api.Problem
 	refusal := tables.ImportRefusal{Source: order.Source, By: order.By}
-	switch needsForce := errors.As(err, &problem) && problem.Forceable; {
-	case order.DryRun || order.Source == "" || err != nil && !needsForce || err == nil && !wasRefused:
+	switch {
+	case order.DryRun || order.Source == "":
 		return c, err
-	case needsForce:
-		refusal.Text = mail.Truncate(problem.Objects[0].Text, 500)
+	case errors.As(err, &problem) && problem.Forceable:
+		refusal.Text = mail.Truncate(problem.Objects[0].Text, refusalMax)
 		if more := len(problem.Objects) - 1; more > 0 {
 			refusal.Text += fmt.Sprintf(", and %d more reasons", more)
 		}
+	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
+	default:
+		return c, err
 	}
 	_, failed := s.propose(r.Context(), command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
 	return c, cmp.Or(err, failed)
 }
+
+// refusalMax limits the bytes of the reason that is stored for a refused import.
+const refusalMax = 500
 
 // planImport adds the objects of a document, and changes those that differ. Other objects stay,
 // except those that only earlier imports of the same source have added.
@@ -72,8 +81,9 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 	return d.finishPlan()
 }
 
-// completeMailbox adds the database to a mailbox without one: that in which it is, or that of the import
-// or of its domain. It returns false if it has reported that there is none.
+// completeMailbox chooses the database for a mailbox that names none. An existing mailbox stays in its
+// database. A new mailbox gets the database of the import, or else of its domain. If there is none,
+// completeMailbox notes a problem and returns false.
 func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	if m.Database != "" {
 		return m, true
@@ -99,11 +109,15 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 // existing aliases, unless the document uses them for something else.
 func keepAliases(v *tables.View, doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
+	isUsed := func(alias string) bool { return used[api.Mailbox{Address: alias}.Key()] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
 	for i, m := range doc.Mailboxes {
 		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		if old, ok := v.Mailbox(mailboxes[i].Key()); ok && m.Aliases == nil && old.Key() == mailboxes[i].Key() {
-			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), func(a string) bool { return used[(api.Mailbox{Address: a}).Key()] })
+		key := mailboxes[i].Key()
+		old, ok := v.Mailbox(key)
+		exists := ok && old.Key() == key // and is not an alias of another mailbox
+		if exists && m.Aliases == nil {
+			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), isUsed)
 		}
 	}
 	return mailboxes
@@ -168,8 +182,15 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 		}
 	}
 	change := func(op ops.Op, copies []api.Copy) {
-		d.plan.addStep(command.KindDatabase, command.DatabaseChange{Op: op, Name: name, Copies: copies, By: by.By, Reason: by.Reason,
-			Verify: wanted.Verify, TestMailbox: wanted.TestMailbox})
+		d.plan.addStep(command.KindDatabase, command.DatabaseChange{
+			Op:          op,
+			Name:        name,
+			Copies:      copies,
+			By:          by.By,
+			Reason:      by.Reason,
+			Verify:      wanted.Verify,
+			TestMailbox: wanted.TestMailbox,
+		})
 	}
 	if !exists || len(add) > 0 {
 		change(op, add)
@@ -177,7 +198,8 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 	if len(set) > 0 {
 		change(ops.CopySet, set)
 	}
-	d.plan.warnings = append(d.plan.warnings, warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: x.Copies}})...)
+	risks := warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: x.Copies}})
+	d.plan.warnings = append(d.plan.warnings, risks...)
 	next := tables.Database{Name: name, Active: old.Active, Copies: x.Copies}
 	if !exists && len(x.Copies) > 0 {
 		next.Active = x.Copies[0].Name

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,9 +12,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// importAddresses plans the import of a list that may be imported again and again. It removes what
-// earlier imports of this source have added, and the document does not contain any more. It does
-// not change what an administrator or another source has set.
+// importAddresses keeps the directory in step with a list in another system, such as LDAP. The name of that
+// list is its source, and each mailbox and group remembers which sources have added it. So an import can
+// remove what its own source no longer lists, and leave alone what an administrator or another source has set.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	known := d.countImported(source)
 	listed := map[api.ObjectName]bool{} // kinds and keys of the objects in the document
@@ -34,7 +33,7 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 		if listed[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
 		}
-		if x, left := m.DropImport(source); left {
+		if x, hasOtherSources := m.DropImport(source); hasOtherSources {
 			d.writeMailbox(m, true, x)
 		} else {
 			d.removeObject(ops.Mailbox, m.Address, true, formatMailbox(m), m.Keys())
@@ -45,7 +44,8 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 			continue
 		}
 		x := g
-		if x.Sources = slices.DeleteFunc(slices.Clone(g.Sources), func(s string) bool { return s == source }); len(x.Sources) > 0 {
+		x.Sources = slices.DeleteFunc(slices.Clone(g.Sources), func(s string) bool { return s == source })
+		if len(x.Sources) > 0 {
 			d.writeGroup(g, true, x)
 		} else {
 			d.removeObject(ops.Group, g.Address, true, formatGroup(g), []string{g.Key()})
@@ -76,23 +76,31 @@ const removedMax = 5
 
 // checkShrinking asks for consent if an import removes many addresses.
 func (d *directoryPlan) checkShrinking() {
-	if n := len(d.removed); d.source != "" && n*100 > d.imported*removedMax {
-		d.inUse = append(d.inUse, api.ObjectProblem{Kind: ops.Import, Name: d.source, Text: fmt.Sprintf(
-			"it removes %d of the %d addresses that come from %s, which is more than %d %%, such as %s", n, d.imported, d.source, removedMax, strings.Join(d.removed[:min(n, 3)], ", "))})
+	n := len(d.removed)
+	if d.source == "" || n*100 <= d.imported*removedMax {
+		return
 	}
+	examples := strings.Join(d.removed[:min(n, 3)], ", ")
+	d.requireForce(ops.Import, d.source, "it removes %d of the %d addresses that come from %s, which is more than %d %%, such as %s",
+		n, d.imported, d.source, removedMax, examples)
 }
 
 // importMailbox plans to add or change a mailbox of a source. used has the keys of all addresses in its
 // document.
 func (d *directoryPlan) importMailbox(x api.Mailbox, source string, used map[string]bool) {
 	old, exists := d.findMailbox(x.Address)
-	if ours := old.AliasesFrom(source); x.Aliases == nil && slices.ContainsFunc(ours, func(a string) bool { return used[tables.AddressKey(a)] }) {
-		x.Aliases = slices.DeleteFunc(slices.Clone(ours), func(a string) bool { return used[tables.AddressKey(a)] })
+	// Without a list of aliases the mailbox keeps its aliases, except those that the document uses elsewhere.
+	isUsed := func(alias string) bool { return used[tables.AddressKey(alias)] }
+	ours := old.AliasesFrom(source)
+	if x.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
+		x.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
 	}
-	if !exists && x.Database == "" && x.Aliases == nil && d.isForeign(x.Key(), source) {
+	isBareAddress := x.Database == "" && x.Aliases == nil
+	if !exists && isBareAddress && d.isForeign(x.Key(), source) {
 		return // a list of valid addresses does not tell a mailbox from an alias or a group
 	}
-	if exists && x.Database != "" && !tables.SameName(x.Database, old.Database) && !d.force && isOfOthers(old.Sources, source) {
+	changesDatabase := exists && x.Database != "" && !tables.SameName(x.Database, old.Database)
+	if changesDatabase && !d.force && isOfOthers(old.Sources, source) {
 		d.addConflict(ops.Mailbox, x.Address, old.SourceNames(), "database "+old.Database)
 	}
 	if x, ok := d.completeMailbox(x); ok {
@@ -100,6 +108,8 @@ func (d *directoryPlan) importMailbox(x api.Mailbox, source string, used map[str
 	}
 }
 
+// importGroup plans to add or change a group of a source. A group that an administrator or another source has
+// set is shared if its members are the same, and otherwise replaced only with "force".
 func (d *directoryPlan) importGroup(x api.AddressGroup, source string, used map[string]bool) {
 	d.checkMembers(x, used)
 	old, exists := d.v.Group(x.Key(), 0)
@@ -111,15 +121,17 @@ func (d *directoryPlan) importGroup(x api.AddressGroup, source string, used map[
 		d.addConflict(ops.Group, x.Address, old.Sources, "other members")
 		return
 	default:
-		if x.Sources = old.Sources; len(x.Sources) > 0 && !slices.Contains(x.Sources, source) {
+		x.Sources = old.Sources // empty for a group of an administrator, which no import may remove
+		if len(x.Sources) > 0 && !slices.Contains(x.Sources, source) {
 			x.Sources = append(slices.Clone(x.Sources), source)
 		}
 	}
 	d.writeGroup(old, exists, x)
 }
 
-// checkMembers warns of members that do not exist: mail for the group is accepted, and returned to its
-// sender. Another import may still add them. used has the keys of all addresses in the document.
+// checkMembers warns of members that do not exist, because mail for the group would be accepted and then
+// bounce. It is no error, because another import may still add these members. used has the keys of all
+// addresses in the document.
 func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
@@ -128,7 +140,8 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 		}
 		var r *mail.Reply
 		if errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent() {
-			d.plan.warnings = append(d.plan.warnings, fmt.Sprintf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)", x.Address, member, r))
+			d.plan.warnf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)",
+				x.Address, member, r)
 		}
 	}
 }
@@ -139,7 +152,7 @@ func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []stri
 	if len(sources) > 0 {
 		who = "the import of " + strings.Join(sources, ", ")
 	}
-	d.inUse = append(d.inUse, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf("%s %s: %s has given it %s", kind, name, who, has)})
+	d.requireForce(kind, name, "%s %s: %s has given it %s", kind, name, who, has)
 }
 
 // isOfOthers reports whether an administrator or another import has created a mailbox.

@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// Listen opens a Unix socket at path. mode decides who can connect to it: 0600 allows only the current
-// user, and 0660 also the user's group. It replaces the socket of a process that has ended.
+// Listen opens a Unix socket for the API at path. The socket has no authentication, so mode decides who can
+// connect to it: 0600 allows only the current user, and 0660 also the user's group. A process that crashes
+// leaves its socket behind, so Listen replaces a socket on which no process answers.
 func Listen(path string, mode os.FileMode) (net.Listener, error) {
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
 		conn.Close()
 		return nil, fmt.Errorf("open socket %s: another member is using it", path)
 	}
-	if i, err := os.Lstat(path); err == nil {
-		if i.Mode().Type() != os.ModeSocket {
+	if info, err := os.Lstat(path); err == nil {
+		if info.Mode().Type() != os.ModeSocket {
 			return nil, fmt.Errorf("open socket %s: the file exists and is not a socket", path)
 		}
 		if err := os.Remove(path); err != nil {

@@ -30,7 +30,12 @@ type listener struct {
 
 // TrustedServer returns an HTTP server for clients that are authenticated, so it does not limit their connections.
 func TrustedServer(h http.Handler, log hclog.Logger) *http.Server {
-	return &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, ErrorLog: log.StandardLogger(nil)}
+	return &http.Server{
+		Handler:           h,
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		ErrorLog:          log.StandardLogger(nil),
+	}
 }
 
 // Add adds a listener, which Open opens. All listeners must be added before the first call of Open.

@@ -15,16 +15,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// hostPlan moves databases away from a mailbox server before its maintenance, and back afterwards.
-// While they are away, the copies on that server are not activated automatically. These suspensions
-// are marked as Vacated, so that other suspensions stay when the databases return.
+// hostPlan moves mailbox databases away from a mailbox server before its maintenance (ops.Vacate), and back
+// afterwards (ops.Return). To move a database means to activate its copy on another server. During the
+// maintenance, automatic failover to the copies on the host is suspended. These suspensions are marked as
+// Vacated, so that the return ends only them, and not a suspension that an administrator has set by hand.
 type hostPlan struct {
 	plan
 	server *Server
 	v      *tables.View
 	now    mail.Time
 	host   string
-	op     ops.Op
+	op     ops.Op // ops.Resume ends the suspensions like ops.Return, but moves no database
 	by     string
 	reason string
 }
@@ -39,7 +40,7 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Orde
 	if order.Reason != "" {
 		p.reason += ": " + order.Reason
 	}
-	var others []string
+	var others []string // hosts of the other copies, as a hint if the name is misspelled
 	found := false
 	for d := range v.Databases() {
 		for _, c := range d.Copies {
@@ -59,7 +60,9 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Orde
 	}
 	if !found {
 		slices.Sort(others)
-		return plan{}, api.NotFoundf("no database has a copy on %s; their hosts are: %s", p.host, strings.Join(slices.Compact(others), ", "))
+		return plan{}, api.NotFoundf(
+			"no database has a copy on %s; their hosts are: %s",
+			p.host, strings.Join(slices.Compact(others), ", "))
 	}
 	return p.plan, nil
 }
@@ -76,11 +79,14 @@ func hostOf(c api.Copy) string {
 // isOnHost reports whether a copy is on a host, which may be given with its port.
 func isOnHost(c api.Copy, host string) bool {
 	u, err := url.Parse(c.Addr)
-	return err == nil && u.Host != "" && (strings.EqualFold(u.Hostname(), host) || strings.EqualFold(u.Host, host))
+	if err != nil || u.Host == "" {
+		return false
+	}
+	return strings.EqualFold(u.Hostname(), host) || strings.EqualFold(u.Host, host)
 }
 
-// vacate prevents that a copy on the host is activated automatically. If it is the active one, it
-// activates another.
+// vacate suspends the automatic activation of a copy on the host. If that copy is active, vacate
+// activates the best copy on another host.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
 		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
@@ -89,7 +95,8 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 		return
 	}
 	for _, x := range failover.InOrder(p.v.Tables, d, p.now) {
-		if !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0 && isKnownHealthy(p.v, d, x.Name) {
+		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
+		if isAllowed && isKnownHealthy(p.v, d, x.Name) {
 			p.activate(d, x)
 			return
 		}
@@ -103,8 +110,9 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
+	shouldReturn := p.op == ops.Return && c.Name != d.Active && p.hasLeft(d, c.Name)
 	switch {
-	case p.op != ops.Return || c.Name == d.Active || !p.hasLeft(d, c.Name):
+	case !shouldReturn:
 	case isKnownHealthy(p.v, d, c.Name):
 		p.activate(d, c)
 	default:
@@ -112,8 +120,8 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 	}
 }
 
-// hasLeft reports whether a copy on the host was replaced by the present activation, or when the
-// host was vacated. Another copy may have failed since.
+// hasLeft reports whether the database has moved away from a copy, and should return to it. That is so if
+// the present activation replaced the copy, or if vacating its host did, even if a failover has followed.
 func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
 	h, _ := p.v.History(d.Name)
 	for _, e := range h.Events {
@@ -130,23 +138,36 @@ func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.add(api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: action})
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: op, Name: d.Name,
-		Copies: []api.Copy{{Name: c.Name}}, By: p.by, Reason: p.reason, Vacate: p.op == ops.Vacate})
+	p.addStep(command.KindDatabase, command.DatabaseChange{
+		Op:     op,
+		Name:   d.Name,
+		Copies: []api.Copy{{Name: c.Name}},
+		By:     p.by,
+		Reason: p.reason,
+		Vacate: p.op == ops.Vacate,
+	})
 }
 
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
-	start := missing.At
 	if missing.BeyondSafetyNet {
-		p.warnings = append(p.warnings,
-			fmt.Sprintf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text))
+		p.warnf("database %s: copy %s may lack mail that cannot be sent again: %s", d.Name, c.Name, missing.Text)
 	}
-	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: fmt.Sprintf("%s, with the mail delivered since %s", c.Name, start)})
+	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
+	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	p.warnings = append(p.warnings, p.server.warnResends(p.v, d, []api.Copy{c})...)
-	p.addStep(command.KindActivate, command.Activate{Database: d.Name, Copy: c.Name, From: d.Active, Activation: d.Activation,
-		By: p.by, Reason: p.reason, Vacate: p.op == ops.Vacate})
+	p.addStep(command.KindActivate, command.Activate{
+		Database:   d.Name,
+		Copy:       c.Name,
+		From:       d.Active,
+		Activation: d.Activation,
+		By:         p.by,
+		Reason:     p.reason,
+		Vacate:     p.op == ops.Vacate,
+	})
 }
 
+// stay tells the administrator why a database is not moved.
 func (p *hostPlan) stay(d tables.Database, reason string) {
 	item := api.ChangeItem{Kind: ops.Database, Name: d.Name}
 	skipItem(&item, reason)

@@ -19,6 +19,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file answers the requests about the members, the processes that replicate mail to each other: it lists,
+// drains and removes them, moves the leadership, and creates the tokens with which new hosts join. To drain a
+// member means to hand its messages over to other members, so that it can stop without delaying mail. A change
+// that would lose mail, or stop the acceptance of mail, is refused unless the administrator insists.
+
 func (s *Server) listMembers(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.MemberInfo], error) {
 	return slices.Values(status.Members(v, s.Host.Reports(r.Context()))), nil
 }
@@ -33,6 +38,7 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 	return tables.Member{}, api.NotFoundf("there is no member %q", name)
 }
 
+// planMember plans to drain a member, to end its draining, or to remove it.
 func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrder) (p plan, err error) {
 	m, err := findMember(v, r.PathValue("name"))
 	if err != nil {
@@ -62,8 +68,8 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	return p, nil
 }
 
-// findMovedMember makes this member look for another one at a new address. It needs no quorum,
-// because without it the members may not find each other. With a leader, the address is also recorded in
+// findMovedMember makes this member look for another member at a new address. It needs no quorum, because
+// the old address may be the reason why there is none. If there is a leader, the address is also recorded in
 // the state.
 func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.Change, err error) {
 	v, as := s.openView()
@@ -80,7 +86,7 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 	if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
 		return c, api.Problemf(http.StatusConflict, "%s does not answer at %s: %v", m.Name, order.Address, err)
 	}
-	if s.Host.Reports(r.Context()).Own().Leader != 0 { // it may not reach the other member either
+	if s.Host.Reports(r.Context()).Own().Leader != 0 { // the leader may still lack the new address
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
 		a, err := s.propose(r.Context(), command.KindMemberSet, addRecord(order.Order, set, c.Items))
 		if err != nil {
@@ -96,7 +102,11 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 // says otherwise.
 func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Member, order api.MemberOrder) (p plan, err error) {
 	p.warnings = warnTooFewMembers(v, m)
-	isDead := order.Dead && m.Up || !m.Up && !order.Now
+	// With "dead" the member must be down, which planContentLoss checks. With "now" it is removed without checks.
+	isDead := !order.Now
+	if m.Up {
+		isDead = order.Dead
+	}
 	if isDead {
 		err = s.planContentLoss(ctx, &p, m, order)
 	} else if !order.Now {
@@ -114,15 +124,20 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 // lostPerEntry limits the number of messages in one log entry.
 const lostPerEntry = 1000
 
-// planContentLoss marks content as lost that only a dead member has. Otherwise the other members
-// would wait for it, and never be complete, and the voters could not be changed.
+// planContentLoss gives up the messages whose content only the dead member has, if the administrator consents.
+// Otherwise the remaining members would wait for that content forever. They would never count as complete, and
+// so the voters could not be changed.
 func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Member, order api.MemberOrder) error {
 	if dead.Up {
-		return api.Problemf(http.StatusConflict, "%s may still deliver mail; remove it without --dead to drain it, or if it has failed, try again when shadow-resubmit-time-span is over", dead.Name)
+		return api.Problemf(http.StatusConflict,
+			"%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
+				"try again when shadow-resubmit-time-span is over", dead.Name)
 	}
 	list, err := s.Contents.Unheld(ctx, dead.ID)
 	if err != nil {
-		return api.Problemf(http.StatusServiceUnavailable, "%v; to remove %s without checking whether other members have its content, use --now", err, dead.Name)
+		return api.Problemf(http.StatusServiceUnavailable,
+			"%v; to remove %s without checking whether other members have its content, use --now",
+			err, dead.Name)
 	}
 	if len(list) == 0 {
 		return nil
@@ -136,13 +151,24 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 		if u.Active {
 			where = "not delivered yet"
 		}
-		p.add(api.ChangeItem{Kind: ops.Message, Name: u.ID.String(), Action: ops.GiveUp, To: fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender)})
+		p.add(api.ChangeItem{
+			Kind:   ops.Message,
+			Name:   u.ID.String(),
+			Action: ops.GiveUp,
+			To:     fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender),
+		})
 		if len(ids) == lostPerEntry || i == len(list)-1 {
-			p.addStep(command.KindContentLost, command.ContentLost{IDs: ids, By: order.By, Reason: "only " + dead.Name + " had the content"})
+			p.addStep(command.KindContentLost, command.ContentLost{
+				IDs:    ids,
+				By:     order.By,
+				Reason: "only " + dead.Name + " had the content",
+			})
 			ids = nil
 		}
 	}
-	text := fmt.Sprintf("only %s has the content of %d messages (%d bytes), such as %s; without it they stay in the queue, and are neither delivered nor bounced", dead.Name, len(list), bytes, list[0].ID)
+	text := fmt.Sprintf(
+		"only %s has the content of %d messages (%d bytes), such as %s; "+
+			"without it they stay in the queue, and are neither delivered nor bounced", dead.Name, len(list), bytes, list[0].ID)
 	if !order.DryRun && !strings.EqualFold(order.Consent, dead.Name) {
 		return api.Problemf(http.StatusForbidden, "%s. To list them, use --dry-run. To give them up, use --consent %s", text, dead.Name)
 	}
@@ -150,27 +176,31 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 	return nil
 }
 
-// warnTooFewMembers warns if fewer members than min-voters accept mail without a member.
+// warnTooFewMembers warns if fewer members than min-voters would accept mail once a member is gone.
 func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
 	n := countAccepting(v, removed)
 	if n >= v.Params().MinVoters {
 		return nil
 	}
-	return []string{fmt.Sprintf("without %s only %d members accept mail, fewer than min-voters (%d); another failure may stop the boundary", removed.Name, n, v.Params().MinVoters)}
+	return []string{fmt.Sprintf(
+		"without %s only %d members accept mail, fewer than min-voters (%d); another failure may stop the boundary",
+		removed.Name, n, v.Params().MinVoters)}
 }
 
-// checkShadowServers refuses to remove or drain a member if the others could not accept mail,
-// because each message needs a shadow server.
+// checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.
+// Each message needs a shadow server: a second member that stores it, and delivers it if the first one fails.
 func checkShadowServers(v *tables.View, removed tables.Member) error {
-	p, n := v.Params(), countAccepting(v, removed)
-	if n > 1 || !removed.InService() || !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	n := countAccepting(v, removed)
+	needsShadow := v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure
+	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
-	return api.Problemf(http.StatusConflict, "without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451; "+
-		"start another member first, or use: mailraft boundary drain %s --force", removed.Name, n, removed.Name)
+	return api.Problemf(http.StatusConflict,
+		"without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451; "+
+			"start another member first, or use: mailraft boundary drain %s --force", removed.Name, n, removed.Name)
 }
 
-// countAccepting counts the members that accept mail, without one of them.
+// countAccepting counts the members that accept mail, except for the given member.
 func countAccepting(v *tables.View, without tables.Member) (n int) {
 	for m := range v.Members() {
 		if m.ID != without.ID && m.InService() {
@@ -180,10 +210,11 @@ func countAccepting(v *tables.View, without tables.Member) (n int) {
 	return n
 }
 
+// transferLeader makes the named member, or any member that can lead, the Raft leader.
 func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.Leader, err error) {
 	v, _ := s.openView()
-	n := view.NamesOf(v)
-	was, _ := v.Boundary()
+	names := view.NamesOf(v)
+	before, _ := v.Boundary()
 	var to tables.Member
 	if order.Member != "" {
 		to, err = findMember(v, order.Member)
@@ -198,12 +229,12 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 		s.Logger.Warn("cannot transfer the leadership", "to", to.Name, "by", order.By, "error", err)
 		return l, withoutQuorum(err, "the leadership was not transferred in time")
 	}
-	l.Member = n.Name(id)
-	if id == was.Leader {
+	l.Member = names.Name(id)
+	if id == before.Leader {
 		return l, nil // it led already
 	}
 	item := api.ChangeItem{Kind: ops.Member, Name: l.Member, Action: ops.Lead}
-	// A Tick changes nothing. It only carries the record.
+	// A Tick changes nothing. It only carries the record for the events of the boundary.
 	done, err := s.propose(r.Context(), command.KindTick, addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
 	if err != nil {
 		s.Logger.Warn("the transfer of the leadership is not in the list of events", "error", err)
@@ -225,8 +256,13 @@ var tokenRoles = append([]tables.Role{tables.RoleMember, tables.RoleFrontend}, t
 
 const tokenLifeMax = 7 * 24 * time.Hour
 
+// createToken returns a secret with which a new host can get its certificate.
 func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token, err error) {
-	t = api.Token{Role: cmp.Or(order.Role, tables.RoleMember), Uses: cmp.Or(order.Uses, 1), Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds()))}
+	t = api.Token{
+		Role:     cmp.Or(order.Role, tables.RoleMember),
+		Uses:     cmp.Or(order.Uses, 1),
+		Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds())),
+	}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
 		return t, api.BadRequestf("role: %q is not one of %s", t.Role, ops.List(tokenRoles))
@@ -248,21 +284,30 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		t.Address = self.Addr
 	}
 	v.Close()
-	s.logChanges(order.Order, 0, api.ChangeItem{Kind: ops.Token, Name: string(t.Role), Action: ops.Add, To: fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))})
+	const noIndex = 0 // NewToken does not tell its log entry
+	limits := fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))
+	s.logChanges(order.Order, noIndex, api.ChangeItem{
+		Kind:   ops.Token,
+		Name:   string(t.Role),
+		Action: ops.Add,
+		To:     limits,
+	})
 	return t, nil
 }
 
+// compareStates checks that the replicated state is the same on all members, by comparing its hashes.
 func (s *Server) compareStates(r *http.Request, _ api.Order) (api.Hashes, error) {
 	list, err := s.Boundary.StateHash(r.Context())
 	slices.SortFunc(list, func(a, b api.MemberHash) int { return cmp.Compare(a.Member, b.Member) })
 	h := api.Hashes{Equal: len(list) > 0, Items: list}
 	for _, m := range list {
-		h.Equal = h.Equal && m.Error == "" && m.Hash == list[0].Hash && m.Index == list[0].Index
+		agrees := m.Error == "" && m.Hash == list[0].Hash && m.Index == list[0].Index
+		h.Equal = h.Equal && agrees
 	}
 	return h, withoutQuorum(err, "the states cannot be compared")
 }
 
-// planConfirmation ends the warning about mail that may be missing after all members were set back.
+// planConfirmation ends the warning that mail may be missing because the members continued with older disks.
 func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan, err error) {
 	b, _ := v.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {

@@ -17,6 +17,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file plans what an administrator does to queued messages: retry, suspend, resume, bounce, redirect and
+// remove. Some of these cannot be undone, so the plan never affects mail that the administrator has not
+// selected, and it says why it skips a message.
+
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including
 // those that the filter does not select. Redirect affects only the selected recipients.
 var wholeMessageVerbs = []ops.Op{ops.Delete, ops.Bounce}
@@ -35,15 +39,22 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	if order.Text != "" && op != ops.Bounce {
 		return p, api.BadRequestf("only bounce takes a text for the sender")
 	}
-	c := command.MessageChange{Op: op, Reason: order.Reason, By: order.By, Database: order.Database, To: order.To, Text: order.Text}
+	c := command.MessageChange{
+		Op:       op,
+		Reason:   order.Reason,
+		By:       order.By,
+		Database: order.Database,
+		To:       order.To,
+		Text:     order.Text,
+	}
 	if op == ops.Remove {
-		c.Op = ops.Delete
+		c.Op = ops.Delete // its name in log entries
 	}
 	to, err := resolveRedirect(v, &c)
 	if err != nil {
 		return p, err
 	}
-	limit, _ := api.ParseLimit(r.URL.Query())
+	limit, _ := api.ParseLimit(r.URL.Query()) // selectForChange has checked it
 	p.add(skipUnselected(v, selection, op)...)
 	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
 	changed := 0
@@ -53,29 +64,29 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		}
 		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
-		hasOthers := false
+		hasOthers := false // a redirect must leave some recipients of the message alone
 		if c.Op == ops.Redirect {
 			redirected, hasOthers = findRedirectable(selection.Within(m), m, to)
 		}
-		reason, refusal := explainSkip(m, &c, redirected), ""
-		if reason == "" {
-			refusal = explainRefusal(selection, m, &c, redirected, order.All)
-		}
-		if reason+refusal != "" {
-			skipItem(&item, reason+refusal)
-		}
-		if !isChange(item) {
-			if refusal != "" || len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
+		if reason := explainSkip(m, &c, redirected); reason != "" {
+			if len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
+				skipItem(&item, reason)
 				p.add(item)
 			}
 			continue
 		}
+		if refusal := explainRefusal(selection, m, &c, redirected, order.All); refusal != "" {
+			skipItem(&item, refusal)
+			p.add(item)
+			continue
+		}
 		if hasOthers {
-			p.addMessages(&c, nil) // this message gets a command of its own
+			p.addMessages(&c, nil) // this message gets a command of its own, which names the recipients
 		}
 		changed++
 		p.add(item)
-		switch c.IDs = append(c.IDs, m.ID); {
+		c.IDs = append(c.IDs, m.ID)
+		switch {
 		case hasOthers:
 			p.addMessages(&c, redirected)
 		case len(c.IDs) == idsPerEntry:
@@ -91,7 +102,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 }
 
 // addMessages adds a command that changes the messages in c.IDs, unless there are none, and empties c.IDs.
-// If recipients are given, it changes only these.
+// If recipients are given, the command changes only these recipients.
 func (p *plan) addMessages(c *command.MessageChange, recipients []string) {
 	if len(c.IDs) == 0 {
 		return
@@ -112,7 +123,8 @@ func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*
 	filter.IDs = append(filter.IDs, order.IDs...)
 	selected := filter.Given || len(filter.IDs) > 0
 	if order.To != "" && !selected {
-		return nil, api.BadRequestf("nothing is selected; use IDs or a filter, because --all together with --to only means all recipients of the selected messages")
+		return nil, api.BadRequestf(
+			"nothing is selected; use IDs or a filter, because --all together with --to only means all recipients of the selected messages")
 	}
 	if err := checkSelection(selected, order.All && order.To == ""); err != nil {
 		return nil, err
@@ -164,7 +176,7 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 }
 
 // findRedirectable returns the addresses of the selected recipients that can be redirected. hasOthers
-// reports whether there are also others that can be, but are not selected.
+// reports whether more recipients could be redirected, but are not selected.
 func findRedirectable(s *view.Selection, m *tables.Message, to directory.Resolved) (selected []string, hasOthers bool) {
 	for i := range m.Recipients {
 		switch r := &m.Recipients[i]; {
@@ -181,11 +193,14 @@ func findRedirectable(s *view.Selection, m *tables.Message, to directory.Resolve
 // explainRefusal returns the reason why a change would affect more recipients than the operator has
 // asked for. It is empty if the message may be changed.
 func explainRefusal(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
+	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would get the mail of several people
 	switch {
 	case len(s.IDs) == 0 && slices.Contains(wholeMessageVerbs, c.Op) && s.HasOtherRecipients(m):
 		return "the filter does not select all pending recipients; to change it anyway, give its ID"
-	case c.To != "" && len(redirected) > 1 && s.Recipient == nil && !all:
-		return fmt.Sprintf("%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s", len(redirected), joinSome(redirected))
+	case mergesRecipients && s.Recipient == nil && !all:
+		return fmt.Sprintf(
+			"%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s",
+			len(redirected), joinSome(redirected))
 	}
 	return ""
 }

@@ -15,6 +15,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file answers the requests that read messages: those in the queue, and the delivered ones that the Safety
+// Net keeps so that they can be sent again. messagechange.go changes them.
+
+// listMessages returns the messages that the filter in the query selects.
 func (s *Server) listMessages(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Message], error) {
 	selection, err := parseSelection(r, v)
 	if err != nil {
@@ -81,6 +85,7 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer content.Close()
+	// The stored content never changes. Our fields go on top of it, and the overlay has the changes of milters.
 	top, overlay := m.Top(), m.Overlay
 	if isTrue(r.URL.Query(), "raw") {
 		top, overlay = nil, nil
@@ -94,7 +99,8 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 }
 
 // listEvents returns the history of messages in the order of time. Messages that are selected by ID
-// include their resubmissions.
+// include their resubmissions. The history comes from the messages themselves while they exist, and from the
+// tracking records afterwards. silent names the members that did not reply to the search in these records.
 func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter.Seq[api.Event], silent []string, err error) {
 	s.logAccess(r, "tracking records searched")
 	query := r.URL.Query()
@@ -112,7 +118,8 @@ func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter
 	}
 	var events []api.Event
 	// Several messages can have the same Message-ID, and some of them may have expired.
-	if len(held) == 0 || v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 {
+	mayHaveMore := v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0
+	if len(held) == 0 || mayHaveMore {
 		if events, silent, err = s.findTrackedEvents(r, filter.IDs); err != nil {
 			return nil, nil, err
 		}

@@ -16,8 +16,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// listParameters returns all parameters, or those that the query names. The names of Exchange Server
-// are accepted too.
+// Parameters are the settings that apply to all members, such as timeouts, and so are part of the replicated
+// state. Many are modeled on Microsoft Exchange Server, whose names for them are accepted too.
+
+// listParameters returns all parameters, or those that the query names.
 func listParameters(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.Parameter], error) {
 	p, wanted := v.Params(), r.URL.Query()["name"]
 	for i, name := range wanted {
@@ -29,7 +31,13 @@ func listParameters(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.P
 	var list []api.Parameter
 	for _, d := range params.Parameters {
 		if len(wanted) == 0 || slices.Contains(wanted, d.Name) {
-			list = append(list, api.Parameter{Name: d.Name, Value: d.Text(p), Default: d.Default, Exchange: d.Exchange, Doc: d.Doc})
+			list = append(list, api.Parameter{
+				Name:     d.Name,
+				Value:    d.Text(p),
+				Default:  d.Default,
+				Exchange: d.Exchange,
+				Doc:      d.Doc,
+			})
 		}
 	}
 	return slices.Values(list), nil
@@ -43,6 +51,7 @@ func findParameter(name string) (params.Parameter, error) {
 	return d, nil
 }
 
+// planParameters plans to set parameters, and warns if the new values put mail at risk.
 func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (p plan, err error) {
 	set, err := params.AllFromExchange(order.Set)
 	if err != nil {
@@ -74,16 +83,21 @@ func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (
 	return p, nil
 }
 
-// warnRefusals names the members that will accept no mail, because the parameters allow no other member
-// as the shadow server of their messages.
-func warnRefusals(now *tables.Settings, next params.Params) (warnings []string) {
-	if !next.ShadowRedundancyEnabled || !next.RejectMessageOnShadowFailure || next.ShadowMessagePreference == params.PreferRemote {
+// warnRefusals names the members that will accept no mail with the next parameters. Each message needs a
+// shadow server, a second member that stores it, and the parameters may allow no member for that.
+func warnRefusals(current *tables.Settings, next params.Params) (warnings []string) {
+	needsShadow := next.ShadowRedundancyEnabled && next.RejectMessageOnShadowFailure
+	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // this preference allows every member
 		return nil
 	}
-	s := tables.Settings{Params: next, Boundary: now.Boundary, Members: now.Members}
+	s := tables.Settings{Params: next, Boundary: current.Boundary, Members: current.Members}
 	for _, m := range s.Members {
-		if s.Voter(m.ID) && m.InService() && !slices.ContainsFunc(s.Members, func(o tables.Member) bool { return s.CanShadow(&o, m.ID) }) {
-			warnings = append(warnings, fmt.Sprintf("%s will accept no mail: with shadow-message-preference=%s, no running member can be its shadow server", m.Name, next.ShadowMessagePreference))
+		canShadow := func(other tables.Member) bool { return s.CanShadow(&other, m.ID) }
+		acceptsMail := s.Voter(m.ID) && m.InService()
+		if acceptsMail && !slices.ContainsFunc(s.Members, canShadow) {
+			warnings = append(warnings, fmt.Sprintf(
+				"%s will accept no mail: with shadow-message-preference=%s, no running member can be its shadow server",
+				m.Name, next.ShadowMessagePreference))
 		}
 	}
 	return warnings

@@ -14,18 +14,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// problemFromReply returns the problem for a command that the state machine refused. The HTTP
-// status depends on the subject of the enhanced status code (RFC 3463).
+// This file turns errors into api.Problem, the error reply of the API, with an HTTP status that programs can
+// act on and a text that tells an administrator what to do.
+
+// problemFromReply returns the problem for a command that the state machine refused. The state machine
+// refuses with SMTP replies, so the HTTP status is derived from their codes (RFC 3463).
 func problemFromReply(r *mail.Reply) *api.Problem {
 	status := http.StatusConflict
 	switch {
 	case r.Temporary():
 		status = http.StatusServiceUnavailable
-	case r.Code == 501:
+	case r.Code == 501: // invalid arguments
 		status = http.StatusUnprocessableEntity
-	case strings.HasPrefix(r.Enhanced, "5.1."):
+	case strings.HasPrefix(r.Enhanced, "5.1."): // addressing
 		status = http.StatusNotFound
-	case strings.HasPrefix(r.Enhanced, "5.7."):
+	case strings.HasPrefix(r.Enhanced, "5.7."): // security or policy
 		status = http.StatusForbidden
 	}
 	return &api.Problem{Status: status, Code: r.Code, Enhanced: r.Enhanced, Text: r.Text}
@@ -54,7 +57,12 @@ const (
 )
 
 func noQuorum(text string) *api.Problem {
-	return &api.Problem{Status: http.StatusServiceUnavailable, Code: noQuorumCode, Enhanced: noQuorumEnhanced, Text: "no quorum: " + text}
+	return &api.Problem{
+		Status:   http.StatusServiceUnavailable,
+		Code:     noQuorumCode,
+		Enhanced: noQuorumEnhanced,
+		Text:     "no quorum: " + text,
+	}
 }
 
 func lacksQuorum(err error) bool {
@@ -76,14 +84,16 @@ func (s *Server) explainNoQuorum(ctx context.Context, err error) error {
 	var silent []string
 	for _, m := range view.Members(v, s.Host.Reports(ctx)) {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))))
+			away := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
+			silent = append(silent, fmt.Sprintf("%s has not answered for %s", m.Name, away))
 		}
 	}
 	if len(silent) == 0 {
 		p.Text += `; "mailraft boundary members" shows the members`
 		return &p
 	}
-	p.Text += "; " + strings.Join(silent, ", ") + `; start them, or if their disks are lost for good, see "mailraft boundary recover --help"`
+	p.Text += "; " + strings.Join(silent, ", ")
+	p.Text += `; start them, or if their disks are lost for good, see "mailraft boundary recover --help"`
 	return &p
 }
 

@@ -19,13 +19,20 @@ const (
 	publicReplyTime  = time.Minute // profiles have their own time in addition
 )
 
-// PublicServer returns an HTTP server for clients without authentication. It disconnects slow
-// clients. If there are too many connections, it closes the one that has been inactive for the
-// longest time, so that new clients are always served.
+// PublicServer returns an HTTP server for clients without authentication, such as health checks. A stranger
+// must not be able to block it by holding connections open. So it disconnects slow clients, and if there
+// are too many connections, it closes the connection that has been inactive for the longest time.
 func PublicServer(h http.Handler, log hclog.Logger) *http.Server {
 	c := connTracker{places: limit.NewPlaces(publicConnsMax, 0)}
-	return &http.Server{Handler: ignoreBodies(h), ReadHeaderTimeout: publicHeaderTime, WriteTimeout: publicReplyTime, IdleTimeout: 2 * time.Minute,
-		MaxHeaderBytes: publicHeaderMax, ConnState: c.trackState, ErrorLog: log.StandardLogger(nil)}
+	return &http.Server{
+		Handler:           ignoreBodies(h),
+		ReadHeaderTimeout: publicHeaderTime,
+		WriteTimeout:      publicReplyTime,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    publicHeaderMax,
+		ConnState:         c.trackState,
+		ErrorLog:          log.StandardLogger(nil),
+	}
 }
 
 // ignoreBodies closes the connection after a request with a body. Otherwise net/http would wait
@@ -42,7 +49,8 @@ func ignoreBodies(h http.Handler) http.Handler {
 	})
 }
 
-// connTracker gives a place to each connection of a server.
+// connTracker limits the connections of a server. Each connection occupies one of a fixed number of places, and
+// loses it to a new connection if it has made no progress for the longest time.
 type connTracker struct {
 	places *limit.Places
 	conns  sync.Map // from net.Conn to *limit.Place
@@ -51,7 +59,9 @@ type connTracker struct {
 // trackState is called by http.Server when the state of a connection changes.
 func (c *connTracker) trackState(conn net.Conn, state http.ConnState) {
 	if state == http.StateNew {
-		c.conns.Store(conn, c.places.Enter(false, func() { conn.Close() })) // the server reports StateClosed later
+		const isKnown = false
+		place := c.places.Enter(isKnown, func() { conn.Close() }) // the server reports StateClosed later
+		c.conns.Store(conn, place)
 		return
 	}
 	place, ok := c.conns.Load(conn)

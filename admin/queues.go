@@ -17,6 +17,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file shows and controls queues. A queue consists of the pending recipients that have the same
+// destination, such as a mailbox database or a next hop. Its numbers are counted from the messages for each
+// request, so that a filter can narrow them down.
+
+// listQueues returns the queues that have selected mail, and those that are suspended even if they are empty.
 func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Queue], error) {
 	selection, err := parseSelection(r, v)
 	if err != nil {
@@ -48,6 +53,8 @@ func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.
 	return slices.Values(slices.SortedFunc(maps.Values(queues), byName)), nil
 }
 
+// summarizeQueues shows what a backlog consists of. It groups pending mail by a property, such as the sender or
+// the error, and returns the largest group first.
 func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.QueueGroup], error) {
 	by := cmp.Or(api.Grouping(r.URL.Query().Get("by")), api.ByDestination)
 	if !slices.Contains(api.Groupings(), by) {
@@ -127,6 +134,7 @@ type groupCount struct {
 	last mail.ID // the message that was counted last
 }
 
+// add counts a recipient. The recipients of one message must be added in a row, so that the message counts once.
 func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) {
 	if g.last != m.ID {
 		g.last = m.ID
@@ -154,6 +162,7 @@ func newQueueGroup(name string) api.QueueGroup {
 	return api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
 }
 
+// planQueues plans to suspend, resume or retry the deliveries of whole queues.
 func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrder) (p plan, err error) {
 	op := pathOp(r)
 	if err := checkSelection(len(order.Keys) > 0, order.All); err != nil {
@@ -191,13 +200,18 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 		}
 		p.add(item)
 		if isChange(item) {
-			p.addStep(command.KindQueue, command.QueueChange{Key: k, Suspend: op == ops.Suspend, Reason: order.Reason, By: order.By})
+			p.addStep(command.KindQueue, command.QueueChange{
+				Key:     k,
+				Suspend: op == ops.Suspend,
+				Reason:  order.Reason,
+				By:      order.By,
+			})
 		}
 	}
 	return p, nil
 }
 
-// planQueueRetry plans an immediate attempt for all messages in queues that wait for a later one.
+// planQueueRetry plans an immediate attempt for the messages of queues that wait for a later attempt.
 // An unreachable destination is still tried at most once a minute.
 func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 	waiting := map[mail.QueueKey][]mail.ID{}
@@ -220,7 +234,12 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 				return p, err
 			}
 		}
-		item := api.ChangeItem{Kind: ops.Queue, Name: string(k), Action: ops.Retry, To: fmt.Sprintf("%d messages", len(waiting[k]))}
+		item := api.ChangeItem{
+			Kind:   ops.Queue,
+			Name:   string(k),
+			Action: ops.Retry,
+			To:     fmt.Sprintf("%d messages", len(waiting[k])),
+		}
 		if len(waiting[k]) == 0 {
 			skipItem(&item, "no message waits for a later attempt")
 		}
@@ -229,7 +248,13 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 			p.warnings = append(p.warnings, warnSuspended(v, k)...)
 		}
 		for batch := range slices.Chunk(waiting[k], idsPerEntry) {
-			p.addStep(command.KindMessage, command.MessageChange{Op: ops.Retry, IDs: batch, Queue: k, Reason: order.Reason, By: order.By})
+			p.addStep(command.KindMessage, command.MessageChange{
+				Op:     ops.Retry,
+				IDs:    batch,
+				Queue:  k,
+				Reason: order.Reason,
+				By:     order.By,
+			})
 		}
 	}
 	return p, nil

@@ -14,12 +14,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// verifying checks changes after which mailbox servers are asked whether recipients exist. Such a change
-// is refused if the server does not know the difference between a recipient and an invented address.
+// A domain can be verified: if the directory does not list a recipient, the members ask the mailbox server
+// whether it exists, and remember the answer. This file sets verification up, and shows and discards the answers.
+
+// verifying checks a change that switches verification on. It refuses the change if the mailbox server cannot
+// tell a real recipient from an invented address, because verification would then be useless.
 type verifying struct {
 	ctx        context.Context
 	v          *tables.View
-	recipients Recipients                 // may be nil
+	recipients Recipients                 // asks the servers; if it is nil, every server passes
 	databases  map[string]tables.Database // that the same change adds or sets, by name in lower case
 }
 
@@ -40,7 +43,8 @@ func (c *verifying) findDatabase(name string) (verify bool, server string) {
 	}
 	verify = d.Verify
 	if planned, ok := c.databases[strings.ToLower(name)]; ok {
-		if verify = planned.Verify; !exists && len(planned.Copies) > 0 {
+		verify = planned.Verify
+		if !exists && len(planned.Copies) > 0 {
 			server = planned.Copies[0].Addr // the first copy becomes the active one
 		}
 	}
@@ -52,11 +56,13 @@ func (c *verifying) findDatabase(name string) (verify bool, server string) {
 func (c *verifying) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
-		var all bool
-		all, server = c.findDatabase(d.Database)
-		verify = verify || all
+		var verifiesDatabase bool
+		verifiesDatabase, server = c.findDatabase(d.Database)
+		verify = verify || verifiesDatabase
 	}
-	if old, _ := c.v.Domain(d.Key()); !verify || old.Verify && old.Database == d.Database && old.NextHop == d.NextHop {
+	old, _ := c.v.Domain(d.Key())
+	wasChecked := old.Verify && old.Database == d.Database && old.NextHop == d.NextHop
+	if !verify || wasChecked {
 		return nil
 	}
 	return c.askServer(server, d)
@@ -72,19 +78,27 @@ func (c *verifying) askServer(server string, d api.Domain) error {
 	return nil
 }
 
-// planSettings changes the settings of a database from those of d to those of next.
+// planSettings changes the settings of a database from those of d to those of next. If that switches
+// verification on, it first checks the server for each domain of the database that was not verified yet.
 func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan, err error) {
 	_, server := c.findDatabase(d.Name)
+	startsVerifying := next.Verify && !d.Verify
 	for x := range c.v.Domains() {
-		if next.Verify && !d.Verify && !x.Verify && x.Database == d.Name {
+		if startsVerifying && !x.Verify && x.Database == d.Name {
 			if err := c.askServer(server, x); err != nil {
 				return p, err
 			}
 		}
 	}
 	p.add(setItem(api.ChangeItem{Kind: ops.Database, Name: d.Name, From: formatSettings(d), To: formatSettings(next)}))
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Set, Name: d.Name, Verify: next.Verify, TestMailbox: next.TestMailbox,
-		By: by.By, Reason: by.Reason})
+	p.addStep(command.KindDatabase, command.DatabaseChange{
+		Op:          ops.Set,
+		Name:        d.Name,
+		Verify:      next.Verify,
+		TestMailbox: next.TestMailbox,
+		By:          by.By,
+		Reason:      by.Reason,
+	})
 	return p, nil
 }
 
@@ -116,7 +130,12 @@ func (s *Server) describeAnswers(v *tables.View, address string) *api.ServerAnsw
 		return nil
 	}
 	known, _ := v.KnownRecipient(directory.RecipientKey(a))
-	answers := &api.ServerAnswers{Since: known.Since, Accepted: known.Accepted, Refused: known.Refused, Refusal: known.Reply}
+	answers := &api.ServerAnswers{
+		Since:    known.Since,
+		Accepted: known.Accepted,
+		Refused:  known.Refused,
+		Refusal:  known.Reply,
+	}
 	if s.Recipients != nil {
 		answers.Last, answers.LastTime = s.Recipients.LastAnswer(a)
 	}

@@ -10,17 +10,20 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// logChanges writes a line to the log of this member for each object that an administrator has
-// changed: the old and the new value, who changed it, and why. index is the log entry of the
-// change. All changes through the API pass here, and no value contains a password, because the
-// state has none.
+// This file keeps the audit trail, which tells who changed what, and why. Each change is recorded twice: in
+// the log of the member that got the request, and in the events of the boundary, which are replicated and so
+// must stay small.
+
+// logChanges writes a line to the log of this member for each object that an administrator has changed.
+// index is the log entry of the change. The values may be logged, because the state contains no passwords.
 func (s *Server) logChanges(o api.Order, index uint64, items ...api.ChangeItem) {
 	for _, i := range items {
 		if !isRecorded(i) {
 			continue
 		}
 		from, to := shortenValues(i.From, i.To)
-		s.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action, "from", from, "to", to, "by", o.By, "reason", o.Reason, "index", index)
+		s.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
+			"from", from, "to", to, "by", o.By, "reason", o.Reason, "index", index)
 	}
 }
 
@@ -28,8 +31,8 @@ func (s *Server) logChanges(o api.Order, index uint64, items ...api.ChangeItem) 
 // because programs send them every few seconds.
 func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
 
-// addRecord adds to a command which objects it changes, so that this becomes part of the events of the
-// boundary. It returns the command itself if it changes none.
+// addRecord wraps a command with the list of the objects that it changes, so that the change and its event are
+// committed together. If no item is worth recording, it returns the command itself.
 func addRecord(o api.Order, body any, items []api.ChangeItem) any {
 	r := newRecord(o, items)
 	if len(r.Changes) == 0 {
@@ -57,7 +60,8 @@ func newRecord(o api.Order, items []api.ChangeItem) command.Record {
 		}
 		e := tables.BoundaryEvent{Object: i.Kind, Name: tables.Short(i.Name), Action: i.Action}
 		from, to := shortenValues(i.From, i.To)
-		if size += len(from) + len(to); size <= recordedValues {
+		size += len(from) + len(to)
+		if size <= recordedValues {
 			e.From, e.To = from, to
 		}
 		r.Changes = append(r.Changes, e)
@@ -75,7 +79,7 @@ func shortenValues(from, to string) (string, string) {
 	if max(len(from), len(to)) <= valueMax {
 		return from, to
 	}
-	start, end := 0, 0
+	start, end := 0, 0 // lengths of the common prefix and the common suffix
 	for start < min(len(from), len(to)) && from[start] == to[start] {
 		start++
 	}
@@ -92,10 +96,11 @@ func shortenValue(s string, start, end int) string {
 	if start > 0 {
 		short = "…" + short
 	}
-	if len(short) > valueMax {
-		short, end = short[:valueMax], 1
+	isTooLong := len(short) > valueMax
+	if isTooLong {
+		short = short[:valueMax]
 	}
-	if end > 0 {
+	if end > 0 || isTooLong {
 		short += "…"
 	}
 	return strings.ToValidUTF8(short, "")

@@ -12,18 +12,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Clients checks the certificates of clients.
+// Clients checks the certificates of remote clients.
 type Clients interface {
-	// Role returns one of tables.ClientRoles, or an error that says why the client is rejected. It is called for each request, so that removing a client also affects open
-	// connections.
+	// Role returns one of tables.ClientRoles, or an error that says why the client is rejected. It is called for
+	// each request, so that removing a client also affects open connections.
 	Role(*http.Request) (tables.Role, error)
 	// Renew signs the client's key again. csr is the request in DER. The reply is a JSON document.
 	Renew(r *http.Request, csr []byte) (any, error)
 }
 
-// Remote returns the handler for clients that connect with a certificate.
+// Remote returns the handler for clients on other hosts, and is the access control of the API. The role in the
+// client's certificate decides what the client may do: a mailbox server may only report about its copies, a
+// monitor sees only numbers, a reader sees everything except the content of mail, and a client may do everything.
 func (s *Server) Remote(c Clients) http.Handler {
-	handler, health, reports := s.API(), s.Health(), s.newReportHandler()
+	handler := s.API()
+	health := s.Health()
+	reports := s.newReportHandler()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		role, err := c.Role(r)
 		w.Header().Set(api.HeaderRole, string(role))
@@ -39,17 +43,20 @@ func (s *Server) Remote(c Clients) http.Handler {
 		case role == tables.RoleMonitor:
 			s.serveMonitor(w, r, "this certificate is for monitoring, and allows only status, check and metrics; for a token that allows more, run: mailraft boundary token --role reader")
 		case role != tables.RoleClient && !isReadOnly(r.Method, r.URL.Path):
-			writeProblem(w, api.Problemf(http.StatusForbidden, "this certificate allows neither changes nor reading mail; for a token that does, run: mailraft boundary token --role client"))
+			writeProblem(w, api.Problemf(http.StatusForbidden,
+				"this certificate allows neither changes nor reading mail; "+
+					"for a token that does, run: mailraft boundary token --role client"))
 		default:
 			handler.ServeHTTP(w, r)
 		}
 	})
 }
 
-// newReportHandler returns the handler for mailbox servers. It knows no other route than the one for
-// reports, so no spelling of a path can reach another one.
+// newReportHandler returns the handler for mailbox servers. It knows only the route for reports, so that no
+// spelling of a path can reach another route.
 func (s *Server) newReportHandler() http.Handler {
-	mux, report := http.NewServeMux(), s.reportRoute()
+	mux := http.NewServeMux()
+	report := s.reportRoute()
 	mux.HandleFunc(report.pattern, report.handler)
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		writeProblem(w, api.Problemf(http.StatusForbidden,
@@ -66,7 +73,7 @@ func (s *Server) Monitor() http.Handler {
 	})
 }
 
-// serveMonitor replies to a request for the status, and to all others with the refusal.
+// serveMonitor replies to a request for the status, and answers every other request with the refusal.
 func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, refusal string) {
 	if r.Method == http.MethodGet && r.URL.Path == "/v1/status" {
 		s.serveNumbers(w, r)
@@ -85,6 +92,7 @@ func (s *Server) serveNumbers(w http.ResponseWriter, r *http.Request) {
 	writeReply(w, json.RawMessage(view.MailAddress.ReplaceAll(b.Bytes(), []byte("(address)"))), err)
 }
 
+// renewCertificate gives a client a new certificate. Every role may ask for one.
 func renewCertificate(w http.ResponseWriter, r *http.Request, c Clients) {
 	var order struct {
 		CSR []byte `json:"csr"`

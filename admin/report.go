@@ -11,7 +11,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// planCopyReport plans to record a report. Mailbox servers get the reply, so it must say nothing
+// planCopyReport plans to record a report of the program that replicates mailboxes between the copies of a
+// database. The report says up to which time a passive copy is complete. After a failover to that copy, only
+// the mail since about that time must be sent again.
+//
+// Mailbox servers get the reply, and are less trusted than administrators. So the reply must say nothing
 // about the boundary except for the names and times of the copies.
 func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p plan, err error) {
 	d, err := findDatabase(r, v)
@@ -24,9 +28,16 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 	if err := completeReport(d, &order); err != nil {
 		return p, err
 	}
-	c, through := d.Copy(order.Copy), order.DataThrough.Of(v.Tables.Applied().Time)
-	item := api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: ops.Report, From: c.DataThrough.String(), To: through.String()}
-	hasFailures := len(order.Failed) > 0 || d.ReplicationOf(c.Name).Failures > 0
+	c := d.Copy(order.Copy)
+	through := order.DataThrough.Of(v.Tables.Applied().Time)
+	item := api.ChangeItem{
+		Kind:   ops.Copy,
+		Name:   d.Name + "/" + c.Name,
+		Action: ops.Report,
+		From:   c.DataThrough.String(),
+		To:     through.String(),
+	}
+	hasFailures := len(order.Failed) > 0 || d.ReplicationOf(c.Name).Failures > 0 // new failures, or old ones to clear
 	switch {
 	case c.Name == d.Active:
 		skipItem(&item, "it is the active copy; if it was restored, activate it with data-through")
@@ -34,8 +45,15 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 		item.Action = ops.None
 	}
 	p.add(item)
-	change := command.DatabaseChange{Op: ops.Report, Name: d.Name, By: tables.Short(order.By), Reason: tables.Short(order.Reason),
-		Copies: []api.Copy{{Name: c.Name, DataThrough: through}}, From: order.From, Failures: len(order.Failed)}
+	change := command.DatabaseChange{
+		Op:       ops.Report,
+		Name:     d.Name,
+		By:       tables.Short(order.By),
+		Reason:   tables.Short(order.Reason),
+		Copies:   []api.Copy{{Name: c.Name, DataThrough: through}},
+		From:     order.From,
+		Failures: len(order.Failed),
+	}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
@@ -58,8 +76,9 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 	case len(d.Copies) < 2:
 		return api.Problemf(http.StatusConflict, "database %s has no copy besides the active one", d.Name)
 	case len(d.Copies) > 2 && (order.Copy == "" || order.From == ""):
-		return api.Problemf(http.StatusConflict, "database %s has %d copies, so a report must name the copy that was filled and its source: "+
-			"mailraft database report %s --copy NAME --from NAME --data-through TIME", d.Name, len(d.Copies), d.Name)
+		return api.Problemf(http.StatusConflict,
+			"database %s has %d copies, so a report must name the copy that was filled and its source: "+
+				"mailraft database report %s --copy NAME --from NAME --data-through TIME", d.Name, len(d.Copies), d.Name)
 	case order.Copy == "" && order.From == "":
 		order.Copy, order.From = findOther(d.Active), d.Active
 	case order.Copy == "":

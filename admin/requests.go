@@ -17,6 +17,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// This file shows, adds and controls resubmit requests. Such a request sends delivered mail again from the
+// Safety Net, where members keep it for some time, for example after a mailbox server has lost its data.
+
 // listRequests returns the open resubmit requests. With all=true, it includes those that have
 // ended.
 func listRequests(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Request], error) {
@@ -42,6 +45,8 @@ func listRequests(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Re
 	}, nil
 }
 
+// showRequest returns a request with its shadow requests. These are the parts of a request that other members
+// serve in place of the member that first delivered the mail.
 func showRequest(r *http.Request, v *tables.View, as api.AsOf) (one api.OneRequest, err error) {
 	x, err := view.FindRequest(v, r.PathValue("id"))
 	if err != nil {
@@ -77,13 +82,19 @@ func (s *Server) addRequest(r *http.Request, order api.AddRequestOrder) (added a
 	if err != nil || order.DryRun {
 		return added, err
 	}
-	c.IdempotencyKey = rand.Text()
+	c.IdempotencyKey = rand.Text() // if the command is committed twice, it still creates only one request
 	a, err := s.propose(r.Context(), command.KindRequestAdd, c)
 	if err != nil {
 		return added, err
 	}
 	added.Index, added.ID = a.Index, a.Text
-	s.logChanges(order.Order, added.Index, api.ChangeItem{Kind: ops.Request, Name: added.ID, Action: ops.Add, To: "database=" + c.Database + " start=" + c.Start.String()})
+	scope := "database=" + c.Database + " start=" + c.Start.String()
+	s.logChanges(order.Order, added.Index, api.ChangeItem{
+		Kind:   ops.Request,
+		Name:   added.ID,
+		Action: ops.Add,
+		To:     scope,
+	})
 	return added, nil
 }
 
@@ -102,15 +113,29 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 	if id != "" {
 		id = "<" + strings.Trim(id, "<>") + ">"
 	}
-	return command.RequestAdd{Database: o.Database, Recipient: o.Recipient, Sender: o.Sender, MessageID: id, Start: o.Start.Of(now), End: o.End.Of(now),
-		ResubmitTo: o.ResubmitTo, Unresponsive: o.Unresponsive, Correlation: o.CorrelationID, Rate: o.Rate, Again: o.Again, Reason: o.Reason, By: o.By}
+	return command.RequestAdd{
+		Database:     o.Database,
+		Recipient:    o.Recipient,
+		Sender:       o.Sender,
+		MessageID:    id,
+		Start:        o.Start.Of(now),
+		End:          o.End.Of(now),
+		ResubmitTo:   o.ResubmitTo,
+		Unresponsive: o.Unresponsive,
+		Correlation:  o.CorrelationID,
+		Rate:         o.Rate,
+		Again:        o.Again,
+		Reason:       o.Reason,
+		By:           o.By,
+	}
 }
 
 // warnExpired warns if a request needs deliveries that have expired.
 func warnExpired(v *tables.View, c command.RequestAdd, now mail.Time) []string {
 	b, _ := v.Boundary()
 	held := safetynet.HeldSince(v.Tables, now)
-	if start := max(c.Start, b.Created); c.Start == 0 || start >= held {
+	start := max(c.Start, b.Created)
+	if c.Start == 0 || start >= held { // without a start, the request asks only for what is kept
 		return nil
 	}
 	return []string{fmt.Sprintf("the Safety Net has only mail that was delivered since %s; earlier mail will be missing", held)}
@@ -133,7 +158,12 @@ func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder
 		}
 		p.add(item)
 		if isChange(item) {
-			p.addStep(command.KindRequestChange, command.RequestChange{Op: op, Request: x.ID, Reason: order.Reason, By: order.By})
+			p.addStep(command.KindRequestChange, command.RequestChange{
+				Op:      op,
+				Request: x.ID,
+				Reason:  order.Reason,
+				By:      order.By,
+			})
 		}
 	}
 	return p, nil

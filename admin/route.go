@@ -16,7 +16,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// route is one kind of request.
+// route is one kind of request. Besides its handler, it has what the OpenAPI document says about the request,
+// so that the document is generated from the same table as the server. The functions below make routes from
+// plain functions, and do what all requests have in common: opening the state, JSON, and errors.
 type route struct {
 	pattern string   // method and path, as http.ServeMux expects them
 	ops     []ops.Op // values of {op} in the path
@@ -86,9 +88,9 @@ func showRoute[T any](s *Server, pattern, summary string, describe readFunc[T]) 
 	return route{pattern: pattern, summary: summary, reply: *new(T), handler: handler}
 }
 
-// orderRoute returns a route that carries out an order.
+// orderRoute returns a route that carries out an order, which is the JSON body of a request for an action.
 func orderRoute[T, R any, P orderPointer[T]](s *Server, pattern, summary string, execute func(r *http.Request, order T) (R, error)) route {
-	return route{pattern: pattern, summary: summary, order: *new(T), reply: *new(R), handler: func(w http.ResponseWriter, r *http.Request) {
+	handler := func(w http.ResponseWriter, r *http.Request) {
 		var order T
 		if err := readOrder(w, r, &order); err != nil {
 			writeProblem(w, err)
@@ -97,7 +99,8 @@ func orderRoute[T, R any, P orderPointer[T]](s *Server, pattern, summary string,
 		setRequester(P(&order).Common(), r)
 		reply, err := execute(r, order)
 		writeReply(w, reply, s.explainNoQuorum(r.Context(), err))
-	}}
+	}
+	return route{pattern: pattern, summary: summary, order: *new(T), reply: *new(R), handler: handler}
 }
 
 // orderPointer is a pointer to a document that embeds api.Order.
@@ -129,7 +132,8 @@ func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, a
 	return rt
 }
 
-// setRequester sets By to the name in the client's certificate, if it has one.
+// setRequester sets By to the name in the client's certificate, so that a remote client cannot act under
+// another name.
 func setRequester(o *api.Order, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		o.By = r.TLS.PeerCertificates[0].Subject.CommonName

@@ -11,7 +11,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// routes returns all requests that the API answers. docs/openapi.json is generated from them.
+// routes returns all requests that the API answers: the method and path of each, a summary, and the function
+// that answers it. docs/openapi.json is generated from this table. route.go explains the kinds of routes.
 func (s *Server) routes() []route {
 	return slices.Concat(s.mailRoutes(), s.directoryRoutes(), s.databaseRoutes(), s.requestRoutes(), s.boundaryRoutes())
 }
@@ -20,8 +21,13 @@ func (s *Server) mailRoutes() []route {
 	return []route{
 		listRoute(s, "GET /v1/messages", "List messages", s.listMessages).withQuery(api.FilterNames...).withQuery("detail"),
 		showRoute(s, "GET /v1/messages/{id}", "Show a message with its recipients and history", s.showMessage),
-		{pattern: "GET /v1/messages/{id}/content", summary: "Get the content of a message", query: []string{"raw"},
-			media: "message/rfc822", handler: s.serveContent},
+		{
+			pattern: "GET /v1/messages/{id}/content",
+			summary: "Get the content of a message",
+			query:   []string{"raw"},
+			media:   "message/rfc822",
+			handler: s.serveContent,
+		},
 		changeRoute(s, "POST /v1/messages/{op}", "Change messages, such as retry or remove them",
 			api.MessageVerbs, s.planMessages).withQuery(api.FilterNames...),
 		searchRoute(s, "GET /v1/track", "List the history of a message, its resubmissions, or all messages with a Message-ID",
@@ -51,7 +57,8 @@ func (s *Server) directoryRoutes() []route {
 		listRoute(s, "GET /v1/next-hops", "List next hops", listObjects((*tables.View).NextHops)),
 		showRoute(s, "GET /v1/next-hops/{name}", "Show a next hop", showNextHop),
 		listRoute(s, "GET /v1/resolve", "Find out where mail to addresses goes", s.resolveAddresses).withQuery("address"),
-		changeRoute(s, "POST /v1/recipients/forget", "Discard the remembered answers of mailbox servers about recipients", nil, planForgetting),
+		changeRoute(s, "POST /v1/recipients/forget", "Discard the remembered answers of mailbox servers about recipients",
+			nil, planForgetting),
 		showRoute(s, "GET /v1/directory", "Export the directory and the databases", exportDirectory),
 		changeRoute(s, "POST /v1/directory", "Add, change and remove objects of the directory", nil, s.planDirectory),
 		orderRoute(s, "POST /v1/import", "Import the directory and the databases", s.importDirectory),
@@ -62,11 +69,21 @@ func (s *Server) databaseRoutes() []route {
 	return []route{
 		listRoute(s, "GET /v1/databases", "List mailbox databases", listObjects(view.Databases)),
 		showRoute(s, "GET /v1/databases/{name}", "Show a mailbox database", showDatabase),
-		{pattern: "GET /v1/databases/{name}/active", summary: "Get the active copy of a database, or wait for the next activation",
-			query: []string{"after", "wait"}, reply: api.ActiveCopy{}, handler: s.pollActiveCopy},
+		{
+			pattern: "GET /v1/databases/{name}/active",
+			summary: "Get the active copy of a database, or wait for the next activation",
+			query:   []string{"after", "wait"},
+			reply:   api.ActiveCopy{},
+			handler: s.pollActiveCopy,
+		},
 		listRoute(s, "GET /v1/databases/{name}/history", "List the history of a database, even if it was removed", listDatabaseEvents),
-		{pattern: "GET /v1/databases/{name}/verify", summary: "Compare the Safety Net with each mailbox of a copy",
-			query: []string{"copy", "recipient", "start"}, reply: api.List[api.MailboxCheck]{}, handler: s.serveVerification},
+		{
+			pattern: "GET /v1/databases/{name}/verify",
+			summary: "Compare the Safety Net with each mailbox of a copy",
+			query:   []string{"copy", "recipient", "start"},
+			reply:   api.List[api.MailboxCheck]{},
+			handler: s.serveVerification,
+		},
 		changeRoute(s, "POST /v1/databases", "Add, change and remove databases and copies", nil, s.planDatabase),
 		orderRoute(s, "POST /v1/databases/{name}/activate", "Activate a copy of a database", s.activateCopy),
 		changeRoute(s, "POST /v1/mailbox-hosts/{host}/{op}", "Move databases away from a mailbox server, or back",
@@ -75,6 +92,7 @@ func (s *Server) databaseRoutes() []route {
 	}
 }
 
+// reportRoute stands apart, because it is the only route that mailbox servers may use.
 func (s *Server) reportRoute() route {
 	return changeRoute(s, "POST /v1/databases/{name}/report", "Report up to which time a copy is complete", nil, planCopyReport)
 }
@@ -84,7 +102,8 @@ func (s *Server) requestRoutes() []route {
 		listRoute(s, "GET /v1/requests", "List resubmit requests", listRequests).withQuery("all", "database"),
 		showRoute(s, "GET /v1/requests/{id}", "Show a resubmit request", showRequest),
 		orderRoute(s, "POST /v1/requests", "Add a resubmit request", s.addRequest),
-		changeRoute(s, "POST /v1/requests/{op}", "Suspend, resume or cancel resubmit requests", []ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, planRequests),
+		changeRoute(s, "POST /v1/requests/{op}", "Suspend, resume or cancel resubmit requests",
+			[]ops.Op{ops.Suspend, ops.Resume, ops.Cancel}, planRequests),
 	}
 }
 
@@ -97,9 +116,11 @@ func (s *Server) boundaryRoutes() []route {
 		orderRoute(s, "POST /v1/alerts/test", "Send a test alert from the member that replies", s.testAlert),
 		listRoute(s, "GET /v1/members", "List members", s.listMembers),
 		listRoute(s, "GET /v1/members/former", "List members that were removed", listObjects((*tables.View).Formers)),
-		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member", []ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
+		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member",
+			[]ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
 		orderRoute(s, "POST /v1/members/{name}/set", "Tell this member where another one is", s.findMovedMember),
-		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back", nil, planConfirmation),
+		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back",
+			nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),
 		orderRoute(s, "POST /v1/tokens", "Create a token with which a member, front end or client can join", s.createToken),
 		listRoute(s, "GET /v1/frontends", "List front ends", listObjects(frontends)),
@@ -109,8 +130,19 @@ func (s *Server) boundaryRoutes() []route {
 		changeRoute(s, "POST /v1/ca/{op}", "Start or continue a rotation of the CA", []ops.Op{ops.Rotate, ops.Finish}, s.planCA),
 		orderRoute(s, "POST /v1/state/hash", "Compare the state of all members", s.compareStates),
 		orderRoute(s, "POST /v1/salvage", "Find the messages of a data directory that the boundary has never received", s.findStranded),
-		{pattern: "POST " + api.PathSalvaged, summary: "Accept such a message; the body is a command in CBOR and the content", reply: api.Salvaged{}, handler: s.acceptSalvaged},
-		{pattern: "POST /v1/snapshot", summary: "Save a backup with all mail", query: []string{"stale", "administrator"}, media: api.TypeBackup, handler: s.serveBackup},
+		{
+			pattern: "POST " + api.PathSalvaged,
+			summary: "Accept such a message; the body is a command in CBOR and the content",
+			reply:   api.Salvaged{},
+			handler: s.acceptSalvaged,
+		},
+		{
+			pattern: "POST /v1/snapshot",
+			summary: "Save a backup with all mail",
+			query:   []string{"stale", "administrator"},
+			media:   api.TypeBackup,
+			handler: s.serveBackup,
+		},
 	}
 }
 

@@ -14,14 +14,19 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// findStranded returns the messages of a data directory that the boundary has never received.
-// Unless it is a dry run, they can be accepted afterwards.
+// Salvage rescues mail from a data directory that is out of use, for example after the boundary was recovered
+// without that member, or restored from a backup. Such a directory may have accepted messages that the running
+// boundary has never received. These messages are called stranded. The command line reads the directory, asks
+// findStranded which of its messages are stranded, and sends each of them to acceptSalvaged.
+
+// findStranded returns the messages of a data directory that the boundary has never received. Unless it is a
+// dry run, it also stores their list in the replicated state, which allows acceptSalvaged to accept them.
 func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Salvage, err error) {
 	v, _, err := s.openCurrentView(r.Context())
 	if err != nil {
 		return reply, err
 	}
-	defer func() { v.Close() }()
+	defer func() { v.Close() }() // v is replaced below
 	b, _ := v.Boundary()
 	reply.Name, reply.Messages = b.Name, []api.StrandedMessage{}
 	if reply.CommonIndex, err = findCommonIndex(v, &b, o); err != nil {
@@ -29,7 +34,8 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	}
 	commands := listStranded(o, reply.CommonIndex)
 	if !o.DryRun {
-		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: fmt.Sprintf("%d undelivered messages", len(o.Messages))}}
+		count := fmt.Sprintf("%d undelivered messages", len(o.Messages))
+		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: count}}
 		for _, c := range commands {
 			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(o.Order, c, items))
 			if err != nil {
@@ -38,12 +44,12 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 			s.logChanges(o.Order, a.Index, items...)
 			items = nil // it is one change, with several commands
 		}
-		now, _, err := s.openCurrentView(r.Context())
+		updated, _, err := s.openCurrentView(r.Context())
 		if err != nil {
 			return reply, err
 		}
 		v.Close()
-		v = now
+		v = updated
 	}
 	for _, c := range commands {
 		for _, m := range queue.FindStranded(v.Tables, c) {
@@ -53,30 +59,35 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	return reply, nil
 }
 
-// findCommonIndex returns the last log index that a data directory and this boundary have in
-// common. It is zero for a directory of another boundary.
+// findCommonIndex returns the last log index that a data directory and this boundary have in common. The
+// boundary knows all messages up to that index. It is zero for a directory of another boundary.
 func findCommonIndex(v *tables.View, b *tables.Boundary, o api.SalvageOrder) (uint64, error) {
 	common, ok := v.FindCommon(o.Terms, o.End)
 	switch {
 	case ok:
 		return common, nil
-	case b.Restored != nil && b.Restored.PreviousID == o.Boundary && len(o.Terms) > 0:
+	case b.Restored != nil && b.Restored.PreviousID == o.Boundary && len(o.Terms) > 0: // restored from a backup of that boundary
 		return b.Restored.Index, nil
 	case b.Boundary == o.Boundary || len(o.Terms) == 0:
-		return 0, api.Problemf(http.StatusConflict, "cannot find out which messages the boundary has received: the data directory was last used by a version of mailraft that did not record this")
+		return 0, api.Problemf(http.StatusConflict,
+			"cannot find out which messages the boundary has received: "+
+				"the data directory was last used by a version of mailraft that did not record this")
 	}
 	return 0, nil
 }
 
-// strandedChunk is how many messages are in one command, except for those that were created
-// together.
+// strandedChunk is how many messages are in one command. Messages of the same log entry stay together, because
+// each command covers a range of log indexes.
 const strandedChunk = 500
 
-// listStranded returns commands that list the messages after the common index, by term.
+// listStranded returns commands that list the messages after the common index. Each Raft term of the directory
+// gets its own commands, because an index alone does not identify an entry once two histories have split. A
+// queue ID contains the log index at which its message was created.
 func listStranded(o api.SalvageOrder, common uint64) (list []command.Salvage) {
 	messages := slices.Clone(o.Messages)
 	slices.SortFunc(messages, func(a, b api.StrandedEntry) int { return cmp.Compare(a.ID.Index(), b.ID.Index()) })
-	messages = slices.DeleteFunc(messages, func(m api.StrandedEntry) bool { return min(m.Root, m.ID.Index()) <= common })
+	isKnown := func(m api.StrandedEntry) bool { return min(m.Root, m.ID.Index()) <= common }
+	messages = slices.DeleteFunc(messages, isKnown)
 	for i, term := range o.Terms {
 		from, end := common+1, o.End
 		if i > 0 {

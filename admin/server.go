@@ -17,7 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Config has the parts of a member that a Server needs.
+// Config has the parts of a member that a Server needs in order to answer administrators. The member passes
+// them in, so that this package depends on neither Raft nor disks.
 type Config struct {
 	State    State
 	Proposer Proposer
@@ -30,11 +31,11 @@ type Config struct {
 	// the call. Without a quorum it fails after commit-timeout. If it is nil, changes are planned
 	// from the state as it is.
 	CatchUp func(ctx context.Context) error
-	// FindMember makes this member look for another one at an address. It returns an error if the
-	// other one does not answer there.
+	// FindMember makes this member look for another member at an address. It returns an error if that
+	// member does not answer there.
 	FindMember func(ctx context.Context, id mail.MemberID, addr string) error
 	Recipients Recipients
-	Inventory  InventoryFunc
+	Inventory  InventoryFunc // lists the messages in a mailbox
 	// Salvage accepts a message from a data directory that is out of use.
 	Salvage func(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error)
 	// TestAlert sends a test alert from this member. For a dry run, it only returns the text.
@@ -67,7 +68,15 @@ type Server struct {
 
 // New returns a server. It opens no listener: API, Remote and Health return handlers.
 func New(c Config) *Server {
-	r := &status.Reporter{State: c.State, Host: c.Host, CA: c.CA, CatchUp: c.CatchUp, Metrics: c.Metrics, Names: c.Names, Logger: c.Logger}
+	r := &status.Reporter{
+		State:   c.State,
+		Host:    c.Host,
+		CA:      c.CA,
+		CatchUp: c.CatchUp,
+		Metrics: c.Metrics,
+		Names:   c.Names,
+		Logger:  c.Logger,
+	}
 	running, stop := context.WithCancel(context.Background())
 	return &Server{Config: c, reporter: r, running: running, stop: stop}
 }
@@ -114,9 +123,9 @@ func (s *Server) openView() (*tables.View, api.AsOf) {
 	return v, view.AsOf(v)
 }
 
-// readView calls read with the state as it is. If read does not find an object, it is called again with
-// the current state, because this member may not have applied the creation of the object yet. So a
-// member knows every message that it has accepted.
+// readView calls read with the state as it is. If read does not find an object, this member may only be behind
+// the leader. readView then catches up and calls read again, so that a client finds a message as soon as any
+// member has accepted it.
 func (s *Server) readView(ctx context.Context, read func(*tables.View, api.AsOf) error) error {
 	var known mail.Time
 	readOnce := func() error {
@@ -126,7 +135,9 @@ func (s *Server) readView(ctx context.Context, read func(*tables.View, api.AsOf)
 		return read(v, as)
 	}
 	err := readOnce()
-	if p := (*api.Problem)(nil); !errors.As(err, &p) || p.Status != http.StatusNotFound || s.CatchUp == nil {
+	var problem *api.Problem
+	isNotFound := errors.As(err, &problem) && problem.Status == http.StatusNotFound
+	if !isNotFound || s.CatchUp == nil {
 		return err
 	}
 	if s.CatchUp(ctx) != nil {

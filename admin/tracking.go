@@ -16,7 +16,8 @@ import (
 // with the name of the administrator, because the records are personal data.
 func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (found api.Tracked, err error) {
 	if v.Params().TrackingHoldTime == 0 {
-		return found, api.BadRequestf(`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
+		return found, api.BadRequestf(
+			`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
 	}
 	q, err := api.ParseTrackingQuery(r.URL.Query(), as.Time)
 	if err != nil {
@@ -60,8 +61,16 @@ func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
-			if x.State == api.StateRejected {
-				events = append(events, api.Event{Time: x.Done, Event: api.TrackReject, Message: m.ID, Member: m.Primary, Recipient: x.Address, Text: x.Reply.String(), Times: x.Attempts})
+			if x.State == api.StateRejected { // a rejection is stored as the state of the recipient, not as an event
+				events = append(events, api.Event{
+					Time:      x.Done,
+					Event:     api.TrackReject,
+					Message:   m.ID,
+					Member:    m.Primary,
+					Recipient: x.Address,
+					Text:      x.Reply.String(),
+					Times:     x.Attempts,
+				})
 			}
 		}
 	}
@@ -71,9 +80,13 @@ func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api
 // explainNoRecord returns the error for a message that was not found. silent has the members that did not reply.
 func explainNoRecord(silent []string) error {
 	if len(silent) > 0 {
-		return api.NotFoundf("found no record of a message with this ID or Message-ID, but %s did not reply, and may have one", strings.Join(silent, " and "))
+		return api.NotFoundf(
+			"found no record of a message with this ID or Message-ID, but %s did not reply, and may have one",
+			strings.Join(silent, " and "))
 	}
-	return api.NotFoundf("there is no record of a message with this ID or Message-ID: it was never accepted here, or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
+	return api.NotFoundf(
+		"there is no record of a message with this ID or Message-ID: it was never accepted here, " +
+			"or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
 }
 
 // eventsMessagesMax limits how many messages with the same Message-ID are tracked.

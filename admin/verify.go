@@ -14,8 +14,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// InventoryFunc returns a folder of each message that a mailbox in a copy has, by queue id. It includes all
-// messages that were accepted at since or later. It returns an error unless it has read all folders.
+// This file answers "database verify", which checks that delivered mail has really arrived, for example after
+// a failover. It compares the deliveries that the Safety Net remembers with the messages that each mailbox of
+// a copy contains. It changes nothing.
+
+// InventoryFunc lists the messages of a mailbox in a copy, and returns a folder of each message by queue id. It
+// includes all messages that were accepted at since or later. It returns an error unless it has read all folders.
 type InventoryFunc func(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error)
 
 // verification compares the deliveries in the Safety Net with the mailboxes of a copy.
@@ -25,8 +29,8 @@ type verification struct {
 	deliveries map[string]map[mail.ID]mail.Time
 }
 
-// failuresMax is the number of mailboxes in a row after which a verification gives up, because each of them may
-// have taken until a timeout.
+// failuresMax is the number of unreadable mailboxes in a row after which a verification gives up, because each
+// attempt may last until a timeout.
 const failuresMax = 10
 
 // serveVerification sends the result for each mailbox as soon as it is known, because all of them can take an hour.
@@ -47,13 +51,14 @@ func (s *Server) serveVerification(w http.ResponseWriter, r *http.Request) {
 		for i, mailbox := range slices.Sorted(maps.Keys(job.deliveries)) {
 			check := job.checkMailbox(r.Context(), s.Inventory, mailbox)
 			check.Remaining = len(job.deliveries) - i - 1
-			if failures++; check.Error == "" {
+			failures++
+			if check.Error == "" {
 				failures = 0
 			}
 			if !yield(check) || failures == failuresMax {
 				return
 			}
-			_ = http.NewResponseController(w).Flush() // the next write fails as well
+			_ = http.NewResponseController(w).Flush() // after an error, the next write fails as well
 		}
 	}
 	writeList(w, r, asOf, checks, api.NoLimit, nil)
@@ -85,8 +90,11 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 	for x := range v.SafetyNet(d.Name, filter.Start.Of(as.Time), 0) {
 		m, _ := v.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]
-		isSelected := !query.Has("recipient") || recipient == tables.AddressKey(rc.Address) || recipient == tables.AddressKey(rc.Original)
-		if database, ok := directory.FindDatabase(v, rc.Address); !isSelected || !ok || !tables.SameName(database, d.Name) {
+		isNamed := recipient == tables.AddressKey(rc.Address) || recipient == tables.AddressKey(rc.Original)
+		if query.Has("recipient") && !isNamed {
+			continue
+		}
+		if database, ok := directory.FindDatabase(v, rc.Address); !ok || !tables.SameName(database, d.Name) {
 			continue // mailboxes that were moved or removed are not expected to be in this copy
 		}
 		if job.deliveries[rc.Address] == nil {
@@ -102,7 +110,8 @@ func (job *verification) checkMailbox(ctx context.Context, read InventoryFunc, m
 	delivered := job.deliveries[mailbox]
 	ids := slices.SortedFunc(maps.Keys(delivered), func(a, b mail.ID) int { return slices.Compare(a[:], b[:]) })
 	check := api.MailboxCheck{Mailbox: mailbox, Delivered: len(ids)}
-	folders, err := read(ctx, job.copy, mailbox, ids[0].Time())
+	oldest := ids[0].Time() // a queue id begins with the time of acceptance
+	folders, err := read(ctx, job.copy, mailbox, oldest)
 	if err != nil {
 		check.Error = err.Error()
 		return check

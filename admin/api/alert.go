@@ -2,7 +2,8 @@ package api
 
 import "mailraft/internal/mail"
 
-// Alert is a report about the health of the boundary that was sent to the administrators.
+// Alert is a notification about the health of the boundary that a member has sent to the administrators, by mail or
+// through a command. Members tell each other their last alert, so that the same problem is not reported twice.
 type Alert struct {
 	At       mail.Time `json:"at"`
 	Problems []string  `json:"problems,omitempty"` // problems that it reported; empty: the boundary was healthy again
@@ -12,7 +13,7 @@ type Alert struct {
 // AlertMessage is the text of an alert.
 type AlertMessage struct {
 	Boundary string `json:"boundary"`
-	Member   string `json:"member"` // that sends the alert
+	Member   string `json:"member"` // name of the member that sends the alert
 	Health   string `json:"health"`
 	Subject  string `json:"subject"`
 	Text     string `json:"text"`

@@ -2,9 +2,12 @@ package api
 
 import "mailraft/internal/mail"
 
+// These types are the top of the status. They are for an administrator who has no time to interpret numbers: what
+// is wrong, whether mail is accepted, delivered and protected, and which command helps.
+
 // Headline names the worst fault of the boundary in one sentence, or says that mail flows.
 type Headline struct {
-	Value string `json:"value"` // one of the values of an answer
+	Value string `json:"value"` // ok, warn, no or none
 	Text  string `json:"text"`
 }
 
@@ -50,5 +53,9 @@ type NamedAnswer struct {
 
 // List returns the answers in their order.
 func (a *Answers) List() []NamedAnswer {
-	return []NamedAnswer{{"accepted", a.Accepted}, {"delivered", a.Delivered}, {"protected", a.Protected}}
+	return []NamedAnswer{
+		{Name: "accepted", StatusAnswer: a.Accepted},
+		{Name: "delivered", StatusAnswer: a.Delivered},
+		{Name: "protected", StatusAnswer: a.Protected},
+	}
 }

@@ -5,7 +5,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// CAInfo is the reply of GET /v1/ca.
+// CAInfo is the reply of GET /v1/ca. It describes the certificate authority (CA) with which the hosts of a
+// boundary authenticate each other, and how far a rotation, its replacement by a new CA, has come. A CA is
+// identified by its pin, which is a fingerprint.
 type CAInfo struct {
 	AsOf
 	Pin       string             `json:"pin"`                // of the CA that signs certificates

@@ -4,14 +4,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Order has the fields that every request for a change may contain.
+// Order has the fields that every request for a change may contain. The body of such a request is called an
+// order, and embeds this type, so that all changes have a dry run and appear in the audit trail.
 type Order struct {
 	DryRun bool   `json:"dry_run,omitempty"` // report the change without committing it
 	Reason string `json:"reason,omitempty"`  // kept in the history, and shown to other administrators
 	By     string `json:"by,omitempty"`      // name of the requester; a client certificate's name replaces it
 }
 
-// Common returns the order itself. All documents that embed an Order have this method.
+// Common lets generic code reach the Order in any document that embeds it.
 func (o *Order) Common() *Order { return o }
 
 // Change is the reply to a request for a change.

@@ -18,12 +18,14 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Client sends requests to one member, through its Unix socket or its cluster port.
+// Client is how the command line and the console talk to the API. It sends requests to one member, through
+// the Unix socket on that host, or with a certificate through the cluster port. An error reply is returned as a
+// *Problem, and a missing reply as ErrUnreachable.
 type Client struct {
 	http  http.Client
-	path  string
-	local bool
-	role  atomic.Value // tables.Role: what the member has answered last, see HeaderRole
+	path  string       // socket or addresses, for error texts
+	local bool         // it uses the Unix socket
+	role  atomic.Value // tables.Role from HeaderRole in the last reply
 }
 
 // HeaderRole is the reply header with the role of the client's certificate. Replies on the Unix socket do not have it.
@@ -59,7 +61,7 @@ func NewRemoteClient(addrs []string, dial func(ctx context.Context, addr string)
 	return &Client{http: http.Client{Transport: t}, path: strings.Join(addrs, ",")}
 }
 
-// nextMemberTime is how long a client waits for a member before it tries the next one.
+// nextMemberTime is how long a client waits for a member before it tries the next member.
 const nextMemberTime = 2 * time.Second
 
 // dialFirst connects to the first of several members that answers.
@@ -146,6 +148,7 @@ var ErrUnreachable = errors.New("no member reachable")
 // expectTime limits how long a client waits for "100 Continue" before it sends the body.
 const expectTime = 5 * time.Second
 
+// decodeReply decodes and closes the body of a reply, unless the request has failed with err.
 func decodeReply(body io.ReadCloser, err error, v any) error {
 	if err != nil {
 		return err
@@ -157,6 +160,7 @@ func decodeReply(body io.ReadCloser, err error, v any) error {
 	return nil
 }
 
+// send sends a request, and returns the body of a successful reply. path must be escaped already.
 func (c *Client) send(ctx context.Context, method, path string, q url.Values, body io.Reader, accept string) (io.ReadCloser, error) {
 	plainPath, err := url.PathUnescape(path)
 	if err != nil {
@@ -175,7 +179,9 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	}
 	answer, err := c.http.Do(r)
 	if isCertificateRefused(err) {
-		return nil, Problemf(http.StatusForbidden, "%s refuses this certificate: it has expired, or this client is not enrolled or was removed; enroll it again with a token from: mailraft boundary token --role client", c.path)
+		return nil, Problemf(http.StatusForbidden,
+			"%s refuses this certificate: it has expired, or this client is not enrolled or was removed; "+
+				"enroll it again with a token from: mailraft boundary token --role client", c.path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, withoutURL(err))

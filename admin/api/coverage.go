@@ -2,7 +2,9 @@ package api
 
 import "mailraft/internal/mail"
 
-// CoverageList is the reply to a request for the coverage of all databases.
+// CoverageList is the reply of GET /v1/safetynet. The Safety Net keeps delivered mail for the hold time, so that
+// the mail can be sent again after a failover of a mailbox database. The list shows for each database how much
+// mail is kept, and how much a failover would send.
 type CoverageList struct {
 	AsOf
 	HoldTime string `json:"hold_time"` // the parameter safety-net-hold-time
@@ -49,5 +51,5 @@ type MissingMail struct {
 	Start      mail.Time     `json:"start"`      // delivered at this time or later
 	Deliveries int           `json:"deliveries"` // at most; those that the Safety Net has twice are sent only once
 	Bytes      int64         `json:"bytes"`
-	Duration   mail.Duration `json:"duration"` // that sending takes at the rate of the boundary
+	Duration   mail.Duration `json:"duration"` // time that sending takes at the rate of the boundary
 }

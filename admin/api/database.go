@@ -9,11 +9,13 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Database describes a mailbox database.
+// Database describes a mailbox database: a group of mailboxes that is stored in one or more copies, usually on
+// different mailbox servers. Only the active copy gets mail. If it fails, an administrator or the Active Manager,
+// which is the automatic failover, activates another copy, and the mail that this copy lacks is sent again.
 type Database struct {
 	Name       string         `json:"name"`
-	Active     string         `json:"active,omitempty"`
-	Activation uint64         `json:"activation,omitempty"`
+	Active     string         `json:"active,omitempty"`               // name of the active copy
+	Activation uint64         `json:"activation,omitempty"`           // number that increases with each activation
 	Since      mail.Time      `json:"since,omitzero"`                 // time of the last activation
 	Request    string         `json:"request,omitempty"`              // resubmit request that the last activation created
 	Suspended  *Stop          `json:"activation_suspended,omitempty"` // the Active Manager may not activate any copy of it
@@ -34,7 +36,7 @@ type DatabaseCopy struct {
 	Replication *Replication `json:"replication,omitempty"` // missing for the active copy
 }
 
-// Resends counts the deliveries to a database in the Safety Net.
+// Resends counts the deliveries to a database that the Safety Net keeps, and that a failover may send again.
 type Resends struct {
 	Deliveries int `json:"deliveries"`
 	// the member was started a moment ago, and knows only that there are deliveries

@@ -7,6 +7,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// The directory decides which recipients are accepted, and where their mail goes. This file has the documents
+// with which clients query, change, export and import it.
+
 // The objects of the directory and the copies of databases have the same JSON in the API and
 // in files.
 type (
@@ -74,7 +77,7 @@ type ObjectName struct {
 	Name string     `json:"name"`
 }
 
-// Document has the whole directory and all databases in one file.
+// Document has the whole directory and all databases in one file, for export and import.
 type Document struct {
 	Databases []DocumentDatabase `json:"databases"`
 	Domains   []Domain           `json:"domains"`

@@ -6,10 +6,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// BoundaryEvent is something that happened to the boundary, or that an administrator did. The
-// boundary keeps events for a year.
+// BoundaryEvent is an entry in the audit trail of the boundary: something that happened, such as the failure of
+// a member, or that an administrator did. The boundary keeps events for a year.
 type BoundaryEvent struct {
-	Index  uint64            `json:"index"` // of the log entry; several events can have the same
+	Index  uint64            `json:"index"` // index of the log entry; one entry can cause several events
 	Time   mail.Time         `json:"time"`
 	Kind   BoundaryEventKind `json:"kind"`             // one of BoundaryEventKinds; "change" if an administrator has changed an object
 	Text   string            `json:"text"`             // a sentence without the fields below
@@ -39,11 +39,13 @@ const (
 )
 
 // BoundaryEventKinds are the kinds of events.
-var BoundaryEventKinds = []BoundaryEventKind{EventChange, tables.BoundaryActivate, tables.BoundaryRequest,
-	tables.BoundaryLeader, tables.BoundaryVoters, tables.BoundaryMemberJoined, tables.BoundaryMemberDown, tables.BoundaryMemberUp,
+var BoundaryEventKinds = []BoundaryEventKind{
+	EventChange, tables.BoundaryActivate, tables.BoundaryRequest, tables.BoundaryLeader, tables.BoundaryVoters,
+	tables.BoundaryMemberJoined, tables.BoundaryMemberDown, tables.BoundaryMemberUp,
 	tables.BoundaryMemberAddress, tables.BoundaryMemberDrained, tables.BoundaryMemberLeft, tables.BoundaryTakeover,
 	tables.BoundaryCopyDown, tables.BoundaryCopyUp, tables.BoundaryToken, tables.BoundaryClientJoined, tables.BoundaryCA,
-	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback}
+	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback,
+}
 
 // EventFilterNames are the filters for the events of the boundary.
 var EventFilterNames = []string{"kind", "made_by", "object", "newer", "older", "after", "limit"}

@@ -12,6 +12,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+// Administrators select messages and events with filters, such as "sender" or "older". This file defines and
+// parses them once for the server and its clients, so that a filter means the same in every command.
+
 // FilterHelp describes the query parameters that narrow down a list. A name has the same meaning in all
 // requests. The flags of the command line and the OpenAPI document are made from these texts.
 var FilterHelp = map[string]string{
@@ -59,12 +62,12 @@ type Filter struct {
 	Database, Member  string
 	Queues            []mail.QueueKey // see QueueOrder
 	States            []State
-	Newer, Older      Moment // limit the time when the message was accepted
-	SizeMin, SizeMax  int64  // SizeMax 0: no limit
-	Reason            *regexp.Regexp
-	Start, End        Moment // limit the time of a delivery in the Safety Net
-	Request           uint64 // 0: any
-	Given             bool   // a parameter other than the limit was given
+	Newer, Older      Moment         // limit the time when the message was accepted
+	SizeMin, SizeMax  int64          // bytes; if SizeMax is 0, there is no upper limit
+	Reason            *regexp.Regexp // matches the last reply for a recipient, or the reason of a quarantine
+	Start, End        Moment         // limit the time of a delivery in the Safety Net
+	Request           uint64         // ID of the resubmit request that created the message
+	Given             bool           // a parameter other than the limit was given
 }
 
 // ParseFilter reads a filter from query parameters, and ignores those that are not in
@@ -122,7 +125,8 @@ func (f *Filter) setField(name, text string) (err error) {
 	case "size":
 		f.SizeMin, f.SizeMax, err = parseSizeRange(text)
 	case "request":
-		if f.Request, err = strconv.ParseUint(text, 10, 64); err != nil || f.Request == 0 {
+		f.Request, err = strconv.ParseUint(text, 10, 64)
+		if err != nil || f.Request == 0 {
 			err = BadRequestf("%q is not the ID of a resubmit request", text)
 		}
 	case "reason_match":
@@ -146,15 +150,19 @@ func (f *Filter) IncludesFinished() bool {
 // SelectsDeliveries reports whether the filter limits the time of delivery.
 func (f *Filter) SelectsDeliveries() bool { return !f.Start.IsZero() || !f.End.IsZero() }
 
-// ActiveOnly reports whether the filter selects no finished message.
+// ActiveOnly reports whether the filter selects no finished message, so that a search can skip the Safety Net.
 func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {
 		return !f.IncludesFinished()
 	}
-	active := []State{StateActive, StatePending, StateNoShadow, StateFewer}
-	return !slices.ContainsFunc(f.States, func(s State) bool {
-		return s == StateSafetyNet || !slices.Contains(messageStates, s) && !slices.Contains(active, s)
-	})
+	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewer}
+	mayBeFinished := func(s State) bool {
+		if slices.Contains(messageStates, s) {
+			return s == StateSafetyNet
+		}
+		return !slices.Contains(onlyWhileActive, s)
+	}
+	return !slices.ContainsFunc(f.States, mayBeFinished)
 }
 
 // ParseChoices splits the values of a parameter at commas. It returns an error if a part is not allowed.

@@ -2,7 +2,8 @@ package api
 
 import "mailraft/internal/mail"
 
-// Flow shows where mail comes from and goes to at this moment.
+// Flow shows where mail comes from and goes to at this moment, so that an administrator can see where it is held
+// up. It is part of the status, and the console draws it as a diagram.
 type Flow struct {
 	In  []Inflow  `json:"in"`  // one for each member, in the order of their names
 	Out []Outflow `json:"out"` // one for each destination with deliveries or waiting mail
@@ -22,11 +23,11 @@ type FlowState string
 const (
 	FlowUp        FlowState = "up"
 	FlowDown      FlowState = "down"
-	FlowStopped   FlowState = "stopped"
-	FlowSlow      FlowState = "slow"
-	FlowSuspended FlowState = "suspended"
-	FlowAgain     FlowState = "again"
-	FlowWaits     FlowState = "waits"
+	FlowStopped   FlowState = "stopped"   // the member runs, but accepts no mail
+	FlowSlow      FlowState = "slow"      // the destination defers mail
+	FlowSuspended FlowState = "suspended" // an administrator has suspended the queue
+	FlowAgain     FlowState = "again"     // delivered mail is being sent again
+	FlowWaits     FlowState = "waits"     // there is no quorum
 )
 
 // FlowQueuesMax limits the number of destinations in a Flow.
@@ -37,10 +38,11 @@ const FlowQueuesMax = 100
 type Outflow struct {
 	Queue mail.QueueKey `json:"queue"` // key of the queue, such as db/DB1
 	Rate  float64       `json:"rate"`  // deliveries per second of all members, over the last ten seconds
-	State FlowState     `json:"state"` // up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
+	// up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
+	State FlowState `json:"state"`
 
 	Waiting int    `json:"waiting"`        // messages that wait for the destination
-	Note    string `json:"note,omitempty"` // why they do, or the last reply of its server
+	Note    string `json:"note,omitempty"` // why the messages wait, or the last reply of the destination's server
 }
 
 // RatesMinutesMax is the number of minutes that members remember: seven days.
@@ -49,8 +51,8 @@ const RatesMinutesMax = 7 * 24 * 60
 // RatesUnknown is the value in Rates for a step without counts.
 const RatesUnknown = -1
 
-// Rates has the mail of the boundary by minute, or by a longer step for a long time. A negative value
-// means that the minute is unknown.
+// Rates has the numbers for the charts of the console: the mail of the boundary by minute, or by a longer step
+// for a long time. Each list has one value for each step. A negative value means that the step is unknown.
 type Rates struct {
 	Start     mail.Time     `json:"start"` // of the first step
 	Step      mail.Duration `json:"step"`

@@ -2,6 +2,9 @@ package api
 
 import "mailraft/internal/mail"
 
+// These types wrap the objects and lists in replies. Any member answers from its own copy of the replicated state,
+// which may be a little behind, so each reply says which state it was made from.
+
 // One is the reply to a request for one object.
 type One[T any] struct {
 	AsOf

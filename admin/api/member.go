@@ -5,6 +5,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file has the documents about members, the processes that replicate mail to each other, and the orders
+// with which administrators drain and remove members, move the leadership, and let new hosts join.
+
 // MemberState shows whether a member can serve now.
 type MemberState string
 
@@ -29,7 +32,7 @@ const (
 
 // MemberInfo describes a member.
 type MemberInfo struct {
-	ID                mail.MemberID   `json:"id"` // queue database ID
+	ID                mail.MemberID   `json:"id"` // queue database ID, which identifies the member's data directory
 	Name              string          `json:"name"`
 	Site              string          `json:"site,omitempty"`
 	Address           string          `json:"address"`        // cluster address
@@ -41,8 +44,8 @@ type MemberInfo struct {
 	Joined            mail.Time       `json:"joined,omitzero"`
 	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address from which the member joined
 	InvitedBy         string          `json:"invited_by,omitempty"`         // operator who created its token
-	CompleteIndex     uint64          `json:"complete_index"`               // the member has the content of all messages up to this log index
-	Progress          *MemberProgress `json:"progress,omitempty"`           // the leader's measurements of the member; missing if the leader does not reply
+	CompleteIndex     uint64          `json:"complete_index"`               // it has the content of all messages up to this log index
+	Progress          *MemberProgress `json:"progress,omitempty"`           // measured by the leader; missing if that does not reply
 	Refill            *Refill         `json:"refill,omitempty"`             // progress of fetching missing content
 	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has not replied
 	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the member that replies heard from it last
@@ -51,10 +54,10 @@ type MemberInfo struct {
 	Leaving           bool            `json:"leaving,omitempty"`            // the member is removed when it is drained
 	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages that still belong to a draining or retired member
 	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a disk that was set back
-	Gap               *Gap            `json:"gap,omitempty"`                // interval whose deliveries are missing from its Primary Safety Net
+	Gap               *Gap            `json:"gap,omitempty"`                // time whose deliveries it has lost with its disk
 	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
 	Shortages []string `json:"shortages,omitempty"`
-	Problems  []string `json:"problems,omitempty"` // that the member has reported
+	Problems  []string `json:"problems,omitempty"` // problems that the member has reported
 	// mailbox servers whose answers about recipients are unusual
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 
@@ -66,7 +69,7 @@ type MemberInfo struct {
 // MemberProgress has the leader's measurements of a member.
 type MemberProgress struct {
 	ID            mail.MemberID `json:"id"`
-	LastLease     mail.Duration `json:"last_lease"` // time since the last lease was granted
+	LastLease     mail.Duration `json:"last_lease"` // time since the leader last renewed the member's permission to deliver
 	AppliedIndex  uint64        `json:"applied_index"`
 	CompleteIndex uint64        `json:"complete_index"`   // the member has the content of all messages up to this log index
 	ClockOffset   mail.Duration `json:"clock_offset"`     // difference to the leader's clock, never negative
@@ -148,8 +151,8 @@ type Unheld struct {
 	Active bool    `json:"active"` // the message still has to be delivered
 }
 
-// Gap is an interval whose deliveries are missing from a Primary Safety Net, because the
-// member lost its disk. The Shadow Safety Nets of other members have them.
+// Gap is an interval whose delivered mail a member has lost with its disk. The mail is missing from that member's
+// Primary Safety Net, but can still be sent again from the second copies in the Shadow Safety Nets of other members.
 type Gap struct {
 	Member string        `json:"member"`
 	ID     mail.MemberID `json:"queue_database_id"` // queue database ID of the lost data directory

@@ -2,6 +2,9 @@ package api
 
 import "mailraft/internal/mail"
 
+// This file has what a member knows about itself: its place in Raft, its disk, and its listeners and destinations.
+// None of this is in the replicated state, so members ask each other for it when an administrator wants the status.
+
 // RaftRole is what the Raft node of a member does at the moment.
 type RaftRole string
 
@@ -25,7 +28,7 @@ type MemberStatus struct {
 	CommitIndex  uint64        `json:"commit_index"`
 	AppliedIndex uint64        `json:"applied_index"`
 	Lag          uint64        `json:"lag"` // log entries that are not applied yet
-	// remaining time of the lease; without a lease the member delivers nothing
+	// remaining time of the lease, the leader's permission to deliver; without a lease the member delivers nothing
 	LeaseLeft       mail.Duration         `json:"lease_left"`
 	DiskFree        int64                 `json:"disk_free"`  // free bytes on the disk of the data directory; -1 if unknown
 	DiskTotal       int64                 `json:"disk_total"` // size of that disk in bytes; -1 if unknown
@@ -73,8 +76,8 @@ type LeaderView struct {
 // DiskUnknown is the free space or the size of a disk that cannot be measured.
 const DiskUnknown = -1
 
-// Notice describes an unusual condition of a member, for example that it does not vote, or that a copy
-// of it was refused.
+// Notice describes an unusual condition of a member, for example that it does not vote, or that a second
+// process with a copy of its data directory was refused.
 type Notice struct {
 	Member mail.MemberID `json:"id"`
 	Name   string        `json:"member"`

@@ -6,7 +6,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Message describes a message.
+// Message describes a message for administrators: one that is queued, or a finished one that the Safety Net keeps
+// so that it can be sent again.
 type Message struct {
 	ID mail.ID `json:"id"`
 	// ready, deferred, suspended, poison, waiting-for-content, expanding, safety-net
@@ -30,7 +31,7 @@ type Message struct {
 	Request      string         `json:"request,omitempty"`      // the resubmit request that created the message
 	Parent       mail.ID        `json:"parent,omitzero"`        // the message to a large group that this message is a part of
 	FewerCopies  bool           `json:"fewer_copies,omitempty"` // the content may be on fewer members than a majority
-	Acknowledged bool           `json:"acknowledged,omitempty"` // the shadow server knows that the message is finished
+	Acknowledged bool           `json:"acknowledged,omitempty"` // the member in "shadow" knows that the message is finished
 	Detail       *MessageDetail `json:"detail,omitempty"`       // only in the reply for one message, or with detail=true
 }
 

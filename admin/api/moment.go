@@ -8,8 +8,8 @@ import (
 )
 
 // Moment is a point in time as people write it: in RFC 3339, or as the time that has passed
-// since then, such as 2h or 1d12h. The member that replies subtracts it from the time of
-// the boundary. The zero Moment means that no time was given.
+// since then, such as 2h or 1d12h. The member that replies subtracts such a duration from the time of the
+// boundary, so that the client's clock does not matter. The zero Moment means that no time was given.
 type Moment struct {
 	at    mail.Time
 	ago   time.Duration
@@ -21,7 +21,8 @@ func MomentAt(t mail.Time) Moment { return Moment{at: t} }
 
 // ParseMoment parses a moment. The empty string is the zero Moment.
 func ParseMoment(text string) (m Moment, err error) {
-	return m, m.UnmarshalText([]byte(text))
+	err = m.UnmarshalText([]byte(text))
+	return m, err
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -48,7 +49,7 @@ func (m Moment) MarshalText() ([]byte, error) {
 	return m.at.MarshalText()
 }
 
-// CheckInterval returns an error if no time is at start or later, and before end. Otherwise a
+// CheckInterval returns an error if both moments are given, and start is not before end. Otherwise a
 // search with swapped times would find nothing, which looks as if there was no mail.
 func CheckInterval(start, end Moment, now mail.Time) error {
 	if !start.IsZero() && !end.IsZero() && start.Of(now) >= end.Of(now) {

@@ -1,6 +1,7 @@
 package api
 
-// Parameter is one parameter of the boundary.
+// Parameter is a setting that applies to all members, such as a timeout. Many parameters are modeled on those of
+// Microsoft Exchange Server, so its value is shown for comparison.
 type Parameter struct {
 	Name     string `json:"name"`
 	Value    string `json:"value"`

@@ -9,7 +9,8 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// Pressure is the back pressure of a member: the highest level of its resources.
+// Pressure is the back pressure of a member, which slows down and then refuses mail before the member runs out of
+// a resource. Its level is the highest level of these resources.
 type Pressure struct {
 	Level     string     `json:"level"` // normal, medium, high
 	Resources []Resource `json:"resources"`
@@ -44,16 +45,16 @@ const (
 // PressureLevels are the levels of back pressure, from the lowest to the highest.
 var PressureLevels = []string{PressureNormal, PressureMedium, PressureHigh}
 
-// Distance describes how far each resource is from its next level.
+// Distance describes how far each resource is from its next level, such as "disk 3.0 GiB to medium".
 func (p *Pressure) Distance() string {
 	var parts []string
 	for i := range p.Resources {
 		r := &p.Resources[i]
-		k := slices.Index(PressureLevels, r.Level) + 1
+		next := slices.Index(PressureLevels, r.Level) + 1
 		switch {
 		case !r.HasLimit():
-		case k < len(PressureLevels):
-			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.Amount(r.Headroom), PressureLevels[k]))
+		case next < len(PressureLevels):
+			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.Amount(r.Headroom), PressureLevels[next]))
 		default:
 			parts = append(parts, r.Name+" "+r.Level)
 		}

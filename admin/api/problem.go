@@ -7,14 +7,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Problem is an error reply of the API.
+// Problem is an error reply of the API. It is also a Go error, so that it keeps its HTTP status on the way from a
+// handler to the caller of a Client.
 type Problem struct {
 	Status   int    `json:"status"`                  // HTTP status
 	Code     int    `json:"code,omitempty"`          // SMTP reply code, if a command was refused or not committed in time
 	Enhanced string `json:"enhanced_code,omitempty"` // enhanced status code (RFC 3463) that belongs to it
 	Text     string `json:"text"`
 	// Objects has the problem of each object, if a change of the directory is refused because of
-	// several ones.
+	// one or more objects.
 	Objects []ObjectProblem `json:"objects,omitempty"`
 	// Forceable means that the request is valid, and is carried out if it contains "force": true.
 	Forceable bool `json:"forceable,omitempty"`
@@ -27,7 +28,8 @@ type ObjectProblem struct {
 	Text string     `json:"text"`
 }
 
-// Error implements error. Text contains the problem of a single object.
+// Error returns the text, followed by the problem of each object. The problem of a single object is part of
+// the text already.
 func (p *Problem) Error() string {
 	text := p.Text
 	if len(p.Objects) == 1 {

@@ -6,7 +6,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Queue has the messages for one destination.
+// Queue sums up the mail that waits for one destination, such as a mailbox database or a next hop, and tells
+// whether an administrator has suspended its delivery.
 type Queue struct {
 	QueueGroup
 	Suspended   bool      `json:"suspended,omitempty"`
@@ -15,7 +16,7 @@ type Queue struct {
 	Reason      string    `json:"reason,omitempty"`
 }
 
-// QueueGroup counts active messages with a common property, such as the destination.
+// QueueGroup counts the unfinished messages with a common property, such as the destination or the sender.
 type QueueGroup struct {
 	Name        string    `json:"name"`
 	Messages    int       `json:"messages"`
@@ -29,8 +30,10 @@ type QueueGroup struct {
 	Ages []int `json:"ages"`
 }
 
-// QueueAges are the upper limits of QueueGroup.Ages, except for the last one, which has none.
-var QueueAges = []time.Duration{5 * time.Minute, 15 * time.Minute, time.Hour, 4 * time.Hour, 12 * time.Hour, 24 * time.Hour, 48 * time.Hour}
+// QueueAges are the upper limits of the classes in QueueGroup.Ages. The last class has no limit.
+var QueueAges = []time.Duration{
+	5 * time.Minute, 15 * time.Minute, time.Hour, 4 * time.Hour, 12 * time.Hour, 24 * time.Hour, 48 * time.Hour,
+}
 
 // QueueOrder is the body of POST /v1/queues/{op}. A key is "db/NAME", "resubmit/NAME" or
 // "relay/NEXTHOP". The name of a database stands for "db/NAME", and a next hop for

@@ -8,7 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Replication tells how well a passive copy follows the active one.
+// Replication tells how well a passive copy of a mailbox database follows the active copy. After a failover, the
+// mail that the copy lacks is sent again from the Safety Net, which keeps delivered mail only for a limited time.
+// So a copy that is too far behind would lose mail, and administrators must be warned before that.
 type Replication struct {
 	// time since the copy was last known to be complete, without its replay lag; if it never was, the
 	// time since it was added
@@ -57,9 +59,9 @@ func (r *Replication) DescribeFailures() string {
 	return b.String()
 }
 
-// MayBeLive reports whether an administrator may be advised to declare its copies live. A live copy
-// counts as complete whenever it answers. That is wrong where a tool replicates and reports, and
-// for an empty server that was added to a pair.
+// MayBeLive reports whether an administrator may be advised to declare the copies of the database live, which
+// means that they are replicated all the time. A live copy counts as complete whenever it answers. That would be
+// wrong if a tool replicates and sends reports, or for an empty third server that was added to a pair.
 func (d *Database) MayBeLive() bool {
 	return d.Reported == 0 && len(d.Copies) <= 2
 }

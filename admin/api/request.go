@@ -2,17 +2,20 @@ package api
 
 import "mailraft/internal/mail"
 
-// Request describes a resubmit request. The counts do not include its shadow requests.
+// Request describes a resubmit request. It sends delivered mail again from the Safety Net, for example after a
+// failover of a mailbox database. Two members keep each delivered message: its primary server and its shadow
+// server. Mail that the primary server cannot send is sent by a shadow request, which has its own counts.
 type Request struct {
-	ID         string       `json:"id"`
-	State      RequestState `json:"state"`                  // running, waiting-for-primary, suspended, completed, completed-with-gaps, completed-with-failures, cancelled, failed
+	ID string `json:"id"`
+	// running, waiting-for-primary, suspended, completed, completed-with-gaps, completed-with-failures, cancelled, failed
+	State      RequestState `json:"state"`
 	Parent     string       `json:"parent,omitempty"`       // for a shadow request: the request that it belongs to
 	OnBehalfOf string       `json:"on_behalf_of,omitempty"` // for a shadow request: the member whose Primary Safety Net it replaces
 	RequestFilter
 	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
 	Unresponsive  []string  `json:"unresponsive_primary,omitempty"` // members that the request does not wait for
 	CorrelationID string    `json:"correlation_id,omitempty"`
-	Activation    uint64    `json:"activation,omitempty"` // number of the database activation that created the request; 0 if an administrator created it
+	Activation    uint64    `json:"activation,omitempty"` // number of the database activation that created the request, if any
 	Again         bool      `json:"again,omitempty"`      // store the mail even if the mailbox has it
 	Rate          int       `json:"rate,omitempty"`       // messages per second, at most; 0 if only the parameter resubmit-rate limits it
 	Reason        string    `json:"reason,omitempty"`

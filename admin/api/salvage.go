@@ -5,12 +5,17 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Salvage rescues mail from a data directory that is out of use, for example after the boundary was recovered
+// without that member. The directory may have accepted messages that the running boundary has never received.
+// These messages are called stranded. A client first sends a SalvageOrder to learn which messages are stranded,
+// and then uploads each of them to PathSalvaged.
+
 // SalvageOrder describes a data directory that is out of use, and its undelivered messages.
 type SalvageOrder struct {
 	Order
-	Boundary string          `json:"boundary"` // ID
-	Terms    []tables.Term   `json:"terms"`    // its history
-	End      uint64          `json:"end"`      // last log index
+	Boundary string          `json:"boundary"` // ID of the boundary that the directory belonged to
+	Terms    []tables.Term   `json:"terms"`    // its Raft terms, which show where the two histories have split
+	End      uint64          `json:"end"`      // its last log index
 	Messages []StrandedEntry `json:"messages"` // sorted by queue ID
 }
 
@@ -22,7 +27,7 @@ type StrandedEntry struct {
 
 // Salvage lists the messages that the boundary has never received.
 type Salvage struct {
-	Name        string            `json:"name"`         // of the boundary
+	Name        string            `json:"name"`         // name of the boundary
 	CommonIndex uint64            `json:"common_index"` // last log index that the directory and the boundary have in common
 	Messages    []StrandedMessage `json:"messages"`
 }
@@ -30,14 +35,14 @@ type Salvage struct {
 // StrandedMessage is a message that the boundary has never received.
 type StrandedMessage struct {
 	tables.Stranded
-	Term tables.Term `json:"term"` // in which it was accepted
+	Term tables.Term `json:"term"` // Raft term in which the message was accepted
 }
 
-// Salvaged is the reply when a message was accepted from such a directory.
+// Salvaged is the reply when a stranded message was accepted.
 type Salvaged struct {
 	ID mail.ID `json:"id"` // the new queue ID
 }
 
-// PathSalvaged is where a message from such a directory is sent to. The body is an Accept
+// PathSalvaged is where a client sends a stranded message. The body is an Accept
 // command in CBOR, followed by the content.
 const PathSalvaged = "/v1/salvage/message"

@@ -1,6 +1,7 @@
 package api
 
-// State is the state of a message or of a recipient. A filter can select by both.
+// State is the state of a message or of a recipient, as administrators see it. Both share one type, because the
+// filter "state" selects by both.
 type State string
 
 // The states of messages. Each message is in one of them.
@@ -11,12 +12,12 @@ const (
 	StatePoison    State = "poison"              // caused internal errors twice in a row, and waits for an administrator
 	StateWaiting   State = "waiting-for-content" // no running member has the content
 	StateExpanding State = "expanding"           // the members of a large group are being added
-	StateSafetyNet State = "safety-net"          // finished for all recipients
+	StateSafetyNet State = "safety-net"          // finished for all recipients, and kept so that it can be sent again
 )
 
 // Missing protection of messages, in addition to their state.
 const (
-	StateNoShadow State = "without-shadow" // active, and without a shadow server
+	StateNoShadow State = "without-shadow" // active, and no second member stands by to deliver it
 	StateFewer    State = "fewer-copies"   // active, and accepted with its content on fewer members than a majority
 	StateLost     State = "content-lost"   // no member has the content
 )
@@ -34,14 +35,14 @@ const (
 // The states of recipients.
 const (
 	StatePending     State = "pending"
-	StateDelivered   State = "delivered"
-	StateRelayed     State = "relayed"
-	StateFailed      State = "failed"
-	StateExpired     State = "expired"
-	StateDeleted     State = "deleted"
-	StateUndelivered State = "undelivered"
-	StateRedirected  State = "redirected"
-	StateRejected    State = "rejected" // only in message tracking: the message was never accepted
+	StateDelivered   State = "delivered"   // to a mailbox
+	StateRelayed     State = "relayed"     // to a next hop
+	StateFailed      State = "failed"      // permanently
+	StateExpired     State = "expired"     // it was deferred for too long
+	StateDeleted     State = "deleted"     // by an administrator
+	StateUndelivered State = "undelivered" // a resubmission failed permanently
+	StateRedirected  State = "redirected"  // another recipient has replaced it
+	StateRejected    State = "rejected"    // only in message tracking: the message was never accepted
 )
 
 var (

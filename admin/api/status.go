@@ -7,7 +7,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Status is the reply of GET /v1/status.
+// Status is the reply of GET /v1/status: everything that administrators and monitoring need in order to judge
+// the boundary, which is the group of members that replicate mail to each other. It begins with the verdict, and
+// continues with the facts that the verdict was derived from.
 type Status struct {
 	AsOf
 	Health      string        `json:"health"`  // healthy, degraded, critical
@@ -52,7 +54,8 @@ type BoundaryInfo struct {
 	CARotationSince mail.Time        `json:"ca_rotation_since,omitzero"`
 	Recovery        *tables.Recovery `json:"recovery,omitempty"` // how this generation began after the loss of a majority
 	Restored        *tables.Restored `json:"restored,omitempty"` // the backup that the boundary was restored from
-	Rollback        *tables.Rollback `json:"rollback,omitempty"` // time whose mail may be missing, because all members continued with older disks
+	// time whose mail may be missing, because all members continued with older disks
+	Rollback *tables.Rollback `json:"rollback,omitempty"`
 }
 
 // QueueTotals counts the active messages.
@@ -79,7 +82,7 @@ type RequestsInfo struct {
 	Items  []Request      `json:"items"` // the first open requests
 }
 
-// SafetyNetInfo describes the deliveries that the Safety Net keeps.
+// SafetyNetInfo describes the delivered mail that the Safety Net keeps so that it can be sent again.
 type SafetyNetInfo struct {
 	HeldSince mail.Time      `json:"held_since,omitzero"` // all deliveries since then are kept
 	Held      *SafetyNetHold `json:"held,omitempty"`      // why nothing expires
@@ -126,7 +129,7 @@ type CheckName string
 
 // The conditions under which a member accepts mail.
 const (
-	CheckQuorum    CheckName = "quorum"     // the member has a lease
+	CheckQuorum    CheckName = "quorum"     // the member has a lease, which only a leader with a quorum can grant
 	CheckVoters    CheckName = "voters"     // min-voters members have joined
 	CheckMember    CheckName = "member"     // the boundary has not marked the member as down
 	CheckDisk      CheckName = "disk"       // its disk has room

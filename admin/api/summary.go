@@ -9,8 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// WriteSummary writes the headline, the answers to the three questions, the remedies, and the health with
-// all problems.
+// WriteSummary writes the top of the status as text for people: the headline, whether mail is accepted, delivered
+// and protected, the commands that help, and the health with all problems. The command "status" and the alerts
+// share this text.
 func (st *Status) WriteSummary(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", st.Headline.Text)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)

@@ -10,6 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// Tracking answers the question "what became of this mail?". Members keep a record of each message for longer
+// than the message itself, and also of mail that they have rejected.
+
 // TrackingQuery selects messages in the tracking records. Empty fields select all. Case
 // does not matter. An address can be "@domain" for all addresses of a domain, or "<>" for the null
 // reverse-path. In addresses and the user, "*" matches any text.
@@ -58,7 +61,8 @@ func ParseTrackingQuery(q url.Values, now mail.Time) (t TrackingQuery, err error
 			return t, BadRequestf("%v", err)
 		}
 	}
-	if t.Subject != "" && !strings.ContainsFunc(t.Subject, func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }) {
+	isPartOfWord := func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+	if t.Subject != "" && !strings.ContainsFunc(t.Subject, isPartOfWord) {
 		return t, BadRequestf("subject: %q has no word; a search finds words of letters and digits", t.Subject)
 	}
 	for _, address := range []string{t.Address, t.Sender, t.Recipient} {
@@ -83,12 +87,13 @@ func ParseTrackingQuery(q url.Values, now mail.Time) (t TrackingQuery, err error
 
 // isIncomplete reports whether an address lacks its domain. Only postmaster and patterns may have none.
 func isIncomplete(address string) bool {
-	return address != "" && address != "<>" && !strings.ContainsAny(address, "@*") && !strings.EqualFold(address, "postmaster")
+	needsNoDomain := address == "" || address == "<>" || strings.EqualFold(address, "postmaster")
+	return !needsNoDomain && !strings.ContainsAny(address, "@*")
 }
 
-// ForRecipient returns the message as it is for the recipient that a search was for: without the
-// others, and with its result and reply. wanted is as for CompileAddress. If the message has no such recipient, it
-// is returned unchanged.
+// ForRecipient narrows a message to the recipient that a search was for, so that a list shows the result of that
+// recipient, and not of the whole message. wanted is a pattern for CompileAddress. If the message has no such
+// recipient, it is returned unchanged.
 func (m Message) ForRecipient(wanted string) Message {
 	pattern, err := CompileAddress(wanted)
 	if m.Detail == nil || err != nil || !strings.ContainsAny(wanted, "@*") {
@@ -98,14 +103,17 @@ func (m Message) ForRecipient(wanted string) Message {
 	if i < 0 {
 		return m
 	}
-	d := *m.Detail
-	d.Recipients = d.Recipients[i : i+1]
-	r := d.Recipients[0]
-	m.Detail, m.FirstRecipient = &d, r.Address
+	detail := *m.Detail
+	detail.Recipients = detail.Recipients[i : i+1]
+	r := detail.Recipients[0]
+	m.Detail = &detail
+	m.FirstRecipient = r.Address
 	if r.State == StatePending {
 		return m
 	}
-	m.State, m.Finished, m.Reason = StateSafetyNet, r.Done, ""
+	m.State = StateSafetyNet
+	m.Finished = r.Done
+	m.Reason = ""
 	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {
 		m.Reason = r.Reply.String()
 	}

@@ -2,8 +2,9 @@ package api
 
 import "mailraft/internal/mail"
 
-// MailboxCheck compares the deliveries to a mailbox that are in the Safety Net with what a copy has. The list
-// ends early if ten mailboxes in a row cannot be read.
+// MailboxCheck tells whether delivered mail has really arrived, for example after a failover. It compares the
+// deliveries to one mailbox that the Safety Net remembers with the messages in a copy of its database. A list
+// of these checks ends early if ten mailboxes in a row cannot be read.
 type MailboxCheck struct {
 	Mailbox   string `json:"mailbox"`
 	Delivered int    `json:"delivered"` // messages in the Safety Net

@@ -12,6 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file describes mailbox databases for administrators. A database is stored in several copies, of which only
+// the active copy gets mail. After a failover, the mail that the new copy lacks is sent again from the Safety Net,
+// which keeps delivered mail for the hold time. So the description says whether each copy is fit for a failover.
+
 // Databases returns descriptions of all databases.
 func Databases(v *tables.View) iter.Seq[api.Database] {
 	return func(yield func(api.Database) bool) {
@@ -25,14 +29,30 @@ func Databases(v *tables.View) iter.Seq[api.Database] {
 
 // Database describes a database with the health of its copies.
 func Database(v *tables.View, d tables.Database) api.Database {
-	doc := api.Database{Name: d.Name, Active: d.Active, Activation: d.Activation, Since: d.Since, Suspended: d.Suspended, Verify: d.Verify,
-		Request: RequestID(d.Request), TestMailbox: d.TestMailbox, Copies: []api.DatabaseCopy{}}
+	doc := api.Database{
+		Name:        d.Name,
+		Active:      d.Active,
+		Activation:  d.Activation,
+		Since:       d.Since,
+		Suspended:   d.Suspended,
+		Verify:      d.Verify,
+		Request:     RequestID(d.Request),
+		TestMailbox: d.TestMailbox,
+		Copies:      []api.DatabaseCopy{},
+	}
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		x := api.DatabaseCopy{Copy: c}
-		if i := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }); i >= 0 {
-			x.Health = &api.CopyHealth{Healthy: records[i].Healthy, Since: records[i].Since, LastHealthy: records[i].LastHealthy, Error: records[i].Text,
-				StoresNothing: records[i].StoresNothing}
+		isOfCopy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }
+		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
+			r := records[i]
+			x.Health = &api.CopyHealth{
+				Healthy:       r.Healthy,
+				Since:         r.Since,
+				LastHealthy:   r.LastHealthy,
+				Error:         r.Text,
+				StoresNothing: r.StoresNothing,
+			}
 		}
 		if c.Name != d.Active {
 			x.Replication = describeReplication(v, d, c)
@@ -47,31 +67,39 @@ const (
 	// staleShare sets when a copy is stale: after an eighth of the time that a failover can make up for.
 	// With the default parameters that is about six hours, which leaves 41 hours for the repair.
 	staleShare = 8
-	// liveStaleMin is the least limit for a live copy, whose time advances only once a minute.
+	// liveStaleMin is the least limit for a live copy. Such a copy is replicated all the time, and counts as
+	// complete whenever it is healthy, but that time is recorded only once a minute.
 	liveStaleMin = 3 * time.Minute
 )
 
 // describeReplication returns how well a passive copy follows the active one. Only times count, and not
 // deliveries, because users also change their mailboxes while no mail arrives.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {
-	now, hold, record := v.Tables.Applied().Time, v.Params().SafetyNetHoldTime, d.ReplicationOf(c.Name)
+	now := v.Tables.Applied().Time
+	hold := v.Params().SafetyNetHoldTime
+	record := d.ReplicationOf(c.Name)
 	r := &api.Replication{Failures: record.Failures, Failed: record.Failed}
-	since, limit := now, hold/staleShare
+	since := now               // the copy is behind since this time
+	limit := hold / staleShare // it is stale if it is further behind
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)
 	if missing.Through != 0 {
-		since, limit = missing.Through, (hold-missing.Through.Sub(missing.At))/staleShare
+		since = missing.Through
+		margin := missing.Through.Sub(missing.At) // a failover also sends the mail of this time before
+		limit = (hold - margin) / staleShare
 		r.LossFrom = max(missing.At, v.Settings().Boundary.Created).Add(hold)
 	} else if n := len(record.Progress); n > 0 {
 		since = record.Progress[n-1].At
 	}
-	if missing.BeyondSafetyNet { // the hold time may have been shorter
-		r.LossFrom, limit = min(r.LossFrom, now), 0
+	if missing.BeyondSafetyNet { // mail is gone already, perhaps because the hold time was shorter
+		r.LossFrom = min(r.LossFrom, now)
+		limit = 0
 	}
 	if c.Live {
 		limit = max(limit, liveStaleMin)
 	}
 	behind := now.Sub(since)
-	r.Behind, r.Stale = mail.Duration(behind.Milliseconds()), behind > limit
+	r.Behind = mail.Duration(behind.Milliseconds())
+	r.Stale = behind > limit
 	return r
 }
 

@@ -12,18 +12,31 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// BoundaryEvents returns the events that one log entry has caused.
+// BoundaryEvents describes the events of one log entry for the audit trail that administrators read. The state
+// stores only the facts of an event, and the sentence about it is made here.
 func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	add := func(e tables.BoundaryEvent, text string) {
-		x := api.BoundaryEvent{Index: row.Index, Time: row.At, Kind: cmp.Or(e.Kind, api.EventChange), Text: text,
-			Object: e.Object, Name: e.Name, Action: e.Action, From: e.From, To: e.To, By: cmp.Or(e.By, row.By), Reason: cmp.Or(e.Reason, row.Reason)}
+		x := api.BoundaryEvent{
+			Index:  row.Index,
+			Time:   row.At,
+			Kind:   cmp.Or(e.Kind, api.EventChange),
+			Text:   text,
+			Object: e.Object,
+			Name:   e.Name,
+			Action: e.Action,
+			From:   e.From,
+			To:     e.To,
+			By:     cmp.Or(e.By, row.By),
+			Reason: cmp.Or(e.Reason, row.Reason),
+		}
 		list = append(list, x)
 	}
 	for _, e := range row.Events {
 		add(e, describeEvent(e))
 	}
 	if row.Omitted > 0 {
-		add(tables.BoundaryEvent{}, fmt.Sprintf("%s more objects were changed; the log of the member that received the command has all of them", humanize.Comma(int64(row.Omitted))))
+		more := humanize.Comma(int64(row.Omitted))
+		add(tables.BoundaryEvent{}, more+" more objects were changed; the log of the member that received the command has all of them")
 	}
 	return list
 }
@@ -32,7 +45,7 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 // the values.
 func describeEvent(e tables.BoundaryEvent) string {
 	switch e.Kind {
-	case "":
+	case "": // changes by administrators have no kind
 		return describeChange(e)
 	case tables.BoundaryLeader:
 		return fmt.Sprintf("Member %s became the leader", e.Name)
@@ -65,8 +78,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryToken:
 		return fmt.Sprintf("A token for a %s was created", e.Name)
 	case tables.BoundaryCA:
-		return map[ops.Op]string{ops.Rotate: "Members begin to trust a new CA", ops.Use: "The new CA signs certificates",
-			ops.Finish: "Members no longer trust the old CA"}[e.Action]
+		return rotationTexts[e.Action]
 	case tables.BoundaryRecovered:
 		return fmt.Sprintf("The boundary continued with member %s alone, after the others were lost", e.Name)
 	case tables.BoundaryRestored:
@@ -74,7 +86,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryRollback:
 		return "A majority of the members continued with older disks, so mail may be missing"
 	}
-	return string(e.Kind) // of a newer version
+	return string(e.Kind) // a newer version has stored the event
 }
 
 // clientNoun returns the word for a host with a role that is not a member.
@@ -85,23 +97,41 @@ func clientNoun(role tables.Role) string {
 	return "Client"
 }
 
-// changeTexts describe what an administrator has done to an object.
-var changeTexts = map[ops.Op]string{
-	ops.Add: "was added", ops.Set: "was changed", ops.Remove: "was removed", ops.Suspend: "was suspended", ops.Resume: "was resumed",
-	ops.Retry: "is tried again at once", ops.Redirect: "was redirected", ops.Bounce: "was returned to its sender", ops.Cancel: "was canceled",
-	ops.GiveUp: "was given up", ops.Forget: "was forgotten", ops.Drain: "is being drained", ops.Undrain: "is in service again",
-	ops.Lead: "was made the leader", ops.Salvage: "got the mail of an old data directory", ops.ConfirmLoss: "no longer warns about missing mail",
+// rotationTexts describe the steps in which the certificate authority is replaced.
+var rotationTexts = map[ops.Op]string{
+	ops.Rotate: "Members begin to trust a new CA",
+	ops.Use:    "The new CA signs certificates",
+	ops.Finish: "Members no longer trust the old CA",
 }
 
+// changeTexts describe what an administrator has done to an object.
+var changeTexts = map[ops.Op]string{
+	ops.Add:         "was added",
+	ops.Set:         "was changed",
+	ops.Remove:      "was removed",
+	ops.Suspend:     "was suspended",
+	ops.Resume:      "was resumed",
+	ops.Retry:       "is tried again at once",
+	ops.Redirect:    "was redirected",
+	ops.Bounce:      "was returned to its sender",
+	ops.Cancel:      "was canceled",
+	ops.GiveUp:      "was given up",
+	ops.Forget:      "was forgotten",
+	ops.Drain:       "is being drained",
+	ops.Undrain:     "is in service again",
+	ops.Lead:        "was made the leader",
+	ops.Salvage:     "got the mail of an old data directory",
+	ops.ConfirmLoss: "no longer warns about missing mail",
+}
+
+// describeChange returns a sentence such as "Domain example.org was added".
 func describeChange(e tables.BoundaryEvent) string {
 	noun := strings.ReplaceAll(string(e.Object), "-", " ")
-	if (e.Object == ops.Database || e.Object == ops.Copy) && (e.Action == ops.Suspend || e.Action == ops.Resume) {
+	canFailOver := e.Object == ops.Database || e.Object == ops.Copy
+	if canFailOver && (e.Action == ops.Suspend || e.Action == ops.Resume) {
 		noun = "automatic activation of " + noun
 	}
-	text, ok := changeTexts[e.Action]
-	if !ok {
-		text = string(e.Action)
-	}
+	text := cmp.Or(changeTexts[e.Action], string(e.Action))
 	if noun != "" {
 		noun = strings.ToUpper(noun[:1]) + noun[1:]
 	}

@@ -10,18 +10,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Members describes all members, in the order of their names.
+// Members describes all members for administrators, in the order of their names. The replicated state alone is
+// too slow to show a failure, and knows nothing about disks or connections. So Members combines the state with
+// the reports that the members have just sent about themselves.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
 	leader, leaderReplied := reports.OfLeader()
-	unreachable, progress := self.Unreachable, leader.LeaderView.Progress
-	if leaderReplied { // then all members give the same answer
+	progress := leader.LeaderView.Progress
+	unreachable := self.Unreachable
+	if leaderReplied { // prefer the leader's view, so that all members give the same answer
 		unreachable = leader.Unreachable
 	}
 	b, _ := v.Boundary()
 	now := v.Tables.Applied().Time.Add(self.StateAge.Std())
 	list := []api.MemberInfo{}
-	gaps := map[mail.MemberID]*api.Gap{}
+	gaps := map[mail.MemberID]*api.Gap{} // by the member that has replaced the lost data directory
 	for f := range v.Gaps() {
 		gap := describeGap(f)
 		gaps[f.Successor] = &gap
@@ -34,9 +37,26 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		if self.Leader == 0 {
 			m.Up = true // the state may be old, so only the connections count
 		}
-		i := api.MemberInfo{ID: m.ID, Name: m.Name, Site: m.Site, Address: m.Addr, SMTP: m.SMTP, Host: m.Host,
-			State: stateOfMember(m, away != 0), UnreachableFor: away, Role: api.RoleNonVoter, Since: m.Since, Joined: m.Joined, CompleteIndex: m.Complete,
-			JoinedFrom: m.JoinedFrom, InvitedBy: m.InvitedBy, Drained: m.Drained, Leaving: m.Leaving, RemainingMessages: m.Remaining, Gap: gaps[m.ID]}
+		i := api.MemberInfo{
+			ID:                m.ID,
+			Name:              m.Name,
+			Site:              m.Site,
+			Address:           m.Addr,
+			SMTP:              m.SMTP,
+			Host:              m.Host,
+			State:             stateOfMember(m, away != 0),
+			UnreachableFor:    away,
+			Role:              api.RoleNonVoter,
+			Since:             m.Since,
+			Joined:            m.Joined,
+			CompleteIndex:     m.Complete,
+			JoinedFrom:        m.JoinedFrom,
+			InvitedBy:         m.InvitedBy,
+			Drained:           m.Drained,
+			Leaving:           m.Leaving,
+			RemainingMessages: m.Remaining,
+			Gap:               gaps[m.ID],
+		}
 		if away != 0 {
 			i.Since = now.Add(-away.Std())
 		}
@@ -58,8 +78,12 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			}
 		}
 		if r, ok := reports.ByMember[m.ID]; ok {
-			i.Refill, i.Refusal, i.Shortages, i.VerifyWarnings = &r.Refill, r.Refusal, r.Shortages, r.VerifyWarnings
-			i.DiskFree, i.DiskTotal, i.Sessions = max(r.DiskFree, 0), max(r.DiskTotal, 0), r.Sessions
+			i.Refill = &r.Refill
+			i.Refusal = r.Refusal
+			i.Shortages = r.Shortages
+			i.VerifyWarnings = r.VerifyWarnings
+			i.DiskFree, i.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // api.DiskUnknown becomes 0
+			i.Sessions = r.Sessions
 		}
 		list = append(list, i)
 	}
@@ -87,7 +111,7 @@ func stateOfMember(m tables.Member, away bool) api.MemberState {
 	return api.MemberUp
 }
 
-// Gaps returns the times for which Primary Safety Nets were lost.
+// Gaps returns the times whose delivered mail a member has lost with its disk.
 func Gaps(v *tables.View) (list []api.Gap) {
 	for f := range v.Gaps() {
 		list = append(list, describeGap(f))

@@ -8,11 +8,16 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file describes a stored message for administrators. Lists get the short form from Message, and only a
+// single message, or a client that asks for them, gets the recipients and the history from Detail.
+
 // FindMessage returns a message, or an error with the possible reasons why it is missing.
 func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 	m, ok := v.Message(id)
 	if !ok {
-		return nil, api.NotFoundf("there is no message %s: it was never accepted here, or its hold time is over; \"mailraft message track %s\" may have a record", id, id)
+		return nil, api.NotFoundf(
+			"there is no message %s: it was never accepted here, or its hold time is over; "+
+				"\"mailraft message track %s\" may have a record", id, id)
 	}
 	return m, nil
 }
@@ -32,7 +37,9 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 		return api.StateExpanding
 	}
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && (r.Attempts == 0 || r.Next <= now) {
+		r := &m.Recipients[i]
+		isDue := r.Attempts == 0 || r.Next <= now
+		if r.State == tables.Pending && isDue {
 			return api.StateReady
 		}
 	}
@@ -42,10 +49,22 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 // Message describes a message, without its details.
 func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 	d := api.Message{
-		ID: m.ID, State: StateOf(m, now), Sender: m.Envelope.ReversePath, Size: m.Content.Size,
-		MessageID: m.Fields.MessageID, Subject: m.Fields.Subject, Accepted: m.Accepted, Finished: m.Finished,
-		Primary: n.Name(m.Primary), Shadow: n.Name(m.Shadow), RecipientsTotal: len(m.Recipients),
-		Origin: m.Origin, Request: RequestID(m.Request), Parent: m.Parent, FewerCopies: m.Risks.FewerCopies, Acknowledged: m.Status == tables.StatusAcknowledged,
+		ID:              m.ID,
+		State:           StateOf(m, now),
+		Sender:          m.Envelope.ReversePath,
+		Size:            m.Content.Size,
+		MessageID:       m.Fields.MessageID,
+		Subject:         m.Fields.Subject,
+		Accepted:        m.Accepted,
+		Finished:        m.Finished,
+		Primary:         n.Name(m.Primary),
+		Shadow:          n.Name(m.Shadow),
+		RecipientsTotal: len(m.Recipients),
+		Origin:          m.Origin,
+		Request:         RequestID(m.Request),
+		Parent:          m.Parent,
+		FewerCopies:     m.Risks.FewerCopies,
+		Acknowledged:    m.Status == tables.StatusAcknowledged,
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -75,12 +94,23 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 // Detail describes the recipients, the history and all other details of a message.
 func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	d := &api.MessageDetail{
-		Content: m.Content.ID, Checksum: fmt.Sprintf("%016x", m.Content.Sum), Date: m.Fields.Date,
-		Client: m.Trace.Address, User: m.Trace.User, Helo: m.Trace.Helo, Session: m.Trace.Session,
-		EnvelopeID: m.Envelope.EnvelopeID, Return: m.Envelope.Return.String(), EightBit: m.Envelope.EightBit, UTF8: m.Envelope.UTF8,
-		Quarantine: m.Quarantine(), Changes: m.Overlay.Changes(),
-		Envelope: append([]string{}, m.Envelope.Recipients...), Holders: n.Names(m.Holders),
-		Recipients: []api.Recipient{}, Events: Events(m, n),
+		Content:    m.Content.ID,
+		Checksum:   fmt.Sprintf("%016x", m.Content.Sum),
+		Date:       m.Fields.Date,
+		Client:     m.Trace.Address,
+		User:       m.Trace.User,
+		Helo:       m.Trace.Helo,
+		Session:    m.Trace.Session,
+		EnvelopeID: m.Envelope.EnvelopeID,
+		Return:     m.Envelope.Return.String(),
+		EightBit:   m.Envelope.EightBit,
+		UTF8:       m.Envelope.UTF8,
+		Quarantine: m.Quarantine(),
+		Changes:    m.Overlay.Changes(),
+		Envelope:   append([]string{}, m.Envelope.Recipients...),
+		Holders:    n.Names(m.Holders),
+		Recipients: []api.Recipient{},
+		Events:     Events(m, n),
 	}
 	if m.HeldBy(tables.HoldPoison) {
 		d.Poison = m.Hold
@@ -91,10 +121,21 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		d.Recipients = append(d.Recipients, api.Recipient{
-			Address: r.Address, Original: r.Original, Via: r.Via, Destination: string(r.Destination()),
-			State: api.State(r.State.String()), Attempts: r.Attempts, NextAttempt: r.Next, Done: r.Done,
-			Reply: r.Reply, Remote: r.Remote, Copy: r.Copy, Activation: r.Activation,
-			Notify: m.Asked(r).Notify.String(), ORCPT: m.Asked(r).Original, To: describeRedirect(m, r),
+			Address:     r.Address,
+			Original:    r.Original,
+			Via:         r.Via,
+			Destination: string(r.Destination()),
+			State:       api.State(r.State.String()),
+			Attempts:    r.Attempts,
+			NextAttempt: r.Next,
+			Done:        r.Done,
+			Reply:       r.Reply,
+			Remote:      r.Remote,
+			Copy:        r.Copy,
+			Activation:  r.Activation,
+			Notify:      m.Asked(r).Notify.String(),
+			ORCPT:       m.Asked(r).Original,
+			To:          describeRedirect(m, r),
 		})
 	}
 	return d
@@ -106,7 +147,7 @@ func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 	if r.RedirectedTo < 1 || r.RedirectedTo > len(m.Recipients) {
 		return ""
 	}
-	to := &m.Recipients[r.RedirectedTo-1]
+	to := &m.Recipients[r.RedirectedTo-1] // RedirectedTo counts from 1, so that 0 means not redirected
 	return to.Address + " in " + string(to.Destination())
 }
 
@@ -114,8 +155,17 @@ func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 func Events(m *tables.Message, n Names) []api.Event {
 	list := make([]api.Event, 0, len(m.Events))
 	for _, e := range m.Events {
-		list = append(list, api.Event{Time: e.At, Event: api.EventName(e.Kind.String()), Message: m.ID, Member: n.Name(e.Member),
-			Recipient: e.Recipient, Server: e.Server, TLS: e.TLS, Text: e.Text, Times: e.Times})
+		list = append(list, api.Event{
+			Time:      e.At,
+			Event:     api.EventName(e.Kind.String()),
+			Message:   m.ID,
+			Member:    n.Name(e.Member),
+			Recipient: e.Recipient,
+			Server:    e.Server,
+			TLS:       e.TLS,
+			Text:      e.Text,
+			Times:     e.Times,
+		})
 	}
 	return list
 }

@@ -6,13 +6,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// AsOf returns the index and time of a state.
+// AsOf returns the index and time of a state, with which a reply tells how recent it is.
 func AsOf(v *tables.View) api.AsOf {
 	at := v.Tables.Applied()
 	return api.AsOf{Index: at.Index, Time: at.Time}
 }
 
-// Names has the names of all members, including former ones.
+// Names has the names of all members, including former members. The state refers to members by ID, but
+// administrators know them by name, and old messages may still refer to a member that is gone.
 type Names map[mail.MemberID]string
 
 // NamesOf returns the names of the members in a state. Names of former members include the ID,

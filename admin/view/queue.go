@@ -12,9 +12,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// QueueName returns the full name of a queue, such as "db/DB1". A database stands for the queue of its
-// new mail, and a next hop for the queue of the mail that is relayed to it. The empty name stands for all
-// queues.
+// This file has the names by which waiting mail is grouped for administrators: the name of its queue, which is
+// its destination, and the cause of its delay.
+
+// QueueName expands the name that an administrator has typed to the full name of a queue, such as "db/DB1". A
+// database stands for the queue of its new mail, and a next hop for the queue of the mail that is relayed to it.
+// The empty name stands for all queues.
 func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	key := mail.QueueKey(name)
 	switch {
@@ -34,9 +37,9 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	return key.Kind().Key(d.Name), nil
 }
 
-// FlowQueue returns the name under which an api.Flow shows a queue. All domains that are found by MX
-// records have the same name. It returns false for a queue that leads to no server, such as that of
-// notices.
+// FlowQueue returns the name under which the diagram of the mail flow shows a queue. All domains that are found
+// by MX records share one name, because there may be thousands. FlowQueue returns false for a queue that leads
+// to no server, such as the queue of notices.
 func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 	const byMX = directory.MX + ":"
 	if strings.HasPrefix(queue.NextHop(), byMX) {
@@ -53,15 +56,16 @@ var (
 	hostName     = regexp.MustCompile(`^([\w-]+\.)+[a-zA-Z][\w-]*$`)
 )
 
-// Cause returns a reply without the parts that differ between messages that fail for the same reason:
-// mail addresses, times, numbers and IDs. The code of the reply and the names of hosts remain.
+// Cause reduces a reply to its cause, so that messages that fail for the same reason can be counted together. It
+// removes mail addresses, times, numbers and IDs. The code of the reply and the names of hosts remain.
 func Cause(reply string) string {
-	const left = "…"
-	words := strings.Fields(localAddress.ReplaceAllString(MailAddress.ReplaceAllString(reply, left), ""))
+	const omitted = "…"
+	reply = MailAddress.ReplaceAllString(reply, omitted)
+	words := strings.Fields(localAddress.ReplaceAllString(reply, ""))
 	for i, word := range words {
 		core := strings.Trim(word, `.,:;!?()<>{}"'`)
 		if i > 0 && isVariable(core) {
-			words[i] = strings.Replace(word, core, left, 1)
+			words[i] = strings.Replace(word, core, omitted, 1)
 		}
 	}
 	return strings.Join(slices.Compact(words), " ")
@@ -75,7 +79,9 @@ func isVariable(word string) bool {
 		return false
 	}
 	host, _, _ := strings.Cut(word, ":")
-	_, notPort := netip.ParseAddrPort(word)
-	_, notAddress := netip.ParseAddr(strings.Trim(word, "[]"))
-	return notPort != nil && notAddress != nil && !hostName.MatchString(host) && (len(word) > nameMax || word[0] >= '0' && word[0] <= '9')
+	_, portErr := netip.ParseAddrPort(word)
+	_, addressErr := netip.ParseAddr(strings.Trim(word, "[]"))
+	isHost := portErr == nil || addressErr == nil || hostName.MatchString(host)
+	beginsWithDigit := word[0] >= '0' && word[0] <= '9'
+	return !isHost && (len(word) > nameMax || beginsWithDigit)
 }

@@ -9,17 +9,43 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Request describes a resubmit request.
+// Request describes a resubmit request for administrators, with its progress and an estimate of the remaining
+// time. Such a request searches the Safety Net for delivered mail, and sends that mail again. Its children, the
+// shadow requests, send the mail that must come from the second member that keeps it.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
-	x := api.Request{ID: r.Name(), State: api.RequestState(r.State.String()), OnBehalfOf: n.Name(r.OnBehalfOf), RequestFilter: requestFilter(r),
-		ResubmitTo: r.ResubmitTo, CorrelationID: r.Correlation, Activation: r.Activation, Again: r.Again, Rate: r.Rate,
-		Reason: r.Reason, By: r.By, Created: r.Created, Ended: r.Ended, BackPressure: r.ByBackPressure, StateReason: r.StateReason, StateBy: r.StateBy,
-		RequestCounts: requestCounts(r, n), Position: r.Position(), Scanned: r.Scanned, Parent: RequestID(r.Parent), Unresponsive: n.Names(r.Unresponsive)}
+	x := api.Request{
+		ID:            r.Name(),
+		State:         api.RequestState(r.State.String()),
+		OnBehalfOf:    n.Name(r.OnBehalfOf),
+		RequestFilter: requestFilter(r),
+		ResubmitTo:    r.ResubmitTo,
+		CorrelationID: r.Correlation,
+		Activation:    r.Activation,
+		Again:         r.Again,
+		Rate:          r.Rate,
+		Reason:        r.Reason,
+		By:            r.By,
+		Created:       r.Created,
+		Ended:         r.Ended,
+		BackPressure:  r.ByBackPressure,
+		StateReason:   r.StateReason,
+		StateBy:       r.StateBy,
+		RequestCounts: requestCounts(r, n),
+		Position:      r.Position(),
+		Scanned:       r.Scanned,
+		Parent:        RequestID(r.Parent),
+		Unresponsive:  n.Names(r.Unresponsive),
+	}
 	for _, id := range r.Children {
 		x.Children = append(x.Children, RequestID(id))
 	}
 	for _, w := range r.Waiting {
-		x.Waiting = append(x.Waiting, api.RequestWait{Member: n.Name(w.Member), Count: w.Count, Since: w.Since, ContentMissing: w.ContentMissing})
+		x.Waiting = append(x.Waiting, api.RequestWait{
+			Member:         n.Name(w.Member),
+			Count:          w.Count,
+			Since:          w.Since,
+			ContentMissing: w.ContentMissing,
+		})
 	}
 	x.Progress = requestProgress(v, r)
 	if r.State == tables.RequestRunning && x.Progress > 0 && x.Progress < 1 {
@@ -46,12 +72,19 @@ func RequestID(number uint64) string {
 	return strconv.FormatUint(number, 10)
 }
 
-// Plan describes the expected results of a resubmit request.
+// Plan describes the expected results of a resubmit request, for a dry run.
 func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 	n := NamesOf(v)
 	root := Request(v, p.Request, n, as.Time)
-	plan := &api.Plan{AsOf: as, RequestFilter: root.RequestFilter, RequestCounts: root.RequestCounts, Waiting: root.Waiting,
-		Rate: p.Rate, Duration: mail.Duration(p.Time().Milliseconds()), Partial: !p.Request.Scanned}
+	plan := &api.Plan{
+		AsOf:          as,
+		RequestFilter: root.RequestFilter,
+		RequestCounts: root.RequestCounts,
+		Waiting:       root.Waiting,
+		Rate:          p.Rate,
+		Duration:      mail.Duration(p.Time().Milliseconds()),
+		Partial:       !p.Request.Scanned,
+	}
 	plan.Total.Add(&root)
 	for _, s := range p.Shadows {
 		shadow := Request(v, s, n, as.Time)
@@ -63,12 +96,27 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 }
 
 func requestFilter(r tables.Request) api.RequestFilter {
-	return api.RequestFilter{Database: r.Database, Recipient: r.Recipient, Sender: r.Sender, MessageID: r.MessageID, Start: r.Start, End: r.End}
+	return api.RequestFilter{
+		Database:  r.Database,
+		Recipient: r.Recipient,
+		Sender:    r.Sender,
+		MessageID: r.MessageID,
+		Start:     r.Start,
+		End:       r.End,
+	}
 }
 
 func requestCounts(r tables.Request, n Names) api.RequestCounts {
-	total := api.RequestTotal{Matched: r.Counts.Matched, Messages: r.Counts.Messages, Sent: r.Counts.Sent, Bytes: r.Counts.Bytes,
-		Delivered: r.Counts.Delivered, Duplicates: r.Counts.Duplicates, Missing: r.Counts.Missing, Failed: r.Counts.Failed}
+	total := api.RequestTotal{
+		Matched:    r.Counts.Matched,
+		Messages:   r.Counts.Messages,
+		Sent:       r.Counts.Sent,
+		Bytes:      r.Counts.Bytes,
+		Delivered:  r.Counts.Delivered,
+		Duplicates: r.Counts.Duplicates,
+		Missing:    r.Counts.Missing,
+		Failed:     r.Counts.Failed,
+	}
 	c := api.RequestCounts{RequestTotal: total, First: r.First, Last: r.Last}
 	for _, s := range r.ServedBy {
 		net := "primary"
@@ -98,7 +146,8 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 // the search, multiplied by the share of recipients with a result. Shadow requests are
 // included.
 func requestProgress(v *tables.View, r tables.Request) float64 {
-	if !r.Open() && r.State != tables.RequestCancelled && r.State != tables.RequestFailed {
+	wasAborted := r.State == tables.RequestCancelled || r.State == tables.RequestFailed
+	if !r.Open() && !wasAborted {
 		return 1
 	}
 	root := r
@@ -132,7 +181,8 @@ const progressRowsMax = 5000
 // scanProgress returns how much of the matching deliveries the search has passed, from 0 to
 // 1. If there are too many to count, it compares the delivery times instead.
 func scanProgress(v *tables.View, r tables.Request) float64 {
-	if behind, ahead, ok := safetynet.ScanProgress(v.Tables, &r, progressRowsMax); ok && behind+ahead > 0 {
+	behind, ahead, ok := safetynet.ScanProgress(v.Tables, &r, progressRowsMax)
+	if ok && behind+ahead > 0 {
 		return float64(behind) / float64(behind+ahead)
 	}
 	start, end := max(r.Start, r.First), r.End
@@ -142,5 +192,6 @@ func scanProgress(v *tables.View, r tables.Request) float64 {
 	if r.Scanned || end <= start {
 		return 1
 	}
-	return min(float64(max(r.Position(), start)-start)/float64(end-start), 1)
+	passed := max(r.Position(), start) - start
+	return min(float64(passed)/float64(end-start), 1)
 }

@@ -11,7 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Selection finds the messages of one state that a filter selects.
+// Selection finds the messages that an administrator's filter selects, in one snapshot of the replicated state.
+// Lists and changes both use it, so that a change affects the messages that a list with the same filter shows.
+// The state can have millions of delivered messages, so a Selection reads the smallest index that fits the filter.
 type Selection struct {
 	api.Filter
 	Names    Names
@@ -101,7 +103,8 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return activeByID(s.view)
 	case s.Request != 0: // its messages were created before it ended
 		r, _ := s.view.Request(s.Request)
-		return stopAfter(s.view.Messages(mail.NewID(max(r.Created, s.Newer.Of(s.now)), 0, 0)), r.Done())
+		first := mail.NewID(max(r.Created, s.Newer.Of(s.now)), 0, 0)
+		return stopAfter(s.view.Messages(first), r.Done())
 	default:
 		// The ID contains the time when the message was accepted. Parts of a message to a large
 		// group get their IDs later, so only the start of the walk can be limited, not its end.
@@ -109,20 +112,21 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	}
 }
 
-// stopAfter ends a walk in the order of IDs after the messages that were created at last. If
-// last is 0, the walk is complete.
+// stopAfter ends a walk in the order of IDs at the first message that was created after the time last. If
+// last is 0, it does not end the walk early.
 func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		for m := range messages {
-			if last != 0 && m.ID.Time() > last || !yield(m) {
+			isTooNew := last != 0 && m.ID.Time() > last
+			if isTooNew || !yield(m) {
 				return
 			}
 		}
 	}
 }
 
-// activeByID merges the active messages of all members in the order of their IDs. The index is
-// sorted by primary server first.
+// activeByID returns the unfinished messages in the order of their IDs. Their index has a sorted part for each
+// member that delivers messages, so activeByID merges these parts.
 func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		type head struct {
@@ -134,7 +138,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 			next, stop := iter.Pull(v.Active(member.ID))
 			defer stop()
 			if m, ok := next(); ok {
-				heads = append(heads, head{m, next})
+				heads = append(heads, head{m: m, next: next})
 			}
 		}
 		for len(heads) > 0 {
@@ -197,7 +201,8 @@ func (s *Selection) matchState(m *tables.Message) bool {
 		case api.StateUnrouted:
 			return m.Unrouted()
 		}
-		return slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return api.State(r.State.String()) == wanted })
+		hasState := func(r tables.Recipient) bool { return api.State(r.State.String()) == wanted }
+		return slices.ContainsFunc(m.Recipients, hasState)
 	})
 }
 
@@ -208,16 +213,21 @@ func (s *Selection) hasRecipientFilter() bool {
 
 // matchAnyRecipient reports whether one recipient meets all conditions for recipients.
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
-	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return s.MatchRecipient(&r) })
+	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
+	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected)
 }
 
 // MatchRecipient reports whether a recipient of a selected message is selected.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
-	return (s.Recipient == nil || s.Recipient.MatchString(r.Address) || s.Recipient.MatchString(r.Original)) &&
-		(s.Database == "" || strings.EqualFold(r.Database, s.Database)) &&
-		(len(s.Queues) == 0 || r.State != tables.Redirected && slices.Contains(s.Queues, r.Destination())) &&
-		(!s.SelectsDeliveries() || r.Held() && s.isWithin(r.Done, s.Start, s.End)) &&
-		(s.Reason == nil || r.Reply != nil && s.Reason.MatchString(r.Reply.String()))
+	switch {
+	case s.Recipient != nil && !s.Recipient.MatchString(r.Address) && !s.Recipient.MatchString(r.Original),
+		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
+		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
+		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)),
+		s.Reason != nil && (r.Reply == nil || !s.Reason.MatchString(r.Reply.String())):
+		return false
+	}
+	return true
 }
 
 // matchQuarantine reports whether the reason in the filter matches that of a quarantine, which
@@ -248,7 +258,7 @@ func (s *Selection) Within(m *tables.Message) *Selection {
 // does not select.
 func (s *Selection) HasOtherRecipients(m *tables.Message) bool {
 	s = s.Within(m)
-	return s.hasRecipientFilter() && (m.Status == tables.StatusExpanding || slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
-		return r.State == tables.Pending && !s.MatchRecipient(&r)
-	}))
+	isOther := func(r tables.Recipient) bool { return r.State == tables.Pending && !s.MatchRecipient(&r) }
+	mayGetMore := m.Status == tables.StatusExpanding // the members of a group are still being added
+	return s.hasRecipientFilter() && (mayGetMore || slices.ContainsFunc(m.Recipients, isOther))
 }

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// csvColumns has the accepted names of the columns. Other columns are ignored.
+// csvColumns has the names that spreadsheets and other mail systems use for the columns of a list of addresses.
+// Other columns are ignored.
 var csvColumns = map[string][]string{
 	"address":  {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
 	"aliases":  {"aliases", "alias"},
@@ -21,8 +22,10 @@ var csvColumns = map[string][]string{
 // group. Without names, the first column has the addresses.
 func (r *reader) readCSV(content []byte) {
 	c := csv.NewReader(bytes.NewReader(content))
-	c.Comma, c.FieldsPerRecord, c.TrimLeadingSpace = findSeparator(content), -1, true
-	var columns map[string]int
+	c.Comma = findSeparator(content)
+	c.FieldsPerRecord = -1 // rows may differ in length
+	c.TrimLeadingSpace = true
+	var columns map[string]int // nil until the first row is read
 	for {
 		row, err := c.Read()
 		var syntax *csv.ParseError
@@ -33,7 +36,7 @@ func (r *reader) readCSV(content []byte) {
 			r.fail(syntax.StartLine, "%v", syntax.Err)
 			return
 		case err != nil:
-			r.fail(0, "%v", err)
+			r.fail(wholeFile, "%v", err)
 			return
 		}
 		line, _ := c.FieldPos(0)
@@ -52,6 +55,7 @@ func (r *reader) readCSV(content []byte) {
 	}
 }
 
+// addRow adds the mailbox or group of a row. Without a column for aliases, a mailbox keeps those that it has.
 func (r *reader) addRow(line int, columns map[string]int, row []string) {
 	cell := func(name string) string {
 		if i, ok := columns[name]; ok && i < len(row) {
@@ -88,11 +92,13 @@ func (r *reader) parseList(line int, text string) []string {
 	return list
 }
 
+// findColumns returns the position of each known column in the first row. The first match counts.
 func findColumns(row []string) map[string]int {
 	columns := map[string]int{}
 	for i, name := range row {
+		name = strings.ToLower(strings.TrimSpace(name))
 		for column, names := range csvColumns {
-			if _, ok := columns[column]; !ok && slices.Contains(names, strings.ToLower(strings.TrimSpace(name))) {
+			if _, isKnown := columns[column]; !isKnown && slices.Contains(names, name) {
 				columns[column] = i
 			}
 		}

@@ -1,5 +1,6 @@
 // Package addressfile reads the lists of addresses that other mail systems use: tables and alias
-// files of Postfix, LDIF and CSV. It converts them to the document that an import expects.
+// files of Postfix, LDIF and CSV. It converts them to the document that an import expects, so that
+// administrators can keep managing their users where they do today.
 //
 // It reads the whole file and reports all problems with their lines. It does not know which domains
 // and databases exist; the import checks that.
@@ -55,6 +56,9 @@ type object struct {
 	values []string // database and aliases of a mailbox, or members of a group
 }
 
+// wholeFile is the line of a problem that concerns no single line.
+const wholeFile = 0
+
 // Problem is a problem in one line.
 type Problem struct {
 	Line int
@@ -63,7 +67,7 @@ type Problem struct {
 
 // String returns the line and the text.
 func (p Problem) String() string {
-	if p.Line == 0 {
+	if p.Line == wholeFile {
 		return p.Text
 	}
 	return fmt.Sprintf("line %d: %s", p.Line, p.Text)
@@ -87,13 +91,14 @@ func Parse(content []byte, o Options) *File {
 		r.readCSV(content)
 	}
 	if len(f.Document.Mailboxes)+len(f.Document.Groups)+len(f.Problems) == 0 {
-		r.fail(0, "the file contains no addresses")
+		r.fail(wholeFile, "the file contains no addresses")
 	}
 	slices.SortStableFunc(f.Problems, func(a, b Problem) int { return cmp.Compare(a.Line, b.Line) })
 	return f
 }
 
-// Line returns the line of a mailbox or group, or 0.
+// Line returns the line of a mailbox or group, or 0, so that the caller can tell where an object is that the
+// import has refused.
 func (f *File) Line(kind ops.Object, address string) int {
 	if o := f.objects[strings.ToLower(address)]; o.kind == kind {
 		return o.line
@@ -147,13 +152,13 @@ type reader struct {
 }
 
 func (r *reader) fail(line int, format string, a ...any) {
-	r.Problems = append(r.Problems, Problem{line, fmt.Sprintf(format, a...)})
+	r.Problems = append(r.Problems, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
 }
 
 // refuse reports something that mailraft cannot do.
 func (r *reader) refuse(line int, format string, a ...any) {
 	if r.Skip {
-		r.Skipped = append(r.Skipped, Problem{line, fmt.Sprintf(format, a...)})
+		r.Skipped = append(r.Skipped, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
 	} else {
 		r.fail(line, format+"; to leave out such entries, use --skip-unsupported", a...)
 	}
@@ -185,8 +190,8 @@ func (r *reader) addMailbox(line int, address, database string, aliases []string
 	}
 }
 
-// addTargets adds an address whose mail goes to others. If it goes only to the address itself, that
-// is a mailbox.
+// addTargets adds an address whose mail goes to the targets, as a group. If the only target is the address
+// itself, it adds a mailbox.
 func (r *reader) addTargets(line int, address string, targets []string) {
 	others := slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return strings.EqualFold(t, address) })
 	switch {

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// LDIF is the export format of LDAP directories, including Active Directory. This file finds the mailboxes and
+// groups in such an export. Each product has its own attributes for them, so several are recognized.
+
 // Attributes with the aliases of a mailbox, and with the members of a group, in lower case.
 var (
 	aliasAttributes   = []string{"mailalternateaddress", "gosamailalternateaddress", "mailalias", "proxyaddresses"}
@@ -16,7 +19,7 @@ var (
 // entry is an entry of an LDIF file.
 type entry struct {
 	line   int
-	dn     string
+	dn     string              // distinguished name, by which groups refer to the entry
 	values map[string][]string // by attribute in lower case, without options
 }
 
@@ -24,7 +27,7 @@ type entry struct {
 // without an address are ignored, because directories have many.
 func (r *reader) readLDIF(content []byte) {
 	entries := r.parseEntries(content)
-	addresses := map[string]string{} // by DN, and by uid
+	addresses := map[string]string{} // by DN, and by uid, in order to find the members of groups
 	for _, e := range entries {
 		if a := e.address(); a != "" {
 			addresses[normalizeDN(e.dn)] = a
@@ -36,8 +39,9 @@ func (r *reader) readLDIF(content []byte) {
 	for _, e := range entries {
 		text := e.address()
 		isGroup := e.isGroup()
-		if text == "" && isGroup && len(e.find(addressAttributes)) > 0 && len(e.values["cn"]) > 0 {
-			text = e.values["cn"][0] // nisMailAlias
+		isMailAlias := len(e.find(addressAttributes)) > 0 && len(e.values["cn"]) > 0
+		if text == "" && isMailAlias {
+			text = e.values["cn"][0] // the class nisMailAlias has its address in the common name
 		}
 		if text == "" {
 			continue
@@ -101,9 +105,9 @@ func (e entry) find(attributes []string) (values []string) {
 }
 
 func (e entry) isGroup() bool {
-	return len(e.find(addressAttributes))+len(e.find(nameAttributes)) > 0 || slices.ContainsFunc(e.values["objectclass"], func(c string) bool {
-		return strings.Contains(strings.ToLower(c), "group")
-	})
+	hasMembers := len(e.find(addressAttributes))+len(e.find(nameAttributes)) > 0
+	isGroupClass := func(class string) bool { return strings.Contains(strings.ToLower(class), "group") }
+	return hasMembers || slices.ContainsFunc(e.values["objectclass"], isGroupClass)
 }
 
 // address returns the main address of an entry, or "".
@@ -150,7 +154,8 @@ func (r *reader) parseEntries(content []byte) (entries []entry) {
 		}
 		e = nil
 	}
-	lines, n := strings.Split(strings.ReplaceAll(string(content), "\r\n", "\n"), "\n"), 0
+	lines := strings.Split(strings.ReplaceAll(string(content), "\r\n", "\n"), "\n")
+	n := 0
 	for n < len(lines) {
 		text, start := lines[n], n+1
 		for n++; n < len(lines) && strings.HasPrefix(lines[n], " "); n++ {
@@ -180,7 +185,10 @@ func (r *reader) parseAttribute(line int, e *entry, text string) {
 		return
 	}
 	name, options, _ := strings.Cut(strings.ToLower(strings.TrimSpace(name)), ";")
-	if first, last, ok := strings.Cut(strings.TrimPrefix(options, "range="), "-"); ok && strings.HasPrefix(options, "range=") && last != "*" {
+	// Active Directory cuts long lists off, and marks them with a range. Only the last part ends with "*".
+	span, isRange := strings.CutPrefix(options, "range=")
+	first, last, hasEnd := strings.Cut(span, "-")
+	if isRange && hasEnd && last != "*" {
 		r.fail(line, "the list of %s is incomplete: it has only values %s to %s", name, first, last)
 	}
 	switch {
@@ -203,8 +211,8 @@ func (r *reader) parseAttribute(line int, e *entry, text string) {
 	e.values[name] = append(e.values[name], value)
 }
 
-// checkEntry reports whether an entry is one of the directory. ldapsearch also writes the result of
-// the search, which is not complete if the server has limited it.
+// checkEntry reports whether an entry describes an object of the directory. ldapsearch also writes the result of
+// the search as an entry. An incomplete search is a problem, because an import would remove the missing users.
 func (r *reader) checkEntry(e *entry) bool {
 	if result := e.values["result"]; e.dn == "" && len(result) > 0 {
 		if !strings.HasPrefix(result[0], "0") {

@@ -4,6 +4,9 @@ import (
 	"strings"
 )
 
+// This file reads the tables in which Postfix keeps its recipients and aliases, so that a site can move to
+// mailraft with the lists that it has. Entries that mailraft cannot follow, such as programs, are reported.
+
 // logicalLine is an entry of a Postfix table, which can continue in further lines.
 type logicalLine struct {
 	number int // of its first line
@@ -21,7 +24,7 @@ func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 		switch {
 		case trimmed == "" || trimmed[0] == '#':
 		case text[0] != ' ' && text[0] != '\t':
-			lines = append(lines, logicalLine{n, trimmed})
+			lines = append(lines, logicalLine{number: n, text: trimmed})
 		case len(lines) == 0:
 			orphan = n
 		default:
@@ -43,7 +46,8 @@ func (r *reader) readLines(content []byte) []logicalLine {
 // readTable calls add for each entry of a Postfix table.
 func (r *reader) readTable(content []byte, add func(line int, key, value string)) {
 	for _, l := range r.readLines(content) {
-		if l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ") {
+		isRegexp := l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ")
+		if isRegexp {
 			r.refuse(l.number, "regular expressions are not possible")
 			continue
 		}
@@ -68,15 +72,16 @@ func (r *reader) readRecipients(content []byte) {
 	})
 }
 
-// readVirtual reads virtual(5). A key that is only a domain declares this domain, and is ignored. If its
-// value has an address, it is a user such as john.smith.
+// readVirtual reads virtual(5). A key that is only a domain declares this domain, and is ignored. A user such as
+// john.smith looks like a domain, but has an address in its value.
 func (r *reader) readVirtual(content []byte) {
 	r.readTable(content, func(line int, key, value string) {
+		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		switch {
 		case strings.HasPrefix(key, "@"):
 			r.refuse(line, "%s sends all other addresses of a domain to %s, which is not possible", key, value)
 			return
-		case !strings.Contains(key, "@") && strings.Contains(key, ".") && !strings.Contains(value, "@"):
+		case looksLikeDomain && !strings.Contains(value, "@"):
 			return
 		case value == "":
 			r.fail(line, "%s has no value", key)
@@ -141,7 +146,9 @@ func splitTargets(value string) (targets []string) {
 	quoted := false
 	end := func() {
 		t := strings.TrimSpace(b.String())
-		if inner, ok := strings.CutPrefix(t, `"`); ok && strings.HasSuffix(inner, `"`) && strings.ContainsAny(inner[:1], `|/:"`) {
+		inner, hasQuote := strings.CutPrefix(t, `"`)
+		isQuoted := hasQuote && strings.HasSuffix(inner, `"`)
+		if isQuoted && strings.ContainsAny(inner[:1], `|/:"`) { // a program, a file, an include, or nothing
 			t = strings.TrimSuffix(inner, `"`)
 		}
 		if t != "" {
@@ -150,10 +157,12 @@ func splitTargets(value string) (targets []string) {
 		b.Reset()
 	}
 	for _, c := range value {
+		isProgram := strings.HasPrefix(strings.TrimSpace(b.String()), "|")
+		isSeparator := c == ',' || (c == ' ' || c == '\t') && !isProgram
 		switch {
 		case c == '"':
 			quoted = !quoted
-		case !quoted && (c == ',' || (c == ' ' || c == '\t') && !strings.HasPrefix(strings.TrimSpace(b.String()), "|")):
+		case isSeparator && !quoted:
 			end()
 			continue
 		}
