@@ -98,7 +98,6 @@ func DatabaseStates() []DatabaseState {
 
 // State returns the worst problem of the database: one of DatabaseStates.
 func (d *Database) State() DatabaseState {
-	i := slices.IndexFunc(d.Copies, func(c DatabaseCopy) bool { return c.Name == d.Active })
 	dead := d.Dead()
 	switch {
 	case len(dead) > 0 && len(dead) == len(d.Copies):
@@ -107,16 +106,32 @@ func (d *Database) State() DatabaseState {
 		return DatabaseDead
 	case len(dead) > 0:
 		return DatabaseBehind
-	case i < 0 || d.Copies[i].Health == nil:
+	case d.ActiveCopy().Health == nil:
 		return DatabaseUnknown
 	}
 	return DatabaseHealthy
 }
 
+// FindCopy returns the copy with a name, or an empty copy if the database has no such copy.
+func (d *Database) FindCopy(name string) DatabaseCopy {
+	for _, c := range d.Copies {
+		if c.Name == name {
+			return c
+		}
+	}
+	return DatabaseCopy{}
+}
+
+// ActiveCopy returns the copy that gets the mail, or an empty copy if no copy is active.
+func (d *Database) ActiveCopy() DatabaseCopy { return d.FindCopy(d.Active) }
+
+// IsDead reports whether a majority of the members finds the copy dead. A copy of unknown health is not dead.
+func (c DatabaseCopy) IsDead() bool { return c.Health != nil && !c.Health.Healthy }
+
 // Dead returns the names of the copies that a majority of the members finds dead.
 func (d *Database) Dead() (names []string) {
 	for _, c := range d.Copies {
-		if c.Health != nil && !c.Health.Healthy {
+		if c.IsDead() {
 			names = append(names, c.Name)
 		}
 	}

@@ -37,6 +37,16 @@ type Status struct {
 // Now returns the present time of the boundary. Without a leader, the time of the state stands still.
 func (st *Status) Now() mail.Time { return st.Time.Add(st.Member.StateAge.Std()) }
 
+// FindDatabase returns the database with a name, or nil.
+func (st *Status) FindDatabase(name string) *Database {
+	for i := range st.Databases {
+		if st.Databases[i].Name == name {
+			return &st.Databases[i]
+		}
+	}
+	return nil
+}
+
 // BoundaryInfo describes the boundary as a whole.
 type BoundaryInfo struct {
 	ID         string    `json:"id"`

@@ -10,16 +10,24 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// describeAnswers returns the answers that hold if nothing is wrong.
+// singleDisk explains why the mail of a boundary with one member is not protected.
+const singleDisk = "Accepted mail is on a single disk, because the boundary has one member."
+
+// describeAnswers returns the answers to the three questions of the status (is mail accepted, delivered,
+// protected?) that hold if nothing is wrong. Each problem that is found later may replace them with worse answers.
 func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
 	b := &j.st.Boundary
-	a := api.Answers{Accepted: yes(j.describeAccepted()), Delivered: yes(j.describeDelivered())}
-	a.Protected = yes(fmt.Sprintf("Every message is on at least %d members. %d of %d members may fail.", b.Voters/2+1, b.Tolerance, b.Voters))
-	if b.Voters == 1 { // as configured, or judgeQuorum reports it
-		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: "Accepted mail is on a single disk, because the boundary has one member."}
+	a := api.Answers{
+		Accepted:  yes(j.describeAccepted()),
+		Delivered: yes(j.describeDelivered()),
+		Protected: yes(fmt.Sprintf("Every message is on at least %d members. %d of %d members may fail.",
+			b.Voters/2+1, b.Tolerance, b.Voters)),
+	}
+	if b.Voters == 1 { // if min-voters asks for more, judgeQuorum also reports a problem
+		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
 	}
 	return a
 }

@@ -30,14 +30,7 @@ func (j *judgement) judgeDatabases() {
 	}
 }
 
-// activeCopy returns the active copy of a database, or an empty one.
-func activeCopy(d *api.Database) api.DatabaseCopy {
-	if i := slices.IndexFunc(d.Copies, func(c api.DatabaseCopy) bool { return c.Name == d.Active }); i >= 0 {
-		return d.Copies[i]
-	}
-	return api.DatabaseCopy{}
-}
-
+// findStuck returns the leader's explanation of why it has not replaced the dead active copy, or nil.
 func (j *judgement) findStuck(d *api.Database) *api.StuckDatabase {
 	if i := slices.IndexFunc(j.st.LeaderView.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
 		return &j.st.LeaderView.Stuck[i]
@@ -63,10 +56,10 @@ func (j *judgement) findObstacle(d *api.Database) string {
 
 // reportWaitingMail reports that mail for a database is not delivered until an administrator acts.
 func (j *judgement) reportWaitingMail(d *api.Database, why string) {
-	active := activeCopy(d)
+	active := d.ActiveCopy()
 	p := problem{key: "database " + d.Name + ": its mail waits",
-		health: api.Critical, text: fmt.Sprintf("database %s: its mail waits: %s", d.Name, why), stopped: []string{d.Name}, since: active.Health.Since}
-	p.remedies = restartServers(waitingIsDelivered, active)
+		critical: true, text: fmt.Sprintf("database %s: its mail waits: %s", d.Name, why), stopped: []string{d.Name}, since: active.Health.Since}
+	p.remedies = restartServer(active, waitingIsDelivered)
 	switch {
 	case d.State() == api.DatabaseDead:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.", d.Name, serverOf(active), faultOf(active))
@@ -82,7 +75,7 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 				verb = "stores mail"
 			}
 			if c.Name != d.Active {
-				p.remedies = append(p.remedies, restartServers("Then this copy can be activated.", c)...)
+				p.remedies = append(p.remedies, restartServer(c, "Then this copy can be activated.")...)
 			}
 		}
 		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.", d.Name, verb, english.WordSeries(places, "and"))
@@ -114,7 +107,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
 		if c.Resends != nil {
 			j.add(problem{key: fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
-				health: api.Degraded, text: d.DescribeResends(c.Copy, *c.Resends),
+				text:     d.DescribeResends(c.Copy, *c.Resends),
 				headline: fmt.Sprintf("A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.", d.Name, c.Name),
 				remedies: adviseLive(d, c)})
 		}
@@ -123,7 +116,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 			continue
 		}
 		which, then := "copy", fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active)
-		p := problem{health: api.Degraded,
+		p := problem{
 			headline: fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.", c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)}
 		if c.Name == d.Active {
 			which, then = "active copy", waitingIsDelivered
@@ -132,7 +125,7 @@ func (j *judgement) judgeCopies(d *api.Database) {
 		}
 		p.key = fmt.Sprintf("database %s: %s %s is dead", d.Name, which, c.Name)
 		p.text = fmt.Sprintf("database %s: %s %s has been dead for %s: %s", d.Name, which, c.Name, j.formatAge(h.Since), h.Error)
-		p.remedies = restartServers(then, c)
+		p.remedies = restartServer(c, then)
 		j.add(p)
 	}
 }
@@ -145,8 +138,8 @@ func (j *judgement) judgeActivation(d *api.Database) {
 	}
 	stopped := func(what, resume string, s *api.Stop) {
 		if s != nil {
-			j.add(problem{health: api.Degraded, text: fmt.Sprintf("database %s: automatic activation%s is suspended%s", d.Name, what, formatReason(s.Reason)),
-				headline: fmt.Sprintf("%s would not fail over by itself, because automatic activation%s is suspended%s.", d.Name, what, formatReason(s.Reason)),
+			j.add(problem{text: fmt.Sprintf("database %s: automatic activation%s is suspended%s", d.Name, what, prefix(": ", s.Reason)),
+				headline: fmt.Sprintf("%s would not fail over by itself, because automatic activation%s is suspended%s.", d.Name, what, prefix(": ", s.Reason)),
 				remedies: []api.Action{{Label: "Allow automatic failover again", Command: "mailraft database resume-activation " + resume}}})
 		}
 	}

@@ -68,11 +68,6 @@ func addOutflows(a, b api.Outflow) api.Outflow {
 
 // judgeOutflow returns the state of a destination, and the reason or a remark.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
-	resubmitted := f.Queue.Kind() == mail.QueueResubmit
-	i := slices.IndexFunc(st.Databases, func(d api.Database) bool { return d.Name == f.Queue.Database() })
-	request := slices.IndexFunc(st.Requests.Items, func(r api.Request) bool {
-		return i >= 0 && r.Database == st.Databases[i].Name && (resubmitted || r.ID == st.Databases[i].Request)
-	})
 	switch {
 	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
@@ -80,28 +75,39 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 		return api.FlowWaits, ""
 	case f.State == api.FlowDown || f.State == api.FlowSlow:
 		return f.State, f.Note
-	case i >= 0 && f.Rate == 0 && activeCopyError(&st.Databases[i]) != "":
-		return api.FlowDown, activeCopyError(&st.Databases[i])
-	case resubmitted && request >= 0:
-		return api.FlowAgain, "request " + st.Requests.Items[request].ID
-	case resubmitted:
-		return api.FlowAgain, ""
-	case request >= 0:
-		return api.FlowUp, "now on copy " + st.Databases[i].Active
 	}
-	return api.FlowUp, ""
+	state = api.FlowUp
+	if f.Queue.Kind() == mail.QueueResubmit {
+		state = api.FlowAgain
+	}
+	d := st.FindDatabase(f.Queue.Database())
+	if d == nil {
+		return state, ""
+	}
+	if fault := activeCopyError(d); fault != "" && f.Rate == 0 {
+		return api.FlowDown, fault
+	}
+	for _, r := range st.Requests.Items {
+		switch {
+		case r.Database != d.Name:
+		case state == api.FlowAgain:
+			return state, "request " + r.ID
+		case r.ID == d.Request: // the last failover is so recent that its mail is still being sent again
+			return state, "now on copy " + d.Active
+		}
+	}
+	return state, ""
 }
 
 // activeCopyError returns why the active copy of a database is dead, or "".
 func activeCopyError(d *api.Database) string {
-	for _, c := range d.Copies {
-		if c.Name == d.Active && (c.Health == nil || c.Health.Healthy) {
-			return ""
-		} else if c.Name == d.Active {
-			return c.Health.Error
-		}
+	switch active := d.ActiveCopy(); {
+	case active.Name == "":
+		return "no copy is active"
+	case active.IsDead():
+		return active.Health.Error
 	}
-	return "no copy is active"
+	return ""
 }
 
 // limitOutflows returns the most important destinations, sorted by name: first the mailbox databases,

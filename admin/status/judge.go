@@ -13,15 +13,23 @@ import (
 
 // problem is a fault of the boundary with its remedies.
 type problem struct {
-	health     int          // api.Degraded; or api.Critical if some mail is not accepted or delivered now, or may be lost
-	text       string       // for the reasons
+	critical   bool         // some mail is not accepted or delivered now, or may be lost
+	text       string       // one line for Status.Reasons
 	key        string       // names the problem for alerts, if text has parts that change while the problem lasts
 	headline   string       // the fault and its effect on mail, in full sentences; if it is empty, text is used
-	answers    api.Answers  // those that the problem changes
+	answers    api.Answers  // only the answers that the problem changes
 	stopped    []string     // databases that get no mail because of the problem
-	since      mail.Time    // since when they get none
-	remedies   []api.Action // the most likely one first
+	since      mail.Time    // since when these databases get no mail
+	remedies   []api.Action // the most likely remedy first
 	lastResort []api.Action // remedies that may lose mail
+}
+
+// health returns the health of a boundary that has only this problem.
+func (p *problem) health() int {
+	if p.critical {
+		return api.Critical
+	}
+	return api.Degraded
 }
 
 // facts are parts of the state and of the reports that the status document does not contain.
@@ -70,13 +78,13 @@ func (j *judgement) add(p problem) {
 
 // warn adds a problem that changes no answer, and whose text stays the same while it lasts.
 func (j *judgement) warn(text string, remedies ...api.Action) {
-	j.add(problem{health: api.Degraded, text: text, remedies: remedies})
+	j.add(problem{text: text, remedies: remedies})
 }
 
 // warnAs adds a problem that changes no answer, and whose text has counts or ages. Alerts recognize the
 // problem by its key.
 func (j *judgement) warnAs(key, text string, remedies ...api.Action) {
-	j.add(problem{health: api.Degraded, key: key, text: text, remedies: remedies})
+	j.add(problem{key: key, text: text, remedies: remedies})
 }
 
 // stablePart returns a key for a problem that another component reports only as a text, such as an error
@@ -98,49 +106,54 @@ const actionsMax = 5
 func (j *judgement) report(base api.Answers) {
 	j.answerForStopped()
 	slices.SortStableFunc(j.problems, func(a, b problem) int {
-		return cmp.Or(cmp.Compare(b.health, a.health), cmp.Compare(severityOf(b.answers), severityOf(a.answers)))
+		return cmp.Or(b.health()-a.health(), severityOf(b.answers)-severityOf(a.answers))
 	})
-	health, reasons, answers := api.Healthy, []string{}, base
-	j.st.Problems = map[string]string{}
-	for i := range j.problems {
-		p := &j.problems[i]
-		health = max(health, p.health)
-		reasons = append(reasons, p.text)
-		j.st.Problems[cmp.Or(p.key, p.text)] = p.text
-		worsen(&answers.Accepted, p.answers.Accepted)
-		worsen(&answers.Delivered, p.answers.Delivered)
-		worsen(&answers.Protected, p.answers.Protected)
+	st := j.st
+	st.Reasons = []string{}
+	st.Problems = map[string]string{}
+	st.Answers = base
+	for _, p := range j.problems {
+		st.Reasons = append(st.Reasons, p.text)
+		st.Problems[cmp.Or(p.key, p.text)] = p.text
+		worsen(&st.Answers.Accepted, p.answers.Accepted)
+		worsen(&st.Answers.Delivered, p.answers.Delivered)
+		worsen(&st.Answers.Protected, p.answers.Protected)
 	}
-	j.st.Health, j.st.Reasons, j.st.Answers, j.st.Actions = api.HealthName(health), reasons, answers, j.chooseActions()
-	j.st.Headline = api.Headline{Value: api.ValueOK, Text: describeHealthy(&j.st.Boundary)}
-	if len(j.problems) > 0 {
-		worst := &j.problems[0]
-		j.st.Headline.Value = severities[max(severityOf(worst.answers), slices.Index(severities, api.ValueWarn))]
-		j.st.Headline.Text = strings.Join(strings.Fields(cmp.Or(worst.headline, sentence(worst.text))), " ") // replies of servers may have several lines
+	st.Actions = j.chooseActions()
+	if len(j.problems) == 0 {
+		st.Health = api.HealthName(api.Healthy)
+		st.Headline = api.Headline{Value: api.ValueOK, Text: describeHealthy(&st.Boundary)}
+		return
 	}
+	worst := j.problems[0]
+	st.Health = api.HealthName(worst.health())
+	st.Headline.Value = severities[max(severityOf(worst.answers), slices.Index(severities, api.ValueWarn))]
+	headline := cmp.Or(worst.headline, sentence(worst.text))
+	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // replies of servers may have several lines
 }
 
 // chooseActions returns the remedies in the order of their problems. If there are too many, the most likely
-// ones of each problem stay. A remedy that may lose mail is the last one.
+// remedies of each problem stay. At most one remedy that may lose mail follows at the end.
 func (j *judgement) chooseActions() (actions []api.Action) {
 	type remedy struct {
 		api.Action
-		problem, rank int
+		problem int // index in j.problems
+		rank    int // index in the remedies of that problem
 	}
 	var all []remedy
 	var lastResort []api.Action
-	for i := range j.problems {
-		lastResort = append(lastResort, j.problems[i].lastResort...)
-		for rank, a := range j.problems[i].remedies {
+	for i, p := range j.problems {
+		lastResort = append(lastResort, p.lastResort...)
+		for rank, a := range p.remedies {
 			if !slices.ContainsFunc(all, func(b remedy) bool { return a.Command == b.Command && a.Host == b.Host }) {
-				all = append(all, remedy{a, i, rank})
+				all = append(all, remedy{Action: a, problem: i, rank: rank})
 			}
 		}
 	}
 	lastResort = lastResort[:min(len(lastResort), 1)]
-	slices.SortStableFunc(all, func(a, b remedy) int { return cmp.Compare(a.rank, b.rank) })
+	slices.SortStableFunc(all, func(a, b remedy) int { return a.rank - b.rank })
 	all = all[:min(len(all), actionsMax-len(lastResort))]
-	slices.SortStableFunc(all, func(a, b remedy) int { return cmp.Compare(a.problem, b.problem) })
+	slices.SortStableFunc(all, func(a, b remedy) int { return a.problem - b.problem })
 	for _, r := range all {
 		actions = append(actions, r.Action)
 	}

@@ -30,6 +30,11 @@ const (
 	resumeAll  = "mailraft queue resume --all"
 )
 
+// listMessages returns the command that shows the messages in a state.
+func listMessages(state api.State) api.Action {
+	return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
+}
+
 // judgeMail reports the problems that delay accepted mail, or that may lose it.
 func (j *judgement) judgeMail() {
 	j.judgeDatabases()
@@ -55,7 +60,7 @@ func (j *judgement) judgeBoundary() {
 	b := &j.st.Boundary
 	if b.Restored.Suspended() {
 		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
-		j.add(problem{health: api.Critical, text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues", b.Restored.BackupTime),
+		j.add(problem{critical: true, text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues", b.Restored.BackupTime),
 			headline: text, answers: api.Answers{Delivered: no(0, text)}, remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}}})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
@@ -66,12 +71,12 @@ func (j *judgement) judgeBoundary() {
 	if b.Lost > 0 {
 		text := fmt.Sprintf("no member has the content of %d messages", b.Lost)
 		j.add(problem{key: "the content of messages is lost",
-			health: api.Degraded, text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []api.Action{{Label: "See which messages they are", Command: "mailraft message list --state " + string(api.StateLost)}}})
+			text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
+			remedies: []api.Action{listMessages(api.StateLost)}})
 	}
 	if !b.Protected {
 		text := "Other members store no copies of new mail, because shadow-redundancy-enabled is false."
-		j.add(problem{health: api.Degraded, text: "UNPROTECTED: shadow-redundancy-enabled is false", headline: text, answers: api.Answers{Protected: no(0, text)},
+		j.add(problem{text: "UNPROTECTED: shadow-redundancy-enabled is false", headline: text, answers: api.Answers{Protected: no(0, text)},
 			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}}})
 	}
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
@@ -93,13 +98,6 @@ func (j *judgement) judgeImports() {
 	}
 }
 
-func (j *judgement) findDatabase(name string) *api.Database {
-	if i := slices.IndexFunc(j.st.Databases, func(d api.Database) bool { return d.Name == name }); i >= 0 {
-		return &j.st.Databases[i]
-	}
-	return nil
-}
-
 // judgeDestinations reports destinations that accept no mail. Only mailbox databases are critical, because
 // other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
@@ -108,19 +106,25 @@ func (j *judgement) judgeDestinations() {
 			continue
 		}
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
-		p := problem{key: j.st.Member.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains"),
-			health: api.Degraded, text: j.st.Member.Name + ": " + text, headline: sentence(text)}
+		p := problem{
+			key:      j.st.Member.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains"),
+			text:     j.st.Member.Name + ": " + text,
+			headline: sentence(text),
+		}
 		if u.Error != "" {
-			p.headline = fmt.Sprintf("%s: %s", text, u.Error)
+			p.headline = text + ": " + u.Error
 		}
 		p.remedies = []api.Action{{Label: "See how much mail waits, and the last reply", Command: listQueues}}
-		if d := j.findDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
-			p.health, p.stopped, p.since = api.Critical, []string{d.Name}, u.Since
-			if i := slices.IndexFunc(d.Copies, func(c api.DatabaseCopy) bool { return c.Name == d.Active }); i >= 0 {
-				p.remedies = append(restartServers(waitingIsDelivered, d.Copies[i]), p.remedies...)
+		if d := j.st.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
+			p.critical = true
+			p.stopped = []string{d.Name}
+			p.since = u.Since
+			if active := d.ActiveCopy(); active.Name != "" {
+				p.remedies = append(restartServer(active, waitingIsDelivered), p.remedies...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
-			p.remedies = append(p.remedies, api.Action{Label: "When it accepts mail again, deliver at once", Command: "mailraft queue retry " + u.Name})
+			p.remedies = append(p.remedies,
+				api.Action{Label: "When it accepts mail again, deliver at once", Command: "mailraft queue retry " + u.Name})
 		}
 		j.add(p)
 	}
@@ -131,8 +135,8 @@ func (j *judgement) judgeDestinations() {
 func (j *judgement) answerForStopped() {
 	var databases []string
 	var since mail.Time
-	for i := range j.problems {
-		if p := &j.problems[i]; len(p.stopped) > 0 {
+	for _, p := range j.problems {
+		if len(p.stopped) > 0 {
 			databases = append(databases, p.stopped...)
 			if since == 0 || p.since < since {
 				since = p.since
@@ -177,37 +181,53 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	return yesBut("not to "+names, since, text)
 }
 
+// judgeQueue reports messages that are stuck, or that are less protected than they should be.
 func (j *judgement) judgeQueue() {
 	q := &j.st.Queue
-	list := func(state api.State) api.Action {
-		return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
-	}
 	if q.Poison > 0 {
 		j.warnAs("messages are set aside as poison",
-			fmt.Sprintf("%d messages are set aside as poison", q.Poison), list(api.StatePoison))
+			fmt.Sprintf("%d messages are set aside as poison", q.Poison), listMessages(api.StatePoison))
 	}
 	if q.Waiting > 0 {
 		j.warnAs("messages wait for their content",
-			fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting), list(api.StateWaiting))
+			fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting),
+			listMessages(api.StateWaiting))
 	}
 	if q.Unrouted > 0 {
 		j.warnAs("messages have no destination",
-			fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted), list(api.StateUnrouted))
+			fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted),
+			listMessages(api.StateUnrouted))
 	}
-	unprotected := func(n int, state api.State, format string) {
-		if text := fmt.Sprintf(format, n); n > 0 && j.st.Boundary.Protected {
-			j.add(problem{key: "messages have the state " + string(state),
-				health: api.Degraded, text: text, answers: api.Answers{Protected: yesBut("", 0, sentence(text))}, remedies: []api.Action{list(state)}})
+	reportUnprotected := func(n int, state api.State, format string) {
+		if n > 0 && j.st.Boundary.Protected {
+			text := fmt.Sprintf(format, n)
+			j.add(problem{
+				key:      "messages have the state " + string(state),
+				text:     text,
+				answers:  api.Answers{Protected: yesBut("", 0, sentence(text))},
+				remedies: []api.Action{listMessages(state)},
+			})
 		}
 	}
-	unprotected(q.NoShadow, api.StateNoShadow, "%d messages have no shadow server")
-	unprotected(q.FewerCopies, api.StateFewer, "%d messages may be on fewer members than a majority")
-	isKnown := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
-	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, isKnown) {
-		text := fmt.Sprintf("%d messages for mailbox databases have been due for more than %s, and no member delivers them", q.Overdue, mail.FormatDuration(overdueMax))
-		j.add(problem{key: "messages are overdue",
-			health: api.Critical, text: text, answers: api.Answers{Delivered: no(0, sentence(text))},
-			remedies: []api.Action{{Label: "See which queues are late", Command: listQueues}, {Label: "See what the members report", Command: "journalctl -u mailraft -p warning"}}})
+	// The shadow server of a message is the member that takes over its delivery after a failure.
+	reportUnprotected(q.NoShadow, api.StateNoShadow, "%d messages have no shadow server")
+	reportUnprotected(q.FewerCopies, api.StateFewer, "%d messages may be on fewer members than a majority")
+
+	// Overdue mail is a problem of its own only if no other problem explains it.
+	explainsDelay := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
+	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, explainsDelay) {
+		text := fmt.Sprintf("%d messages for mailbox databases have been due for more than %s, and no member delivers them",
+			q.Overdue, mail.FormatDuration(overdueMax))
+		j.add(problem{
+			key:      "messages are overdue",
+			critical: true,
+			text:     text,
+			answers:  api.Answers{Delivered: no(0, sentence(text))},
+			remedies: []api.Action{
+				{Label: "See which queues are late", Command: listQueues},
+				{Label: "See what the members report", Command: "journalctl -u mailraft -p warning"},
+			},
+		})
 	}
 }
 
@@ -225,34 +245,33 @@ func (j *judgement) judgeSuspensions() {
 		}
 	}
 	names := strings.Join(queues, " ")
-	p := problem{health: api.Degraded, text: "queues are suspended, and their mail waits: " + names,
-		remedies: []api.Action{{Label: "Deliver this mail again", Command: "mailraft queue resume " + names, Effect: waitingIsDelivered}}}
-	what := "The queue " + names + " has"
-	switch {
-	case slices.Contains(queues, api.AllQueues):
-		what, p.remedies[0].Command, p.answers.Delivered = "All queues have", resumeAll, no(oldest.At, "All queues are suspended, and their mail waits.")
-	case len(databases) > 0:
-		p.stopped, p.since = databases, oldest.At
+	p := problem{
+		text:     "queues are suspended, and their mail waits: " + names,
+		remedies: []api.Action{{Label: "Deliver this mail again", Command: "mailraft queue resume " + names, Effect: waitingIsDelivered}},
 	}
-	if len(queues) > 1 && !slices.Contains(queues, api.AllQueues) {
-		what = fmt.Sprintf("%d queues have", len(queues))
+	subject := "The queue " + names + " has"
+	if len(queues) > 1 {
+		subject = fmt.Sprintf("%d queues have", len(queues))
 	}
-	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.", what, j.formatAge(oldest.At), formatBy(oldest.By), formatReason(oldest.Reason))
+	if slices.Contains(queues, api.AllQueues) {
+		subject = "All queues have"
+		p.remedies[0].Command = resumeAll
+		p.answers.Delivered = no(oldest.At, "All queues are suspended, and their mail waits.")
+	} else {
+		p.stopped = databases
+		p.since = oldest.At
+	}
+	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.",
+		subject, j.formatAge(oldest.At), prefix(" by ", oldest.By), prefix(": ", oldest.Reason))
 	j.add(p)
 }
 
-func formatBy(name string) string {
-	if name == "" {
+// prefix returns text after the words before, or "" if there is no text.
+func prefix(before, text string) string {
+	if text == "" {
 		return ""
 	}
-	return " by " + name
-}
-
-func formatReason(reason string) string {
-	if reason == "" {
-		return ""
-	}
-	return ": " + reason
+	return before + text
 }
 
 // serverOf returns the host of a copy, or the directory of a Maildir copy.
@@ -263,19 +282,15 @@ func serverOf(c api.DatabaseCopy) string {
 	return strings.TrimPrefix(c.Addr, "maildir:")
 }
 
-// restartServers returns the remedies for copies that have failed.
-func restartServers(then string, copies ...api.DatabaseCopy) (list []api.Action) {
-	for _, c := range copies {
-		server := serverOf(c)
-		a := api.Action{Label: "Restart the mailbox server of copy " + c.Name + ", for example Dovecot", Host: server, Command: "systemctl restart dovecot", Effect: then}
-		if strings.HasPrefix(c.Addr, "maildir:") {
-			a = api.Action{Label: "See whether the disk of copy " + c.Name + " is mounted", Command: "df -h " + server, Effect: then}
-		}
-		if storesNothing(c) {
-			a = inspectStorage(c)
-			a.Effect += " The copy counts as failed until it stores a test message."
-		}
-		list = append(list, a)
+// restartServer returns the remedy for a copy that has failed.
+func restartServer(c api.DatabaseCopy, then string) []api.Action {
+	a := api.Action{Label: "Restart the mailbox server of copy " + c.Name + ", for example Dovecot", Host: serverOf(c), Command: "systemctl restart dovecot", Effect: then}
+	if strings.HasPrefix(c.Addr, "maildir:") {
+		a = api.Action{Label: "See whether the disk of copy " + c.Name + " is mounted", Command: "df -h " + serverOf(c), Effect: then}
 	}
-	return list
+	if storesNothing(c) {
+		a = inspectStorage(c)
+		a.Effect += " The copy counts as failed until it stores a test message."
+	}
+	return []api.Action{a}
 }

@@ -62,7 +62,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 	for i := range m.Milters {
 		if x := &m.Milters[i]; x.Away && x.WhenAway != "tempfail" { // with tempfail the member refuses mail, which judgeAcceptance reports
 			j.add(problem{key: m.Name + ": milter " + x.Name + " does not answer",
-				health: api.Degraded, text: fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s", m.Name, x.Name, x.Address, formatSpan(x.AwayFor.Std()), milterEffect(x), x.Error),
+				text:     fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s", m.Name, x.Name, x.Address, formatSpan(x.AwayFor.Std()), milterEffect(x), x.Error),
 				headline: fmt.Sprintf("The mail filter %s does not answer, and %s.", x.Name, milterEffect(x))})
 		}
 	}
@@ -81,7 +81,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		if left >= min(certWarnTime, lifetime/4) {
 			continue
 		}
-		p := problem{health: api.Degraded, text: fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
+		p := problem{text: fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
 			remedies: []api.Action{{Label: "Renew the certificate, for example with certbot", Host: host, Command: "certbot renew", Effect: "mailraft uses the new file by itself."},
 				{Label: "Or see which certificate it is", Host: host, Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File}}}
@@ -115,7 +115,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 		limit, effect = r.High, "no new mail is accepted"
 	}
 	x := problem{key: fmt.Sprintf("%s: back pressure is %s: %s", m.Name, p.Level, r.Name),
-		health: api.Degraded, text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
+		text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
 	switch r.Name {
 	case api.ResourceDisk:
 		x.text += fmt.Sprintf(": %s is free, %s begins below %s", r.Amount(r.Value), r.Level, r.Amount(limit))
@@ -146,7 +146,7 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
 	}
 	j.add(problem{key: m.Name + ": its disk has damaged stored content",
-		health: api.Degraded, text: fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
+		text:     fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
 		remedies: []api.Action{{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
 			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."}}})

@@ -41,7 +41,7 @@ func (j *judgement) judgeSetup() api.Answers {
 	a := api.Answers{Accepted: notYet(joined + ". SMTP opens when all of them have."),
 		Delivered: notYet("No mail was accepted yet."), Protected: notYet("Mail is protected as soon as all members have joined.")}
 	j.add(problem{key: "SMTP is not open yet",
-		health: api.Degraded, answers: a, text: fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
+		answers: a, text: fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
 		headline: "This boundary is being set up: " + joined + ".", remedies: []api.Action{addMember("Add the next member")}})
 	return a
 }
@@ -58,14 +58,13 @@ func (j *judgement) judgeQuorum() {
 		j.reportVotersDown()
 	case b.Tolerance == 0 && b.Voters > 1:
 		j.add(problem{key: "the failure of one voter stops the boundary",
-			health: api.Degraded, text: fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
+			text:     fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
 			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters), remedies: []api.Action{addMember("Add another member")}})
 	}
 	switch {
 	case b.Voters < j.minVoters && b.Voters == 1:
-		text := "Accepted mail is on a single disk, because the boundary has one member."
-		j.add(problem{health: api.Critical, text: fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
-			headline: text, answers: api.Answers{Protected: no(0, text)}, remedies: []api.Action{addMember("Add another member")}})
+		j.add(problem{critical: true, text: fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
+			headline: singleDisk, answers: api.Answers{Protected: no(0, singleDisk)}, remedies: []api.Action{addMember("Add another member")}})
 	case b.Voters < j.minVoters:
 		j.warnAs("fewer voters than min-voters",
 			fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addMember("Add another member"))
@@ -132,7 +131,7 @@ func (j *judgement) reportMajorityLost(majority int) {
 		needed = "one of them"
 	}
 	p := problem{key: "no quorum",
-		health: api.Critical, text: j.describeNoQuorum(),
+		critical: true, text: j.describeNoQuorum(),
 		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", self, english.WordSeries(names, "or"), needed),
 		answers: api.Answers{Accepted: no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself, seconds after enough members are up."),
@@ -153,7 +152,7 @@ func (j *judgement) reportMajorityLost(majority int) {
 // seconds, unless some of them may not vote.
 func (j *judgement) reportNoLeader() {
 	j.add(problem{key: "no quorum",
-		health: api.Critical, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
+		critical: true, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
 		answers:  api.Answers{Accepted: no(0, sendersRetry), Delivered: no(0, "Accepted mail waits on disk until there is a leader.")},
 		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: "journalctl -u mailraft -p warning --since -10min"}}})
 }
@@ -171,7 +170,7 @@ func (j *judgement) reportVotersDown() {
 		spare, risk = fmt.Sprintf("and %d more may fail", b.Tolerance), fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
 	p := problem{key: "voters are down",
-		health: api.Degraded, text: fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
+		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
 		headline: fmt.Sprintf("%s %s %s down. Mail still flows, %s.", english.PluralWord(len(names), "Member", "Members"), english.WordSeries(names, "and"), english.PluralWord(len(names), "is", "are"), spare),
 		answers:  api.Answers{Protected: yesBut("", since, fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Voters/2+1), risk))}}
 	for _, m := range down {
@@ -237,7 +236,7 @@ func (j *judgement) judgeAcceptance() {
 
 // reportRefusal reports that a member accepts no mail because of a failed check.
 func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
-	p := problem{health: api.Degraded, text: c.Describe()}
+	p := problem{text: c.Describe()}
 	why := cmp.Or(refusals[c.Name], p.text)
 	p.key = member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason))
 	p.text = member + ": " + p.text
@@ -245,7 +244,7 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.", member, why, others, english.PluralWord(len(accepting), "does", "do"))
 	p.answers.Accepted = yesBut("not on "+member, 0, fmt.Sprintf("%s %s mail. Senders that use %s must try again.", others, english.PluralWord(len(accepting), "accepts", "accept"), member))
 	if len(accepting) == 0 {
-		p.health = api.Critical
+		p.critical = true
 		p.headline = fmt.Sprintf("No member accepts mail. %s does not, because %s.", member, why)
 		p.answers.Accepted = no(0, sendersRetry)
 	}
@@ -276,7 +275,7 @@ func (j *judgement) judgeClocks() {
 		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
 		return
 	case !leader.TimeTrusted:
-		j.add(problem{health: api.Critical, text: "the clocks of a majority do not agree with the clock of the leader; until you set them, mail may expire too late, but not too early",
+		j.add(problem{critical: true, text: "the clocks of a majority do not agree with the clock of the leader; until you set them, mail may expire too late, but not too early",
 			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.", remedies: look("Compare the clocks of all members", "")})
 		return
 	}
@@ -284,7 +283,7 @@ func (j *judgement) judgeClocks() {
 		if p := &j.st.Members[i]; p.Progress != nil && p.Progress.ClockOffset.Std() > clockOffsetMax {
 			offset := formatSpan(p.Progress.ClockOffset.Std())
 			j.add(problem{key: p.Name + ": its clock is wrong",
-				health: api.Degraded, text: fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
+				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
 				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", p.Name, offset), remedies: look("Look at the clock of "+p.Name, j.hostOf(p.ID))})
 		}
 	}

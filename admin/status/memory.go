@@ -8,29 +8,26 @@ import (
 	"mailraft/internal/mail"
 )
 
-// memory knows since when the answers hold. After a start, this is unknown until an answer changes.
+// memory lets the status say for how long each of its three answers (is mail accepted, delivered, protected?)
+// has held. The replicated state records this only for some problems, so the member remembers its last answers.
+// After a start of the member, the time is unknown (zero) until an answer changes.
 type memory struct {
-	mu      sync.Mutex
-	answers map[string]api.StatusAnswer // by question; Since is zero if it is unknown
+	mu   sync.Mutex
+	last api.Answers // guarded by mu; empty before the first status
 }
 
 // complete sets Since of the answers, unless it is known from the state.
 func (m *memory) complete(answers *api.Answers, now mail.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	first := m.answers == nil
-	if first {
-		m.answers = map[string]api.StatusAnswer{}
-	}
-	for question, a := range map[string]*api.StatusAnswer{"accepted": &answers.Accepted, "delivered": &answers.Delivered, "protected": &answers.Protected} {
-		last := m.answers[question]
-		switch {
-		case first:
-		case last.Value != a.Value:
-			a.Since = cmp.Or(a.Since, now)
-		default:
-			a.Since = cmp.Or(a.Since, last.Since)
+	setSince := func(a *api.StatusAnswer, last api.StatusAnswer) {
+		if last.Value != "" && last.Value != a.Value {
+			last.Since = now
 		}
-		m.answers[question] = *a
+		a.Since = cmp.Or(a.Since, last.Since)
 	}
+	setSince(&answers.Accepted, m.last.Accepted)
+	setSince(&answers.Delivered, m.last.Delivered)
+	setSince(&answers.Protected, m.last.Protected)
+	m.last = *answers
 }

@@ -101,8 +101,7 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 }
 
 func writePressure(w metric.Writer, p *api.Pressure) {
-	for i := range p.Resources {
-		r := &p.Resources[i]
+	for _, r := range p.Resources {
 		if r.Unknown {
 			continue
 		}
@@ -124,10 +123,9 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 }
 
 func writeDatabases(w metric.Writer, list []api.Database) {
-	states := map[string]int{}
-	for i := range list {
-		d := &list[i]
-		states[string(d.State())]++
+	states := map[api.DatabaseState]int{}
+	for _, d := range list {
+		states[d.State()]++
 		w.Gauge("database_activation", "Activation number of a database.", float64(d.Activation), "database", d.Name)
 		w.Gauge("activation_suspended", "1 if the automatic activation of a database is suspended.",
 			metric.Bool(d.Suspended != nil), "database", d.Name)
@@ -150,7 +148,7 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 		}
 	}
 	for _, s := range api.DatabaseStates() {
-		w.Gauge("databases", "Mailbox databases, by state.", float64(states[string(s)]), "state", string(s))
+		w.Gauge("databases", "Mailbox databases, by state.", float64(states[s]), "state", string(s))
 	}
 }
 
@@ -161,12 +159,11 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 			float64(r.States[s.String()]), "state", s.String())
 	}
 	outcomes := map[string]int{"sent": 0, "delivered": 0, "failed": 0, "waiting": 0}
-	for i := range r.Items {
-		x := &r.Items[i]
-		outcomes["sent"] += x.Sent
-		outcomes["delivered"] += x.Delivered
-		outcomes["failed"] += x.Failed
-		for _, w := range x.Waiting {
+	for _, request := range r.Items {
+		outcomes["sent"] += request.Sent
+		outcomes["delivered"] += request.Delivered
+		outcomes["failed"] += request.Failed
+		for _, w := range request.Waiting {
 			outcomes["waiting"] += w.Count
 		}
 	}

@@ -18,7 +18,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		Command: "journalctl -u mailraft-dovecot"}
 	if r.Failures > 0 {
 		j.add(problem{key: fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
-			health: api.Degraded, text: fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
+			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
 			remedies: []api.Action{repair}})
 	}
@@ -27,14 +27,14 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	}
 	state := r.Describe(j.now)
 	p := problem{key: fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name),
-		health: api.Degraded, text: fmt.Sprintf("database %s: copy %s is stale: %s", d.Name, c.Name, state),
+		text:     fmt.Sprintf("database %s: copy %s is stale: %s", d.Name, c.Name, state),
 		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state)}
 	switch {
-	case c.Live && !activeCopy(d).Live && d.Request != "":
+	case c.Live && !d.ActiveCopy().Live && d.Request != "":
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
 		activate := api.Action{Label: "Activate copy " + c.Name + ", and send it the mail that it lacks",
 			Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name)}
-		p.remedies = append([]api.Action{activate}, adviseLive(d, activeCopy(d))...)
+		p.remedies = append([]api.Action{activate}, adviseLive(d, d.ActiveCopy())...)
 	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
 		p.remedies = []api.Action{repair, history}
 	case !c.Live:

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,99 +12,100 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A scan reads every active message, which takes microseconds per message. Programs request the status and the
-// metrics again and again, so the scans for them are limited and reused.
-const (
-	queueScanMax  = 50_000 // messages
-	queueScanTime = 10 * time.Second
-	scanPause     = 200         // least time between two scans, as a multiple of the time that the last one took
-	scanPauseMax  = time.Minute // the last scan may have been slow only because the host was busy
+// The status and the metrics show totals of the queue, such as the number of deferred messages. A scan computes
+// them by reading every active message, which takes microseconds per message. Programs request the totals again
+// and again, so this file limits and reuses the scans. Otherwise monitoring would slow down a long queue further.
 
-	longQueue  = 10_000 // messages from which on a status for administrators may reuse a scan, too
-	watchPause = 10     // scanPause for these statuses, which administrators may request every second
+// Numbers of messages.
+const (
+	queueScanMax = 50_000 // a scan stops here, and marks its totals as truncated
+	longQueue    = 10_000 // from here on, even a status for administrators may reuse a scan
+)
+
+// pace says how long a scan is reused: for factor times the time that it took, but within least and most.
+// The upper limit is needed because a scan may have been slow only because the host was busy.
+type pace struct {
+	factor      time.Duration
+	least, most time.Duration
+}
+
+var (
+	monitorPace = pace{factor: 200, least: 10 * time.Second, most: time.Minute}
+	watchPace   = pace{factor: 10, most: 10 * time.Second} // for administrators, who may ask every second
 )
 
 // scans has the latest scan of the queue.
 type scans struct {
-	queue latest[queueScan]
-	long  atomic.Bool // the last scan found longQueue messages
-}
-
-// recentQueue returns a scan of the queue. It is at most queueScanTime old, or scanPauseMax if
-// scans take long.
-func (s *scans) recentQueue(v *tables.View) *queueScan {
-	return s.queue.get(queueScanTime, scanPauseMax, scanPause, func() *queueScan { return s.scan(v) })
-}
-
-// currentQueue returns a new scan of the queue. If the queue is long, the scan may be up to queueScanTime old.
-func (s *scans) currentQueue(v *tables.View) *queueScan {
-	pause := 0
-	if s.long.Load() {
-		pause = watchPause
-	}
-	return s.queue.get(0, queueScanTime, pause, func() *queueScan { return s.scan(v) })
-}
-
-func (s *scans) scan(v *tables.View) *queueScan {
-	q := scanQueue(v, queueScanMax)
-	s.long.Store(q.total.Messages >= longQueue)
-	return q
-}
-
-// latest keeps the result of the last scan.
-type latest[T any] struct {
-	scanning sync.Mutex // held during a scan
+	long     atomic.Bool // the last scan found longQueue messages
+	scanning sync.Mutex  // held during a scan
 
 	mu     sync.Mutex
-	result *T            // guarded by mu
+	result *queueScan    // guarded by mu
 	end    time.Time     // of the last scan; guarded by mu
 	took   time.Duration // by the last scan; guarded by mu
 }
 
-// get returns the result of the last scan. It scans again after pause times the duration of the last scan, but not
-// before the time least and not later than after the time most. While one caller scans, the others get the last
-// result, because a scan of a long queue can take seconds on a busy host.
-func (l *latest[T]) get(least, most time.Duration, pause int, scan func() *T) *T {
-	result, due := l.last(least, most, pause)
+// recentQueue returns a scan of the queue that may be as old as monitorPace allows.
+func (s *scans) recentQueue(v *tables.View) *queueScan {
+	return s.get(monitorPace, func() *queueScan { return scanQueue(v, queueScanMax) })
+}
+
+// currentQueue returns a new scan of the queue. If the queue is long, the scan may be as old as watchPace allows.
+func (s *scans) currentQueue(v *tables.View) *queueScan {
+	var p pace // no reuse
+	if s.long.Load() {
+		p = watchPace
+	}
+	return s.get(p, func() *queueScan { return scanQueue(v, queueScanMax) })
+}
+
+// get returns the result of the last scan, or calls scan if the result is too old. While one caller scans, other
+// callers get the last result, because a scan of a long queue can take seconds on a busy host.
+func (s *scans) get(p pace, scan func() *queueScan) *queueScan {
+	result, due := s.last(p)
 	switch {
 	case !due:
 		return result
-	case result == nil:
-		l.scanning.Lock()
-	case !l.scanning.TryLock():
+	case result == nil: // there is nothing to return yet, so wait for the first scan
+		s.scanning.Lock()
+	case !s.scanning.TryLock():
 		return result
 	}
-	defer l.scanning.Unlock()
-	if result, due = l.last(least, most, pause); !due { // another caller has scanned since
+	defer s.scanning.Unlock()
+	if result, due = s.last(p); !due { // another caller has scanned since
 		return result
 	}
 	begun := time.Now()
 	result = scan()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.result, l.end = result, time.Now()
-	l.took = l.end.Sub(begun)
+	s.long.Store(result.total.Messages >= longQueue)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.result = result
+	s.end = time.Now()
+	s.took = s.end.Sub(begun)
 	return result
 }
 
 // last returns the last result, and whether another scan is due.
-func (l *latest[T]) last(least, most time.Duration, pause int) (result *T, due bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.result, l.result == nil || time.Since(l.end) >= max(least, min(time.Duration(pause)*l.took, most))
+func (s *scans) last(p pace) (result *queueScan, due bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pause := max(p.least, min(p.factor*s.took, p.most))
+	return s.result, s.result == nil || time.Since(s.end) >= pause
 }
 
-// queueScan has the totals of the active messages. In sums, a message with pending recipients in
-// several databases counts once for each database.
+// queueScan has the totals of the active messages. Except in total, a message with pending recipients in
+// several databases or destinations counts once for each of them.
 type queueScan struct {
-	sums    map[queueLabels]*queueSum
-	overdue map[string]int // messages whose delivery should have been attempted long ago, by database
-	now     mail.Time
-	total   api.QueueTotals
-	lost    int                   // messages whose content no member has
-	waiting map[mail.QueueKey]int // messages by destination, see view.FlowQueue
+	now         mail.Time
+	quorumSince mail.Time // when the quorum returned after the last outage; zero if that was long ago
 
-	quorumSince mail.Time // when the quorum returned after the last outage; zero: long ago
+	total      api.QueueTotals
+	lost       int                       // messages whose content no member has
+	sums       map[queueLabels]*queueSum // for the metrics
+	byDatabase map[string]int            // messages by database
+	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
+	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
 }
 
 // queueLabels are the labels of the metrics that are made from a queueSum.
@@ -115,9 +117,17 @@ type queueSum struct {
 	oldest   mail.Time
 }
 
+// scanQueue adds up the active messages, but at most messagesMax.
 func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	b, _ := v.Boundary()
-	q := &queueScan{sums: map[queueLabels]*queueSum{}, overdue: map[string]int{}, waiting: map[mail.QueueKey]int{}, now: v.Tables.Applied().Time, quorumSince: b.QuorumReturned}
+	q := &queueScan{
+		now:         v.Tables.Applied().Time,
+		quorumSince: b.QuorumReturned,
+		sums:        map[queueLabels]*queueSum{},
+		byDatabase:  map[string]int{},
+		overdue:     map[string]int{},
+		waiting:     map[mail.QueueKey]int{},
+	}
 	q.addMessages(v, messagesMax)
 	q.lost = countLostMessages(v, messagesMax)
 	if q.total.Truncated {
@@ -192,8 +202,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 		q.total.Waiting++
 	case api.StatePoison:
 		q.total.Poison++
-	}
-	if state == api.StateReady {
+	case api.StateReady:
 		if database := q.findOverdue(m); database != "" {
 			q.overdue[database]++
 		}
@@ -230,15 +239,13 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		database := r.Database
-		if database == "" {
-			database = "none" // not a mailbox of this boundary
-		}
+		database := cmp.Or(r.Database, "none") // none: not a mailbox of this boundary
 		if r.State != tables.Pending || counted[database] {
 			continue
 		}
 		counted[database] = true
-		labels := queueLabels{string(state), database}
+		q.byDatabase[database]++
+		labels := queueLabels{state: string(state), database: database}
 		sum := q.sums[labels]
 		if sum == nil {
 			sum = &queueSum{oldest: m.Accepted}
@@ -248,15 +255,6 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 		sum.bytes += m.Content.Size
 		sum.oldest = min(sum.oldest, m.Accepted)
 	}
-}
-
-// countWaiting returns the number of active messages for each database.
-func (q *queueScan) countWaiting() map[string]int {
-	waiting := map[string]int{}
-	for labels, sum := range q.sums {
-		waiting[labels.database] += sum.messages
-	}
-	return waiting
 }
 
 func (q *queueScan) addToDestinations(m *tables.Message) {

@@ -20,25 +20,24 @@ func TestScanIsBounded(t *testing.T) {
 
 func TestScansUseLittleProcessorTime(t *testing.T) {
 	for _, c := range []struct {
-		takes       time.Duration
-		least, most time.Duration
-		pause       int
-		scans       int // in an hour with a request every second
+		takes time.Duration
+		pace  pace
+		scans int // in an hour with a request every second
 	}{
-		{time.Millisecond, queueScanTime, scanPauseMax, scanPause, 360},
-		{time.Second, queueScanTime, scanPauseMax, scanPause, 60},
-		{20 * time.Second, queueScanTime, scanPauseMax, scanPause, 45},
-		{time.Second, 0, queueScanTime, watchPause, 328},
-		{time.Millisecond, 0, queueScanTime, 0, 3597},
+		{time.Millisecond, monitorPace, 360},
+		{time.Second, monitorPace, 60},
+		{20 * time.Second, monitorPace, 45},
+		{time.Second, watchPace, 328},
+		{time.Millisecond, pace{}, 3597},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var l latest[int]
+			var s scans
 			scans := 0
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); time.Sleep(time.Second) {
-				l.get(c.least, c.most, c.pause, func() *int {
+				s.get(c.pace, func() *queueScan {
 					time.Sleep(c.takes)
 					scans++
-					return new(int)
+					return new(queueScan)
 				})
 			}
 			if scans != c.scans {
@@ -57,7 +56,7 @@ func TestOnlyLongQueueIsNotCountedForEachStatus(t *testing.T) {
 		v.Close()
 		b.AcceptSamples()
 		s.long.Store(long)
-		s.queue.took = time.Hour // as if the scan had taken so long
+		s.took = time.Hour // as if the scan had taken so long
 		v = b.View()
 		after := s.currentQueue(v)
 		v.Close()

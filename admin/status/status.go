@@ -92,7 +92,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
-	judge(&st, facts{reports: reports.ByMember, minVoters: v.Params().MinVoters, suspensions: suspensions, waiting: q.countWaiting()})
+	judge(&st, facts{reports: reports.ByMember, minVoters: v.Params().MinVoters, suspensions: suspensions, waiting: q.byDatabase})
 	r.memory.complete(&st.Answers, st.Now())
 	return st
 }

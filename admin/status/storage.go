@@ -16,22 +16,22 @@ const faultStoresNothing = "answers, but stores nothing"
 // judgeSuspicion reports an active copy that defers all mail, but has not been declared dead.
 func (j *judgement) judgeSuspicion(d *api.Database) {
 	s, isSuspected := j.st.LeaderView.Suspicions[d.Name]
-	active := activeCopy(d)
+	active := d.ActiveCopy()
 	isDead := active.Health != nil && !active.Health.Healthy
 	isLasting := j.now.Sub(s.Since) >= suspicionMin && j.waiting[d.Name] > 0
 	if !isSuspected || isDead || !isLasting && !s.TestRefused {
 		return
 	}
 	p := problem{key: fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
-		health: api.Degraded, remedies: []api.Action{inspectStorage(active)},
-		text: fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text)}
+		remedies: []api.Action{inspectStorage(active)},
+		text:     fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text)}
 	switch {
 	case s.TestRefused:
 		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
 		p.stopped, p.since = []string{d.Name}, s.Since
 	case s.SeveralMailboxes:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
-		p.health, p.stopped, p.since = api.Critical, []string{d.Name}, s.Since
+		p.critical, p.stopped, p.since = true, []string{d.Name}, s.Since
 		p.remedies = append(p.remedies, useOtherCopy(d)...)
 	default:
 		p.headline = fmt.Sprintf("%s refuses the mail for one mailbox of %s, and has stored no other mail since then.", serverOf(active), d.Name)
