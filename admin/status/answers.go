@@ -43,6 +43,7 @@ func describeHealthy(b *api.BoundaryInfo) string {
 	return fmt.Sprintf("Mail flows. Any %d members may fail.", b.Tolerance)
 }
 
+// describeAccepted says which members accept mail, and how much.
 func (j *judgement) describeAccepted() string {
 	accepting, _ := j.findAccepting()
 	on := "on " + english.WordSeries(accepting, "and") + "."
@@ -59,9 +60,10 @@ func (j *judgement) describeAccepted() string {
 	return formatRate(rate) + " messages a second, " + on
 }
 
-// findAccepting returns the names of the voters that accept mail, and the running ones that refuse it. A member
-// without a report may only be slow. But if another member has no quorum at the same time, the silent one has
-// probably failed.
+// findAccepting returns the names of the voters that accept mail, and the running voters that refuse mail.
+//
+// A member that has sent no report may only be slow, so it counts as accepting. But if another member has
+// no quorum at the same time, the silent member has probably failed, and is in neither list.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
 	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
 	noQuorum := slices.ContainsFunc(j.st.Checks, lacksQuorum) ||
@@ -69,10 +71,12 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
 		_, replied := j.reports[m.ID]
+		isSelf := m.ID == j.st.Member.ID
+		isSilent := !replied && !isSelf
 		switch {
-		case m.Role == api.RoleNonVoter || m.State != api.MemberUp:
-		case noQuorum && !replied && m.ID != j.st.Member.ID:
-		case m.Refusal != nil || m.ID == j.st.Member.ID && slices.ContainsFunc(j.st.Checks, isFailed):
+		case m.Role == api.RoleNonVoter, m.State != api.MemberUp, noQuorum && isSilent:
+			// in neither list
+		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.st.Checks, isFailed):
 			refusing = append(refusing, m)
 		default:
 			accepting = append(accepting, m.Name)
@@ -83,6 +87,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 
 func isFailed(c api.Check) bool { return !c.OK }
 
+// describeDelivered says how much mail is delivered, and how much waits.
 func (j *judgement) describeDelivered() (text string) {
 	rate := 0.0
 	for _, out := range j.st.Flow.Out {
@@ -104,7 +109,7 @@ func (j *judgement) describeDelivered() (text string) {
 	}
 }
 
-// countMessages returns the subject and the verb of a sentence.
+// countMessages returns the subject and the verb of a sentence, such as "2 messages wait".
 func countMessages(n int, singular, plural string) string {
 	return english.Plural(n, "message", "") + " " + english.PluralWord(n, singular, plural)
 }

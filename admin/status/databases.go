@@ -2,7 +2,9 @@ package status
 
 import (
 	"fmt"
+	"net/url"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -11,10 +13,12 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// waitingIsDelivered is the effect of a remedy that lets a destination get mail again.
 const waitingIsDelivered = "The waiting mail is delivered at once."
 
-// judgeDatabases reports dead copies, and suspended activation. Mail for a database waits while its
-// active copy is dead.
+// judgeDatabases reports the problems of mailbox databases. A database has copies on several mailbox servers,
+// and only its active copy gets mail. If the active copy dies, mail waits until the leader or an administrator
+// activates another copy (a failover). So everything that prevents a failover is a problem, too.
 func (j *judgement) judgeDatabases() {
 	for i := range j.st.Databases {
 		d := &j.st.Databases[i]
@@ -44,11 +48,13 @@ func (j *judgement) findObstacle(d *api.Database) string {
 	switch state := d.State(); {
 	case state == api.DatabaseLost:
 		return "no copy is healthy"
-	case state != api.DatabaseDead || stuck != nil && stuck.ActivationPending:
+	case state != api.DatabaseDead:
+		return ""
+	case stuck != nil && stuck.ActivationPending: // the leader will soon activate another copy by itself
 		return ""
 	case stuck != nil:
 		return stuck.Reason
-	case d.Suspended != nil: // the leader does not reply, so there is no other reason
+	case d.Suspended != nil: // the leader has given no reason, but the state shows this one
 		return "its activation is suspended"
 	}
 	return ""
@@ -57,16 +63,22 @@ func (j *judgement) findObstacle(d *api.Database) string {
 // reportWaitingMail reports that mail for a database is not delivered until an administrator acts.
 func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	active := d.ActiveCopy()
-	p := problem{key: "database " + d.Name + ": its mail waits",
-		critical: true, text: fmt.Sprintf("database %s: its mail waits: %s", d.Name, why), stopped: []string{d.Name}, since: active.Health.Since}
-	p.remedies = restartServer(active, waitingIsDelivered)
+	p := problem{
+		key:      "database " + d.Name + ": its mail waits",
+		critical: true,
+		text:     fmt.Sprintf("database %s: its mail waits: %s", d.Name, why),
+		stopped:  []string{d.Name},
+		since:    active.Health.Since,
+		remedies: restartServer(active, waitingIsDelivered),
+	}
 	switch {
 	case d.State() == api.DatabaseDead:
-		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.", d.Name, serverOf(active), faultOf(active))
+		p.headline = fmt.Sprintf("%s gets no mail, because %s %s, and no other copy was activated.",
+			d.Name, serverOf(active), faultOf(active))
 		p.remedies = append(p.remedies, useOtherCopy(d)...)
 	case len(d.Copies) == 1:
 		p.headline = fmt.Sprintf("%s gets no mail, because its only server %s %s.", d.Name, serverOf(active), faultOf(active))
-	default:
+	default: // all of several copies are dead
 		var places []string
 		verb := "answers"
 		for _, c := range d.Copies {
@@ -78,10 +90,15 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 				p.remedies = append(p.remedies, restartServer(c, "Then this copy can be activated.")...)
 			}
 		}
-		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.", d.Name, verb, english.WordSeries(places, "and"))
+		p.headline = fmt.Sprintf("%s gets no mail, because none of its copies %s: %s.",
+			d.Name, verb, english.WordSeries(places, "and"))
 	}
 	if !j.isSuspended(d) {
-		p.remedies = append(p.remedies, api.Action{Label: "If it takes longer than a day, keep the mail", Command: "mailraft queue suspend db/" + d.Name, Effect: "Suspended mail is not returned to its senders."})
+		p.remedies = append(p.remedies, api.Action{
+			Label:   "If it takes longer than a day, keep the mail",
+			Command: "mailraft queue suspend db/" + d.Name,
+			Effect:  "Suspended mail is not returned to its senders.",
+		})
 	}
 	j.add(p)
 }
@@ -90,8 +107,11 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 func useOtherCopy(d *api.Database) []api.Action {
 	for _, c := range d.Copies {
 		if c.Name != d.Active && c.Health != nil && c.Health.Healthy {
-			return []api.Action{{Label: "Or use copy " + c.Name, Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
-				Effect: "Mail that this copy lacks is sent again."}}
+			return []api.Action{{
+				Label:   "Or use copy " + c.Name,
+				Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
+				Effect:  "Mail that this copy lacks is sent again.",
+			}}
 		}
 	}
 	return nil
@@ -99,55 +119,106 @@ func useOtherCopy(d *api.Database) []api.Action {
 
 // isSuspended reports whether the queue of a database is suspended.
 func (j *judgement) isSuspended(d *api.Database) bool {
-	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(mail.QueueDatabase.Key(d.Name)) })
+	queue := mail.QueueDatabase.Key(d.Name)
+	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(queue) })
 }
 
-// judgeCopies reports copies that are dead, and those to which a failover would send too much mail.
+// judgeCopies reports dead copies, and copies to which a failover would send too much mail.
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
 		if c.Resends != nil {
-			j.add(problem{key: fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
-				text:     d.DescribeResends(c.Copy, *c.Resends),
-				headline: fmt.Sprintf("A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.", d.Name, c.Name),
-				remedies: adviseLive(d, c)})
+			j.add(problem{
+				key:  fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
+				text: d.DescribeResends(c.Copy, *c.Resends),
+				headline: fmt.Sprintf(
+					"A failover of %s to copy %s would send all mail in the Safety Net again, because it is not known which mail the copy has.",
+					d.Name, c.Name),
+				remedies: adviseLive(d, c),
+			})
 		}
-		h := c.Health
-		if h == nil || h.Healthy {
+		if !c.IsDead() {
 			continue
 		}
-		which, then := "copy", fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active)
-		p := problem{
-			headline: fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.", c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)}
+		var p problem
+		which := "copy"
 		if c.Name == d.Active {
-			which, then = "active copy", waitingIsDelivered
+			which = "active copy"
 			p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(c), faultOf(c))
-			p.stopped, p.since = []string{d.Name}, h.Since
+			p.stopped = []string{d.Name}
+			p.since = c.Health.Since
+			p.remedies = restartServer(c, waitingIsDelivered)
+		} else {
+			p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s runs on copy %s.",
+				c.Name, d.Name, serverOf(c), faultOf(c), d.Name, d.Active)
+			p.remedies = restartServer(c, fmt.Sprintf("%s stays on copy %s until you activate another one.", d.Name, d.Active))
 		}
-		p.key = fmt.Sprintf("database %s: %s %s is dead", d.Name, which, c.Name)
-		p.text = fmt.Sprintf("database %s: %s %s has been dead for %s: %s", d.Name, which, c.Name, j.formatAge(h.Since), h.Error)
-		p.remedies = restartServer(c, then)
+		subject := fmt.Sprintf("database %s: %s %s", d.Name, which, c.Name)
+		p.key = subject + " is dead"
+		p.text = fmt.Sprintf("%s has been dead for %s: %s", subject, j.formatAge(c.Health.Since), c.Health.Error)
 		j.add(p)
 	}
 }
 
 // judgeActivation reports what delays or prevents the automatic activation of another copy.
 func (j *judgement) judgeActivation(d *api.Database) {
-	if stuck := j.findStuck(d); stuck != nil && stuck.ActivationPending && d.State() == api.DatabaseDead {
-		j.warnAs("database "+d.Name+": another copy will be activated",
-			fmt.Sprintf("database %s: another copy will be activated: %s", d.Name, stuck.Reason))
+	stuck := j.findStuck(d)
+	isPending := stuck != nil && stuck.ActivationPending
+	if isPending && d.State() == api.DatabaseDead {
+		key := "database " + d.Name + ": another copy will be activated"
+		j.warnAs(key, key+": "+stuck.Reason)
 	}
-	stopped := func(what, resume string, s *api.Stop) {
-		if s != nil {
-			j.add(problem{text: fmt.Sprintf("database %s: automatic activation%s is suspended%s", d.Name, what, prefix(": ", s.Reason)),
-				headline: fmt.Sprintf("%s would not fail over by itself, because automatic activation%s is suspended%s.", d.Name, what, prefix(": ", s.Reason)),
-				remedies: []api.Action{{Label: "Allow automatic failover again", Command: "mailraft database resume-activation " + resume}}})
-		}
+	// copyName is empty if the activation of all copies is suspended.
+	reportSuspension := func(s *api.Stop, copyName string) {
+		fault := "automatic activation" + prefix(" of copy ", copyName) + " is suspended" + prefix(": ", s.Reason)
+		j.add(problem{
+			text:     "database " + d.Name + ": " + fault,
+			headline: d.Name + " would not fail over by itself, because " + fault + ".",
+			remedies: []api.Action{{
+				Label:   "Allow automatic failover again",
+				Command: "mailraft database resume-activation " + d.Name + prefix(" --copy ", copyName),
+			}},
+		})
 	}
-	stopped("", d.Name, d.Suspended)
 	if d.Suspended != nil {
+		reportSuspension(d.Suspended, "")
 		return
 	}
 	for _, c := range d.Copies {
-		stopped(" of copy "+c.Name, d.Name+" --copy "+c.Name, c.Suspended)
+		if c.Suspended != nil {
+			reportSuspension(c.Suspended, c.Name)
+		}
 	}
+}
+
+// serverOf returns the host of a copy, or the directory of a Maildir copy.
+func serverOf(c api.DatabaseCopy) string {
+	if u, err := url.Parse(c.Addr); err == nil && u.Hostname() != "" {
+		return u.Hostname()
+	}
+	return strings.TrimPrefix(c.Addr, maildirScheme)
+}
+
+// maildirScheme begins the address of a copy that is a directory, into which the members write themselves.
+const maildirScheme = "maildir:"
+
+// restartServer returns the remedy for a copy that has failed. effect says what follows when the copy works again.
+func restartServer(c api.DatabaseCopy, effect string) []api.Action {
+	switch {
+	case storesNothing(c):
+		a := inspectStorage(c)
+		a.Effect += " The copy counts as failed until it stores a test message."
+		return []api.Action{a}
+	case strings.HasPrefix(c.Addr, maildirScheme):
+		return []api.Action{{
+			Label:   "See whether the disk of copy " + c.Name + " is mounted",
+			Command: "df -h " + serverOf(c),
+			Effect:  effect,
+		}}
+	}
+	return []api.Action{{
+		Label:   "Restart the mailbox server of copy " + c.Name + ", for example Dovecot",
+		Host:    serverOf(c),
+		Command: "systemctl restart dovecot",
+		Effect:  effect,
+	}}
 }

@@ -10,8 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeFlow adds up the mail that the members report. waiting has the number of
-// waiting messages by destination.
+// describeFlow shows administrators where mail moves and where it is stuck: how much mail each member accepts
+// (In), and how much each destination gets (Out). Each member measures only its own deliveries, so describeFlow
+// adds up their reports. waiting has the number of waiting messages by destination.
 func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting map[mail.QueueKey]int) api.Flow {
 	flow := api.Flow{In: []api.Inflow{}, Out: []api.Outflow{}}
 	out := map[mail.QueueKey]api.Outflow{}
@@ -53,11 +54,14 @@ func inflowState(m *api.MemberInfo) api.FlowState {
 	return api.FlowUp
 }
 
-// addOutflows adds what another member delivers to the same destination. If only some members cannot
-// deliver, the destination is slow, but not down.
+// addOutflows adds b, which one member delivers to a destination, to the sum a of other members. The worse state
+// counts. But if only some members cannot deliver, the destination is slow, and not down.
 func addOutflows(a, b api.Outflow) api.Outflow {
-	sum := api.Outflow{Queue: b.Queue, Rate: a.Rate + b.Rate, State: a.State, Waiting: a.Waiting, Note: cmp.Or(a.Note, b.Note)}
-	if b.State == api.FlowDown || b.State == api.FlowSlow && a.State != api.FlowDown {
+	sum := a
+	sum.Queue = b.Queue
+	sum.Rate += b.Rate
+	sum.Note = cmp.Or(a.Note, b.Note)
+	if a.State != api.FlowDown && (b.State == api.FlowDown || b.State == api.FlowSlow) {
 		sum.State = b.State
 	}
 	if sum.State == api.FlowDown && sum.Rate > 0 {
@@ -110,8 +114,8 @@ func activeCopyError(d *api.Database) string {
 	return ""
 }
 
-// limitOutflows returns the most important destinations, sorted by name: first the mailbox databases,
-// then those with the most deliveries.
+// limitOutflows keeps the status small if there are many destinations. It prefers mailbox databases to other
+// servers, and then the destinations with the most deliveries. The result is sorted by name.
 func limitOutflows(list []api.Outflow) []api.Outflow {
 	rank := func(f api.Outflow) int {
 		if f.Queue.Kind() == mail.QueueRelay {

@@ -33,8 +33,8 @@ func (r *Reporter) Health() http.Handler {
 	return mux
 }
 
-// checkName refuses requests for names that are not ours. Otherwise a web page could read
-// the numbers with the browser of an administrator: its own name only has to lead to our
+// checkName refuses requests for host names that are not ours. Otherwise a web page could read
+// the metrics with the browser of an administrator: the page's own name only has to lead to our
 // address (DNS rebinding). IP addresses and names without a dot are always allowed, because
 // no stranger can own them.
 func (r *Reporter) checkName(h http.Handler) http.Handler {
@@ -45,8 +45,10 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 		}
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 		_, err := netip.ParseAddr(strings.Trim(name, "[]"))
-		if err != nil && strings.Contains(name, ".") && !slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) }) {
-			http.Error(w, fmt.Sprintf("this is not the host %q; use its IP address, or add the name to http.names in the configuration", name), http.StatusMisdirectedRequest)
+		isPublicName := err != nil && strings.Contains(name, ".")
+		if isPublicName && !slices.ContainsFunc(r.Names, func(n string) bool { return strings.EqualFold(n, name) }) {
+			const format = "this is not the host %q; use its IP address, or add the name to http.names in the configuration"
+			http.Error(w, fmt.Sprintf(format, name), http.StatusMisdirectedRequest)
 			return
 		}
 		h.ServeHTTP(w, req)
@@ -54,7 +56,7 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 }
 
 // serveReadiness replies to load balancers, which send mail only to members that are ready. If a check fails,
-// SMTP rejects mail, too. A mail filter that does not answer is no such check, because all members may use it.
+// SMTP rejects mail, too. The mail filters are not checked, because all members may use the same filter.
 func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 	var lines []string
 	ready := true
@@ -80,7 +82,7 @@ const catchUpTime = time.Second
 
 // serveActive replies to load balancers for IMAP, which send users only to the active copy. It catches up
 // with the leader first, because a member that was stopped or cut off may have missed an activation.
-// A passive copy has a status of its own, because only this answer may end the sessions of users.
+// A passive copy has its own HTTP status (409), because only this answer may end the sessions of users.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTime)
 	defer cancel()

@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file turns the facts of a status into what an administrator needs during an outage: a headline,
+// the answers to three questions (is mail accepted, delivered, protected?), and commands that help.
+// The judge... methods of the other files each add the problems of one subject. report then ranks them.
+
 // problem is a fault of the boundary with its remedies.
 type problem struct {
 	critical   bool         // some mail is not accepted or delivered now, or may be lost
@@ -34,10 +38,10 @@ func (p *problem) health() int {
 
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
-	reports     map[mail.MemberID]api.MemberReport
-	minVoters   int
-	suspensions []tables.Suspension
-	waiting     map[string]int // active messages by database
+	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
+	minVoters   int                                // the parameter min-voters
+	suspensions []tables.Suspension                // of queues
+	waiting     map[string]int                     // active messages by database
 }
 
 // judgement collects the problems of a boundary.
@@ -98,7 +102,7 @@ func stablePart(text string) string {
 	return strings.Join(words, " ")
 }
 
-// actionsMax limits the remedies in a status. The others appear when the first problems are solved.
+// actionsMax limits the remedies in a status. Further remedies appear when the first problems are solved.
 const actionsMax = 5
 
 // report writes the results into the status, with the worst problem first. base has the answers that
@@ -166,20 +170,20 @@ var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo
 // severityOf returns the index in severities of the worst answer.
 func severityOf(a api.Answers) int {
 	worst := 0
-	for _, x := range a.List() {
-		worst = max(worst, slices.Index(severities, x.Value))
+	for _, answer := range a.List() {
+		worst = max(worst, slices.Index(severities, answer.Value))
 	}
 	return worst
 }
 
-// worsen replaces an answer by a worse one.
+// worsen replaces the answer a with the answer by, if by is worse.
 func worsen(a *api.StatusAnswer, by api.StatusAnswer) {
 	if slices.Index(severities, by.Value) > slices.Index(severities, a.Value) {
 		*a = by
 	}
 }
 
-// sentence makes a sentence of a reason. A name at its beginning stays as it is.
+// sentence makes a sentence of a reason. It does not capitalize a name at the beginning, such as "m1:".
 func sentence(text string) string {
 	if first, _, _ := strings.Cut(text, " "); !strings.HasSuffix(first, ":") {
 		text = strings.ToUpper(text[:1]) + text[1:]
@@ -187,10 +191,15 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
+// unknownSince is the time of an answer whose beginning the state does not record. memory fills it in.
+const unknownSince = 0
+
+// no returns the answer "No", which text explains.
 func no(since mail.Time, text string) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueNo, Short: "No", Since: since, Text: text}
 }
 
+// yesBut returns the answer "Yes, but", followed by the exception what, which may be empty.
 func yesBut(what string, since mail.Time, text string) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueWarn, Short: strings.TrimSuffix("Yes, but "+what, " "), Since: since, Text: text}
 }

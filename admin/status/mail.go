@@ -3,7 +3,6 @@ package status
 import (
 	"cmp"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -15,6 +14,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// This file finds the problems that delay accepted mail or may lose it: destinations that accept nothing,
+// suspended queues, messages that are stuck, and risks of the boundary as a whole. The problems become part of
+// the status, see judge.go.
+
 // Problems of the boundary that are reported only after some time, or some time in advance.
 const (
 	clockOffsetMax = 5 * time.Second      // clocks with a larger offset are ignored when members agree on the time
@@ -25,6 +28,7 @@ const (
 	overdueMax     = 15 * time.Minute     // until a message that is due for a database is attempted
 )
 
+// Commands of several remedies.
 const (
 	listQueues = "mailraft queue list"
 	resumeAll  = "mailraft queue resume --all"
@@ -42,58 +46,77 @@ func (j *judgement) judgeMail() {
 	j.judgeSuspensions()
 	j.judgeQueue()
 	j.judgeImports()
-	for i := range j.st.Requests.Items {
-		x := &j.st.Requests.Items[i]
-		for _, w := range x.Waiting {
+	for _, r := range j.st.Requests.Items {
+		for _, w := range r.Waiting {
 			j.warnAs("resubmissions wait for "+w.Member,
-				fmt.Sprintf("request %s: %d deliveries wait for %s, which is down", x.ID, w.Count, w.Member))
+				fmt.Sprintf("request %s: %d deliveries wait for %s, which is down", r.ID, w.Count, w.Member))
 		}
 	}
 	if h := j.st.SafetyNet.Held; h != nil {
-		j.warnAs("nothing in the Safety Net expires",
-			fmt.Sprintf("nothing in the Safety Net expires: there was no quorum from %s to %s, and the active copy of %s was not healthy since then; this ends at %s at the latest",
-				h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
+		j.warnAs("nothing in the Safety Net expires", fmt.Sprintf(
+			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
+				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
+			h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
 	}
 }
 
+// judgeBoundary reports what remains to do after a restore or a loss of disks, a protection that is
+// switched off, and a certificate authority (CA) that needs attention.
 func (j *judgement) judgeBoundary() {
 	b := &j.st.Boundary
 	if b.Restored.Suspended() {
 		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
-		j.add(problem{critical: true, text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues", b.Restored.BackupTime),
-			headline: text, answers: api.Answers{Delivered: no(0, text)}, remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}}})
+		j.add(problem{
+			critical: true,
+			text: fmt.Sprintf("restored from the backup of %s: nothing is delivered, activated or expired until you resume all queues",
+				b.Restored.BackupTime),
+			headline: text,
+			answers:  api.Answers{Delivered: no(unknownSince, text)},
+			remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}},
+		})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		j.warnAs("accepted mail may be missing",
-			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks", r.From, r.Until),
-			api.Action{Label: "If you have a newer disk, send its mail", Command: "mailraft salvage DIR"}, api.Action{Label: "Otherwise end this warning", Command: "mailraft boundary confirm-loss"})
+			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks",
+				r.From, r.Until),
+			api.Action{Label: "If you have a newer disk, send its mail", Command: "mailraft salvage DIR"},
+			api.Action{Label: "Otherwise end this warning", Command: "mailraft boundary confirm-loss"})
 	}
 	if b.Lost > 0 {
 		text := fmt.Sprintf("no member has the content of %d messages", b.Lost)
-		j.add(problem{key: "the content of messages is lost",
-			text: text, headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []api.Action{listMessages(api.StateLost)}})
+		j.add(problem{
+			key:      "the content of messages is lost",
+			text:     text,
+			headline: sentence(text + ", because the disks that had it were lost or damaged"),
+			remedies: []api.Action{listMessages(api.StateLost)},
+		})
 	}
 	if !b.Protected {
 		text := "Other members store no copies of new mail, because shadow-redundancy-enabled is false."
-		j.add(problem{text: "UNPROTECTED: shadow-redundancy-enabled is false", headline: text, answers: api.Answers{Protected: no(0, text)},
-			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}}})
+		j.add(problem{
+			text:     "UNPROTECTED: shadow-redundancy-enabled is false",
+			headline: text,
+			answers:  api.Answers{Protected: no(unknownSince, text)},
+			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}},
+		})
 	}
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"})
+		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires),
+			api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"})
 	}
 	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
-		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"})
+		j.warn("a rotation of the CA is not finished, and the old CA is still trusted",
+			api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"})
 	}
 }
 
-// judgeImports reports imports that need the consent of an administrator. Without it, new addresses
-// are missing.
+// judgeImports reports imports of the directory that were refused because they need the consent of an
+// administrator. Until the import is repeated, its new addresses are missing.
 func (j *judgement) judgeImports() {
 	for _, r := range j.st.RefusedImports {
 		if j.now.Sub(r.At) < refusalMax {
-			j.warnAs("the import of "+r.Source+" changed nothing",
-				fmt.Sprintf("the import of %s changed nothing at %s: %s; if the file is correct, import it with --force", r.Source, r.At, r.Text))
+			key := "the import of " + r.Source + " changed nothing"
+			j.warnAs(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
 		}
 	}
 }
@@ -161,7 +184,7 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	names := english.WordSeries(databases, "and")
 	text := fmt.Sprintf("New mail for %s waits.", names)
 	if waiting > 0 {
-		text = english.Plural(waiting, "message", "") + " for " + names + " " + english.PluralWord(waiting, "waits", "wait") + "."
+		text = fmt.Sprintf("%s for %s %s.", english.Plural(waiting, "message", ""), names, english.PluralWord(waiting, "waits", "wait"))
 		if j.st.Queue.Truncated {
 			text = "At least " + text
 		}
@@ -170,7 +193,8 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 		return no(since, text)
 	}
 	isDelayed := func(f api.Outflow) bool {
-		return f.State != api.FlowUp && f.State != api.FlowAgain && !slices.Contains(databases, f.Queue.Name())
+		flows := f.State == api.FlowUp || f.State == api.FlowAgain
+		return !flows && !slices.Contains(databases, f.Queue.Name())
 	}
 	if !slices.ContainsFunc(j.st.Flow.Out, isDelayed) {
 		text += " All other mail is delivered."
@@ -204,7 +228,7 @@ func (j *judgement) judgeQueue() {
 			j.add(problem{
 				key:      "messages have the state " + string(state),
 				text:     text,
-				answers:  api.Answers{Protected: yesBut("", 0, sentence(text))},
+				answers:  api.Answers{Protected: yesBut("", unknownSince, sentence(text))},
 				remedies: []api.Action{listMessages(state)},
 			})
 		}
@@ -222,7 +246,7 @@ func (j *judgement) judgeQueue() {
 			key:      "messages are overdue",
 			critical: true,
 			text:     text,
-			answers:  api.Answers{Delivered: no(0, sentence(text))},
+			answers:  api.Answers{Delivered: no(unknownSince, sentence(text))},
 			remedies: []api.Action{
 				{Label: "See which queues are late", Command: listQueues},
 				{Label: "See what the members report", Command: "journalctl -u mailraft -p warning"},
@@ -272,25 +296,4 @@ func prefix(before, text string) string {
 		return ""
 	}
 	return before + text
-}
-
-// serverOf returns the host of a copy, or the directory of a Maildir copy.
-func serverOf(c api.DatabaseCopy) string {
-	if u, err := url.Parse(c.Addr); err == nil && u.Hostname() != "" {
-		return u.Hostname()
-	}
-	return strings.TrimPrefix(c.Addr, "maildir:")
-}
-
-// restartServer returns the remedy for a copy that has failed.
-func restartServer(c api.DatabaseCopy, then string) []api.Action {
-	a := api.Action{Label: "Restart the mailbox server of copy " + c.Name + ", for example Dovecot", Host: serverOf(c), Command: "systemctl restart dovecot", Effect: then}
-	if strings.HasPrefix(c.Addr, "maildir:") {
-		a = api.Action{Label: "See whether the disk of copy " + c.Name + " is mounted", Command: "df -h " + serverOf(c), Effect: then}
-	}
-	if storesNothing(c) {
-		a = inspectStorage(c)
-		a.Effect += " The copy counts as failed until it stores a test message."
-	}
-	return []api.Action{a}
 }

@@ -10,6 +10,10 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems
+// with remedies. So the status of any member shows the problems of all members. members.go judges what concerns
+// the members together, such as the quorum.
+
 // Problems of a member that are reported only after some time, or some time in advance.
 const (
 	certWarnTime = 14 * 24 * time.Hour // before a certificate expires; it should have been renewed long before
@@ -21,7 +25,8 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std())
 	members := view.Members(v, reports)
 	for i := range members {
-		m, j := &members[i], judgement{now: now}
+		m := &members[i]
+		j := judgement{now: now}
 		report := reports.ByMember[m.ID]
 		j.judgeMember(&report.MemberStatus, m.Host)
 		for _, p := range j.problems {
@@ -36,6 +41,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 func (j *judgement) judgeReports() {
 	self := &j.st.Member
 	j.judgeMember(self, j.hostOf(self.ID))
+	// If this member has back pressure itself, judgePressure has reported it.
 	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
 		j.warnAs("resubmission waits because of back pressure",
 			"resubmission waits because of back pressure: "+reason)
@@ -50,30 +56,50 @@ func (j *judgement) judgeReports() {
 	}
 }
 
+// judgeMember reports the problems in the report of one member. The remedies are to be run on host.
 func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 	for _, n := range m.Notices {
 		j.warnAs(n.Name+": "+stablePart(n.Text), n.Name+": "+n.Text)
 	}
 	j.judgeCertificates(m, host)
 	for _, fault := range m.Faults {
-		j.warnAs(m.Name+": "+stablePart(fault),
-			m.Name+": "+fault, api.Action{Label: "Check the configuration of " + m.Name, Host: host, Command: "mailraft config check", Effect: "Names the file and the error."})
+		j.warnAs(m.Name+": "+stablePart(fault), m.Name+": "+fault, api.Action{
+			Label:   "Check the configuration of " + m.Name,
+			Host:    host,
+			Command: "mailraft config check",
+			Effect:  "Names the file and the error.",
+		})
 	}
-	for i := range m.Milters {
-		if x := &m.Milters[i]; x.Away && x.WhenAway != "tempfail" { // with tempfail the member refuses mail, which judgeAcceptance reports
-			j.add(problem{key: m.Name + ": milter " + x.Name + " does not answer",
-				text:     fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s", m.Name, x.Name, x.Address, formatSpan(x.AwayFor.Std()), milterEffect(x), x.Error),
-				headline: fmt.Sprintf("The mail filter %s does not answer, and %s.", x.Name, milterEffect(x))})
+	for _, milter := range m.Milters {
+		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
+			j.add(problem{
+				key: m.Name + ": milter " + milter.Name + " does not answer",
+				text: fmt.Sprintf("%s: milter %s (%s) has been away for %s, %s: %s",
+					m.Name, milter.Name, milter.Address, formatSpan(milter.AwayFor.Std()), effect, milter.Error),
+				headline: fmt.Sprintf("The mail filter %s does not answer, and %s.", milter.Name, effect),
+			})
 		}
 	}
 	j.judgePressure(m, host)
 	j.judgeDamage(m, host)
 }
 
+// milterEffects has the consequence for mail while a milter (a mail filter) does not answer, by the configured
+// policy. The policy tempfail is missing, because the member then refuses mail, which judgeAcceptance reports.
+var milterEffects = map[string]string{
+	"accept":     "mail is accepted without it",
+	"quarantine": "mail is put into quarantine",
+}
+
+// judgeCertificates reports certificates that expire soon: the one with which the member talks to other
+// members, and those that it shows to SMTP clients.
 func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(j.now) < certWarnTime {
-		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter),
-			api.Action{Label: "See why " + m.Name + " could not renew it", Host: host, Command: "journalctl -u mailraft -p warning -g certificate"})
+		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter), api.Action{
+			Label:   "See why " + m.Name + " could not renew it",
+			Host:    host,
+			Command: "journalctl -u mailraft -p warning -g certificate",
+		})
 	}
 	for _, c := range m.SMTPCerts {
 		lifetime := c.NotAfter.Sub(c.NotBefore) // some certificates are valid for a few days only
@@ -81,10 +107,20 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		if left >= min(certWarnTime, lifetime/4) {
 			continue
 		}
-		p := problem{text: fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
+		p := problem{
+			text:     fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
-			remedies: []api.Action{{Label: "Renew the certificate, for example with certbot", Host: host, Command: "certbot renew", Effect: "mailraft uses the new file by itself."},
-				{Label: "Or see which certificate it is", Host: host, Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File}}}
+			remedies: []api.Action{{
+				Label:   "Renew the certificate, for example with certbot",
+				Host:    host,
+				Command: "certbot renew",
+				Effect:  "mailraft uses the new file by itself.",
+			}, {
+				Label:   "Or see which certificate it is",
+				Host:    host,
+				Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File,
+			}},
+		}
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
 			p.headline = fmt.Sprintf("The SMTP certificate of %s has expired. Clients that check it send no mail.", m.Name)
@@ -94,50 +130,49 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	}
 }
 
-// milterEffect returns the consequence for mail while a milter is away.
-func milterEffect(m *api.Milter) string {
-	if m.WhenAway == "quarantine" {
-		return "mail is put into quarantine"
-	}
-	return "mail is accepted without it"
-}
-
-// judgePressure reports the resource that causes back pressure.
+// judgePressure reports the resource that causes back pressure. A member whose disk, memory or queue fills up
+// first delays resubmissions (level medium), and then refuses new mail (level high).
 func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
-	p := &m.Pressure
-	i := slices.IndexFunc(p.Resources, func(r api.Resource) bool { return r.Level == p.Level })
-	if p.Level == api.PressureNormal || i < 0 {
+	level := m.Pressure.Level
+	i := slices.IndexFunc(m.Pressure.Resources, func(r api.Resource) bool { return r.Level == level })
+	if level == api.PressureNormal || i < 0 {
 		return
 	}
-	r := &p.Resources[i]
-	limit, effect := r.Medium, "resubmission waits"
-	if p.Level == api.PressureHigh {
-		limit, effect = r.High, "no new mail is accepted"
+	r := &m.Pressure.Resources[i]
+	amount := r.Amount(r.Value)
+	limit := r.Medium
+	effect := "resubmission waits"
+	if level == api.PressureHigh {
+		limit = r.High
+		effect = "no new mail is accepted"
 	}
-	x := problem{key: fmt.Sprintf("%s: back pressure is %s: %s", m.Name, p.Level, r.Name),
-		text: fmt.Sprintf("%s: back pressure is %s, %s: %s", m.Name, p.Level, effect, r.Name)}
+	p := problem{
+		key:  fmt.Sprintf("%s: back pressure is %s: %s", m.Name, level, r.Name),
+		text: fmt.Sprintf("%s: back pressure is %s, %s: %s: %s", m.Name, level, effect, r.Name, amount),
+	}
 	switch r.Name {
 	case api.ResourceDisk:
-		x.text += fmt.Sprintf(": %s is free, %s begins below %s", r.Amount(r.Value), r.Level, r.Amount(limit))
-		x.headline = fmt.Sprintf("The disk of %s is nearly full: %s is free, and %s.", m.Name, r.Amount(r.Value), effect)
-		x.remedies = freeDisk(host)
+		p.text += fmt.Sprintf(" is free, %s begins below %s", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("The disk of %s is nearly full: %s is free, and %s.", m.Name, amount, effect)
+		p.remedies = freeDisk(host)
 	case api.ResourceMemory:
-		x.text += fmt.Sprintf(": %s is in use, %s begins at %s", r.Amount(r.Value), r.Level, r.Amount(limit))
-		x.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, r.Amount(r.Value), effect)
-		x.remedies = []api.Action{{Label: "See which program needs the memory", Host: host, Command: "systemd-cgtop --order=memory"}}
+		p.text += fmt.Sprintf(" is in use, %s begins at %s", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, amount, effect)
+		p.remedies = []api.Action{{Label: "See which program needs the memory", Host: host, Command: "systemd-cgtop --order=memory"}}
 	default:
-		x.text += fmt.Sprintf(": %s, %s begins at %s", r.Amount(r.Value), r.Level, r.Amount(limit))
-		x.headline = fmt.Sprintf("The queue is too long: %s, and %s.", r.Amount(r.Value), effect)
-		x.remedies = []api.Action{{Label: "See which destination the mail waits for", Command: listQueues}}
+		p.text += fmt.Sprintf(", %s begins at %s", level, r.Amount(limit))
+		p.headline = fmt.Sprintf("The queue is too long: %s, and %s.", amount, effect)
+		p.remedies = []api.Action{{Label: "See which destination the mail waits for", Command: listQueues}}
 	}
-	j.add(x)
+	j.add(p)
 }
 
 // judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
-// content from the others, but the disk may damage more.
+// content from other members, but the disk may damage more. So the warning stays for damageTime.
 func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	left := m.Refill.Damaged - m.Refill.Repaired
-	if left <= 0 && (m.Scrub.LastDamageTime == 0 || j.now.Sub(m.Scrub.LastDamageTime) > damageTime) {
+	isRecent := m.Scrub.LastDamageTime != 0 && j.now.Sub(m.Scrub.LastDamageTime) <= damageTime
+	if left <= 0 && !isRecent {
 		return
 	}
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
@@ -145,9 +180,14 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
 	}
-	j.add(problem{key: m.Name + ": its disk has damaged stored content",
-		text:     fmt.Sprintf("%s: its disk has damaged stored content: %s", m.Name, m.Scrub.LastDamage),
+	key := m.Name + ": its disk has damaged stored content"
+	j.add(problem{
+		key:      key,
+		text:     key + ": " + m.Scrub.LastDamage,
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
-		remedies: []api.Action{{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
-			{Label: "If there are any, replace the disk and the member", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."}}})
+		remedies: []api.Action{
+			{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
+			replaceMember("If there are any, replace the disk and the member", m.Name),
+		},
+	})
 }

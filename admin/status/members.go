@@ -12,12 +12,28 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// restartCommand also helps if the process still exists, but hangs.
-const restartCommand = "systemctl restart mailraft"
+// This file finds the problems of the members as a group: too few voters for a quorum, members that are down or
+// refuse mail, and clocks that disagree. Each problem says what it means for mail, and which commands help.
+// The problems become part of the status, see judge.go.
+
+// Commands of several remedies.
+const (
+	restartCommand = "systemctl restart mailraft" // also helps if the process still exists, but hangs
+	recentWarnings = "journalctl -u mailraft -p warning --since -10min"
+)
 
 // addMember returns the remedy for a boundary with too few members.
 func addMember(label string) api.Action {
 	return api.Action{Label: label, Command: "mailraft boundary token", Effect: "Prints a token with which the next host joins."}
+}
+
+// replaceMember returns the remedy for a member whose disk is lost or unreliable.
+func replaceMember(label, member string) api.Action {
+	return api.Action{
+		Label:   label,
+		Command: "mailraft boundary token --replace " + member,
+		Effect:  "Prints a token with which the new host joins.",
+	}
 }
 
 // hostOf returns the name of the host on which a member runs, or its address.
@@ -31,24 +47,33 @@ func (j *judgement) hostOf(id mail.MemberID) string {
 	return cmp.Or(m.Host, host, m.Name)
 }
 
-// judgeSetup reports that the boundary is not open yet, and returns the answers. That is no alarm.
+// judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
+// the answers "Not yet", because a boundary that is being set up is no reason for alarm.
 func (j *judgement) judgeSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
 	voters := j.st.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
-	a := api.Answers{Accepted: notYet(joined + ". SMTP opens when all of them have."),
-		Delivered: notYet("No mail was accepted yet."), Protected: notYet("Mail is protected as soon as all members have joined.")}
-	j.add(problem{key: "SMTP is not open yet",
-		answers: a, text: fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
-		headline: "This boundary is being set up: " + joined + ".", remedies: []api.Action{addMember("Add the next member")}})
+	a := api.Answers{
+		Accepted:  notYet(joined + ". SMTP opens when all of them have."),
+		Delivered: notYet("No mail was accepted yet."),
+		Protected: notYet("Mail is protected as soon as all members have joined."),
+	}
+	j.add(problem{
+		key:      "SMTP is not open yet",
+		text:     fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
+		headline: "This boundary is being set up: " + joined + ".",
+		answers:  a,
+		remedies: []api.Action{addMember("Add the next member")},
+	})
 	return a
 }
 
 // judgeQuorum reports that voters are down or missing.
 func (j *judgement) judgeQuorum() {
 	b := &j.st.Boundary
+	addAnother := addMember("Add another member")
 	switch majority := b.Voters/2 + 1; {
 	case b.VotersUp < majority:
 		j.reportMajorityLost(majority)
@@ -57,35 +82,52 @@ func (j *judgement) judgeQuorum() {
 	case b.VotersUp < b.Voters:
 		j.reportVotersDown()
 	case b.Tolerance == 0 && b.Voters > 1:
-		j.add(problem{key: "the failure of one voter stops the boundary",
+		j.add(problem{
+			key:      "the failure of one voter stops the boundary",
 			text:     fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
-			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters), remedies: []api.Action{addMember("Add another member")}})
+			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters),
+			remedies: []api.Action{addAnother},
+		})
 	}
 	switch {
 	case b.Voters < j.minVoters && b.Voters == 1:
-		j.add(problem{critical: true, text: fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
-			headline: singleDisk, answers: api.Answers{Protected: no(0, singleDisk)}, remedies: []api.Action{addMember("Add another member")}})
+		j.add(problem{
+			critical: true,
+			text:     fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
+			headline: singleDisk,
+			answers:  api.Answers{Protected: no(unknownSince, singleDisk)},
+			remedies: []api.Action{addAnother},
+		})
 	case b.Voters < j.minVoters:
-		j.warnAs("fewer voters than min-voters",
-			fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addMember("Add another member"))
+		j.warnAs("fewer voters than min-voters", fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addAnother)
 	}
 }
 
-// findDown returns the voters that are down, and since when a majority has not been up, if that is known.
-func (j *judgement) findDown(majority int) (down []*api.MemberInfo, since mail.Time) {
-	var times []mail.Time
+// findDown returns the voters that are down, and their names.
+func (j *judgement) findDown() (down []*api.MemberInfo, names []string) {
 	for i := range j.st.Members {
 		if m := &j.st.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
-			down, times = append(down, m), append(times, j.downSince(m))
+			down = append(down, m)
+			names = append(names, m.Name)
 		}
 	}
-	slices.Sort(times)
-	if k := j.st.Boundary.Voters - majority; k >= 0 && k < len(times) {
-		since = times[k] // so many may be down without a consequence
-	}
-	return down, since
+	return down, names
 }
 
+// majorityLostSince returns when one voter more had failed than the boundary can spare, or unknownSince.
+func (j *judgement) majorityLostSince(down []*api.MemberInfo, majority int) mail.Time {
+	var times []mail.Time
+	for _, m := range down {
+		times = append(times, j.downSince(m))
+	}
+	slices.Sort(times)
+	if spare := j.st.Boundary.Voters - majority; spare >= 0 && spare < len(times) {
+		return times[spare]
+	}
+	return unknownSince
+}
+
+// downSince returns when a member stopped answering, or else when it was marked as down.
 func (j *judgement) downSince(m *api.MemberInfo) mail.Time {
 	if m.UnreachableFor != 0 {
 		return j.now.Add(-m.UnreachableFor.Std())
@@ -93,14 +135,7 @@ func (j *judgement) downSince(m *api.MemberInfo) mail.Time {
 	return m.Since
 }
 
-func namesOf(members []*api.MemberInfo) (names []string) {
-	for _, m := range members {
-		names = append(names, m.Name)
-	}
-	return names
-}
-
-// The answer to senders if a member has no quorum.
+// sendersRetry explains what happens to new mail while no member accepts it.
 const sendersRetry = "Senders keep their mail and try again later, so none is lost."
 
 // describeNoQuorum returns the reason for the lack of a quorum. Without a leader, the member knows only
@@ -117,10 +152,12 @@ func (j *judgement) describeNoQuorum() string {
 	return text
 }
 
+// reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return.
 func (j *judgement) reportMajorityLost(majority int) {
-	b, self := &j.st.Boundary, j.st.Member.Name
-	down, since := j.findDown(majority)
-	names, missing := namesOf(down), majority-b.VotersUp
+	b := &j.st.Boundary
+	down, names := j.findDown()
+	since := j.majorityLostSince(down, majority)
+	missing := majority - b.VotersUp
 	needed := fmt.Sprintf("%d of them", missing)
 	switch {
 	case missing == len(down) && missing == 1:
@@ -130,54 +167,84 @@ func (j *judgement) reportMajorityLost(majority int) {
 	case missing == 1:
 		needed = "one of them"
 	}
-	p := problem{key: "no quorum",
-		critical: true, text: j.describeNoQuorum(),
-		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", self, english.WordSeries(names, "or"), needed),
-		answers: api.Answers{Accepted: no(since, sendersRetry),
+	anyDown := english.WordSeries(names, "or")
+	p := problem{
+		key:      "no quorum",
+		critical: true,
+		text:     j.describeNoQuorum(),
+		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.st.Member.Name, anyDown, needed),
+		answers: api.Answers{
+			Accepted:  no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself, seconds after enough members are up."),
-			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.", majority, b.Voters, english.WordSeries(names, "or")))}}
-	for i, m := range down[:min(len(down), 3)] {
-		a := api.Action{Label: "Restart " + m.Name + ", or connect it again", Host: j.hostOf(m.ID), Command: restartCommand, Effect: "Mail flows again a few seconds later."}
+			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
+				majority, b.Voters, anyDown)),
+		},
+		lastResort: []api.Action{{
+			Label:   "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed",
+			Host:    j.hostOf(j.st.Member.ID),
+			Command: "mailraft boundary recover --help",
+			Effect:  "Explains how to continue without them.",
+		}},
+	}
+	const restartsShown = 3
+	for i, m := range down[:min(len(down), restartsShown)] {
+		a := j.restartMember(m)
+		a.Label += ", or connect it again"
+		a.Effect = "Mail flows again a few seconds later."
 		if i >= missing {
-			a.Label, a.Effect = "Or restart "+m.Name, fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
+			a.Label = "Or restart " + m.Name
+			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
 		}
 		p.remedies = append(p.remedies, a)
 	}
-	p.lastResort = []api.Action{{Label: "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed", Host: j.hostOf(j.st.Member.ID),
-		Command: "mailraft boundary recover --help", Effect: "Explains how to continue without them."}}
 	j.add(p)
 }
 
-// reportNoLeader reports that enough voters are connected, but do not have a leader. They elect one within
+// reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within
 // seconds, unless some of them may not vote.
 func (j *judgement) reportNoLeader() {
-	j.add(problem{key: "no quorum",
-		critical: true, text: j.describeNoQuorum(), headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
-		answers:  api.Answers{Accepted: no(0, sendersRetry), Delivered: no(0, "Accepted mail waits on disk until there is a leader.")},
-		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: "journalctl -u mailraft -p warning --since -10min"}}})
+	j.add(problem{
+		key:      "no quorum",
+		critical: true,
+		text:     j.describeNoQuorum(),
+		headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
+		answers: api.Answers{
+			Accepted:  no(unknownSince, sendersRetry),
+			Delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
+		},
+		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: recentWarnings}},
+	})
 }
 
 // reportVotersDown reports that the boundary works with fewer members.
 func (j *judgement) reportVotersDown() {
 	b := &j.st.Boundary
-	down, _ := j.findDown(0)
+	down, names := j.findDown()
 	if len(down) == 0 {
 		return
 	}
-	names, since := namesOf(down), j.downSince(down[0])
-	spare, risk := "but no other member may fail", "If another one fails, mail stops until one of them is back."
-	if b.Tolerance > 0 {
-		spare, risk = fmt.Sprintf("and %d more may fail", b.Tolerance), fmt.Sprintf("%d more may fail.", b.Tolerance)
+	subject := "Member " + names[0] + " is"
+	if len(names) > 1 {
+		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	p := problem{key: "voters are down",
+	spare := "but no other member may fail"
+	risk := "If another one fails, mail stops until one of them is back."
+	if b.Tolerance > 0 {
+		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
+		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
+	}
+	protection := fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Voters/2+1), risk)
+	p := problem{
+		key:      "voters are down",
 		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline: fmt.Sprintf("%s %s %s down. Mail still flows, %s.", english.PluralWord(len(names), "Member", "Members"), english.WordSeries(names, "and"), english.PluralWord(len(names), "is", "are"), spare),
-		answers:  api.Answers{Protected: yesBut("", since, fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Voters/2+1), risk))}}
+		headline: subject + " down. Mail still flows, " + spare + ".",
+		answers:  api.Answers{Protected: yesBut("", j.downSince(down[0]), protection)},
+	}
 	for _, m := range down {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
-	for _, m := range down {
-		p.remedies = append(p.remedies, api.Action{Label: "Or, if the disk of " + m.Name + " is lost, replace it", Command: "mailraft boundary token --replace " + m.Name, Effect: "Prints a token with which the new host joins."})
+	for _, name := range names {
+		p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+name+" is lost, replace it", name))
 	}
 	j.add(p)
 }
@@ -186,15 +253,16 @@ func (j *judgement) restartMember(m *api.MemberInfo) api.Action {
 	return api.Action{Label: "Restart " + m.Name, Host: j.hostOf(m.ID), Command: restartCommand, Effect: "It catches up by itself."}
 }
 
-// judgeMembers names the members that do not reply, and those whose resources are used up. It suggests to
-// remove dead members that were replaced by new ones, because they still count for the quorum.
+// judgeMembers reports members that do not reply, and members whose resources are used up. It suggests
+// removing a dead voter if enough other voters are up, because the dead voter still counts for the quorum.
 func (j *judgement) judgeMembers() {
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
 			j.warnAs(m.Name+": "+stablePart(text), m.Name+": "+text)
 		}
-		if m.State == api.MemberDown && m.Role == api.RoleVoter && j.st.Boundary.VotersUp >= j.minVoters {
+		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter
+		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{Label: "If " + m.Name + " will not return, remove it", Command: "mailraft boundary remove " + m.Name})
 		}
@@ -222,7 +290,7 @@ func (j *judgement) judgeAcceptance() {
 	if j.st.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
-	for _, c := range j.st.Checks { // of a member that is drained, too
+	for _, c := range j.st.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
 			j.reportRefusal(j.st.Member.ID, j.st.Member.Name, c, accepting)
 		}
@@ -236,59 +304,81 @@ func (j *judgement) judgeAcceptance() {
 
 // reportRefusal reports that a member accepts no mail because of a failed check.
 func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
-	p := problem{text: c.Describe()}
-	why := cmp.Or(refusals[c.Name], p.text)
-	p.key = member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason))
-	p.text = member + ": " + p.text
+	p := problem{
+		key:  member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason)),
+		text: member + ": " + c.Describe(),
+	}
+	why := cmp.Or(refusals[c.Name], c.Describe())
 	others := english.WordSeries(accepting, "and")
-	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.", member, why, others, english.PluralWord(len(accepting), "does", "do"))
-	p.answers.Accepted = yesBut("not on "+member, 0, fmt.Sprintf("%s %s mail. Senders that use %s must try again.", others, english.PluralWord(len(accepting), "accepts", "accept"), member))
+	p.headline = fmt.Sprintf("%s accepts no mail, because %s. %s still %s.",
+		member, why, others, english.PluralWord(len(accepting), "does", "do"))
+	p.answers.Accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
+		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
 	if len(accepting) == 0 {
 		p.critical = true
 		p.headline = fmt.Sprintf("No member accepts mail. %s does not, because %s.", member, why)
-		p.answers.Accepted = no(0, sendersRetry)
+		p.answers.Accepted = no(unknownSince, sendersRetry)
 	}
 	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {
 		p.remedies = freeDisk(j.hostOf(id))
 	} else {
-		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, "journalctl -u mailraft -p warning --since -10min")}}
+		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)}}
 	}
 	j.add(p)
 }
 
 // freeDisk returns the remedies for a full disk.
 func freeDisk(host string) []api.Action {
-	return []api.Action{{Label: "See how full the disk is, and delete what does not belong there", Host: host, Command: "df -h", Effect: "Mail is accepted again within seconds."},
-		{Label: "Or keep delivered mail for a shorter time", Command: "mailraft config set safety-net-hold-time=1d", Effect: "Releases older mail, usually within a minute. It cannot be sent again then."}}
+	return []api.Action{{
+		Label:   "See how full the disk is, and delete what does not belong there",
+		Host:    host,
+		Command: "df -h",
+		Effect:  "Mail is accepted again within seconds.",
+	}, {
+		Label:   "Or keep delivered mail for a shorter time",
+		Command: "mailraft config set safety-net-hold-time=1d",
+		Effect:  "Releases older mail, usually within a minute. It cannot be sent again then.",
+	}}
 }
 
-// judgeClocks reports clocks that are wrong. Only the leader has measured the clocks of the other
-// members.
+// judgeClocks reports clocks that are wrong. They matter because the members agree on one time of the boundary,
+// by which mail expires. Only the leader has measured the clocks of the other members.
 func (j *judgement) judgeClocks() {
 	leader := &j.st.LeaderView
-	look := func(label, host string) []api.Action {
-		return []api.Action{{Label: label, Host: host, Command: "timedatectl"},
-			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."}}
+	checkClock := func(label, host string) []api.Action {
+		return []api.Action{
+			{Label: label, Host: host, Command: "timedatectl"},
+			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."},
+		}
 	}
 	switch {
 	case len(leader.Progress) == 0:
 		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
 		return
 	case !leader.TimeTrusted:
-		j.add(problem{critical: true, text: "the clocks of a majority do not agree with the clock of the leader; until you set them, mail may expire too late, but not too early",
-			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.", remedies: look("Compare the clocks of all members", "")})
+		j.add(problem{
+			critical: true,
+			text: "the clocks of a majority do not agree with the clock of the leader; " +
+				"until you set them, mail may expire too late, but not too early",
+			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.",
+			remedies: checkClock("Compare the clocks of all members", ""),
+		})
 		return
 	}
-	for i := range j.st.Members {
-		if p := &j.st.Members[i]; p.Progress != nil && p.Progress.ClockOffset.Std() > clockOffsetMax {
-			offset := formatSpan(p.Progress.ClockOffset.Std())
-			j.add(problem{key: p.Name + ": its clock is wrong",
-				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", p.Name, offset),
-				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", p.Name, offset), remedies: look("Look at the clock of "+p.Name, j.hostOf(p.ID))})
+	for _, m := range j.st.Members {
+		if m.Progress != nil && m.Progress.ClockOffset.Std() > clockOffsetMax {
+			offset := formatSpan(m.Progress.ClockOffset.Std())
+			j.add(problem{
+				key:      m.Name + ": its clock is wrong",
+				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", m.Name, offset),
+				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", m.Name, offset),
+				remedies: checkClock("Look at the clock of "+m.Name, j.hostOf(m.ID)),
+			})
 		}
 	}
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
 		j.warnAs("the time of the boundary is ahead",
-			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up", mail.FormatDuration(ahead)))
+			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up",
+				mail.FormatDuration(ahead)))
 	}
 }

@@ -13,9 +13,14 @@ import (
 	"mailraft/internal/metric"
 )
 
-// writeMetrics writes the metrics of the boundary and the member, from the present status.
+// reportsTime limits how long a request for metrics waits for the reports of other members.
+const reportsTime = 5 * time.Second
+
+// writeMetrics writes the status as metrics for Prometheus, so that monitoring judges the boundary by the same
+// facts as "mailraft status". The arguments of w.Gauge are the name, the help text, the value, and pairs of a
+// label and its value.
 func (r *Reporter) writeMetrics(w metric.Writer) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), reportsTime)
 	defer cancel()
 	v := r.State.View()
 	defer v.Close()
@@ -57,9 +62,11 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writeDeliveries(w, v, r.State.Coverage())
 }
 
+// answerNumbers has the value of the metric "answer" for each answer. api.ValueNone has no metric.
 var answerNumbers = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
 func writeMembers(w metric.Writer, members []api.MemberInfo) {
+	// A state without members is written as 0, so that its time series has no gaps.
 	states := map[api.MemberState]int{api.MemberUp: 0, api.MemberDown: 0, api.MemberDraining: 0, api.MemberDrained: 0, api.MemberRetired: 0}
 	for _, m := range members {
 		states[m.State]++
@@ -195,11 +202,11 @@ func writeQueue(w metric.Writer, q *queueScan) {
 func writeDestinations(w metric.Writer, st *api.Status) {
 	w.Gauge("queues_suspended", "Queues that an administrator has suspended.", float64(len(st.Suspensions)))
 	for _, f := range st.Flow.Out {
-		accepts := f.State != api.FlowDown && f.State != api.FlowSlow || f.Rate > 0
+		hasFault := f.State == api.FlowDown || f.State == api.FlowSlow
 		w.Gauge("destination_down",
 			"1 if mail waits for a destination, and its server accepts none. Missing while no mail waits. All domains that "+
 				"are found by MX records are the destination relay/mx:.",
-			metric.Bool(!accepts), "queue", string(f.Queue))
+			metric.Bool(hasFault && f.Rate <= 0), "queue", string(f.Queue))
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// RaftMetrics returns a collector of the metrics that the Raft library records. Their names begin
-// with mailraft_raft_. The library has one set of metrics for the whole process, so all members in
-// a process share the collector.
+// RaftMetrics returns a collector that adds the measurements of the Raft library to /metrics. The library
+// records them with go-metrics instead of Prometheus, so a sink converts them. Their names begin with
+// mailraft_raft_. go-metrics has one sink for the whole process, so all members in a process share the collector.
 var RaftMetrics = sync.OnceValues(func() (prometheus.Collector, error) {
 	sink, err := gmprometheus.NewPrometheusSinkFrom(gmprometheus.PrometheusOpts{
 		Registerer: prometheus.NewRegistry(), // required, but each member registers the sink in its own registry
@@ -22,9 +22,10 @@ var RaftMetrics = sync.OnceValues(func() (prometheus.Collector, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create Raft metrics: %w", err)
 	}
-	c := gometrics.DefaultConfig("mailraft")
-	c.EnableHostname, c.EnableRuntimeMetrics = false, false
-	if _, err := gometrics.NewGlobal(c, sinkWithoutSizes{sink}); err != nil {
+	config := gometrics.DefaultConfig("mailraft")
+	config.EnableHostname = false
+	config.EnableRuntimeMetrics = false
+	if _, err := gometrics.NewGlobal(config, sinkWithoutSizes{sink}); err != nil {
 		return nil, fmt.Errorf("create Raft metrics: %w", err)
 	}
 	return sink, nil

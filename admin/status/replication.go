@@ -6,34 +6,47 @@ import (
 	"mailraft/admin/api"
 )
 
-// judgeReplication reports a passive copy that has stopped following the active one, or some of
-// whose mailboxes have.
+// judgeReplication reports a passive copy of a database that has stopped following the active copy, as a whole
+// (it is stale) or for some mailboxes. The mailbox servers replicate the copies, and mailraft only learns how far
+// they are. The further a copy is behind, the more mail must be sent again after a failover to it.
+//
+// A live copy is one that an administrator has declared complete whenever it is healthy.
 func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
 	if r == nil {
 		return
 	}
 	history := api.Action{Label: "See the reports about copy " + c.Name, Command: "mailraft database history " + d.Name}
-	repair := api.Action{Label: "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
-		Command: "journalctl -u mailraft-dovecot"}
+	repair := api.Action{
+		Label:   "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
+		Command: "journalctl -u mailraft-dovecot",
+	}
 	if r.Failures > 0 {
-		j.add(problem{key: fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
+		j.add(problem{
+			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
-			remedies: []api.Action{repair}})
+			remedies: []api.Action{repair},
+		})
 	}
 	if !r.Stale {
 		return
 	}
 	state := r.Describe(j.now)
-	p := problem{key: fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name),
-		text:     fmt.Sprintf("database %s: copy %s is stale: %s", d.Name, c.Name, state),
-		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state)}
+	key := fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name)
+	p := problem{
+		key:      key,
+		text:     key + ": " + state,
+		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state),
+	}
+	failedOverToNonLive := d.Request != "" && !d.ActiveCopy().Live
 	switch {
-	case c.Live && !d.ActiveCopy().Live && d.Request != "":
+	case c.Live && failedOverToNonLive:
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
-		activate := api.Action{Label: "Activate copy " + c.Name + ", and send it the mail that it lacks",
-			Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name)}
+		activate := api.Action{
+			Label:   "Activate copy " + c.Name + ", and send it the mail that it lacks",
+			Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
+		}
 		p.remedies = append([]api.Action{activate}, adviseLive(d, d.ActiveCopy())...)
 	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
 		p.remedies = []api.Action{repair, history}
@@ -48,6 +61,8 @@ func adviseLive(d *api.Database, c api.DatabaseCopy) []api.Action {
 	if !d.MayBeLive() {
 		return nil
 	}
-	return []api.Action{{Label: "If copy " + c.Name + " is replicated all the time",
-		Command: fmt.Sprintf("mailraft database copy set %s %s --replication live", d.Name, c.Name)}}
+	return []api.Action{{
+		Label:   "If copy " + c.Name + " is replicated all the time",
+		Command: fmt.Sprintf("mailraft database copy set %s %s --replication live", d.Name, c.Name),
+	}}
 }

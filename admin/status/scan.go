@@ -133,6 +133,8 @@ func scanQueue(v *tables.View, messagesMax int) *queueScan {
 	if q.total.Truncated {
 		q.addDestinations(v)
 	}
+	// After an outage or a suspension, old messages have been due for long, but are being delivered. So
+	// messages count as overdue only if their database has got no mail recently.
 	for database, messages := range q.overdue {
 		if !hasDeliveries(v, database, q.now.Add(-overdueMax)) {
 			q.total.Overdue += messages
@@ -156,8 +158,8 @@ func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 	}
 }
 
-// addDestinations adds the destinations of the messages that were not counted. Each has at least one
-// message.
+// addDestinations adds the destinations of the messages that a truncated scan has not reached. Each of these
+// destinations has at least one message.
 func (q *queueScan) addDestinations(v *tables.View) {
 	for member := range v.Members() {
 		for _, queue := range v.Destinations(member.ID) {
@@ -176,15 +178,15 @@ func countLostMessages(v *tables.View, messagesMax int) (n int) {
 		if m.Lost() {
 			n++
 		}
-		if looked++; looked == messagesMax {
+		looked++
+		if looked == messagesMax {
 			break
 		}
 	}
 	return n
 }
 
-// hasDeliveries reports whether mail was delivered to a database since a time. After an outage or the end of a
-// suspension, old messages are due for long, but are being delivered.
+// hasDeliveries reports whether mail was delivered to a database since a time.
 func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	for range v.SafetyNet(database, since, 0) {
 		return true
@@ -228,7 +230,10 @@ func (q *queueScan) findOverdue(m *tables.Message) string {
 		return ""
 	}
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && r.Database != "" && q.now.Sub(max(r.Next, m.Accepted, q.quorumSince)) >= overdueMax {
+		r := &m.Recipients[i]
+		waitsForDatabase := r.State == tables.Pending && r.Database != ""
+		dueSince := max(r.Next, m.Accepted, q.quorumSince)
+		if waitsForDatabase && q.now.Sub(dueSince) >= overdueMax {
 			return r.Database
 		}
 	}
@@ -261,7 +266,8 @@ func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		if name, ok := view.FlowQueue(r.Destination()); ok && r.State == tables.Pending && !counted[name] {
+		name, ok := view.FlowQueue(r.Destination())
+		if ok && r.State == tables.Pending && !counted[name] {
 			counted[name] = true
 			q.waiting[name]++
 		}

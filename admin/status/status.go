@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Host is the member that reports.
+// Host is the member on which the Reporter runs. It supplies the facts that are not in the replicated state.
 type Host interface {
 	// Reports returns the report of the member, and those of the other members that reply.
 	Reports(ctx context.Context) api.Reports
@@ -24,7 +24,9 @@ type Host interface {
 	Ready() []api.Check
 }
 
-// Reporter reports the status of a boundary and of the member that it runs on.
+// Reporter builds the status document, from which administrators and monitoring learn how the boundary
+// (the cluster of members) is. This file collects the facts from the replicated state and from the reports
+// of the members. judge.go then decides what the facts mean for mail.
 type Reporter struct {
 	State interface {
 		View() *tables.View
@@ -37,7 +39,7 @@ type Reporter struct {
 	// CatchUp returns when State includes everything that was committed before the call. It may be nil.
 	CatchUp func(ctx context.Context) error
 	Metrics []prometheus.Collector // metrics of other packages, for /metrics
-	Names   []string               // of the health listener, as in the requests of browsers
+	Names   []string               // host names under which the health listener serves /metrics, see checkName
 	Logger  hclog.Logger
 	scans   scans
 	memory  memory
@@ -54,8 +56,9 @@ func (r *Reporter) RecentStatus(ctx context.Context, v *tables.View) api.Status 
 	return r.collectStatus(ctx, v, r.scans.recentQueue(v), r.describeDatabases(v))
 }
 
-// MonitorStatus returns the recent status without the names and errors of failed mailboxes. A filter
-// for addresses would not find them, because the name of a user needs no domain.
+// MonitorStatus returns the recent status for a monitoring program, which must not learn who gets mail.
+// It removes the names and errors of failed mailboxes here, because the filter that hides addresses would
+// miss the name of a user without a domain.
 func (r *Reporter) MonitorStatus(ctx context.Context, v *tables.View) api.Status {
 	databases := r.describeDatabases(v)
 	for _, d := range databases {
@@ -68,31 +71,37 @@ func (r *Reporter) MonitorStatus(ctx context.Context, v *tables.View) api.Status
 	return r.collectStatus(ctx, v, r.scans.recentQueue(v), databases)
 }
 
+// collectStatus asks the members for their reports, and returns the complete, judged status.
 func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueScan, databases []api.Database) api.Status {
-	n, as := view.NamesOf(v), view.AsOf(v)
+	names := view.NamesOf(v)
 	reports := r.Host.Reports(ctx)
 	leader, _ := reports.OfLeader()
 	st := api.Status{
-		AsOf:        as,
+		AsOf:        view.AsOf(v),
 		Member:      reports.Own().MemberStatus,
 		LeaderView:  leader.LeaderView,
 		Checks:      r.Host.Ready(),
 		Queue:       q.total,
 		Suspensions: []string{},
 	}
-	st.Member.LeaderName = n.Name(st.Member.Leader)
+	st.Member.LeaderName = names.Name(st.Member.Leader)
 	st.Members = Members(v, reports)
 	suspensions := slices.Collect(v.Suspensions())
 	for _, s := range suspensions {
 		st.Suspensions = append(st.Suspensions, cmp.Or(string(s.Key), api.AllQueues))
 	}
 	st.Databases = databases
-	st.Requests = summarizeRequests(v, n, as.Time)
-	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, as.Time)
+	st.Requests = summarizeRequests(v, names, st.Time)
+	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
-	judge(&st, facts{reports: reports.ByMember, minVoters: v.Params().MinVoters, suspensions: suspensions, waiting: q.byDatabase})
+	judge(&st, facts{
+		reports:     reports.ByMember,
+		minVoters:   v.Params().MinVoters,
+		suspensions: suspensions,
+		waiting:     q.byDatabase,
+	})
 	r.memory.complete(&st.Answers, st.Now())
 	return st
 }
@@ -114,7 +123,8 @@ func (r *Reporter) describeDatabases(v *tables.View) []api.Database {
 	return list
 }
 
-// CountDeliveries returns how many deliveries to a database the Safety Net has.
+// CountDeliveries returns how many deliveries to a database the Safety Net has. The Safety Net keeps
+// delivered mail for some time, so that it can be sent again after a failover.
 func (r *Reporter) CountDeliveries(v *tables.View, database string) api.Resends {
 	if sums := r.State.Coverage(); sums.Complete() {
 		return api.Resends{Deliveries: sums.Total(database).Deliveries}
@@ -124,10 +134,22 @@ func (r *Reporter) CountDeliveries(v *tables.View, database string) api.Resends 
 
 func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lost int) api.BoundaryInfo {
 	b, _ := v.Boundary()
-	info := api.BoundaryInfo{ID: b.Boundary, Name: b.Name, Generation: b.Generation, Created: b.Created, Opened: b.Opened,
-		Protected: v.Params().ShadowRedundancyEnabled, Voters: len(b.Voters), Lost: lost, Recovery: b.Recovery, Restored: b.Restored, Rollback: b.Rollback}
+	info := api.BoundaryInfo{
+		ID:         b.Boundary,
+		Name:       b.Name,
+		Generation: b.Generation,
+		Created:    b.Created,
+		Opened:     b.Opened,
+		Protected:  v.Params().ShadowRedundancyEnabled,
+		Voters:     len(b.Voters),
+		Lost:       lost,
+		Recovery:   b.Recovery,
+		Restored:   b.Restored,
+		Rollback:   b.Rollback,
+	}
 	for _, m := range members {
-		if m.Role != api.RoleNonVoter && m.State != api.MemberDown && m.State != api.MemberRetired {
+		isRunning := m.State != api.MemberDown && m.State != api.MemberRetired
+		if isRunning && m.Role != api.RoleNonVoter {
 			info.VotersUp++
 		}
 	}
@@ -142,20 +164,24 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 // requestsShown limits the number of resubmit requests in a status.
 const requestsShown = 50
 
-func summarizeRequests(v *tables.View, n view.Names, now mail.Time) api.RequestsInfo {
+// summarizeRequests counts the resubmit requests by state, and lists the first open requests.
+func summarizeRequests(v *tables.View, names view.Names, now mail.Time) api.RequestsInfo {
 	info := api.RequestsInfo{States: map[string]int{}, Items: []api.Request{}}
 	for r := range v.Requests(0) {
 		info.States[r.State.String()]++
 		if !r.Open() {
 			continue
 		}
-		if info.Open++; len(info.Items) < requestsShown {
-			info.Items = append(info.Items, view.Request(v, r, n, now))
+		info.Open++
+		if len(info.Items) < requestsShown {
+			info.Items = append(info.Items, view.Request(v, r, names, now))
 		}
 	}
 	return info
 }
 
+// describeSafetyNet explains why the Safety Net keeps mail longer than its hold time: either expiry is
+// stopped after an outage (Held), or the search of a request has not passed this mail yet (Pins).
 func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) api.SafetyNetInfo {
 	b, _ := v.Boundary()
 	info := api.SafetyNetInfo{HeldSince: max(safetynet.HeldSince(v.Tables, now), b.Created)}
@@ -164,7 +190,8 @@ func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) ap
 	}
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
-		if !r.Scanned && r.Position != 0 && r.Position < expired {
+		isSearching := !r.Scanned && r.Position != 0
+		if isSearching && r.Position < expired {
 			info.Pins = append(info.Pins, api.RequestHold{Request: r.ID, From: r.Position})
 		}
 	}

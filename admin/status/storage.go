@@ -8,6 +8,10 @@ import (
 	"mailraft/admin/api"
 )
 
+// This file reports a mailbox server that answers, but stores no mail, for example because its disk is full.
+// A connection check finds nothing wrong with such a server. The leader only suspects it, because it defers mail.
+// The copy counts as dead only if it also refuses a test message, which needs a test mailbox.
+
 // suspicionMin is for how long a copy must have stored nothing before refusals alone are reported.
 const suspicionMin = 30 * time.Second
 
@@ -17,35 +21,45 @@ const faultStoresNothing = "answers, but stores nothing"
 func (j *judgement) judgeSuspicion(d *api.Database) {
 	s, isSuspected := j.st.LeaderView.Suspicions[d.Name]
 	active := d.ActiveCopy()
-	isDead := active.Health != nil && !active.Health.Healthy
 	isLasting := j.now.Sub(s.Since) >= suspicionMin && j.waiting[d.Name] > 0
-	if !isSuspected || isDead || !isLasting && !s.TestRefused {
+	isSerious := isSuspected && (isLasting || s.TestRefused)
+	if !isSerious || active.IsDead() { // judgeCopies reports a dead copy
 		return
 	}
-	p := problem{key: fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
+	p := problem{
+		key:      fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
+		text:     fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text),
+		since:    s.Since,
 		remedies: []api.Action{inspectStorage(active)},
-		text:     fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text)}
+	}
 	switch {
 	case s.TestRefused:
 		p.headline = fmt.Sprintf("%s gets no mail at the moment, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
-		p.stopped, p.since = []string{d.Name}, s.Since
+		p.stopped = []string{d.Name}
 	case s.SeveralMailboxes:
 		p.headline = fmt.Sprintf("%s gets no mail, because %s %s.", d.Name, serverOf(active), faultStoresNothing)
-		p.critical, p.stopped, p.since = true, []string{d.Name}, s.Since
+		p.critical = true // without a refused test message, no failover follows by itself
+		p.stopped = []string{d.Name}
 		p.remedies = append(p.remedies, useOtherCopy(d)...)
 	default:
-		p.headline = fmt.Sprintf("%s refuses the mail for one mailbox of %s, and has stored no other mail since then.", serverOf(active), d.Name)
+		p.headline = fmt.Sprintf("%s refuses the mail for one mailbox of %s, and has stored no other mail since then.",
+			serverOf(active), d.Name)
 		p.answers.Delivered = yesBut("", s.Since, p.headline)
 	}
 	p.remedies = append(p.remedies,
 		api.Action{Label: "When the server is repaired, deliver at once", Command: "mailraft queue retry db/" + d.Name})
 	switch {
 	case d.TestMailbox == "":
-		p.remedies = append(p.remedies, api.Action{Label: "Name a mailbox for test messages, which no person uses",
-			Command: fmt.Sprintf("mailraft database set %s --test-mailbox ADDRESS", d.Name), Effect: "Such a server then counts as failed."})
+		p.remedies = append(p.remedies, api.Action{
+			Label:   "Name a mailbox for test messages, which no person uses",
+			Command: fmt.Sprintf("mailraft database set %s --test-mailbox ADDRESS", d.Name),
+			Effect:  "Such a server then counts as failed.",
+		})
 	case !s.TestRefused:
-		p.remedies = append(p.remedies, api.Action{Label: "See whether the test mailbox " + d.TestMailbox + " is missing or full",
-			Command: "journalctl -u mailraft -g 'test message'"})
+		p.remedies = append(p.remedies, api.Action{
+			Label:   "See whether the test mailbox " + d.TestMailbox + " is missing or full",
+			Command: "journalctl -u mailraft -g 'test message'",
+		})
 	}
 	j.add(p)
 }
@@ -62,11 +76,16 @@ func faultOf(c api.DatabaseCopy) string {
 
 // inspectStorage returns the first step for a copy that answers, but stores nothing.
 func inspectStorage(c api.DatabaseCopy) api.Action {
-	a := api.Action{Label: "See why copy " + c.Name + " stores nothing, for example with Dovecot",
-		Host: serverOf(c), Command: "doveadm log errors",
-		Effect: "Its disk may be full or read-only."}
-	if strings.HasPrefix(c.Addr, "maildir:") {
-		a.Label, a.Host, a.Command = "See whether the members may write to copy "+c.Name, "", "ls -l "+serverOf(c)
+	a := api.Action{
+		Label:   "See why copy " + c.Name + " stores nothing, for example with Dovecot",
+		Host:    serverOf(c),
+		Command: "doveadm log errors",
+		Effect:  "Its disk may be full or read-only.",
+	}
+	if strings.HasPrefix(c.Addr, maildirScheme) {
+		a.Label = "See whether the members may write to copy " + c.Name
+		a.Host = ""
+		a.Command = "ls -l " + serverOf(c)
 	}
 	return a
 }
