@@ -33,10 +33,6 @@ type access struct {
 	sessions map[string]bool // guarded by mu; the cookies
 }
 
-func newAccess(host string, announce func(string)) access {
-	return access{host: host, base: "/" + randomText(), announce: announce, sessions: map[string]bool{}}
-}
-
 const (
 	cookieName  = "mailraft-console"
 	enterPath   = "/enter/"
@@ -151,9 +147,6 @@ func (a *access) checkForm(r *http.Request, session string) string {
 	}
 	return ""
 }
-
-// tokenOf returns the token for the forms of a page.
-func (a *access) tokenOf(r *http.Request) string { return formToken(a.sessionOf(r)) }
 
 // formToken returns the token that all forms of a session contain.
 func formToken(session string) string {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -41,8 +40,14 @@ type field struct {
 
 type option struct{ Value, Text string }
 
-// planner returns the action for the values of a form. It asks a member for a preview if preview is set.
-type planner func(r *http.Request, form url.Values, m moment, preview bool) (*action, error)
+// planner returns the action for the path and the form of a request.
+type planner func(r *http.Request, m moment) (*action, error)
+
+// isPreview reports whether a request only shows the dialog. A planner may then ask a member for a dry run.
+func isPreview(r *http.Request) bool { return r.Method != http.MethodPost }
+
+// errNoSuchPage is the reply for an operation that the console does not offer.
+var errNoSuchPage = api.NotFoundf("there is no such page")
 
 // actions returns the changes that the pages offer, by path.
 func (c *Console) actions() map[string]planner {
@@ -91,12 +96,12 @@ func quoteShell(word string) string {
 // loadDialog returns the loader of the page that shows an action.
 func (c *Console) loadDialog(plan planner) loader {
 	return func(r *http.Request, m moment) (view, error) {
-		form := r.URL.Query()
-		a, err := plan(r, form, m, true)
+		a, err := plan(r, m)
 		if err != nil {
 			return view{}, err
 		}
-		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: &dialog{action: a, moment: m, Path: r.URL.RequestURI(), Reason: form.Get("reason")}}, nil
+		d := &dialog{action: a, moment: m, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
+		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: d}, nil
 	}
 }
 
@@ -140,14 +145,11 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 	if !m.MayChange {
 		return "", "/", api.Problemf(http.StatusForbidden, "nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}
-	if err := r.ParseForm(); err != nil {
-		return "", "/", api.BadRequestf("%v", err)
-	}
-	a, err := plan(r, r.Form, m, false)
+	a, err := plan(r, m)
 	if err != nil {
 		return "", "/", err
 	}
-	o := api.Order{By: c.By, Reason: strings.TrimSpace(r.Form.Get("reason"))}
+	o := api.Order{By: c.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
 	if o.Reason == "" && !a.Now {
 		return "", a.back, api.BadRequestf("the reason is missing")
 	}
@@ -163,8 +165,8 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 
 // change sends an order that the API answers with a list of changed objects. It returns done if anything was
 // changed, and otherwise an error with the reason.
-func (c *Console) change(ctx context.Context, path string, q url.Values, body any, done string) (string, error) {
-	reply, err := send[api.Change](ctx, c, path, q, body)
+func (c *Console) change(ctx context.Context, path string, body any, done string) (string, error) {
+	reply, err := send[api.Change](ctx, c, path, body)
 	if err != nil {
 		return "", err
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -42,58 +43,54 @@ func drawCharts(m moment, r api.Rates, faults []fault) []chart {
 }
 
 // highest returns the highest known value, or 0.
-func highest(values []float64) float64 {
-	if len(values) == 0 {
-		return 0
-	}
-	return max(slices.Max(values), 0)
-}
+func highest(values []float64) float64 { return slices.Max(append([]float64{0}, values...)) }
 
-// drawChart draws values, of which negative ones are unknown. The vertical axis begins at 0 and reaches top at
-// least.
+// drawChart completes c with a line through values, one for each minute. The line has gaps where values are
+// negative, which means unknown. The vertical axis begins at 0 and reaches top at least.
 func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64, top float64) chart {
+	const headroom = 1.08
+	top = cmp.Or(max(top, highest(values))*headroom, 1)
 	start := r.Start.Std().In(m.zone)
-	c.Start, c.From, c.Last = 60*start.Hour()+start.Minute(), m.Minute(r.Start), max(len(values)-1, 1)
-	top = max(top, highest(values)) * 1.08
-	if top == 0 {
-		top = 1
-	}
-	format := formatRate
-	if c.Unit == "" {
-		format = func(v float64) string { return formatCount(int(v)) }
-	}
+	c.Start = 60*start.Hour() + start.Minute()
+	c.From = m.Minute(r.Start)
+	c.Last = max(len(values)-1, 1)
+	isKnown := func(i int) bool { return i >= 0 && i < len(values) && values[i] >= 0 }
 	var numbers []string
 	var known []float64
-	begun := -1 // where the present piece of the line began
-	endPiece := func(last int) {
-		if begun >= 0 {
-			if begun == last {
-				c.Line += "h.5" // else a single minute would be invisible
-			}
-			c.Area += fmt.Sprintf("L%d 100L%d 100z", last, begun)
-		}
-		begun = -1
-	}
+	begun := 0 // the minute in which the present piece of the line began
 	for i, v := range values {
-		if v < 0 {
-			endPiece(i - 1)
+		if !isKnown(i) {
 			numbers = append(numbers, "-")
 			continue
 		}
-		point := fmt.Sprintf("%d %.1f", i, 100-96*v/top)
-		if begun < 0 {
-			begun, point = i, "M"+point
-		} else {
-			point = "L" + point
+		numbers = append(numbers, strconv.FormatFloat(math.Round(v*100)/100, 'f', -1, 64))
+		known = append(known, v)
+		command := "L" // draw a line to the point
+		if !isKnown(i - 1) {
+			command = "M" // move to the point
+			begun = i
 		}
-		c.Line, c.Area = c.Line+point, c.Area+point
-		numbers, known = append(numbers, strconv.FormatFloat(math.Round(v*100)/100, 'f', -1, 64)), append(known, v)
+		point := fmt.Sprintf("%s%d %.1f", command, i, 100-96*v/top)
+		c.Line += point
+		c.Area += point
+		if !isKnown(i + 1) { // the piece ends
+			c.Area += fmt.Sprintf("L%d 100L%d 100z", i, begun)
+			if begun == i {
+				c.Line += "h.5" // else a single minute would be invisible
+			}
+		}
 	}
-	endPiece(len(values) - 1)
-	c.Values, c.Now, c.Label = strings.Join(numbers, " "), "–", c.Title+", last hour: not known"
+	c.Values = strings.Join(numbers, " ")
+	c.Now = "–"
+	c.Label = c.Title + ", last hour: not known"
 	if len(known) > 0 {
+		format := formatRate
+		if c.Unit == "" {
+			format = func(v float64) string { return formatCount(int(v)) }
+		}
 		c.Now = format(known[len(known)-1])
-		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s", c.Title, c.Now, format(slices.Max(known)), format(slices.Min(known)))
+		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s",
+			c.Title, c.Now, format(slices.Max(known)), format(slices.Min(known)))
 	}
 	if len(values) == 0 {
 		return c
@@ -139,7 +136,7 @@ func limitNets(nets []netPicture) []netPicture {
 
 func drawNet(m moment, c *api.Coverage) netPicture {
 	p := netPicture{Coverage: *c}
-	database := findDatabase(m.Status, c.Database)
+	database := m.Status.FindDatabase(c.Database)
 	if database != nil {
 		p.Active = database.Active
 	}
@@ -152,14 +149,6 @@ func drawNet(m moment, c *api.Coverage) netPicture {
 	}
 	p.Bars = drawBars(m, c, least, barsHigh)
 	return p
-}
-
-func findDatabase(st *api.Status, name string) *api.Database {
-	i := slices.IndexFunc(st.Databases, func(d api.Database) bool { return d.Name == name })
-	if i < 0 {
-		return nil
-	}
-	return &st.Databases[i]
 }
 
 func drawLane(m moment, c *api.Coverage, x api.MissingMail, database *api.Database) lane {
@@ -238,9 +227,4 @@ func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 	return b
 }
 
-func countDeliveries(n int) string {
-	if n == 1 {
-		return "1 delivery"
-	}
-	return formatCount(n) + " deliveries"
-}
+func countDeliveries(n int) string { return countOf(n, "delivery") }

@@ -8,6 +8,7 @@ import (
 	"html/template"
 	"net"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -50,13 +51,17 @@ type Console struct {
 }
 
 // New returns a console for browsers that connect to a listener on the loopback interface.
-func New(c Config, l net.Listener) *Console {
-	s := &Console{Config: c, access: newAccess(l.Addr().String(), c.Announce), members: newMembers(c.Clients, c.Open)}
-	s.templates = template.Must(template.New("").Funcs(s.templateFuncs()).ParseFS(files, "templates/*.html"))
-	s.members.learn(c.Members)
-	s.addRoutes()
-	s.access.announceKey()
-	return s
+func New(config Config, l net.Listener) *Console {
+	c := &Console{
+		Config:  config,
+		access:  access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}},
+		members: members{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
+	}
+	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
+	c.members.learn(config.Members)
+	c.addRoutes()
+	c.access.announceKey()
+	return c
 }
 
 // Serve answers browsers until ctx ends.
@@ -93,9 +98,7 @@ func (c *Console) addRoutes() {
 		c.mux.HandleFunc("POST "+base+path, c.runAction(plan))
 	}
 	c.mux.HandleFunc("GET "+base+"/live", c.serveLive)
-	c.mux.HandleFunc("GET "+base+"/assets/", func(w http.ResponseWriter, r *http.Request) {
-		http.StripPrefix(base, http.FileServerFS(files)).ServeHTTP(w, r)
-	})
+	c.mux.Handle("GET "+base+"/assets/", http.StripPrefix(base, http.FileServerFS(files)))
 }
 
 // loader reads the data of a page. The request has the path and the query of the page.
@@ -137,17 +140,16 @@ func (c *Console) load(r *http.Request, load loader) (view, moment, error) {
 	if err != nil {
 		return view{}, moment{clock: newClock(mail.At(time.Now()))}, err
 	}
-	m := newMoment(&status, c.members.mayChange())
-	m.Token = c.access.tokenOf(r)
+	hasLeader := status.Member.Leader != 0
+	m := moment{
+		clock:     newClock(status.Now()),
+		Status:    &status,
+		Stopped:   !hasLeader,
+		MayChange: hasLeader && c.members.first().MayChange(),
+		Token:     formToken(c.access.sessionOf(r)),
+	}
 	v, err := load(r, m)
 	return v, m, err
-}
-
-func newMoment(status *api.Status, mayChange bool) moment {
-	stopped := status.Member.Leader == 0
-	// Without a leader, the time of the boundary stands still.
-	now := status.Time.Add(status.Member.StateAge.Std())
-	return moment{clock: newClock(now), Status: status, Stopped: stopped, MayChange: mayChange && !stopped}
 }
 
 // servePage returns the handler of a page. With part=dialog it returns only the content, for a browser that shows

@@ -43,25 +43,21 @@ func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
 		return v, err
 	}
 	p := databasesPage{moment: m}
-	for i := range m.Status.Databases {
-		d := &m.Status.Databases[i]
-		line := describeDatabase(m, d, coverage.Items)
-		history, err := c.readHistory(r, d.Name)
+	for _, d := range m.Status.Databases {
+		line := describeDatabase(m, &d, coverage.Items)
+		path := "/v1/databases/" + url.PathEscape(d.Name) + "/history"
+		history, err := read[api.List[api.DatabaseEvent]](r.Context(), c, replyTime, path, nil)
 		if err != nil {
 			return v, err
 		}
-		for _, e := range slices.Backward(history[max(len(history)-historyShown, 0):]) {
+		latest := history.Items[max(len(history.Items)-historyShown, 0):]
+		for _, e := range slices.Backward(latest) {
 			line.Events = append(line.Events, describeDatabaseEvent(m, &e))
 		}
 		p.Databases = append(p.Databases, line)
 	}
 	v.Data = &p
 	return v, nil
-}
-
-func (c *Console) readHistory(r *http.Request, database string) ([]api.DatabaseEvent, error) {
-	list, err := read[api.List[api.DatabaseEvent]](r.Context(), c, replyTime, "/v1/databases/"+url.PathEscape(database)+"/history", nil)
-	return list.Items, err
 }
 
 func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databaseLine {

@@ -53,52 +53,42 @@ var flowMarks = map[api.FlowState]string{
 
 func drawFlow(st *api.Status) flowPicture {
 	var p flowPicture
-	for _, m := range st.Flow.In {
-		if m.State != api.FlowUp {
-			m.Rate = 0 // the rate of the last seconds, which is not true any more
+	for _, in := range st.Flow.In {
+		row := flowRow{Mark: flowMarks[in.State], Name: in.Member, state: in.State}
+		if in.State == api.FlowUp {
+			row.rate = in.Rate
+			row.Text = formatRate(in.Rate) + "/s"
+		} else { // down or stopped, so its rate of the last seconds is not true any more
+			row.Text = string(in.State)
 		}
-		p.In = append(p.In, flowRow{Mark: flowMarks[m.State], Name: m.Member, Text: inflowText(m), state: m.State, rate: m.Rate})
+		p.In = append(p.In, row)
 	}
-	for _, d := range st.Flow.Out {
+	for _, out := range st.Flow.Out {
 		if st.Member.Leader == 0 {
-			d.Rate = 0
+			out.Rate = 0 // nothing is delivered without a leader
 		}
-		name, _ := destination(d.Queue)
-		p.Out = append(p.Out, flowRow{Mark: flowMarks[d.State], Name: name, Text: outflowText(d), Why: outflowReason(d), state: d.State, rate: d.Rate})
+		p.Out = append(p.Out, describeOutflow(out))
 	}
-	p.In, p.Out = joinRows(p.In), joinRows(p.Out)
+	p.In = joinRows(p.In)
+	p.Out = joinRows(p.Out)
 	p.Rows = max(len(p.In), len(p.Out), 2)
-	p.InLinks, p.OutLinks = drawLinks("in", p.In, p.Rows), drawLinks("out", p.Out, p.Rows)
+	p.InLinks = drawLinks("in", p.In, p.Rows)
+	p.OutLinks = drawLinks("out", p.Out, p.Rows)
 	return p
 }
 
-func inflowText(m api.Inflow) string {
-	switch m.State {
-	case api.FlowDown:
-		return "down"
-	case api.FlowStopped:
-		return "stopped"
+func describeOutflow(out api.Outflow) flowRow {
+	row := flowRow{Mark: flowMarks[out.State], Text: formatRate(out.Rate) + "/s", state: out.State, rate: out.Rate}
+	row.Name, _ = destination(out.Queue)
+	if out.Rate == 0 && out.Waiting > 0 {
+		row.Text = formatCount(out.Waiting) + " waiting"
 	}
-	return formatRate(m.Rate) + "/s"
-}
-
-func outflowText(d api.Outflow) string {
-	text := formatRate(d.Rate) + "/s"
-	if d.Rate == 0 && d.Waiting > 0 {
-		text = formatCount(d.Waiting) + " waiting"
+	if out.State == api.FlowSlow || out.State == api.FlowDown {
+		row.Why = out.Note
+	} else {
+		row.Text += prefix(", ", out.Note)
 	}
-	if d.Note != "" && outflowReason(d) == "" {
-		text += ", " + d.Note
-	}
-	return text
-}
-
-// outflowReason returns why a destination is slow or down. It is shown in its own line.
-func outflowReason(d api.Outflow) string {
-	if d.State == api.FlowSlow || d.State == api.FlowDown {
-		return d.Note
-	}
-	return ""
+	return row
 }
 
 // joinRows keeps the rows with a problem and the busiest ones, in their order. All others become one row.

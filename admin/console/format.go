@@ -14,13 +14,17 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// clock writes times. Ages are counted from the time of the boundary, not from that of the browser.
+// This file has the functions with which all pages and templates show times, numbers and symbols,
+// so that the same thing looks the same on every page.
+
+// clock writes times in the zone of the console's host. Ages are counted from the time of the boundary, because
+// the clock of the browser may be wrong.
 type clock struct {
 	Now  mail.Time // of the boundary
 	zone *time.Location
 }
 
-func newClock(now mail.Time) clock { return clock{now, time.Local} }
+func newClock(now mail.Time) clock { return clock{Now: now, zone: time.Local} }
 
 // timeText is a time or an age, with the complete time as a tooltip.
 type timeText struct {
@@ -28,13 +32,16 @@ type timeText struct {
 	Text, Full string
 }
 
-// Age returns how long ago t was, or nil if there is no time.
-func (c clock) Age(t mail.Time) *timeText {
+// describe returns t with the text that the page shows for it, or nil if there is no time.
+func (c clock) describe(t mail.Time, text string) *timeText {
 	if t == 0 {
 		return nil
 	}
-	return &timeText{t, formatSpan(c.Now.Sub(t)), c.format(t, "2 Jan 2006, 15:04:05")}
+	return &timeText{At: t, Text: text, Full: c.format(t, "2 Jan 2006, 15:04:05")}
 }
+
+// Age returns how long ago t was, or nil if there is no time.
+func (c clock) Age(t mail.Time) *timeText { return c.describe(t, formatSpan(c.Now.Sub(t))) }
 
 // At returns the time of day, with the date if it is not today.
 func (c clock) At(t mail.Time) *timeText { return c.timeOfDay(t, "15:04:05") }
@@ -43,19 +50,13 @@ func (c clock) At(t mail.Time) *timeText { return c.timeOfDay(t, "15:04:05") }
 func (c clock) Minute(t mail.Time) *timeText { return c.timeOfDay(t, "15:04") }
 
 func (c clock) timeOfDay(t mail.Time, layout string) *timeText {
-	if t == 0 {
-		return nil
-	}
 	if c.format(t, time.DateOnly) != c.format(c.Now, time.DateOnly) {
 		layout = "2 Jan, 15:04"
 	}
-	return &timeText{t, c.format(t, layout), c.format(t, "2 Jan 2006, 15:04:05")}
+	return c.describe(t, c.format(t, layout))
 }
 
 func (c clock) format(t mail.Time, layout string) string { return t.Std().In(c.zone).Format(layout) }
-
-// zoneName returns the name of the zone of all times, such as "CET".
-func (c clock) zoneName() string { return c.format(c.Now, "MST") }
 
 // formatSpan returns a duration with at most two units, such as "1 min 12 s".
 func formatSpan(d time.Duration) string {
@@ -80,11 +81,11 @@ func formatSpan(d time.Duration) string {
 }
 
 // formatAbout returns an estimated duration, such as "about 12 s".
-func formatAbout(d time.Duration) string {
-	if d < time.Second {
-		return formatSpan(d)
+func formatAbout(d mail.Duration) string {
+	if d.Std() < time.Second {
+		return formatSpan(d.Std())
 	}
-	return "about " + formatSpan(d)
+	return "about " + formatSpan(d.Std())
 }
 
 func formatCount(n int) string { return humanize.Comma(int64(n)) }
@@ -159,7 +160,7 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"rate":    formatRate,
 		"bytes":   formatBytes,
 		"percent": percent,
-		"about":   func(d mail.Duration) string { return formatAbout(d.Std()) },
+		"about":   formatAbout,
 		"words":   strings.Fields,
 		"commandLine": func(label, on, command string) api.Action {
 			return api.Action{Label: label, Host: on, Command: command}

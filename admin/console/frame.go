@@ -10,7 +10,6 @@ import (
 type frame struct {
 	Page, Title string
 	Body        template.HTML
-	Token       string // for forms
 	Dialog      bool   // the body is usually shown above another page
 	Live        string // address of the event stream for this page
 
@@ -23,7 +22,7 @@ type frame struct {
 }
 
 func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML) frame {
-	f := frame{Page: v.Page, Title: v.Title, Body: body, Token: c.access.tokenOf(r), Dialog: v.Dialog, Boundary: "mailraft", Seen: m.At(m.Now), Zone: m.zoneName()}
+	f := frame{Page: v.Page, Title: v.Title, Body: body, Dialog: v.Dialog, Boundary: "mailraft", Seen: m.At(m.Now), Zone: m.format(m.Now, "MST")}
 	f.Live = c.access.base + "/live"
 	if v.Regions != nil {
 		f.Live += "?" + url.Values{"page": {r.URL.RequestURI()}}.Encode()

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // lifeStep is a step in the life of a message, which has happened or will happen.
@@ -47,7 +49,7 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	case api.TrackReceive:
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
 		if len(x.Detail.Holders) > 0 {
-			text += fmt.Sprintf(" It was on the disks of %s before the client got its 250.", joinNames(x.Detail.Holders))
+			text += fmt.Sprintf(" It was on the disks of %s before the client got its 250.", english.WordSeries(x.Detail.Holders, "and"))
 		}
 		return lifeStep{Mark: "ok", Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
@@ -132,12 +134,4 @@ func prefix(before, text string) string {
 // joinTexts joins the texts that are not empty.
 func joinTexts(texts ...string) string {
 	return strings.Join(slices.DeleteFunc(texts, func(s string) bool { return s == "" }), ", ")
-}
-
-// joinNames returns names as in a sentence.
-func joinNames(names []string) string {
-	if n := len(names); n > 1 {
-		return strings.Join(names[:n-1], ", ") + " and " + names[n-1]
-	}
-	return strings.Join(names, "")
 }

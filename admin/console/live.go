@@ -67,7 +67,7 @@ func (c *Console) findLoader(r *http.Request, page *url.URL) (loader, *http.Requ
 func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loader, sent map[string]string) (view, error) {
 	v, m, err := c.load(r, load)
 	if err != nil {
-		text, _ := json.Marshal(describeError(err).Data.(errorPage).Title)
+		text, _ := json.Marshal(describeError(err).Title)
 		_, err = fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
 		return view{}, err
 	}
@@ -88,10 +88,7 @@ func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loade
 			continue
 		}
 		sent[id] = string(html)
-		event, err := json.Marshal(region{ID: id, HTML: string(html)})
-		if err != nil {
-			return v, err
-		}
+		event, _ := json.Marshal(region{ID: id, HTML: string(html)}) // strings cannot fail
 		if _, err := fmt.Fprintf(w, "data: %s\n\n", event); err != nil {
 			return v, err
 		}

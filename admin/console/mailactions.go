@@ -6,16 +6,17 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // planQueue suspends, resumes or retries a queue.
-func (c *Console) planQueue(r *http.Request, form url.Values, m moment, _ bool) (*action, error) {
-	key, op := form.Get("key"), pathOp(r)
+func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
+	key, op := r.FormValue("key"), pathOp(r)
 	name, _ := destination(mail.QueueKey(key))
 	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	arguments := quoteShell(key)
@@ -38,11 +39,11 @@ func (c *Console) planQueue(r *http.Request, form url.Values, m moment, _ bool) 
 	case ops.Retry:
 		a.Title, a.Button, a.Now, done = "Try again now", "Retry now", true, "The members try again now. The result appears in a moment."
 	default:
-		return nil, api.NotFoundf("there is no such page")
+		return nil, errNoSuchPage
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		order.Order = o
-		return c.change(ctx, "/v1/queues/"+string(op), nil, order, done)
+		return c.change(ctx, "/v1/queues/"+string(op), order, done)
 	}
 	return a, nil
 }
@@ -53,81 +54,84 @@ func (c *Console) describeWaiting(r *http.Request, key string) string {
 	if err != nil {
 		return ""
 	}
-	i := slices.IndexFunc(list.Items, func(q api.Queue) bool { return q.Name == key })
-	if i < 0 || list.Items[i].Messages == 0 {
-		return " No message waits there now."
+	for _, q := range list.Items {
+		if q.Name == key && q.Messages > 0 {
+			return " " + countOf(q.Messages, "message") + english.PluralWord(q.Messages, " waits", " wait") + " there now."
+		}
 	}
-	return fmt.Sprintf(" %s there now.", waitingText(list.Items[i].Messages))
+	return " No message waits there now."
 }
 
-func waitingText(n int) string {
-	if n == 1 {
-		return "1 message waits"
-	}
-	return formatCount(n) + " messages wait"
-}
-
-// messageAction returns the common part of the actions on one message.
-func (c *Console) messageAction(r *http.Request, op ops.Op, done string, fill func(*api.MessageOrder)) (*action, mail.ID, error) {
+// completeMessageAction adds to a what all actions on one message share: the command, the API call, and the page
+// to return to. It returns the ID of the message in the path.
+func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, order api.MessageOrder, done string) (string, error) {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
-		return nil, id, api.BadRequestf("%v", err)
+		return "", api.BadRequestf("%v", err)
 	}
-	a := &action{back: "/messages/" + id.String(), Command: "mailraft message " + string(op) + " " + id.String()}
+	a.back = "/messages/" + id.String()
+	a.Command = "mailraft message " + string(op) + " " + id.String()
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		order := api.MessageOrder{Order: o, IDs: []mail.ID{id}}
-		if fill != nil {
-			fill(&order)
-		}
-		return c.change(ctx, "/v1/messages/"+string(op), nil, order, done)
+		order.Order = o
+		order.IDs = []mail.ID{id}
+		return c.change(ctx, "/v1/messages/"+string(op), order, done)
 	}
-	return a, id, nil
+	return id.String(), nil
 }
 
-func (c *Console) planRetry(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
-	a, _, err := c.messageAction(r, ops.Retry, "The message is tried again now. The result appears in a moment.", nil)
-	if err == nil {
-		a.Title, a.Button, a.Now = "Try this message again now", "Retry now", true
-	}
+func (c *Console) planRetry(r *http.Request, _ moment) (*action, error) {
+	a := &action{Title: "Try this message again now", Button: "Retry now", Now: true}
+	const done = "The message is tried again now. The result appears in a moment."
+	_, err := c.completeMessageAction(a, r, ops.Retry, api.MessageOrder{}, done)
 	return a, err
 }
 
-func (c *Console) planRedirect(r *http.Request, form url.Values, _ moment, _ bool) (*action, error) {
-	to := form.Get("to")
-	a, id, err := c.messageAction(r, ops.Redirect, "The message is redirected.", func(o *api.MessageOrder) { o.To, o.All = to, true })
+func (c *Console) planRedirect(r *http.Request, _ moment) (*action, error) {
+	to := r.FormValue("to")
+	a := &action{
+		Title:   "Deliver this message to another address",
+		Button:  "Redirect",
+		Example: "the colleague has left",
+		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
+	}
+	order := api.MessageOrder{To: to, All: true}
+	id, err := c.completeMessageAction(a, r, ops.Redirect, order, "The message is redirected.")
 	if err != nil {
 		return nil, err
 	}
-	doc, _, err := c.findMessage(r, id.String())
+	doc, _, err := c.findMessage(r, id)
 	if err != nil {
 		return nil, err
 	}
-	target := to
-	if to == "" {
-		target = "ADDRESS"
-	}
-	a.Title, a.Button, a.Example = "Deliver this message to another address", "Redirect", "the colleague has left"
-	a.Command += " --to " + quoteShell(target)
-	a.Fields = []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}}
+	a.Command += " --to " + quoteShell(cmp.Or(to, "ADDRESS"))
 	old := doc.FirstRecipient
 	if doc.RecipientsTotal > 1 {
 		old = "the recipients who have not got it yet"
 		a.Command += " --all"
 	}
-	a.Steps = []string{fmt.Sprintf("%s gets the message instead of %s.", cmp.Or(to, "The new recipient"), old), "The sender is not notified."}
+	a.Steps = []string{
+		cmp.Or(to, "The new recipient") + " gets the message instead of " + old + ".",
+		"The sender is not notified.",
+	}
 	return a, nil
 }
 
-func (c *Console) planBounce(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
-	a, id, err := c.messageAction(r, ops.Bounce, "The message is returned to its sender.", nil)
+func (c *Console) planBounce(r *http.Request, _ moment) (*action, error) {
+	a := &action{
+		Title:   "Return this message to its sender",
+		Button:  "Return to sender",
+		Example: "the mailbox stays full",
+		Danger:  true,
+		Note:    "This cannot be undone.",
+	}
+	id, err := c.completeMessageAction(a, r, ops.Bounce, api.MessageOrder{}, "The message is returned to its sender.")
 	if err != nil {
 		return nil, err
 	}
-	doc, _, err := c.findMessage(r, id.String())
+	doc, _, err := c.findMessage(r, id)
 	if err != nil {
 		return nil, err
 	}
-	a.Title, a.Button, a.Example, a.Danger, a.Note = "Return this message to its sender", "Return to sender", "the mailbox stays full", true, "This cannot be undone."
 	report := doc.Sender + " gets a report with the last reply."
 	if doc.Sender == "" {
 		report = "No report is sent, because the message has no sender."
@@ -137,85 +141,88 @@ func (c *Console) planBounce(r *http.Request, _ url.Values, _ moment, _ bool) (*
 }
 
 // planResend sends a delivered message again to all its recipients.
-func (c *Console) planResend(r *http.Request, form url.Values, _ moment, preview bool) (*action, error) {
+func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 	doc, _, err := c.findMessage(r, r.PathValue("id"))
 	if err != nil {
 		return nil, err
 	}
 	if doc.MessageID == "" {
-		return nil, api.Problemf(http.StatusUnprocessableEntity, "this message has no Message-ID; send the mail of its recipient again instead, on the page “Resubmissions”")
+		return nil, api.Problemf(http.StatusUnprocessableEntity,
+			"this message has no Message-ID; send the mail of its recipient again instead, on the page “Resubmissions”")
 	}
-	order := api.AddRequestOrder{MessageID: doc.MessageID}
-	a, err := c.resubmission(r, form, order, "mailraft resubmit add --message-id "+quoteShell(doc.MessageID), preview)
-	if err != nil {
-		return nil, err
+	a := &action{
+		Title:   "Send this message again",
+		Example: "the user has deleted it by mistake",
+		Command: "mailraft resubmit add --message-id " + quoteShell(doc.MessageID),
+		back:    "/messages/" + doc.ID.String(),
 	}
-	a.Title, a.Example, a.back = "Send this message again", "the user has deleted it by mistake", "/messages/"+doc.ID.String()
-	return a, nil
+	return a, c.completeResubmission(a, r, api.AddRequestOrder{MessageID: doc.MessageID})
 }
 
 // planRequest sends the mail of one mailbox again.
-func (c *Console) planRequest(r *http.Request, form url.Values, _ moment, preview bool) (*action, error) {
-	recipient, start := form.Get("recipient"), cmp.Or(form.Get("start"), "12h")
+func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
+	recipient := r.FormValue("recipient")
+	start := cmp.Or(r.FormValue("start"), "12h")
 	from, err := api.ParseMoment(start)
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
-	order := api.AddRequestOrder{Recipient: recipient, Start: from}
-	command := "mailraft resubmit add --recipient " + quoteShell(cmp.Or(recipient, "ADDRESS")) + " --start " + quoteShell(start)
-	a, err := c.resubmission(r, form, order, command, preview && recipient != "")
-	if err != nil {
-		return nil, err
+	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}}
+	a := &action{
+		Title:   "Send mail again",
+		Text:    "Mail that was delivered, and that the Safety Net still has.",
+		Example: "the user has emptied the mailbox by mistake",
+		Command: "mailraft resubmit add --recipient " + quoteShell(cmp.Or(recipient, "ADDRESS")) + " --start " + quoteShell(start),
+		Fields: []field{
+			{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
+			{Name: "start", Label: "Delivered since", Value: start, Options: starts},
+		},
+		back: "/requests",
 	}
-	if recipient == "" {
-		a.Steps = []string{"Enter an address to see how many messages match."}
-	}
-	a.Title, a.Text, a.Example = "Send mail again", "Mail that was delivered, and that the Safety Net still has.", "the user has emptied the mailbox by mistake"
-	a.Fields = append([]field{
-		{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
-		{Name: "start", Label: "Delivered since", Value: start, Options: []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}}},
-	}, a.Fields...)
-	return a, nil
+	return a, c.completeResubmission(a, r, api.AddRequestOrder{Recipient: recipient, Start: from})
 }
 
-// resubmission returns the action that adds a resubmit request. A preview counts the deliveries.
-func (c *Console) resubmission(r *http.Request, form url.Values, order api.AddRequestOrder, command string, preview bool) (*action, error) {
-	a := &action{Button: "Send again", Command: command, back: "/requests"}
-	a.Fields = []field{{Name: "again", Label: "If the mailbox has a message, also in its folder for deleted mail", Value: form.Get("again"),
-		Options: []option{{"", "skip it"}, {"true", "store it once more"}}}}
-	if order.Again = form.Get("again") == "true"; order.Again {
+// completeResubmission makes a the action that adds a resubmit request. In a preview, it counts the deliveries.
+func (c *Console) completeResubmission(a *action, r *http.Request, order api.AddRequestOrder) error {
+	a.Button = "Send again"
+	a.Fields = append(a.Fields, field{
+		Name:    "again",
+		Label:   "If the mailbox has a message, also in its folder for deleted mail",
+		Value:   r.FormValue("again"),
+		Options: []option{{"", "skip it"}, {"true", "store it once more"}},
+	})
+	order.Again = r.FormValue("again") == "true"
+	if order.Again {
 		a.Command += " --again"
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		order.Order = o
-		added, err := send[api.AddedRequest](ctx, c, "/v1/requests", nil, order)
+		added, err := send[api.AddedRequest](ctx, c, "/v1/requests", order)
 		return "Request " + added.ID + " sends the mail again.", err
 	}
-	if !preview {
-		return a, nil
+	if !isPreview(r) {
+		return nil
+	}
+	if order.Recipient == "" && order.MessageID == "" {
+		a.Steps = []string{"Enter an address to see how many messages match."}
+		return nil
 	}
 	order.DryRun = true
-	planned, err := send[api.AddedRequest](r.Context(), c, "/v1/requests", nil, order)
-	if err != nil {
-		return nil, err
-	}
-	count, duration := 0, mail.Duration(0)
-	if planned.Plan != nil {
-		count, duration = planned.Plan.Total.Sent, planned.Plan.Duration
-	}
+	planned, err := send[api.AddedRequest](r.Context(), c, "/v1/requests", order)
 	a.Steps = []string{"Nothing matches, so nothing is sent."}
-	if count > 0 {
+	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
+		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{
-			fmt.Sprintf("%s sent again, in %s.", map[bool]string{true: "1 delivery is", false: formatCount(count) + " deliveries are"}[count == 1], formatAbout(duration.Std())),
+			fmt.Sprintf("%s %s sent again, in %s.", deliveries, english.PluralWord(p.Total.Sent, "is", "are"), formatAbout(p.Duration)),
 			"Mail that the mailbox still has is skipped only if its server can be asked by IMAP, or recognizes duplicates itself.",
 		}
-		a.Button = fmt.Sprintf("Send %s again", countDeliveries(count))
+		a.Button = "Send " + deliveries + " again"
 	}
-	return a, nil
+	return err
 }
 
 // planRequestChange pauses, continues or cancels a resubmit request.
-func (c *Console) planRequestChange(r *http.Request, _ url.Values, _ moment, _ bool) (*action, error) {
+func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) {
 	id, op := r.PathValue("id"), pathOp(r)
 	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
@@ -238,10 +245,10 @@ func (c *Console) planRequestChange(r *http.Request, _ url.Values, _ moment, _ b
 			a.Note = doc.Database + " may then be missing mail that was delivered since " + doc.Start.String() + "."
 		}
 	default:
-		return nil, api.NotFoundf("there is no such page")
+		return nil, errNoSuchPage
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		return c.change(ctx, "/v1/requests/"+string(op), nil, api.ChangeRequestsOrder{Order: o, IDs: []string{id}}, done)
+		return c.change(ctx, "/v1/requests/"+string(op), api.ChangeRequestsOrder{Order: o, IDs: []string{id}}, done)
 	}
 	return a, nil
 }

@@ -21,10 +21,6 @@ type members struct {
 	known map[string]bool // guarded by mu; addresses that were added
 }
 
-func newMembers(clients []*api.Client, open func(string) *api.Client) members {
-	return members{open: open, list: slices.Clone(clients), known: map[string]bool{}}
-}
-
 const (
 	replyTime  = 5 * time.Second  // for a member that answers from its state
 	searchTime = 30 * time.Second // for requests that search or plan
@@ -84,9 +80,6 @@ func (m *members) learn(list []api.MemberInfo) {
 	}
 }
 
-// mayChange reports whether the certificate allows changes.
-func (m *members) mayChange() bool { return m.first().MayChange() }
-
 // read sends a GET request to a member.
 func read[T any](ctx context.Context, c *Console, limit time.Duration, path string, q url.Values) (doc T, err error) {
 	err = c.members.ask(func(client *api.Client) error {
@@ -98,12 +91,12 @@ func read[T any](ctx context.Context, c *Console, limit time.Duration, path stri
 	return doc, err
 }
 
-// send sends a POST request to the present member. It does not try another one, because the first one may have
-// carried out the request.
-func send[T any](ctx context.Context, c *Console, path string, q url.Values, body any) (reply T, err error) {
+// send sends a POST request to the first member. It does not try another member, because the first member may
+// have carried out the request.
+func send[T any](ctx context.Context, c *Console, path string, body any) (reply T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
-	err = c.members.first().Post(ctx, path, q, body, &reply)
+	err = c.members.first().Post(ctx, path, nil, body, &reply)
 	return reply, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -55,61 +56,43 @@ var results = []struct{ name, state string }{
 // pageSize is how many messages a page shows.
 const pageSize = "50"
 
-// groupFilters are the parameters with which the page of the queues selects waiting messages.
-var groupFilters = []string{"queue", "reason", "recipient", "sender", "member"}
-
+// loadMessages shows one group of waiting messages if a link of the page "Queues" has selected it. Otherwise it searches.
 func (c *Console) loadMessages(r *http.Request, m moment) (view, error) {
 	q := r.URL.Query()
 	p := messagesPage{moment: m, Query: strings.TrimSpace(q.Get("q"))}
-	v := view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}
 	var list []api.Message
 	var err error
-	if i := slices.IndexFunc(groupFilters, q.Has); i >= 0 {
-		p.Only = q.Get(groupFilters[i])
-		waiting, err := c.listWaiting(r, groupFilters[i], p.Only)
-		if err != nil {
-			return v, err
-		}
-		if list = waiting.Items; waiting.More {
-			p.First = pageSize
-		}
+	if i := slices.IndexFunc(groupings, func(g grouping) bool { return q.Has(g.filter) }); i >= 0 {
+		p.Only = q.Get(groupings[i].filter)
+		list, err = c.listWaiting(r, &p, groupings[i])
 	} else {
 		p.Day = q.Get("day")
 		list, err = c.searchMessages(r, &p)
-		if problem := (*api.Problem)(nil); errors.As(err, &problem) && problem.Status < 500 {
-			p.Problem, err = problem.Text, nil
-		}
-		if err != nil {
-			return v, err
+		var problem *api.Problem
+		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError {
+			p.Problem = problem.Text // the search is invalid or not allowed, so keep its form on the page
+			err = nil
 		}
 	}
-	for i := range list {
-		p.Messages = append(p.Messages, describeMessage(m, &list[i]))
+	for _, message := range list {
+		p.Messages = append(p.Messages, describeMessage(m, &message))
 	}
-	return v, nil
+	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
-// listWaiting returns waiting messages of one group.
-func (c *Console) listWaiting(r *http.Request, filter, value string) (api.List[api.Message], error) {
-	q := url.Values{filter: {value}, "state": {"active"}, "limit": {pageSize}, "detail": {"true"}}
-	if filter == "reason" {
-		q.Del(filter)
-		q.Set("reason_match", quotePattern(value))
+// listWaiting returns the first waiting messages of the group p.Only.
+func (c *Console) listWaiting(r *http.Request, p *messagesPage, g grouping) ([]api.Message, error) {
+	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
+	if g.By == api.ByError { // the name of such a group is a reply, which may be shortened
+		q.Set("reason_match", regexp.QuoteMeta(strings.TrimSuffix(p.Only, "…")))
+	} else {
+		q.Set(g.filter, p.Only)
 	}
-	return read[api.List[api.Message]](r.Context(), c, searchTime, "/v1/messages", q)
-}
-
-// quotePattern returns a regular expression for a reply that a group may have shortened.
-func quotePattern(text string) string {
-	text = strings.TrimSuffix(text, "…")
-	var b strings.Builder
-	for _, r := range text {
-		if strings.ContainsRune(`\.+*?()|[]{}^$`, r) {
-			b.WriteByte('\\')
-		}
-		b.WriteRune(r)
+	waiting, err := read[api.List[api.Message]](r.Context(), c, searchTime, "/v1/messages", q)
+	if waiting.More {
+		p.First = pageSize
 	}
-	return b.String()
+	return waiting.Items, err
 }
 
 // searchMessages searches the tracking records of all members.
@@ -288,8 +271,7 @@ func (c *Console) loadMessage(r *http.Request, m moment) (view, error) {
 // findMessage returns a message that the boundary has, or else its tracking record.
 func (c *Console) findMessage(r *http.Request, id string) (doc api.Message, held bool, err error) {
 	one, err := read[api.OneMessage](r.Context(), c, replyTime, "/v1/messages/"+url.PathEscape(id), nil)
-	problem := (*api.Problem)(nil)
-	if err == nil || !errors.As(err, &problem) || problem.Status != http.StatusNotFound {
+	if err == nil || errorStatus(err) != http.StatusNotFound {
 		return one.Message, true, err
 	}
 	q := url.Values{"id": {id}, "administrator": {c.By}}

@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -49,16 +48,20 @@ const (
 func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 	st := m.Status
 	o := overview{moment: m, Flow: drawFlow(st), Voters: countVoters(st)}
-	v := view{Page: "overview", Title: st.Headline.Text, Template: "overview", Regions: []string{"headline", "seen", "answers", "members", "tolerance"}}
-	for _, a := range []struct {
-		key, question string
-		answer        api.StatusAnswer
-	}{
-		{"accepted", "Is mail accepted?", st.Answers.Accepted},
-		{"delivered", "Is mail delivered?", st.Answers.Delivered},
-		{"protected", "Is mail protected?", st.Answers.Protected},
-	} {
-		o.Answers = append(o.Answers, answer{StatusAnswer: a.answer, Key: a.key, Question: a.question, Since: m.Age(a.answer.Since)})
+	v := view{
+		Page:     "overview",
+		Title:    st.Headline.Text,
+		Template: "overview",
+		Regions:  []string{"headline", "seen", "answers", "members", "tolerance"},
+		Data:     &o,
+	}
+	for _, a := range st.Answers.List() {
+		o.Answers = append(o.Answers, answer{
+			StatusAnswer: a.StatusAnswer,
+			Key:          a.Name,
+			Question:     "Is mail " + a.Name + "?",
+			Since:        m.Age(a.Since),
+		})
 	}
 	o.Summary = summarize(m, o.Answers)
 	coverage, err := c.recentCoverage(r.Context())
@@ -72,7 +75,6 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 	}
 	if o.Steps = findSteps(st, mail); o.Steps != nil {
 		v.Regions = append(v.Regions, "steps")
-		v.Data = &o
 		return v, nil
 	}
 	if err := c.addHistory(r.Context(), &o); err != nil {
@@ -82,16 +84,11 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 		o.Nets = append(o.Nets, drawNet(m, &coverage.Items[i]))
 	}
 	o.Nets = limitNets(o.Nets)
-	for i := range st.Requests.Items {
-		if x := &st.Requests.Items[i]; x.Parent == "" {
-			o.Requests = append(o.Requests, describeRequest(m, x))
-		}
-	}
+	o.Requests = describeRequests(m, st.Requests.Items)
 	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {
 		v.Regions = append(v.Regions, "net")
 	}
-	v.Data = &o
 	return v, nil
 }
 
@@ -126,9 +123,10 @@ func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) 
 	})
 }
 
-// ignoreForbidden returns nil for a request that a certificate for monitoring does not allow.
+// ignoreForbidden returns nil if the certificate does not allow a request, such as a certificate for monitoring.
+// The page then lacks only this part.
 func ignoreForbidden(err error) error {
-	if p := (*api.Problem)(nil); errors.As(err, &p) && p.Status == http.StatusForbidden {
+	if errorStatus(err) == http.StatusForbidden {
 		return nil
 	}
 	return err
@@ -271,21 +269,27 @@ var eventMarks = map[api.BoundaryEventKind]string{
 	api.EventActivate:   "again",
 }
 
+// objectIcons has the icons for changes by administrators, by the kind of the changed object.
+var objectIcons = map[ops.Object]string{
+	ops.Parameter: "parameter",
+	ops.Database:  "database",
+	ops.Copy:      "database",
+	ops.Queue:     "queue",
+	ops.Message:   "mail",
+	ops.Mailbox:   "mail",
+	ops.Domain:    "mail",
+	ops.Group:     "mail",
+	ops.Request:   "again",
+}
+
 func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
-	line := eventLine{Mark: eventMarks[e.Kind], Text: e.Text, Time: m.Minute(e.Time)}
-	if line.Mark == "" {
-		line.Icon = cmp.Or(map[ops.Object]string{ops.Parameter: "parameter", ops.Database: "database", ops.Copy: "database", ops.Queue: "queue", ops.Message: "mail",
-			ops.Mailbox: "mail", ops.Domain: "mail", ops.Group: "mail", ops.Request: "again"}[e.Object], "clock")
+	return eventLine{
+		Mark:   eventMarks[e.Kind],
+		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
+		Text:   e.Text,
+		Detail: joinTexts(e.Reason, prefix("by ", e.By)),
+		Time:   m.Minute(e.Time),
 	}
-	var details []string
-	if e.Reason != "" {
-		details = append(details, e.Reason)
-	}
-	if e.By != "" {
-		details = append(details, "by "+e.By)
-	}
-	line.Detail = strings.Join(details, ", ")
-	return line
 }
 
 // fault is an event that charts mark with a line.

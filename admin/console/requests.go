@@ -27,9 +27,19 @@ func describeRequest(m moment, r *api.Request) requestLine {
 	l := requestLine{Request: *r, Mark: cmp.Or(requestMarks[r.State], "warn"), From: m.Minute(r.Start), Until: m.Minute(r.End), Asked: m.Minute(r.Created),
 		Target: cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender), SentShare: float64(r.Sent) / all, DeliveredShare: float64(r.Delivered) / all}
 	if r.RemainingTime > 0 {
-		l.LeftText = formatAbout(r.RemainingTime.Std())
+		l.LeftText = formatAbout(r.RemainingTime)
 	}
 	return l
+}
+
+// describeRequests returns the lines of requests, without the requests that are parts of other requests.
+func describeRequests(m moment, requests []api.Request) (lines []requestLine) {
+	for _, r := range requests {
+		if r.Parent == "" {
+			lines = append(lines, describeRequest(m, &r))
+		}
+	}
+	return lines
 }
 
 // IsOpen reports whether the request can still be paused or cancelled.
@@ -50,14 +60,8 @@ func (c *Console) loadRequests(r *http.Request, m moment) (view, error) {
 	if err != nil {
 		return v, err
 	}
-	p := requestsPage{moment: m}
-	for i := range list.Items {
-		x := &list.Items[i]
-		if x.Parent != "" {
-			continue // a part of another request
-		}
-		line := describeRequest(m, x)
-		p.All = append(p.All, line)
+	p := requestsPage{moment: m, All: describeRequests(m, list.Items)}
+	for _, line := range p.All {
 		if line.IsOpen() {
 			p.Requests = append(p.Requests, line)
 		}
