@@ -153,6 +153,14 @@ type DatabaseEvent struct {
 	Times      int       `json:"times,omitempty"` // how often a report was repeated
 }
 
+// The events in the history of a database that the boundary causes by itself. Each other event has the name of
+// the operation with which an administrator has caused it.
+const (
+	HistoryFailover  ops.Op = "failover"
+	HistoryUnhealthy ops.Op = "unhealthy"
+	HistoryHealthy   ops.Op = "healthy"
+)
+
 // StuckDatabase is a database with a dead active copy that the Active Manager cannot replace.
 type StuckDatabase struct {
 	Database          string    `json:"database"`

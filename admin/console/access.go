@@ -69,7 +69,8 @@ func (a *access) protect(h http.Handler) http.Handler {
 		}
 		session := a.sessionOf(r)
 		if session == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
-			refuse(w, http.StatusForbidden, "This browser has no access. Open the newest address that the console has printed; each one works once.")
+			refuse(w, http.StatusForbidden,
+				"This browser has no access. Open the newest address that the console has printed; each one works once.")
 			return
 		}
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -85,7 +86,8 @@ func (a *access) protect(h http.Handler) http.Handler {
 // setSecurityHeaders allows a page to load only files of the console. Other sites cannot show the page in a
 // frame, and browsers do not cache it.
 func setSecurityHeaders(h http.Header) {
-	h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
+	h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "+
+		"img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	h.Set("Referrer-Policy", "same-origin") // without a referrer, browsers do not send Origin
@@ -104,17 +106,19 @@ func (a *access) enter(w http.ResponseWriter, key string) {
 	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.key)) == 1 && len(a.sessions) < sessionsMax
 	session := randomText()
 	if valid {
-		a.key = randomText() // also if the next address cannot be printed
+		a.key = randomText() // under the same lock as the check, so that the key works only once
 		a.sessions[hashSession(session)] = true
 	}
 	a.mu.Unlock()
 	if !valid {
-		refuse(w, http.StatusForbidden, "This address was used before. Open the newest one that the console has printed; each one works once.")
+		refuse(w, http.StatusForbidden,
+			"This address was used before. Open the newest one that the console has printed; each one works once.")
 		return
 	}
-	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: session, Path: a.base + "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	home := a.base + "/"
+	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: session, Path: home, HttpOnly: true, SameSite: http.SameSiteStrictMode})
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	fmt.Fprintf(w, `<!doctype html><meta http-equiv="refresh" content="0;url=%s/"><title>mailraft</title><a href="%s/">Continue</a>`, a.base, a.base)
+	fmt.Fprintf(w, `<!doctype html><meta http-equiv="refresh" content="0;url=%s"><title>mailraft</title><a href="%[1]s">Continue</a>`, home)
 	a.announceKey()
 }
 

@@ -12,30 +12,32 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// action is a change that an administrator is about to make. A dialog shows what will happen, asks for the
-// reason, and has the same command as text.
+// action is a change that an administrator is about to make. So that nobody makes a change blindly, a GET request
+// shows a dialog with what will happen and the equivalent command, and asks for a reason. The POST request of that
+// dialog makes the change. Both requests get their action from the same planner.
 type action struct {
 	Title, Text string
 	Fields      []field
 	Picture     *bars
 	Steps       []string // what happens, in the order of time
-	Note        string
-	Danger      bool   // it cannot be undone, or stops mail
-	Example     string // of a reason
-	Command     string // without the reason
+	Note        string   // a warning
+	Danger      bool     // the change cannot be undone, or stops mail
+	Example     string   // of a reason
+	Command     string   // the same change on the command line, without the reason
 	Button      string
-	Now         bool // harmless: it runs at once, without a dialog
 
 	// commit makes the change, and returns a sentence about the result.
-	commit func(ctx context.Context, o api.Order) (string, error)
-	back   string // page to which a browser without scripts returns
+	commit   func(ctx context.Context, o api.Order) (string, error)
+	harmless bool   // the change needs no reason, so a button can make it without a dialog
+	back     string // page to which a browser without scripts returns
 }
 
 // field is an input of a dialog.
 type field struct {
-	Name, Label, Value, Type string // without a type it is hidden
-	Placeholder              string
-	Options                  []option // makes it a list
+	Name, Label, Value string
+	Type               string // of the HTML input; a field without a type and without options is hidden
+	Placeholder        string
+	Options            []option // values of a list to choose from
 }
 
 type option struct{ Value, Text string }
@@ -87,7 +89,8 @@ func (d *dialog) FullCommand() string {
 
 // quoteShell quotes a word for a shell if that is necessary.
 func quoteShell(word string) string {
-	if word != "" && strings.Trim(strings.ToLower(word), "abcdefghijklmnopqrstuvwxyz0123456789@%+=:,./_-") == "" {
+	const safe = "abcdefghijklmnopqrstuvwxyz0123456789@%+=:,./_-"
+	if word != "" && strings.Trim(strings.ToLower(word), safe) == "" {
 		return word
 	}
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
@@ -113,12 +116,15 @@ const reasonMax = 300
 func (c *Console) runAction(plan planner) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		text, back, err := c.commitAction(r, plan)
-		page, code := result{Mark: "ok", Title: "Done", Text: text, Back: back}, http.StatusOK
+		page := result{Mark: markOK, Title: "Done", Text: text, Back: back}
+		code := http.StatusOK
 		if err != nil {
-			page.Mark, page.Title, page.Text, code = "no", "Nothing was changed", err.Error(), errorStatus(err)
+			page = result{Mark: markNo, Title: "Nothing was changed", Text: err.Error(), Back: back}
+			code = errorStatus(err)
 		}
 		if errors.Is(err, errResultUnknown) {
-			page.Mark, page.Title = "warn", "The result is not known"
+			page.Mark = markWarn
+			page.Title = "The result is not known"
 		}
 		if r.Header.Get("Accept") == "text/plain" {
 			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
@@ -137,20 +143,22 @@ type result struct{ Mark, Title, Text, Back string }
 // errResultUnknown means that a member got an order, and has neither confirmed nor refused it.
 var errResultUnknown = errors.New("check whether the change was made before you repeat it")
 
+// commitAction checks the form and makes the change. It returns a sentence about the result, and the page to return to.
 func (c *Console) commitAction(r *http.Request, plan planner) (text, back string, err error) {
 	_, m, err := c.load(r, loadNothing)
 	if err != nil {
 		return "", "/", err
 	}
 	if !m.MayChange {
-		return "", "/", api.Problemf(http.StatusForbidden, "nothing can be changed now: there is no quorum, or your certificate allows only reading")
+		return "", "/", api.Problemf(http.StatusForbidden,
+			"nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}
 	a, err := plan(r, m)
 	if err != nil {
 		return "", "/", err
 	}
 	o := api.Order{By: c.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
-	if o.Reason == "" && !a.Now {
+	if o.Reason == "" && !a.harmless {
 		return "", a.back, api.BadRequestf("the reason is missing")
 	}
 	if len(o.Reason) > reasonMax {
@@ -173,9 +181,9 @@ func (c *Console) change(ctx context.Context, path string, body any, done string
 	if reply.Count > 0 {
 		return strings.Join(append([]string{done}, reply.Warnings...), " "), nil
 	}
-	for _, i := range reply.Items {
-		if i.Reason != "" {
-			return "", api.Problemf(http.StatusConflict, "nothing was changed: %s", i.Reason)
+	for _, item := range reply.Items {
+		if item.Reason != "" {
+			return "", api.Problemf(http.StatusConflict, "nothing was changed: %s", item.Reason)
 		}
 	}
 	return "", api.Problemf(http.StatusConflict, "nothing was changed")

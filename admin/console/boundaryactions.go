@@ -12,8 +12,18 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// throughOptions are the times up to which an administrator may say that a copy is complete.
-var throughOptions = []option{{"", "as its replication has reported"}, {"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago: send everything again"}}
+// This file plans the dialogs that change the boundary itself: the activation of another copy of a mailbox
+// database (a failover by hand), and the draining of a member for maintenance. action.go runs the dialogs.
+
+// throughOptions are the times up to which an administrator may say that a copy is complete. Mail that was
+// delivered after this time is sent to the copy again.
+var throughOptions = []option{
+	{"", "as its replication has reported"},
+	{"1h", "1 hour ago"},
+	{"12h", "12 hours ago"},
+	{"1d", "1 day ago"},
+	{"2d", "2 days ago: send everything again"},
+}
 
 // planActivation activates another copy of a database. The form contains the copy that was active in the preview,
 // so that the activation fails if another copy was activated meanwhile.
@@ -115,25 +125,33 @@ func describeResending(m moment, planned *api.Activation) []string {
 
 // planMember drains a member, or returns it to service.
 func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
-	name, op := r.PathValue("name"), pathOp(r)
+	name := r.PathValue("name")
+	op := pathOp(r)
 	a := &action{back: "/", Command: "mailraft boundary " + string(op) + " " + quoteShell(name)}
 	done := ""
 	switch op {
 	case ops.Drain:
-		a.Title, a.Button, a.Example, done = "Drain "+name, "Drain "+name, "kernel update", name+" is being drained."
+		a.Title = "Drain " + name
+		a.Button = a.Title
+		a.Example = "kernel update"
+		done = name + " is being drained."
 		a.Steps = []string{
 			name + " accepts no new mail. Clients use the other members.",
 			"The others take over the messages in its queue within seconds.",
 			"It stays a member, and accepts mail again when you return it to service.",
 		}
-		switch tolerance := m.Status.Boundary.Tolerance; {
-		case tolerance == 0:
-			a.Danger, a.Note = true, "Another member is down already. If you also stop "+name+", mail stops until one of them is up."
-		case tolerance == 1:
+		switch m.Status.Boundary.Tolerance { // how many more members may fail
+		case 0:
+			a.Danger = true
+			a.Note = "Another member is down already. If you also stop " + name + ", mail stops until one of them is up."
+		case 1:
 			a.Note = "While " + name + " is stopped, no other member may fail."
 		}
 	case ops.Undrain:
-		a.Title, a.Button, a.Example, done = "Return "+name+" to service", "Return to service", "the kernel is updated", name+" accepts mail again."
+		a.Title = "Return " + name + " to service"
+		a.Button = "Return to service"
+		a.Example = "the kernel is updated"
+		done = name + " accepts mail again."
 		a.Steps = []string{name + " accepts and delivers mail again."}
 	default:
 		return nil, errNoSuchPage

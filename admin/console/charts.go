@@ -13,31 +13,39 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file computes the geometry of two kinds of pictures, which the templates write as SVG: the line charts
+// of the last hour, and the bars that show which delivered mail could be sent again after a failover.
+// The server draws them, so that they also appear in a browser without scripts.
+
 // chart shows one value of the last hour. The browser gets the numbers too, so that it can show each minute.
+// In the coordinates of the paths, x is the minute, and y runs from 0 at the top to 100 at the bottom.
 type chart struct {
-	Title, Class string
-	Unit         string // "/s", or empty for a number of messages
-	Values       string // separated by spaces; "-" if a minute is unknown
-	Start        int    // minute of the day, in the zone of all other times, which may not be that of the browser
-	From         *timeText
-	Now          string
-	Label        string // for people who do not see the picture
-	Line, Area   string // paths
-	Faults       []string
-	Last         int // x of the last minute
+	Title      string
+	Class      string // selects the colour in the style sheet
+	Unit       string // perSecond, or empty for a number of messages
+	Values     string // separated by spaces; "-" if a minute is unknown
+	Start      int    // minute of the day, in the zone of all other times, which may not be that of the browser
+	From       *timeText
+	Now        string   // the last known value
+	Label      string   // for people who do not see the picture
+	Line, Area string   // SVG paths
+	Faults     []string // SVG paths of vertical lines
+	Last       int      // x of the last minute
 }
+
+const perSecond = "/s"
 
 func drawCharts(m moment, r api.Rates, faults []fault) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
 	}
-	// The first three have the same scale, so that a few deferrals look like a few.
+	// The three rates have the same scale, so that a few deferrals look like a few.
 	top := highest(r.Accepted)
 	return []chart{
-		drawChart(m, r, faults, chart{Title: "Accepted", Class: "one", Unit: "/s"}, r.Accepted, top),
-		drawChart(m, r, faults, chart{Title: "Delivered", Class: "two", Unit: "/s"}, r.Delivered, top),
-		drawChart(m, r, faults, chart{Title: "Deferred", Class: "three", Unit: "/s"}, r.Deferred, top),
+		drawChart(m, r, faults, chart{Title: "Accepted", Class: "one", Unit: perSecond}, r.Accepted, top),
+		drawChart(m, r, faults, chart{Title: "Delivered", Class: "two", Unit: perSecond}, r.Delivered, top),
+		drawChart(m, r, faults, chart{Title: "Deferred", Class: "three", Unit: perSecond}, r.Deferred, top),
 		drawChart(m, r, faults, chart{Title: "Queue", Class: "four"}, queue, 0),
 	}
 }
@@ -102,18 +110,19 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 }
 
 // netPicture shows the deliveries to one database that the Safety Net holds, and what each passive copy may lack.
+// The Safety Net keeps delivered mail, so that a copy can get the mail that it lacks when it is activated.
 type netPicture struct {
 	api.Coverage
-	Active string
+	Active string // name of the active copy
 	Bars   bars
-	Lanes  []lane
+	Lanes  []lane // one for each passive copy
 }
 
-// lane shows which part of the held mail a copy may lack.
+// lane is a strip below the bars that shows which part of the held mail a copy may lack.
 type lane struct {
 	api.MissingMail
 	Dead       bool
-	Has, Lacks string // widths
+	Has, Lacks string // widths in percent
 }
 
 // netsMax is the number of databases in the overview. The page of the databases has all.
@@ -151,13 +160,15 @@ func drawNet(m moment, c *api.Coverage) netPicture {
 	return p
 }
 
-func drawLane(m moment, c *api.Coverage, x api.MissingMail, database *api.Database) lane {
-	l := lane{MissingMail: x}
+func drawLane(m moment, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
 	first, _ := hoursShown(m, c)
-	share := min(max(x.Start.Sub(first).Seconds()/m.Now.Sub(first).Seconds(), 0), 1)
-	l.Has, l.Lacks = percent(share), percent(1-share)
-	l.Dead = database != nil && slices.Contains(database.Dead(), x.Copy)
-	return l
+	share := missing.Start.Sub(first).Seconds() / m.Now.Sub(first).Seconds()
+	return lane{
+		MissingMail: missing,
+		Dead:        database != nil && database.FindCopy(missing.Copy).IsDead(),
+		Has:         percent(share),
+		Lacks:       percent(1 - share),
+	}
 }
 
 // bars shows deliveries by hour.
@@ -166,7 +177,7 @@ type bars struct {
 	Height int
 	Bars   []bar
 	Days   []barLabel // below the bars
-	TextY  int
+	TextY  int        // of the days
 }
 
 // bar is one hour. The part that a copy may lack is hatched.
@@ -174,7 +185,7 @@ type bar struct {
 	Title          string
 	X, Y, Height   string
 	Width          string // of the part that the copy has; empty if there is none
-	LacksX, LacksW string
+	LacksX, LacksW string // position and width of the hatched part; empty if there is none
 }
 
 type barLabel struct{ X, Text string }
@@ -185,7 +196,7 @@ const (
 	barsLow  = 36 // without labels
 )
 
-// hoursMin is the least number of hours that bars show, so that those of a new database are not wide.
+// hoursMin is the least number of hours that bars show, so that the few bars of a new database are not wide.
 const hoursMin = 48
 
 // hoursShown returns the first hour of the bars, and how many there are until now.
@@ -198,7 +209,7 @@ func hoursShown(m moment, c *api.Coverage) (first mail.Time, hours int) {
 	return first, int(last.Sub(first).Hours()) + 1
 }
 
-// drawBars draws the deliveries by hour. A copy may lack those since start.
+// drawBars draws the deliveries by hour. A copy may lack the deliveries since start.
 func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 	b := bars{Label: "Deliveries to " + c.Database + " by hour", Height: height, TextY: height + 16}
 	top := 1
@@ -206,22 +217,28 @@ func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 		top = max(top, h.Deliveries)
 	}
 	first, hours := hoursShown(m, c)
-	width := 1 / float64(hours)
+	hourWidth := 1 / float64(hours)
+	barWidth := hourWidth * 0.76 // the rest is a gap
 	for _, h := range c.Hours {
 		tall := max(1, float64(h.Deliveries)/float64(top)*float64(height-2))
-		lacks := min(max(1-start.Sub(h.Hour).Hours(), 0), 1)
-		x, full := h.Hour.Sub(first).Hours()*width, width*0.76
-		one := bar{Title: fmt.Sprintf("%s: %s", m.Minute(h.Hour).Text, countDeliveries(h.Deliveries)), X: percent(x),
-			Y: fmt.Sprintf("%.1f", float64(height)-tall), Height: fmt.Sprintf("%.1f", tall)}
+		lacks := min(max(1-start.Sub(h.Hour).Hours(), 0), 1) // the share of the hour after start
+		x := h.Hour.Sub(first).Hours() * hourWidth
+		one := bar{
+			Title:  m.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
+			X:      percent(x),
+			Y:      fmt.Sprintf("%.1f", float64(height)-tall),
+			Height: fmt.Sprintf("%.1f", tall),
+		}
 		if lacks < 1 {
-			one.Width = percent(full * (1 - lacks))
+			one.Width = percent(barWidth * (1 - lacks))
 		}
 		if lacks > 0 {
-			one.LacksX, one.LacksW = percent(x+full*(1-lacks)), percent(full*lacks)
+			one.LacksX = percent(x + barWidth*(1-lacks))
+			one.LacksW = percent(barWidth * lacks)
 		}
 		b.Bars = append(b.Bars, one)
-		if height == barsHigh && m.format(h.Hour, "15") == "00" {
-			b.Days = append(b.Days, barLabel{percent(x), m.format(h.Hour, "Mon 2 Jan")})
+		if height == barsHigh && h.Hour.Std().In(m.zone).Hour() == 0 {
+			b.Days = append(b.Days, barLabel{X: percent(x), Text: m.format(h.Hour, "Mon 2 Jan")})
 		}
 	}
 	return b

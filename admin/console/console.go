@@ -24,7 +24,7 @@ type Config struct {
 	// Clients are the members to ask, in the order of preference.
 	Clients []*api.Client
 	// Open returns a client for the member with a cluster address, so that the console can continue with members
-	// that it learns from others. If it is nil, only Clients are used.
+	// that it finds in a status. If Open is nil, only Clients are used.
 	Open func(address string) *api.Client
 	// Members are the members of the boundary at the start, so that the console can use them before its first page.
 	Members []api.MemberInfo
@@ -34,7 +34,9 @@ type Config struct {
 	Announce func(address string)
 }
 
-// Console serves the pages of one boundary.
+// Console serves the web pages with which an administrator watches and controls one boundary (a cluster of
+// members). It has no state of the boundary itself. For each page it reads the status from a member, lets the
+// loader of the page read what else it needs, and renders a template.
 type Console struct {
 	Config
 	access    access
@@ -43,6 +45,7 @@ type Console struct {
 	mux       http.ServeMux
 	pages     map[string]loader // by their pattern in mux
 
+	// The last replies of members, which all open pages share.
 	status   recent[api.Status]
 	rates    recent[api.Rates]
 	coverage recent[api.CoverageList]
@@ -66,8 +69,11 @@ func New(config Config, l net.Listener) *Console {
 
 // Serve answers browsers until ctx ends.
 func (c *Console) Serve(ctx context.Context, l net.Listener) error {
-	server := &http.Server{Handler: c.access.protect(&c.mux), ReadHeaderTimeout: 10 * time.Second,
-		BaseContext: func(net.Listener) context.Context { return ctx }} // ends event streams, too
+	server := &http.Server{
+		Handler:           c.access.protect(&c.mux),
+		ReadHeaderTimeout: 10 * time.Second,
+		BaseContext:       func(net.Listener) context.Context { return ctx }, // ends event streams, too
+	}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
@@ -109,30 +115,32 @@ func loadNothing(*http.Request, moment) (view, error) { return view{}, nil }
 
 // view is the content of a page.
 type view struct {
-	Page     string   // its entry in the navigation
-	Title    string   // for the tab of the browser
-	Template string   // renders the page from Data
-	Regions  []string // parts that change: each is a template for Data, and the id of an element
-	Every    time.Duration
-	Final    bool // the regions do not change any more
+	Page     string        // its entry in the navigation
+	Title    string        // for the tab of the browser
+	Template string        // renders the page from Data
+	Regions  []string      // parts that change: each is a template for Data, and the id of an element
+	Every    time.Duration // how often the regions are updated, if less often than liveEvery
+	Final    bool          // the regions do not change any more
 	Data     any
-	Dialog   bool // the page can be shown above another one
+	Dialog   bool // the page can be shown above another page
 }
 
 // moment is the state of the boundary in which a page is rendered.
 type moment struct {
 	clock
-	Status    *api.Status
-	Stopped   bool // without a quorum nothing can be changed
-	MayChange bool
-	Token     string // for forms
+	Status    *api.Status // nil if no member has replied
+	Stopped   bool        // the member has no leader, so its state is old
+	MayChange bool        // the certificate of the administrator allows changes, and there is a leader
+	Token     string      // for forms, see access
 }
 
 // post is a button that makes a harmless change at once.
 type post struct{ Path, Label, Class, Token string }
 
 // Post returns a button for an action. It is a method, because the forms in all regions need the token.
-func (m moment) Post(path, label, class string) post { return post{path, label, class, m.Token} }
+func (m moment) Post(path, label, class string) post {
+	return post{Path: path, Label: label, Class: class, Token: m.Token}
+}
 
 // load reads the status of the boundary, and then the page.
 func (c *Console) load(r *http.Request, load loader) (view, moment, error) {
@@ -159,9 +167,10 @@ func (c *Console) servePage(load loader) http.HandlerFunc {
 		v, m, err := c.load(r, load)
 		code := http.StatusOK
 		if err != nil {
-			regions := v.Regions // the browser loads the page again as soon as it gets one of them
-			v, code = describeError(err), errorStatus(err)
+			regions := v.Regions // the browser loads the page again as soon as it gets one of the regions
+			v = describeError(err)
 			v.Regions = regions
+			code = errorStatus(err)
 		}
 		c.writePage(w, r, code, v, m)
 	}
@@ -205,7 +214,8 @@ type errorPage struct {
 func describeError(err error) view {
 	p := errorPage{Title: "This page cannot be shown", Text: err.Error()}
 	if errors.Is(err, api.ErrUnreachable) {
-		p.Title, p.Unreachable = "No member answers", true
+		p.Title = "No member answers"
+		p.Unreachable = true
 	}
 	return view{Template: "error", Title: p.Title, Data: p}
 }

@@ -7,8 +7,12 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail/ops"
 )
 
+// databasesPage helps an administrator to decide on a failover. A mailbox database has copies on several servers,
+// and only its active copy gets mail. The page shows the health of each copy, and how much delivered mail would
+// be sent to it again if it were activated now.
 type databasesPage struct {
 	moment
 	Databases []databaseLine
@@ -17,7 +21,7 @@ type databasesPage struct {
 // databaseLine is a mailbox database with its copies.
 type databaseLine struct {
 	api.Database
-	Since  *timeText
+	Since  *timeText // the last activation
 	Copies []copyLine
 	Events []eventLine
 }
@@ -26,18 +30,24 @@ type databaseLine struct {
 type copyLine struct {
 	api.DatabaseCopy
 	Active     bool
-	Mark, Word string
-	Warnings   []string // about its replication
-	Lane       *lane
-	Begin      *timeText
-	Link       string
+	Mark, Word string    // its health, as a symbol (see marks) and as text
+	Warnings   []string  // about its replication
+	Lane       *lane     // the mail that it may lack; nil if it is active, or if that is not known
+	Begin      *timeText // since when it may lack mail
+	Link       string    // to the dialog that activates it
 }
 
 // historyShown is how many events of a database the page shows.
 const historyShown = 3
 
 func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
-	v := view{Page: "databases", Title: "Databases", Template: "databases", Regions: []string{"databases-list"}, Every: 2 * time.Second}
+	v := view{
+		Page:     "databases",
+		Title:    "Databases",
+		Template: "databases",
+		Regions:  []string{"databases-list"},
+		Every:    2 * time.Second,
+	}
 	coverage, err := c.recentCoverage(r.Context())
 	if err != nil {
 		return v, err
@@ -63,29 +73,34 @@ func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
 func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databaseLine {
 	line := databaseLine{Database: *d, Since: m.Minute(d.Since)}
 	i := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
-	for _, x := range d.Copies {
-		l := copyLine{DatabaseCopy: x, Active: x.Name == d.Active, Mark: "ok", Word: "Answers",
-			Link: "/databases/" + url.PathEscape(d.Name) + "/activate?" + url.Values{"copy": {x.Name}}.Encode()}
-		switch {
-		case m.Stopped || x.Health == nil:
-			l.Mark, l.Word = "none", "Not known"
-		case !x.Health.Healthy:
-			l.Mark, l.Word = "no", "Down for "+m.Age(x.Health.Since).Text
+	for _, c := range d.Copies {
+		l := copyLine{
+			DatabaseCopy: c,
+			Active:       c.Name == d.Active,
+			Link:         "/databases/" + url.PathEscape(d.Name) + "/activate?copy=" + url.QueryEscape(c.Name),
 		}
-		if r := x.Replication; r != nil && r.Stale {
+		if r := c.Replication; r != nil && r.Stale {
 			l.Warnings = append(l.Warnings, "Stale: "+r.Describe(m.Now))
 		}
-		if r := x.Replication; r != nil && r.Failures > 0 {
+		if r := c.Replication; r != nil && r.Failures > 0 {
 			l.Warnings = append(l.Warnings, "Incomplete: "+r.DescribeFailures())
 		}
-		if l.Mark == "ok" && len(l.Warnings) > 0 {
-			l.Mark = "warn"
+		switch {
+		case m.Stopped || c.Health == nil:
+			l.Mark, l.Word = markNone, "Not known"
+		case c.IsDead():
+			l.Mark, l.Word = markNo, "Down for "+m.Age(c.Health.Since).Text
+		case len(l.Warnings) > 0:
+			l.Mark, l.Word = markWarn, "Answers"
+		default:
+			l.Mark, l.Word = markOK, "Answers"
 		}
 		if i >= 0 && !l.Active {
 			for _, missing := range coverage[i].Missing {
-				if missing.Copy == x.Name {
+				if missing.Copy == c.Name {
 					drawn := drawLane(m, &coverage[i], missing, d)
-					l.Lane, l.Begin = &drawn, m.Minute(missing.Start)
+					l.Lane = &drawn
+					l.Begin = m.Minute(missing.Start)
 				}
 			}
 		}
@@ -94,25 +109,38 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 	return line
 }
 
-var databaseEventWords = map[string]string{
-	"add": "was added", "set": "was changed", "remove": "was removed", "activate": "was activated", "failover": "was activated automatically", "unhealthy": "has failed", "healthy": "is healthy", "copy-add": "was added", "copy-set": "was changed", "copy-remove": "was removed",
-	"report": "has reported its replication", "suspend-activation": "is not activated automatically any more", "resume-activation": "can be activated automatically again",
+// databaseEvents has the mark and the predicate of the sentence for each event in the history of a database.
+var databaseEvents = map[ops.Op]eventLine{
+	ops.Add:               {Text: "was added"},
+	ops.Set:               {Text: "was changed"},
+	ops.Remove:            {Text: "was removed"},
+	ops.CopyAdd:           {Text: "was added"},
+	ops.CopySet:           {Text: "was changed"},
+	ops.CopyRemove:        {Text: "was removed"},
+	ops.Report:            {Text: "has reported its replication"},
+	ops.SuspendActivation: {Text: "is not activated automatically any more"},
+	ops.ResumeActivation:  {Text: "can be activated automatically again"},
+	ops.Activate:          {Mark: markAgain, Text: "was activated"},
+	api.HistoryFailover:   {Mark: markAgain, Text: "was activated automatically"},
+	api.HistoryUnhealthy:  {Mark: markNo, Text: "has failed"},
+	api.HistoryHealthy:    {Mark: markOK, Text: "is healthy"},
 }
 
 func describeDatabaseEvent(m moment, e *api.DatabaseEvent) eventLine {
-	line := eventLine{Mark: map[string]string{"activate": "again", "failover": "again", "unhealthy": "no", "healthy": "ok"}[e.Event], Icon: "clock", Time: m.Minute(e.Time)}
-	words := databaseEventWords[e.Event]
+	line, isKnown := databaseEvents[ops.Op(e.Event)]
 	switch {
-	case e.Copy != "" && words != "":
-		line.Text = "Copy " + e.Copy + " " + words
-	case words != "":
-		line.Text = "The database " + words
-	default:
+	case !isKnown: // the member may be newer than the console
 		line.Text = joinTexts(e.Event, prefix("copy ", e.Copy))
+	case e.Copy != "":
+		line.Text = "Copy " + e.Copy + " " + line.Text
+	default:
+		line.Text = "The database " + line.Text
 	}
 	if e.Request != "" {
 		line.Text += "; request " + e.Request + " sends the missing mail again"
 	}
+	line.Icon = "clock"
+	line.Time = m.Minute(e.Time)
 	line.Detail = joinTexts(e.Reason, e.Text, prefix("by ", e.By))
 	return line
 }

@@ -9,8 +9,9 @@ import (
 	"mailraft/admin/api"
 )
 
-// flowPicture shows mail on its way from the members through the queue to its destinations. The width of a ribbon
-// follows the rate.
+// flowPicture lets an administrator see at a glance where mail moves and where it is stuck. The members that
+// accept mail are rows on the left, the queue is in the middle, and the destinations are rows on the right.
+// A ribbon connects each row with the queue, and is wider if more mail flows. This file computes the SVG paths.
 type flowPicture struct {
 	Rows              int // of the longer side; it determines the height
 	In, Out           []flowRow
@@ -19,22 +20,34 @@ type flowPicture struct {
 
 // flowRow is a member or a destination.
 type flowRow struct {
-	Mark, Name, Text, Why string
-	Share                 float64 // of all mail on this side
-	state                 api.FlowState
-	rate                  float64
+	Mark       string // symbol for its state, see marks; empty if all is well
+	Name, Text string
+	Why        string  // reason why a destination is slow or down
+	Share      float64 // of all mail on this side
+	state      api.FlowState
+	rate       float64
 }
 
 // links are the ribbons on one side of the queue.
 type links struct {
-	Side    string // in, out
+	Side    string // sideIn or sideOut
 	Rows    int
 	Height  int
 	Ribbons []ribbon
 }
 
-// ribbon has the paths of one ribbon. If nothing flows, only Middle is drawn.
-type ribbon struct{ Class, Outline, Middle, Node string }
+// The sides of the queue, as the style sheet names them.
+const (
+	sideIn  = "in"
+	sideOut = "out"
+)
+
+// ribbon has the SVG paths of one ribbon. If nothing flows, only Middle is drawn.
+type ribbon struct {
+	Class           string
+	Outline, Middle string
+	Node            string // the vertical line at the row
+}
 
 // flowHeights are the heights of the picture in pixels, by the number of rows. The style sheet has the same ones.
 var flowHeights = []int{204, 204, 204, 204, 236, 280, 324, 368}
@@ -43,12 +56,12 @@ var flowHeights = []int{204, 204, 204, 204, 236, 280, 324, 368}
 const flowRowsMax = 7
 
 var flowMarks = map[api.FlowState]string{
-	api.FlowDown:      "no",
-	api.FlowStopped:   "no",
-	api.FlowSlow:      "warn",
-	api.FlowSuspended: "warn",
-	api.FlowAgain:     "again",
-	api.FlowWaits:     "none",
+	api.FlowDown:      markNo,
+	api.FlowStopped:   markNo,
+	api.FlowSlow:      markWarn,
+	api.FlowSuspended: markWarn,
+	api.FlowAgain:     markAgain,
+	api.FlowWaits:     markNone,
 }
 
 func drawFlow(st *api.Status) flowPicture {
@@ -57,7 +70,7 @@ func drawFlow(st *api.Status) flowPicture {
 		row := flowRow{Mark: flowMarks[in.State], Name: in.Member, state: in.State}
 		if in.State == api.FlowUp {
 			row.rate = in.Rate
-			row.Text = formatRate(in.Rate) + "/s"
+			row.Text = formatRate(in.Rate) + perSecond
 		} else { // down or stopped, so its rate of the last seconds is not true any more
 			row.Text = string(in.State)
 		}
@@ -72,13 +85,13 @@ func drawFlow(st *api.Status) flowPicture {
 	p.In = joinRows(p.In)
 	p.Out = joinRows(p.Out)
 	p.Rows = max(len(p.In), len(p.Out), 2)
-	p.InLinks = drawLinks("in", p.In, p.Rows)
-	p.OutLinks = drawLinks("out", p.Out, p.Rows)
+	p.InLinks = drawLinks(sideIn, p.In, p.Rows)
+	p.OutLinks = drawLinks(sideOut, p.Out, p.Rows)
 	return p
 }
 
 func describeOutflow(out api.Outflow) flowRow {
-	row := flowRow{Mark: flowMarks[out.State], Text: formatRate(out.Rate) + "/s", state: out.State, rate: out.Rate}
+	row := flowRow{Mark: flowMarks[out.State], Text: formatRate(out.Rate) + perSecond, state: out.State, rate: out.Rate}
 	row.Name, _ = destination(out.Queue)
 	if out.Rate == 0 && out.Waiting > 0 {
 		row.Text = formatCount(out.Waiting) + " waiting"
@@ -91,7 +104,8 @@ func describeOutflow(out api.Outflow) flowRow {
 	return row
 }
 
-// joinRows keeps the rows with a problem and the busiest ones, in their order. All others become one row.
+// joinRows sets the share of each row, and makes the rows fit into the picture. It keeps the rows with a problem
+// and the busiest rows, in their order. All other rows become one row.
 func joinRows(rows []flowRow) []flowRow {
 	sum := 0.0
 	for _, r := range rows {
@@ -116,9 +130,10 @@ func joinRows(rows []flowRow) []flowRow {
 			list = append(list, r)
 			continue
 		}
-		rest.rate, rest.Share = rest.rate+r.rate, rest.Share+r.Share
+		rest.rate += r.rate
+		rest.Share += r.Share
 	}
-	rest.Text = formatRate(rest.rate) + "/s"
+	rest.Text = formatRate(rest.rate) + perSecond
 	return append(list, rest)
 }
 
@@ -135,39 +150,42 @@ func compareImportance(a, b *flowRow) int {
 
 // Sizes of ribbons in pixels.
 const (
-	ribbonWidth = 52 // of one with all mail
+	ribbonWidth = 52 // of a ribbon with all mail
 	ribbonMin   = 3
 	ribbonGap   = 5
 )
 
 // drawLinks connects rows with the queue. At the rows, the ribbons are as far apart as the rows; at the queue, they
-// are next to each other.
+// are next to each other. x runs from 0 on the left to 100 on the right, and y is in pixels.
 func drawLinks(side string, rows []flowRow, count int) links {
+	const exponent = 0.62 // below 1, so that a small share stays visible
 	l := links{Side: side, Rows: count, Height: flowHeights[min(count, flowRowsMax)]}
 	widths := make([]float64, len(rows))
 	total := -float64(ribbonGap)
 	for i, r := range rows {
-		if r.rate > 0 {
-			widths[i] = max(ribbonMin, ribbonWidth*math.Pow(r.Share, 0.62))
-		}
-		total += max(widths[i], ribbonMin) + ribbonGap
+		widths[i] = max(ribbonMin, ribbonWidth*math.Pow(r.Share, exponent))
+		total += widths[i] + ribbonGap
 	}
-	at := (float64(l.Height) - total) / 2
+	top := (float64(l.Height) - total) / 2 // of the next ribbon at the queue
 	for i, r := range rows {
-		width := max(widths[i], ribbonMin)
-		far := (float64(i) + 0.5) * float64(l.Height) / float64(len(rows))
-		near := at + width/2
-		at += width + ribbonGap
-		from, to, edge := far, near, 0
-		if side == "out" {
-			from, to, edge = near, far, 100
+		half := widths[i] / 2
+		rowY := (float64(i) + 0.5) * float64(l.Height) / float64(len(rows))
+		queueY := top + half
+		top += widths[i] + ribbonGap
+		left, right := rowY, queueY
+		rowX := 0
+		if side == sideOut {
+			left, right = queueY, rowY
+			rowX = 100
 		}
-		x := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", from, curve(from, to, 100))}
-		if h := widths[i] / 2; h > 0 {
-			x.Outline = fmt.Sprintf("M0 %.1f%sV%.1f%sz", from-h, curve(from-h, to-h, 100), to+h, curve(to+h, from+h, 0))
-			x.Node = fmt.Sprintf("M%d %.1fv%.1f", edge, far-h, 2*h)
+		drawn := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", left, curve(left, right, 100))}
+		if r.rate > 0 {
+			upperEdge := curve(left-half, right-half, 100)
+			lowerEdge := curve(right+half, left+half, 0)
+			drawn.Outline = fmt.Sprintf("M0 %.1f%sV%.1f%sz", left-half, upperEdge, right+half, lowerEdge)
+			drawn.Node = fmt.Sprintf("M%d %.1fv%.1f", rowX, rowY-half, widths[i])
 		}
-		l.Ribbons = append(l.Ribbons, x)
+		l.Ribbons = append(l.Ribbons, drawn)
 	}
 	return l
 }

@@ -127,8 +127,10 @@ func percent(share float64) string {
 	return strings.TrimRight(strings.TrimRight(text, "0"), ".") + "%"
 }
 
-// smtpPort is the port of next hops that is not shown, because almost all have it.
-const smtpPort = "25"
+const (
+	smtpPort = "25"  // is not shown, because almost all next hops have this port
+	anyMX    = "mx:" // the next hop of all domains that are found by their MX records
+)
 
 // destination splits the key of a queue into the displayed name and the kind of its destination.
 func destination(queue mail.QueueKey) (name, kind string) {
@@ -139,7 +141,7 @@ func destination(queue mail.QueueKey) (name, kind string) {
 	case mail.QueueResubmit:
 		return name + ", sent again", "resubmissions"
 	case mail.QueueRelay:
-		if name == "mx:" {
+		if name == anyMX {
 			return "Other domains", "by MX records"
 		}
 		name = strings.TrimPrefix(strings.TrimPrefix(name, "smtp://"), "smtps://")
@@ -171,24 +173,37 @@ func (c *Console) templateFuncs() template.FuncMap {
 	}
 }
 
-// marks are the shapes of the states. A state has its own shape, so that it is recognized without its colour.
+// The kinds of marks. A mark is the symbol beside a state. Each kind has its own shape, so that it is recognized
+// without its colour. The values of the answers in a status are kinds of marks, too.
+const (
+	markOK    = api.ValueOK
+	markWarn  = api.ValueWarn
+	markNo    = api.ValueNo
+	markNone  = api.ValueNone // not known, or not yet
+	markAgain = "again"       // mail is sent again
+	markDot   = "dot"         // for any other kind
+)
+
+// marks has the SVG shape of each kind of mark.
 var marks = map[string]string{
-	"ok":    `<circle cx="10" cy="10" r="9"/><path class="cut" d="m6 10.3 2.7 2.7L14 7.4"/>`,
-	"warn":  `<path d="M8.5 2.2a1.75 1.75 0 0 1 3 0l7 12.4a1.75 1.75 0 0 1-1.5 2.6H3a1.75 1.75 0 0 1-1.5-2.6z"/><path class="cut" d="M10 7v4.2M10 14v.1"/>`,
-	"no":    `<path d="M6.6 1.2h6.8l5.4 5.4v6.8l-5.4 5.4H6.6l-5.4-5.4V6.6z"/><path class="cut" d="m7 7 6 6m0-6-6 6"/>`,
-	"none":  `<circle class="ring" cx="10" cy="10" r="8" stroke-dasharray="3 3.28"/>`,
-	"again": `<circle class="ring" cx="10" cy="10" r="8.2"/><path class="ring" d="M13.4 8.2A3.9 3.9 0 1 0 13.9 11M13.8 5.6v2.8H11"/>`,
-	"dot":   `<circle cx="10" cy="10" r="4"/>`,
+	markOK: `<circle cx="10" cy="10" r="9"/><path class="cut" d="m6 10.3 2.7 2.7L14 7.4"/>`,
+	markWarn: `<path d="M8.5 2.2a1.75 1.75 0 0 1 3 0l7 12.4a1.75 1.75 0 0 1-1.5 2.6H3a1.75 1.75 0 0 1-1.5-2.6z"/>` +
+		`<path class="cut" d="M10 7v4.2M10 14v.1"/>`,
+	markNo:    `<path d="M6.6 1.2h6.8l5.4 5.4v6.8l-5.4 5.4H6.6l-5.4-5.4V6.6z"/><path class="cut" d="m7 7 6 6m0-6-6 6"/>`,
+	markNone:  `<circle class="ring" cx="10" cy="10" r="8" stroke-dasharray="3 3.28"/>`,
+	markAgain: `<circle class="ring" cx="10" cy="10" r="8.2"/><path class="ring" d="M13.4 8.2A3.9 3.9 0 1 0 13.9 11M13.8 5.6v2.8H11"/>`,
+	markDot:   `<circle cx="10" cy="10" r="4"/>`,
 }
 
-// drawMark returns the mark of a state. Text beside it names the state.
+// drawMark returns the mark of a state. Screen readers skip the mark, because text beside it names the state.
 func drawMark(kind string) template.HTML {
 	if marks[kind] == "" {
-		kind = "dot"
+		kind = markDot
 	}
 	return template.HTML(`<svg class="mark is-` + kind + `" viewBox="0 0 20 20" aria-hidden="true">` + marks[kind] + `</svg>`)
 }
 
+// icons has the SVG path of each icon, by the name that the templates use.
 var icons = map[string]string{
 	"home":      "M3 9.2 10 3l7 6.2V17h-4.6v-4.6H7.6V17H3z",
 	"queue":     "M3 5h14M3 10h14M3 15h8",

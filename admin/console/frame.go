@@ -6,30 +6,43 @@ import (
 	"net/url"
 )
 
-// frame has the data that all pages need.
+// frame is the data of the template "page", which surrounds the content of every page with the navigation and a
+// footer. The frame tells the reader from which member and which time the page is, and warns if it is out of date.
 type frame struct {
-	Page, Title string
+	Page, Title string // see view
 	Body        template.HTML
 	Dialog      bool   // the body is usually shown above another page
-	Live        string // address of the event stream for this page
+	Live        string // address of the event stream that keeps this page up to date
 
-	Boundary, Member, Version string
-	Running                   int // resubmit requests
-	Seen                      *timeText
-	LastContact               *timeText // last contact of the member with a majority; nil while it has contact
-	Zone                      string
-	Connected                 bool
+	Boundary, Member string    // names
+	Version          string    // of the member
+	Running          int       // open resubmit requests
+	Seen             *timeText // time of the status
+	LastContact      *timeText // last contact of the member with a majority; nil while it has contact
+	Zone             string    // of all times, such as "CET"
+	Connected        bool      // a member has replied
 }
 
 func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML) frame {
-	f := frame{Page: v.Page, Title: v.Title, Body: body, Dialog: v.Dialog, Boundary: "mailraft", Seen: m.At(m.Now), Zone: m.format(m.Now, "MST")}
-	f.Live = c.access.base + "/live"
-	if v.Regions != nil {
-		f.Live += "?" + url.Values{"page": {r.URL.RequestURI()}}.Encode()
+	f := frame{
+		Page:     v.Page,
+		Title:    v.Title,
+		Body:     body,
+		Dialog:   v.Dialog,
+		Live:     c.access.base + "/live",
+		Boundary: "mailraft",
+		Seen:     m.At(m.Now),
+		Zone:     m.format(m.Now, "MST"),
 	}
-	if m.Status != nil {
-		st := m.Status
-		f.Connected, f.Boundary, f.Member, f.Version, f.Running = true, st.Boundary.Name, st.Member.Name, st.Member.Version, st.Requests.Open
+	if v.Regions != nil {
+		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
+	}
+	if st := m.Status; st != nil {
+		f.Connected = true
+		f.Boundary = st.Boundary.Name
+		f.Member = st.Member.Name
+		f.Version = st.Member.Version
+		f.Running = st.Requests.Open
 	}
 	if m.Stopped {
 		f.LastContact = m.At(m.Status.Time)

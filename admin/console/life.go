@@ -11,16 +11,19 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// lifeStep is a step in the life of a message, which has happened or will happen.
+// lifeStep is a line in the list "What happened" on the page of a message. The list answers a user's question
+// "where is my mail?": it tells the events that the members have recorded in plain sentences, and then what will
+// happen next.
 type lifeStep struct {
 	Time        *timeText
-	Mark        string
+	Mark        string // see marks
 	Title, Text string
 	Reply       string // of another server
 	Later       bool   // it has not happened yet
 }
 
-// describeLife turns the events of a message into sentences, and adds the next ones.
+// describeLife turns the events of a message into steps, and adds the future steps. held is false if the boundary
+// has only the record of the message, and not the message itself.
 func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 	attempts := map[string]int{}
 	for _, e := range x.Detail.Events {
@@ -31,7 +34,13 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 	}
 	for _, r := range x.Detail.Recipients {
 		if r.State == api.StateRejected && r.Reply != nil {
-			steps = append(steps, lifeStep{Time: m.At(r.Done), Mark: "no", Title: "Rejected" + forRecipient(x, r.Address), Text: times(r.Attempts), Reply: r.Reply.String()})
+			steps = append(steps, lifeStep{
+				Time:  m.At(r.Done),
+				Mark:  markNo,
+				Title: "Rejected" + forRecipient(x, r.Address),
+				Text:  formatRepeats(r.Attempts),
+				Reply: r.Reply.String(),
+			})
 		}
 	}
 	return append(steps, describeFuture(m, x, held)...)
@@ -51,23 +60,23 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 		if len(x.Detail.Holders) > 0 {
 			text += fmt.Sprintf(" It was on the disks of %s before the client got its 250.", english.WordSeries(x.Detail.Holders, "and"))
 		}
-		return lifeStep{Mark: "ok", Title: "Accepted by " + e.Member, Text: text}, true
+		return lifeStep{Mark: markOK, Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
 		attempts[e.Recipient] += max(e.Times, 1)
 		if e.Times > 1 {
-			return attempt("warn", fmt.Sprintf("%d attempts deferred", e.Times)), true
+			return attempt(markWarn, fmt.Sprintf("%d attempts deferred", e.Times)), true
 		}
-		return attempt("warn", fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])), true
+		return attempt(markWarn, fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])), true
 	case api.TrackDeliver:
-		return attempt("ok", "Delivered"), true
+		return attempt(markOK, "Delivered"), true
 	case api.TrackSend:
-		return attempt("ok", "Passed to the next server"), true
+		return attempt(markOK, "Passed to the next server"), true
 	case api.TrackDuplicate:
-		return attempt("ok", "The mailbox had it already"), true
+		return attempt(markOK, "The mailbox had it already"), true
 	case api.TrackFail, api.TrackResubmitFail:
-		return attempt("no", "Not delivered"), true
+		return attempt(markNo, "Not delivered"), true
 	case api.TrackTakeover:
-		return lifeStep{Mark: "ok", Title: "Another member has taken over" + who, Text: prefix("now delivered by ", e.Member)}, true
+		return lifeStep{Mark: markOK, Title: "Another member has taken over" + who, Text: prefix("now delivered by ", e.Member)}, true
 	}
 	step, ok = otherSteps[e.Event]
 	step.Title += who
@@ -77,15 +86,15 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 
 // otherSteps has the marks and titles of the other events that matter to administrators.
 var otherSteps = map[api.EventName]lifeStep{
-	api.TrackExpand:       {Mark: "none", Title: "A group was expanded"},
-	api.TrackDSN:          {Mark: "ok", Title: "The sender was notified"},
-	api.TrackAdmin:        {Mark: "warn", Title: "Changed by an administrator"},
-	api.TrackRedirect:     {Mark: "again", Title: "Redirected"},
-	api.TrackPoison:       {Mark: "no", Title: "Set aside, because it has caused internal errors"},
-	api.TrackResubmit:     {Mark: "again", Title: "Created from the Safety Net, to send the mail again"},
-	api.TrackFilter:       {Mark: "none", Title: "Changed by a mail filter"},
-	api.TrackQuarantine:   {Mark: "warn", Title: "Put into quarantine by a mail filter"},
-	api.TrackDeliverStale: {Mark: "warn", Title: "Delivered to a copy that was not active any more"},
+	api.TrackExpand:       {Mark: markNone, Title: "A group was expanded"},
+	api.TrackDSN:          {Mark: markOK, Title: "The sender was notified"},
+	api.TrackAdmin:        {Mark: markWarn, Title: "Changed by an administrator"},
+	api.TrackRedirect:     {Mark: markAgain, Title: "Redirected"},
+	api.TrackPoison:       {Mark: markNo, Title: "Set aside, because it has caused internal errors"},
+	api.TrackResubmit:     {Mark: markAgain, Title: "Created from the Safety Net, to send the mail again"},
+	api.TrackFilter:       {Mark: markNone, Title: "Changed by a mail filter"},
+	api.TrackQuarantine:   {Mark: markWarn, Title: "Put into quarantine by a mail filter"},
+	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was not active any more"},
 }
 
 // describeFuture returns the next steps of a message.
@@ -95,14 +104,14 @@ func describeFuture(m moment, x *api.Message, held bool) []lifeStep {
 		return nil
 	case x.State == api.StateSafetyNet:
 		text := "When its hold time is over."
-		if wasDelivered(x) {
+		if hasRecipient(x, api.StateDelivered) {
 			text += " Until then it can be sent again."
 		}
-		return []lifeStep{{Mark: "none", Later: true, Title: "Removed from the Safety Net", Text: text}}
+		return []lifeStep{{Mark: markNone, Later: true, Title: "Removed from the Safety Net", Text: text}}
 	case x.NextAttempt > m.Now:
 		return []lifeStep{
-			{Mark: "none", Later: true, Time: m.At(x.NextAttempt), Title: "Next attempt in " + formatSpan(x.NextAttempt.Sub(m.Now))},
-			{Mark: "none", Later: true, Title: "Returned to the sender, if no attempt succeeds"},
+			{Mark: markNone, Later: true, Time: m.At(x.NextAttempt), Title: "Next attempt in " + formatSpan(x.NextAttempt.Sub(m.Now))},
+			{Mark: markNone, Later: true, Title: "Returned to the sender, if no attempt succeeds"},
 		}
 	}
 	return nil
@@ -116,7 +125,8 @@ func forRecipient(x *api.Message, address string) string {
 	return prefix(" for ", address)
 }
 
-func times(n int) string {
+// formatRepeats says how often something has happened, or returns "" if it has happened only once.
+func formatRepeats(n int) string {
 	if n < 2 {
 		return ""
 	}

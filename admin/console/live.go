@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// This file keeps an open page up to date. The script of the page opens a stream of server-sent events. The console
+// loads the page again every second or so, and sends the HTML of those regions (elements with an id) that have
+// changed. So the same templates serve the first view and all updates.
+
 // region is one event of the stream: new HTML for the element with an id.
 type region struct {
 	ID   string `json:"region"`
@@ -22,7 +26,8 @@ const liveEvery = time.Second
 // share. Pages without regions use this, because loading a page can be expensive: each search asks all members and is
 // logged.
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
-	load, request := loader(loadNothing), r
+	load := loadNothing
+	request := r
 	if text := r.URL.Query().Get("page"); text != "" {
 		page, err := url.Parse(text)
 		if err == nil {
@@ -72,8 +77,8 @@ func (c *Console) sendRegions(w http.ResponseWriter, r *http.Request, load loade
 		return view{}, err
 	}
 	f := c.newFrame(r, v, m, "")
-	regions := map[string]any{"open": f, "foot": f}
-	if v.Page != "overview" {
+	regions := map[string]any{"open": f, "foot": f} // the data for the template of each region
+	if v.Page != overviewPage {                     // whose headline already says that it is out of date
 		regions["outdated"] = f
 	}
 	for _, id := range v.Regions {

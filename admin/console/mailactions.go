@@ -14,20 +14,29 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
+// This file plans the dialogs that change what happens to mail: those for queues, for single messages, and for
+// resubmit requests, which send delivered mail again from the Safety Net. Each planner returns the texts of its
+// dialog and the API call that makes the change. action.go runs the dialogs.
+
 // planQueue suspends, resumes or retries a queue.
 func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
-	key, op := r.FormValue("key"), pathOp(r)
+	key := r.FormValue("key")
+	op := pathOp(r)
 	name, _ := destination(mail.QueueKey(key))
 	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	arguments := quoteShell(key)
 	if key == api.AllQueues {
-		name, order, arguments = "all destinations", api.QueueOrder{All: true}, "--all"
+		name = "all destinations"
+		order = api.QueueOrder{All: true}
+		arguments = "--all"
 	}
 	a := &action{back: "/queues", Command: "mailraft queue " + string(op) + " " + arguments}
 	done := ""
 	switch op {
 	case ops.Suspend:
-		a.Title, a.Button, a.Example = "Suspend delivery to "+name, "Suspend", "maintenance on the mailbox server until 16:00"
+		a.Title = "Suspend delivery to " + name
+		a.Button = "Suspend"
+		a.Example = "maintenance on the mailbox server until 16:00"
 		a.Steps = []string{
 			"Nothing is delivered to " + name + " until you resume it.",
 			"Mail for it is still accepted." + c.describeWaiting(r, key),
@@ -35,9 +44,15 @@ func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
 		}
 		done = "Delivery to " + name + " is suspended."
 	case ops.Resume:
-		a.Title, a.Button, a.Now, done = "Resume delivery to "+name, "Resume", true, "Delivery to "+name+" is resumed."
+		a.Title = "Resume delivery to " + name
+		a.Button = "Resume"
+		a.harmless = true
+		done = "Delivery to " + name + " is resumed."
 	case ops.Retry:
-		a.Title, a.Button, a.Now, done = "Try again now", "Retry now", true, "The members try again now. The result appears in a moment."
+		a.Title = "Try again now"
+		a.Button = "Retry now"
+		a.harmless = true
+		done = "The members try again now. The result appears in a moment."
 	default:
 		return nil, errNoSuchPage
 	}
@@ -80,7 +95,7 @@ func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, o
 }
 
 func (c *Console) planRetry(r *http.Request, _ moment) (*action, error) {
-	a := &action{Title: "Try this message again now", Button: "Retry now", Now: true}
+	a := &action{Title: "Try this message again now", Button: "Retry now", harmless: true}
 	const done = "The message is tried again now. The result appears in a moment."
 	_, err := c.completeMessageAction(a, r, ops.Retry, api.MessageOrder{}, done)
 	return a, err
@@ -223,23 +238,33 @@ func (c *Console) completeResubmission(a *action, r *http.Request, order api.Add
 
 // planRequestChange pauses, continues or cancels a resubmit request.
 func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) {
-	id, op := r.PathValue("id"), pathOp(r)
+	id := r.PathValue("id")
+	op := pathOp(r)
 	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return nil, err
 	}
-	a := &action{Now: true, Command: "mailraft resubmit " + string(op) + " " + id, back: "/requests/" + id}
-	done := ""
+	a := &action{harmless: op != ops.Cancel, Command: "mailraft resubmit " + string(op) + " " + id, back: "/requests/" + id}
+	done := "Request " + id
 	switch op {
 	case ops.Suspend:
-		a.Title, a.Button, done = "Pause request "+id, "Pause", "Request "+id+" is paused."
+		a.Title = "Pause request " + id
+		a.Button = "Pause"
+		done += " is paused."
 	case ops.Resume:
-		a.Title, a.Button, done = "Continue request "+id, "Continue", "Request "+id+" continues."
+		a.Title = "Continue request " + id
+		a.Button = "Continue"
+		done += " continues."
 	case ops.Cancel:
-		a.Now, a.Danger, a.Title, a.Button, a.Example, done = false, true, "Cancel request "+id, "Cancel request", "the old copy is back", "Request "+id+" is cancelled."
+		a.Title = "Cancel request " + id
+		a.Button = "Cancel request"
+		a.Example = "the old copy is back"
+		a.Danger = true
+		done += " is cancelled."
+		t := doc.Total
 		a.Steps = []string{
-			fmt.Sprintf("%s that were found are not sent.", countDeliveries(max(doc.Total.Matched-doc.Total.Sent, 0))),
-			fmt.Sprintf("%s that are on their way are still delivered.", countDeliveries(max(doc.Total.Sent-doc.Total.Delivered-doc.Total.Failed, 0))),
+			countDeliveries(max(t.Matched-t.Sent, 0)) + " that were found are not sent.",
+			countDeliveries(max(t.Sent-t.Delivered-t.Failed, 0)) + " that are on their way are still delivered.",
 		}
 		if doc.Database != "" {
 			a.Note = doc.Database + " may then be missing mail that was delivered since " + doc.Start.String() + "."

@@ -11,8 +11,9 @@ import (
 	"mailraft/admin/api"
 )
 
-// members are the members that the console can ask. It asks the first one, and puts it at the end of the list when
-// it does not reply.
+// members are the members of the boundary that the console can ask. The console is needed most while members
+// fail, so it must not depend on one of them. It asks the first member of the list, and moves that member to the
+// end when it does not reply.
 type members struct {
 	open func(address string) *api.Client
 
@@ -26,7 +27,7 @@ const (
 	searchTime = 30 * time.Second // for requests that search or plan
 )
 
-// ask calls f with the present member, and with the next one if that is unreachable.
+// ask calls f with the first member, and then with each next member as long as they are unreachable.
 func (m *members) ask(f func(*api.Client) error) (err error) {
 	for range m.all() {
 		c := m.first()
@@ -46,7 +47,7 @@ func (m *members) all() []*api.Client {
 
 func (m *members) first() *api.Client { return m.all()[0] }
 
-// skip makes another member the first one, unless another request has done so already.
+// skip moves the unreachable member c to the end of the list, unless another request has done so already.
 func (m *members) skip(c *api.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -72,20 +73,20 @@ func (m *members) learn(list []api.MemberInfo) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, x := range list {
-		if x.State != api.MemberRetired && !m.known[x.Address] {
-			m.known[x.Address] = true
-			m.list = append(m.list, m.open(x.Address))
+	for _, member := range list {
+		if member.State != api.MemberRetired && !m.known[member.Address] {
+			m.known[member.Address] = true
+			m.list = append(m.list, m.open(member.Address))
 		}
 	}
 }
 
-// read sends a GET request to a member.
+// read sends a GET request to the first member that is reachable. Each member has the time limit to reply.
 func read[T any](ctx context.Context, c *Console, limit time.Duration, path string, q url.Values) (doc T, err error) {
 	err = c.members.ask(func(client *api.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		doc = *new(T)
+		doc = *new(T) // an earlier attempt may have filled a part
 		return client.Get(ctx, path, q, &doc)
 	})
 	return doc, err
@@ -100,7 +101,7 @@ func send[T any](ctx context.Context, c *Console, path string, body any) (reply 
 	return reply, err
 }
 
-// statusAge is how long a status is used again, so that several open pages cost a member no more than one.
+// statusAge is how long a status is reused, so that several open pages cost a member no more than one page.
 const statusAge = 900 * time.Millisecond
 
 func (c *Console) recentStatus(ctx context.Context) (api.Status, error) {
@@ -118,8 +119,8 @@ func (c *Console) recentStatus(ctx context.Context) (api.Status, error) {
 	})
 }
 
-// findLeader asks the other members if the present one has lost its leader. They may have one, if only the
-// present one is disconnected. It returns the status of the member that is asked from now on.
+// findLeader asks the other members after the first member has replied without a leader. They still have a leader
+// if only the first member is disconnected. findLeader returns the status of the member that is asked from now on.
 func (c *Console) findLeader(ctx context.Context, st api.Status, q url.Values) api.Status {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

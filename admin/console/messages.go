@@ -16,6 +16,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file has the two pages that tell an administrator what became of mail: the search for messages, and the
+// page of one message. Both use the tracking records, which members keep for some time after a message is gone.
+
 // messagesPage has the results of a search, the newest first.
 type messagesPage struct {
 	moment
@@ -40,7 +43,7 @@ type resultFilter struct {
 // messageLine is a message in a list.
 type messageLine struct {
 	api.Message
-	Mark, Word string
+	Mark, Word string // its state, as a symbol (see marks) and as text
 	At         *timeText
 	Link       string
 	Title      string // the subject, or what is known instead
@@ -48,9 +51,16 @@ type messageLine struct {
 	Others     int    // further recipients
 }
 
-// results are the values of the filter, with the states of recipients.
-var results = []struct{ name, state string }{
-	{"All", ""}, {"Waiting", "pending"}, {"Delivered", "delivered"}, {"Failed", "failed"}, {"Rejected", "rejected"},
+// results are the choices of the filter by result. Each selects a state of recipients.
+var results = []struct {
+	name  string
+	state api.State
+}{
+	{"All", ""},
+	{"Waiting", api.StatePending},
+	{"Delivered", api.StateDelivered},
+	{"Failed", api.StateFailed},
+	{"Rejected", api.StateRejected},
 }
 
 // pageSize is how many messages a page shows.
@@ -95,22 +105,20 @@ func (c *Console) listWaiting(r *http.Request, p *messagesPage, g grouping) ([]a
 	return waiting.Items, err
 }
 
-// searchMessages searches the tracking records of all members.
+// searchMessages searches the tracking records of all members. It also adds to p the links that refine the search.
 func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Message, error) {
 	given := r.URL.Query()
 	state := given.Get("state")
-	for _, x := range results {
-		q := url.Values{}
-		if p.Query != "" {
-			q.Set("q", p.Query)
-		}
-		if p.Day != "" {
-			q.Set("day", p.Day)
-		}
-		if x.state != "" {
-			q.Set("state", x.state)
-		}
-		p.Results = append(p.Results, resultFilter{Name: x.name, Current: x.state == state, Link: "/messages?" + q.Encode()})
+	for _, result := range results {
+		link := url.Values{}
+		setIfGiven(link, "q", p.Query)
+		setIfGiven(link, "day", p.Day)
+		setIfGiven(link, "state", string(result.state))
+		p.Results = append(p.Results, resultFilter{
+			Name:    result.name,
+			Link:    "/messages?" + link.Encode(),
+			Current: string(result.state) == state,
+		})
 	}
 	q := parseSearch(p.Query)
 	if err := selectDay(q, p.Day, p.zone); err != nil {
@@ -118,17 +126,14 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	}
 	q.Set("administrator", c.By)
 	q.Set("limit", pageSize)
-	if state != "" {
-		q.Set("state", state)
-	}
-	if end := given.Get("end"); end != "" {
-		q.Set("older", end)
-	}
+	setIfGiven(q, "state", state)
+	setIfGiven(q, "older", given.Get("end"))
 	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return nil, err
 	}
-	p.Silent, p.Since = found.Unreachable, p.Minute(found.Since)
+	p.Silent = found.Unreachable
+	p.Since = p.Minute(found.Since)
 	if n := len(found.Items); found.More && n > 0 {
 		given.Set("end", found.Items[n-1].Accepted.String())
 		p.Older = "/messages?" + given.Encode()
@@ -137,6 +142,13 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 		found.Items[i] = found.Items[i].ForRecipient(q.Get("address"))
 	}
 	return found.Items, nil
+}
+
+// setIfGiven sets a parameter, unless its value is empty.
+func setIfGiven(q url.Values, name, value string) {
+	if value != "" {
+		q.Set(name, value)
+	}
 }
 
 // parseSearch returns the parameters for what an administrator has typed: a queue ID, a Message-ID in angle
@@ -174,74 +186,64 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 }
 
 func describeMessage(m moment, x *api.Message) messageLine {
-	l := messageLine{Message: *x, At: m.At(x.Accepted), Link: "/messages/" + x.ID.String(), To: x.FirstRecipient, Others: max(x.RecipientsTotal-1, 0)}
-	l.Mark, l.Word = judgeMessage(x)
-	l.Title = cmp.Or(x.Subject, "(no subject)")
-	if l.Word == rejectedWord {
+	l := messageLine{
+		Message: *x,
+		At:      m.At(x.Accepted),
+		Link:    "/messages/" + x.ID.String(),
+		Title:   cmp.Or(x.Subject, "(no subject)"),
+		To:      x.FirstRecipient,
+		Others:  max(x.RecipientsTotal-1, 0),
+	}
+	// Of a message that is finished, the worst result of its recipients counts.
+	switch active, isActive := activeStates[x.State]; {
+	case isActive:
+		l.Mark, l.Word = active.mark, active.word
+	case hasRecipient(x, api.StateRejected):
+		l.Mark, l.Word = markNo, "Rejected"
+		l.At = m.At(x.Finished) // the record may have begun with another attempt, up to an hour before
 		if x.Detail.Client != "" {
 			l.Title = "Rejected from " + x.Detail.Client
 		}
-		l.At = m.At(x.Finished) // the record may have begun with another attempt, up to an hour before
+	case hasRecipient(x, api.StateFailed), hasRecipient(x, api.StateExpired):
+		l.Mark, l.Word = markNo, "Not delivered"
+	case hasRecipient(x, api.StateDeleted):
+		l.Mark, l.Word = markWarn, "Deleted"
+	case hasRecipient(x, api.StateUndelivered):
+		l.Mark, l.Word = markWarn, "Not delivered again"
+	case x.Request != "":
+		l.Mark, l.Word = markAgain, "Delivered, sent again"
+	case hasRecipient(x, api.StateRelayed):
+		l.Mark, l.Word = markOK, "Relayed"
+	default:
+		l.Mark, l.Word = markOK, "Delivered"
 	}
 	return l
 }
 
-// messageWords are the marks and words for the states of a message that is not finished.
-var messageWords = map[api.State][2]string{
-	api.StateReady:     {"none", "Waiting"},
-	api.StateDeferred:  {"warn", "Waiting for retry"},
-	api.StateSuspended: {"warn", "Suspended"},
-	api.StatePoison:    {"no", "Set aside"},
-	api.StateWaiting:   {"no", "Content missing"},
-	api.StateExpanding: {"none", "Group is expanded"},
+// activeStates has the marks and words for the states of a message that is not finished.
+var activeStates = map[api.State]struct{ mark, word string }{
+	api.StateReady:     {markNone, "Waiting"},
+	api.StateDeferred:  {markWarn, "Waiting for retry"},
+	api.StateSuspended: {markWarn, "Suspended"},
+	api.StatePoison:    {markNo, "Set aside"},
+	api.StateWaiting:   {markNo, "Content missing"},
+	api.StateExpanding: {markNone, "Group is expanded"},
 }
 
-const rejectedWord = "Rejected"
-
-// judgeMessage returns the mark and the word for the state of a message. Of several recipients, the worst result
-// counts.
-func judgeMessage(x *api.Message) (mark, word string) {
-	if w, ok := messageWords[x.State]; ok {
-		return w[0], w[1]
-	}
-	states := map[api.State]bool{}
-	if x.Detail != nil {
-		for _, r := range x.Detail.Recipients {
-			states[r.State] = true
-		}
-	}
-	switch {
-	case states[api.StateRejected]:
-		return "no", rejectedWord
-	case states[api.StateFailed], states[api.StateExpired]:
-		return "no", "Not delivered"
-	case states[api.StateDeleted]:
-		return "warn", "Deleted"
-	case states[api.StateUndelivered]:
-		return "warn", "Not delivered again"
-	case x.Request != "":
-		return "again", "Delivered, sent again"
-	case states[api.StateRelayed]:
-		return "ok", "Relayed"
-	}
-	return "ok", "Delivered"
+// hasRecipient reports whether a message has a recipient in a state.
+func hasRecipient(x *api.Message, state api.State) bool {
+	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
 }
 
 // messagePage shows one message.
 type messagePage struct {
 	messageLine
 	moment
-	Heading    string
 	Recipients []recipientLine
 	Life       []lifeStep
 	Held       bool // the boundary still has the message, so that it can be changed or sent again
-	Waits      bool
-	Resendable bool
-}
-
-// wasDelivered reports whether a mailbox has the message. Other mail is never sent again.
-func wasDelivered(x *api.Message) bool {
-	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == api.StateDelivered })
+	Waits      bool // it is still in the queue
+	Resendable bool // it has left the queue, and a mailbox got it; other mail is never sent again
 }
 
 type recipientLine struct {
@@ -249,20 +251,41 @@ type recipientLine struct {
 	Mark string
 }
 
+// recipientMarks has the marks for the states of recipients. All other states get a warning.
+var recipientMarks = map[api.State]string{
+	api.StateDelivered:  markOK,
+	api.StateRelayed:    markOK,
+	api.StateRedirected: markOK,
+	api.StatePending:    markNone,
+	api.StateFailed:     markNo,
+	api.StateExpired:    markNo,
+	api.StateRejected:   markNo,
+}
+
 func (c *Console) loadMessage(r *http.Request, m moment) (view, error) {
-	id := path.Base(r.URL.Path)
-	v := view{Page: "messages", Title: "Message " + id, Template: "message", Regions: []string{"message-state", "life"}, Every: 2 * time.Second}
+	id := path.Base(r.URL.Path) // the request of an event stream has no path values
+	v := view{
+		Page:     "messages",
+		Title:    "Message " + id,
+		Template: "message",
+		Regions:  []string{"message-state", "life"},
+		Every:    2 * time.Second,
+	}
 	doc, held, err := c.findMessage(r, id)
 	if err != nil {
 		return v, err
 	}
-	v.Final = !held // each search for the record is logged
-	p := messagePage{moment: m, messageLine: describeMessage(m, &doc), Held: held, Waits: held && doc.State != api.StateSafetyNet}
-	p.Heading, p.Resendable = p.Title, !p.Waits && wasDelivered(&doc)
-	p.Life = describeLife(m, &doc, held)
-	for _, x := range doc.Detail.Recipients {
-		mark := map[api.State]string{api.StateDelivered: "ok", api.StateRelayed: "ok", api.StateRedirected: "ok", api.StatePending: "none", api.StateFailed: "no", api.StateExpired: "no", api.StateRejected: "no"}[x.State]
-		p.Recipients = append(p.Recipients, recipientLine{x, cmp.Or(mark, "warn")})
+	v.Final = !held // do not search for the record again and again, because each search is logged
+	p := messagePage{
+		moment:      m,
+		messageLine: describeMessage(m, &doc),
+		Life:        describeLife(m, &doc, held),
+		Held:        held,
+		Waits:       held && doc.State != api.StateSafetyNet,
+	}
+	p.Resendable = !p.Waits && hasRecipient(&doc, api.StateDelivered)
+	for _, recipient := range doc.Detail.Recipients {
+		p.Recipients = append(p.Recipients, recipientLine{Recipient: recipient, Mark: cmp.Or(recipientMarks[recipient.State], markWarn)})
 	}
 	v.Data = &p
 	return v, nil

@@ -15,23 +15,27 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// overview answers whether mail flows, and shows what to do if it does not.
+// overview is the first page of the console. It answers whether mail flows, and shows what to do if it does not.
+// The member has judged that in its status. This file adds the pictures, the events and the table of members.
 type overview struct {
 	moment
 	Answers  []answer
 	Summary  string // the answers as text, for a chat during an outage
-	Steps    []step // a new boundary has no mail to show yet
+	Steps    []step // instead of the pictures, while a new boundary has no mail to show
 	Flow     flowPicture
 	Events   []eventLine
 	Charts   []chart
 	Faults   []fault
 	Members  []memberLine
 	Voters   voters
-	Nets     []netPicture
-	Requests []requestLine
+	Nets     []netPicture  // the Safety Net, by database
+	Requests []requestLine // open resubmit requests
 }
 
-// answer is the answer to one of the three questions.
+// overviewPage is the name of the overview in the navigation.
+const overviewPage = "overview"
+
+// answer is the answer to one of the three questions: is mail accepted, delivered, protected?
 type answer struct {
 	api.StatusAnswer
 	Key, Question string
@@ -49,7 +53,7 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 	st := m.Status
 	o := overview{moment: m, Flow: drawFlow(st), Voters: countVoters(st)}
 	v := view{
-		Page:     "overview",
+		Page:     overviewPage,
 		Title:    st.Headline.Text,
 		Template: "overview",
 		Regions:  []string{"headline", "seen", "answers", "members", "tolerance"},
@@ -69,11 +73,12 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 		return v, err
 	}
 	o.Members = describeMembers(m, coverage.Items)
-	mail, err := c.hasSeenMail(r.Context(), m, coverage)
+	seenMail, err := c.hasSeenMail(r.Context(), m, coverage)
 	if err != nil {
 		return v, err
 	}
-	if o.Steps = findSteps(st, mail); o.Steps != nil {
+	o.Steps = findSteps(st, seenMail)
+	if o.Steps != nil {
 		v.Regions = append(v.Regions, "steps")
 		return v, nil
 	}
@@ -116,6 +121,7 @@ func (c *Console) addHistory(ctx context.Context, o *overview) error {
 	return nil
 }
 
+// recentCoverage returns which deliveries the Safety Net holds for each database, and which of them each copy may lack.
 func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) {
 	return c.coverage.get(coverageAge, func() (api.CoverageList, error) {
 		list, err := read[api.CoverageList](ctx, c, replyTime, "/v1/safetynet", nil)
@@ -134,7 +140,8 @@ func ignoreForbidden(err error) error {
 
 // summarize returns the answers as text.
 func summarize(m moment, answers []answer) string {
-	lines := []string{fmt.Sprintf("%s, %s UTC: %s", m.Status.Boundary.Name, m.Now.Std().Format("2006-01-02 15:04"), m.Status.Headline.Text)}
+	now := m.Now.Std().Format("2006-01-02 15:04")
+	lines := []string{fmt.Sprintf("%s, %s UTC: %s", m.Status.Boundary.Name, now, m.Status.Headline.Text)}
 	for _, a := range answers {
 		lines = append(lines, fmt.Sprintf("%s %s. %s", a.Question, a.Short, a.Text))
 	}
@@ -144,14 +151,17 @@ func summarize(m moment, answers []answer) string {
 // memberLine is a row in the table of members.
 type memberLine struct {
 	api.MemberInfo
-	Mark, Word string
-	For        *timeText
+	Mark, Word string    // its state, as a symbol (see marks) and as text
+	For        *timeText // how long it has been in this state
 	Up         bool
 	IsLeader   bool
 	CanDrain   bool
-	Stored     string
-	Days       int // for which the free space is enough; 0 if it is not known
+	Stored     string // how much of the mail it has
+	Days       int    // for which the free space is enough, at most daysMax; 0 if it is not known
 }
+
+// daysMax is the number of days that the template shows as "99+".
+const daysMax = 99
 
 // DiskUsed returns the part of the disk that is in use.
 func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(max(l.DiskTotal, 1)) }
@@ -162,23 +172,29 @@ func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 		if x.State == api.MemberRetired {
 			continue
 		}
-		line := memberLine{MemberInfo: x, Up: x.State != api.MemberDown, Stored: describeStored(m, &x), For: m.Age(x.Since)}
-		line.IsLeader = x.Role == api.RoleLeader
-		line.CanDrain = x.State == api.MemberUp
+		line := memberLine{
+			MemberInfo: x,
+			For:        m.Age(x.Since),
+			Up:         x.State != api.MemberDown,
+			IsLeader:   x.Role == api.RoleLeader,
+			CanDrain:   x.State == api.MemberUp,
+			Stored:     describeStored(m, &x),
+		}
 		switch {
 		case x.State == api.MemberDown && x.UnreachableFor != 0:
-			line.Mark, line.Word, line.For = "no", "No contact", m.Age(m.Now.Add(-x.UnreachableFor.Std()))
+			line.Mark, line.Word = markNo, "No contact"
+			line.For = m.Age(m.Now.Add(-x.UnreachableFor.Std()))
 		case x.State == api.MemberDown:
-			line.Mark, line.Word = "no", "Down"
+			line.Mark, line.Word = markNo, "Down"
 		case x.State == api.MemberUp:
-			line.Mark, line.Word = "ok", "Up"
+			line.Mark, line.Word = markOK, "Up"
 		case x.State == api.MemberDraining:
-			line.Mark, line.Word = "warn", "Draining"
+			line.Mark, line.Word = markWarn, "Draining"
 		default:
-			line.Mark, line.Word = "warn", "Drained"
+			line.Mark, line.Word = markWarn, "Drained"
 		}
 		if daily > 0 {
-			line.Days = int(min(x.DiskFree/daily, 99))
+			line.Days = int(min(x.DiskFree/daily, daysMax))
 		}
 		list = append(list, line)
 	}
@@ -217,9 +233,9 @@ func dailyBytes(m moment, coverage []api.Coverage) (sum int64) {
 
 // voters shows how many members may fail.
 type voters struct {
-	Pips          []string // on, off or free: one for each voter
+	Pips          []string // a dot for each voter, as a class of the style sheet: on, off, or free if it has yet to join
 	Up, All, Need int
-	May           string
+	May           string // the conclusion, such as "1 may fail"
 }
 
 func countVoters(st *api.Status) voters {
@@ -254,19 +270,19 @@ func countVoters(st *api.Status) voters {
 
 // eventLine is an event of the boundary as the list shows it.
 type eventLine struct {
-	Mark, Icon   string // one of the two
+	Mark, Icon   string // the icon is shown if there is no mark
 	Text, Detail string
 	Time         *timeText
 }
 
 // eventMarks are the marks of events that are not changes by administrators.
 var eventMarks = map[api.BoundaryEventKind]string{
-	api.EventMemberDown: "no",
-	api.EventCopyDown:   "no",
-	api.EventMemberUp:   "ok",
-	api.EventCopyUp:     "ok",
-	api.EventTakeover:   "ok",
-	api.EventActivate:   "again",
+	api.EventMemberDown: markNo,
+	api.EventCopyDown:   markNo,
+	api.EventMemberUp:   markOK,
+	api.EventCopyUp:     markOK,
+	api.EventTakeover:   markOK,
+	api.EventActivate:   markAgain,
 }
 
 // objectIcons has the icons for changes by administrators, by the kind of the changed object.
@@ -302,10 +318,12 @@ type fault struct {
 // faultsMax limits the lines in the charts.
 const faultsMax = 4
 
+// findFaults returns the latest failures of members and copies since start. events has the newest event first.
 func findFaults(m moment, events []api.BoundaryEvent, start mail.Time) (list []fault) {
 	for _, e := range events {
-		if e.Time >= start && eventMarks[e.Kind] == "no" && len(list) < faultsMax {
-			list = append(list, fault{e.Time, e.Text, m.Minute(e.Time)})
+		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
+		if isFailure && e.Time >= start && len(list) < faultsMax {
+			list = append(list, fault{At: e.Time, Text: e.Text, Time: m.Minute(e.Time)})
 		}
 	}
 	slices.Reverse(list) // in the order of time

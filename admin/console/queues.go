@@ -11,6 +11,10 @@ import (
 	"mailraft/internal/mail"
 )
 
+// This file has the page that shows an administrator which mail waits, and why. By default it lists the queue of
+// each destination, with buttons to retry or suspend it. It can also group the messages by other properties, for
+// example to find the sender of a flood.
+
 // grouping is a property by which the page groups the waiting messages.
 type grouping struct {
 	By     api.Grouping
@@ -19,19 +23,19 @@ type grouping struct {
 }
 
 var groupings = []grouping{
-	{api.ByDestination, "Destination", "queue"},
-	{api.ByError, "Reply", "reason"},
-	{api.ByDomain, "Domain", "recipient"},
-	{api.BySender, "Sender", "sender"},
-	{api.ByMember, "Member", "member"},
+	{By: api.ByDestination, Name: "Destination", filter: "queue"},
+	{By: api.ByError, Name: "Reply", filter: "reason"},
+	{By: api.ByDomain, Name: "Domain", filter: "recipient"},
+	{By: api.BySender, Name: "Sender", filter: "sender"},
+	{By: api.ByMember, Name: "Member", filter: "member"},
 }
 
 type queuesPage struct {
 	moment
 	Groupings []grouping
-	Grouping  grouping
-	Queues    []queueLine
-	Groups    []groupLine
+	Grouping  grouping    // the chosen grouping
+	Queues    []queueLine // if the messages are grouped by destination
+	Groups    []groupLine // otherwise
 }
 
 // queueLine is the queue of one destination.
@@ -40,18 +44,18 @@ type queueLine struct {
 	Mark, Title, Kind      string
 	Since                  *timeText // since when the destination accepts no mail
 	OldestAge              *timeText
-	Next                   string // when the next attempt is
-	Share                  float64
-	Link                   string
-	Retry, Suspend, Resume string // paths of these changes
+	Next                   string  // when the next attempt is
+	Share                  float64 // its length, relative to the longest queue
+	Link                   string  // to its messages
+	Retry, Suspend, Resume string  // paths of these changes
 }
 
 // groupLine is a group of waiting messages.
 type groupLine struct {
 	api.QueueGroup
 	OldestAge *timeText
-	Share     float64
-	Link      string
+	Share     float64 // its size, relative to the largest group
+	Link      string  // to its messages
 }
 
 // queuesEvery is how often the page is updated. A member counts all waiting messages for it.
@@ -85,14 +89,18 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 		most = max(most, q.Messages)
 	}
 	for _, q := range queues {
-		l := queueLine{Queue: q, OldestAge: m.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: "ok"}
+		l := queueLine{Queue: q, OldestAge: m.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: markOK}
 		queue := mail.QueueKey(q.Name)
 		l.Title, l.Kind = destination(queue)
-		key := url.Values{"key": {q.Name}}.Encode()
-		l.Link = "/messages?" + url.Values{"queue": {q.Name}}.Encode()
-		l.Retry, l.Suspend, l.Resume = "/queues/retry?"+key, "/queues/suspend?"+key, "/queues/resume?"+key
+		name := url.QueryEscape(q.Name)
+		l.Link = "/messages?queue=" + name
+		l.Retry = "/queues/retry?key=" + name
+		l.Suspend = "/queues/suspend?key=" + name
+		l.Resume = "/queues/resume?key=" + name
 		if q.Name == api.AllQueues {
-			l.Title, l.Kind, l.Link = "All queues", "", "/messages?state=pending"
+			l.Title = "All queues"
+			l.Kind = ""
+			l.Link = "/messages?state=pending"
 		}
 		for _, u := range m.Status.Member.Unusable {
 			if u.Queue == queue && u.Queue != "" {
@@ -100,15 +108,16 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			}
 		}
 		l.Next = describeNext(m, &l)
+		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
 		switch {
 		case m.Stopped:
-			l.Mark = "none"
+			l.Mark = markNone
 		case l.Since != nil:
-			l.Mark = "no"
-		case q.Suspended, q.Deferred > 0 && q.Deferred >= q.Recipients:
-			l.Mark = "warn"
+			l.Mark = markNo
+		case q.Suspended, allDeferred:
+			l.Mark = markWarn
 		case queue.Kind() == mail.QueueResubmit:
-			l.Mark = "again"
+			l.Mark = markAgain
 		}
 		list = append(list, l)
 	}
@@ -132,19 +141,23 @@ func describeNext(m moment, l *queueLine) string {
 
 func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []groupLine) {
 	most := 1
-	for _, x := range groups {
-		most = max(most, x.Messages)
+	for _, group := range groups {
+		most = max(most, group.Messages)
 	}
-	for _, x := range groups {
-		value := x.Name
+	for _, group := range groups {
+		value := group.Name
 		switch {
 		case g.By == api.ByDomain:
 			value = "@" + strings.TrimPrefix(value, "@")
 		case g.By == api.BySender && value == "":
-			value = "<>"
+			value = "<>" // the null sender of bounces
 		}
-		list = append(list, groupLine{QueueGroup: x, OldestAge: m.Age(x.Oldest), Share: float64(x.Messages) / float64(most),
-			Link: "/messages?" + url.Values{g.filter: {value}}.Encode()})
+		list = append(list, groupLine{
+			QueueGroup: group,
+			OldestAge:  m.Age(group.Oldest),
+			Share:      float64(group.Messages) / float64(most),
+			Link:       "/messages?" + g.filter + "=" + url.QueryEscape(value),
+		})
 	}
 	return list
 }

@@ -10,22 +10,40 @@ import (
 	"mailraft/admin/api"
 )
 
-// requestLine is a resubmit request.
+// This file has the pages that show the progress of resubmit requests. Such a request sends delivered mail again
+// from the Safety Net: after a failover to a copy that is behind, or because an administrator has asked for it.
+
+// requestLine is a resubmit request as the pages show it.
 type requestLine struct {
 	api.Request
-	Mark                      string
-	Target                    string // whose mail is sent again
-	From, Until, Asked        *timeText
-	LeftText                  string
-	SentShare, DeliveredShare float64
+	Mark                      string    // symbol for its state, see marks
+	Target                    string    // whose mail is sent again
+	From, Until               *timeText // when this mail was first delivered
+	Asked                     *timeText
+	LeftText                  string  // the remaining time, if it is known
+	SentShare, DeliveredShare float64 // for the progress bar, from 0 to 1
 }
 
-var requestMarks = map[api.RequestState]string{api.RequestRunning: "again", api.RequestCompleted: "ok", api.RequestCancelled: "none", api.RequestFailed: "no"}
+// requestMarks has the marks for the states of requests. All other states get a warning.
+var requestMarks = map[api.RequestState]string{
+	api.RequestRunning:   markAgain,
+	api.RequestCompleted: markOK,
+	api.RequestCancelled: markNone,
+	api.RequestFailed:    markNo,
+}
 
 func describeRequest(m moment, r *api.Request) requestLine {
 	all := float64(max(r.Matched, r.Sent, 1))
-	l := requestLine{Request: *r, Mark: cmp.Or(requestMarks[r.State], "warn"), From: m.Minute(r.Start), Until: m.Minute(r.End), Asked: m.Minute(r.Created),
-		Target: cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender), SentShare: float64(r.Sent) / all, DeliveredShare: float64(r.Delivered) / all}
+	l := requestLine{
+		Request:        *r,
+		Mark:           cmp.Or(requestMarks[r.State], markWarn),
+		Target:         cmp.Or(r.Database, r.Recipient, r.MessageID, r.Sender),
+		From:           m.Minute(r.Start),
+		Until:          m.Minute(r.End),
+		Asked:          m.Minute(r.Created),
+		SentShare:      float64(r.Sent) / all,
+		DeliveredShare: float64(r.Delivered) / all,
+	}
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)
 	}
@@ -50,12 +68,18 @@ func (l requestLine) IsSuspended() bool { return l.State == api.RequestSuspended
 
 type requestsPage struct {
 	moment
-	Requests []requestLine // the running ones
+	Requests []requestLine // the open requests
 	All      []requestLine
 }
 
 func (c *Console) loadRequests(r *http.Request, m moment) (view, error) {
-	v := view{Page: "requests", Title: "Resubmissions", Template: "requests", Regions: []string{"running", "requests-list"}, Every: 2 * time.Second}
+	v := view{
+		Page:     "requests",
+		Title:    "Resubmissions",
+		Template: "requests",
+		Regions:  []string{"running", "requests-list"},
+		Every:    2 * time.Second,
+	}
 	list, err := read[api.List[api.Request]](r.Context(), c, replyTime, "/v1/requests", url.Values{"all": {"true"}})
 	if err != nil {
 		return v, err
@@ -76,16 +100,19 @@ type requestPage struct {
 }
 
 func (c *Console) loadRequest(r *http.Request, m moment) (view, error) {
-	id := path.Base(r.URL.Path)
+	id := path.Base(r.URL.Path) // the request of an event stream has no path values
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
 	doc, err := read[api.OneRequest](r.Context(), c, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return v, err
 	}
-	// The counts of the whole request, including the parts that other members serve.
-	t := doc.Total
-	doc.Matched, doc.Messages, doc.Sent, doc.Delivered, doc.Duplicates, doc.Failed = t.Matched, t.Messages, t.Sent, t.Delivered, t.Duplicates, t.Failed
-	doc.Missing = t.Missing
-	v.Data = &requestPage{m, describeRequest(m, &doc.Request)}
+	// Show the counts of the whole request, including the parts that other members serve.
+	doc.Matched = doc.Total.Matched
+	doc.Sent = doc.Total.Sent
+	doc.Delivered = doc.Total.Delivered
+	doc.Duplicates = doc.Total.Duplicates
+	doc.Missing = doc.Total.Missing
+	doc.Failed = doc.Total.Failed
+	v.Data = &requestPage{moment: m, requestLine: describeRequest(m, &doc.Request)}
 	return v, nil
 }

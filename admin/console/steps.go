@@ -1,10 +1,10 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
@@ -13,33 +13,53 @@ import (
 	"mailraft/admin/api"
 )
 
-// step is one of the first steps of a new boundary.
+// step is one of the first steps of a new boundary. Until the boundary has accepted mail, the overview has no mail
+// to show. It then guides the administrator through the setup, and ticks off each step that the status shows as done.
 type step struct {
 	Title, Text string
-	Done, Next  bool
+	Done        bool
+	Next        bool // the first step that is not done
 	Commands    []api.Action
 }
 
-// findSteps returns the first steps of a boundary that has not seen mail yet, or nil.
-func findSteps(st *api.Status, mail bool) []step {
-	if st.Boundary.Opened && mail {
+// findSteps returns the first steps of a boundary, or nil if it is open and has seen mail.
+func findSteps(st *api.Status, seenMail bool) []step {
+	if st.Boundary.Opened && seenMail {
 		return nil
 	}
-	first := st.Member
-	address := memberAddress(st)
-	steps := []step{
-		{Title: "Create the boundary", Done: true, Text: fmt.Sprintf("%s is a member of “%s”.", first.Name, st.Boundary.Name)},
-		{Title: "Add two more members", Done: st.Boundary.Opened, Text: "Print a token on this host, then join on each of the other hosts, and paste the token when you are asked for it. It works twice, for one hour.",
-			Commands: []api.Action{
-				{Host: first.Name, Command: "mailraft boundary token --uses 2"},
-				{Host: "each other host", Command: "mailraft boundary join " + address}}},
-		{Title: "Define where mail goes", Done: len(st.Databases) > 0, Text: "Name your mailbox server, and the domain that it serves.",
-			Commands: []api.Action{
-				{Host: "any member", Command: "mailraft database add DB1 --copy a=lmtp://mbx1.example.test:24"},
-				{Host: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"}}},
-		{Title: "Send a test message", Done: mail, Text: "It appears here a second later, with the members that have stored it.",
-			Commands: []api.Action{{Host: "your computer", Command: "swaks --server " + smtpHost(st) + " --to anna@example.test"}}},
+	var self api.MemberInfo // the member that replies
+	for _, m := range st.Members {
+		if m.ID == st.Member.ID {
+			self = m
+		}
 	}
+	steps := []step{{
+		Title: "Create the boundary",
+		Done:  true,
+		Text:  fmt.Sprintf("%s is a member of “%s”.", st.Member.Name, st.Boundary.Name),
+	}, {
+		Title: "Add two more members",
+		Done:  st.Boundary.Opened,
+		Text: "Print a token on this host, then join on each of the other hosts, and paste the token when you are asked for it. " +
+			"It works twice, for one hour.",
+		Commands: []api.Action{
+			{Host: st.Member.Name, Command: "mailraft boundary token --uses 2"},
+			{Host: "each other host", Command: "mailraft boundary join " + cmp.Or(self.Address, "HOST:PORT")},
+		},
+	}, {
+		Title: "Define where mail goes",
+		Done:  len(st.Databases) > 0,
+		Text:  "Name your mailbox server, and the domain that it serves.",
+		Commands: []api.Action{
+			{Host: "any member", Command: "mailraft database add DB1 --copy a=lmtp://mbx1.example.test:24"},
+			{Host: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"},
+		},
+	}, {
+		Title:    "Send a test message",
+		Done:     seenMail,
+		Text:     "It appears here a second later, with the members that have stored it.",
+		Commands: []api.Action{{Host: "your computer", Command: "swaks --server " + smtpAddress(&self) + " --to anna@example.test"}},
+	}}
 	for i := range steps {
 		if !steps[i].Done {
 			steps[i].Next = true
@@ -53,12 +73,13 @@ func findSteps(st *api.Status, mail bool) []step {
 // for next hops is not kept there, and a member counts it again after its start.
 func (c *Console) hasSeenMail(ctx context.Context, m moment, coverage api.CoverageList) (bool, error) {
 	st := m.Status
-	switch {
-	case c.seenMail.Load(), coverage.Counting:
+	if c.seenMail.Load() || coverage.Counting {
 		return true, nil
-	case st.Boundary.Created < m.Now.Add(-api.RatesMinutesMax*time.Minute), st.Queue.Messages > 0,
-		slices.ContainsFunc(coverage.Items, func(x api.Coverage) bool { return x.Deliveries > 0 }),
-		slices.ContainsFunc(st.Flow.Out, func(x api.Outflow) bool { return x.Rate > 0 }):
+	}
+	isOld := st.Boundary.Created < m.Now.Add(-api.RatesMinutesMax*time.Minute) // the rates do not reach back so far
+	hasDelivered := slices.ContainsFunc(coverage.Items, func(held api.Coverage) bool { return held.Deliveries > 0 })
+	delivers := slices.ContainsFunc(st.Flow.Out, func(out api.Outflow) bool { return out.Rate > 0 })
+	if isOld || st.Queue.Messages > 0 || hasDelivered || delivers {
 		c.seenMail.Store(true)
 		return true, nil
 	}
@@ -69,27 +90,14 @@ func (c *Console) hasSeenMail(ctx context.Context, m moment, coverage api.Covera
 	return c.seenMail.Load(), ignoreForbidden(err)
 }
 
-// memberAddress returns the cluster address of the member that replies.
-func memberAddress(st *api.Status) string {
-	for _, m := range st.Members {
-		if m.ID == st.Member.ID {
-			return m.Address
-		}
+// smtpAddress returns the SMTP address of a member for a client on another host, or a placeholder.
+func smtpAddress(m *api.MemberInfo) string {
+	host, port, err := net.SplitHostPort(m.SMTP)
+	if err != nil {
+		return "HOST"
 	}
-	return "HOST:PORT"
-}
-
-// smtpHost returns the SMTP address of the member that replies, for a client on another host.
-func smtpHost(st *api.Status) string {
-	for _, m := range st.Members {
-		host, port, err := net.SplitHostPort(m.SMTP)
-		if m.ID != st.Member.ID || err != nil {
-			continue
-		}
-		if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() { // it listens on all addresses
-			host, _, _ = net.SplitHostPort(m.Address)
-		}
-		return net.JoinHostPort(host, port)
+	if host == "" || net.ParseIP(host).IsUnspecified() { // the member listens on all its addresses
+		host, _, _ = net.SplitHostPort(m.Address)
 	}
-	return "HOST"
+	return net.JoinHostPort(host, port)
 }
