@@ -7,8 +7,10 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -129,7 +131,7 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 		if r.Header.Get("Accept") == "text/plain" {
 			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 			w.WriteHeader(code)
-			fmt.Fprint(w, page.Text)
+			fmt.Fprint(w, mail.LocalizeTimes(page.Text, time.Local))
 			return
 		}
 		_, m, _ := c.load(r, loadNothing)

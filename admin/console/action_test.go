@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"mailraft/admin/api"
 )
@@ -80,5 +81,19 @@ func TestPreviewWithoutScripts(t *testing.T) {
 	}
 	if _, text = c.get(page + values.Encode()); !strings.Contains(text, "--copy b --data-through 2d") {
 		t.Errorf("the page does not show the new values:\n%s", text)
+	}
+}
+
+func TestTimesInSentencesOfMembersHaveNoMilliseconds(t *testing.T) {
+	const sentence = "suspended since 2026-12-18T10:00:07.123Z"
+	want := "suspended since " + time.Date(2026, 12, 18, 10, 0, 7, 0, time.UTC).Local().Format(time.RFC3339)
+	c := startConsole(t)
+	c.member.set("GET /v1/databases/DB1/history", api.List[api.DatabaseEvent]{Items: []api.DatabaseEvent{{Text: sentence}}})
+	if _, page := c.get(c.base + "/databases"); !strings.Contains(page, want) {
+		t.Errorf("the page lacks %q:\n%s", want, page)
+	}
+	c.member.set("POST /v1/queues/retry", api.Change{Items: []api.ChangeItem{{Reason: sentence}}})
+	if _, text := c.post("/queues/retry", url.Values{"token": {c.token()}, "key": {"db/DB1"}}, nil); !strings.Contains(text, want) {
+		t.Errorf("the result is %q, want %q in it", text, want)
 	}
 }

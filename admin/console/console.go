@@ -191,10 +191,11 @@ func (c *Console) writePage(w http.ResponseWriter, r *http.Request, code int, v 
 }
 
 // render executes a template. The result is safe, because html/template escapes all values.
+// Members write the times in their sentences in UTC, so render converts them to the zone of all other times.
 func (c *Console) render(name string, data any) (template.HTML, error) {
 	var b bytes.Buffer
 	err := c.templates.ExecuteTemplate(&b, name, data)
-	return template.HTML(b.String()), err
+	return template.HTML(mail.LocalizeTimes(b.String(), time.Local)), err
 }
 
 // errorStatus returns the HTTP status for an error of a member.
