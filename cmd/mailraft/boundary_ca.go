@@ -48,7 +48,7 @@ func showCA(s *session) error {
 		return err
 	}
 	return printDocument(s, ca, ca.Pin, func(w io.Writer) {
-		fmt.Fprintf(w, "CA %s signs certificates, and is valid until %s\n", ca.Pin, ca.Expires)
+		fmt.Fprintf(w, "CA %s signs certificates, and is valid until %s\n", ca.Pin, formatTime(ca.Expires))
 		switch r := ca.Rotation; {
 		case r == nil:
 			fmt.Fprintln(w, "it is not being replaced")

@@ -36,8 +36,8 @@ func listBoundaryEvents(s *session) error {
 		header: "time\tevent\tby\treason\tfrom\tto",
 		id:     func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
 		row: func(_ mail.Time, e api.BoundaryEvent) []string {
-			short := func(text string) string { return orDash(truncateText(text, 60)) }
-			return []string{e.Time.String(), e.Text, orDash(e.By), short(e.Reason), short(e.From), short(e.To)}
+			short := func(text string) string { return orDash(truncateText(localizeSentence(text), 60)) }
+			return []string{formatTime(e.Time), localizeSentence(e.Text), orDash(e.By), short(e.Reason), short(e.From), short(e.To)}
 		},
 	})
 }

@@ -90,12 +90,12 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 		notes = append(notes, fmt.Sprintf("%d messages left", m.RemainingMessages))
 	}
 	if m.Gap != nil {
-		notes = append(notes, "lost its Safety Net from before "+m.Gap.Until.String())
+		notes = append(notes, "lost its Safety Net from before "+formatTime(m.Gap.Until))
 	}
 	if m.Refill != nil && (m.Refill.Missing > 0 || m.Refill.Counting) {
 		notes = append(notes, refillText(*m.Refill))
 	}
-	return strings.Join(notes, ", ")
+	return localizeSentence(strings.Join(notes, ", "))
 }
 
 // refillText describes the content that a member still has to fetch from others.

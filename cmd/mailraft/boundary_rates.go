@@ -47,7 +47,7 @@ func printRates(w io.Writer, r api.Rates) {
 	totals := make([]float64, len(columns))
 	t := newTable(w, "from\taccepted\tdelivered\tdeferred\trejected\tqueue")
 	for i := range r.Accepted {
-		row := []string{r.Start.Add(time.Duration(i) * step).String()}
+		row := []string{formatTime(r.Start.Add(time.Duration(i) * step))}
 		for k, rates := range columns {
 			row = append(row, formatKnown(rates[i]*step.Seconds()))
 			totals[k] += max(rates[i], 0) * step.Seconds()

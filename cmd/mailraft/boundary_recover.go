@@ -82,8 +82,8 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	}
 	fmt.Fprintf(w, "Boundary %s, generation %d, according to the disk of %s\n\n", r.Name, r.Generation, r.Member)
 	t := newTable(w, "")
-	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), r.LastTime.String())
-	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), r.AppliedTime.String())
+	t.addRow("log ends at", fmt.Sprintf("entry %d of term %d", r.LastIndex, r.LastTerm), formatTime(r.LastTime))
+	t.addRow("applied up to", fmt.Sprintf("entry %d", r.AppliedIndex), formatTime(r.AppliedTime))
 	t.addRow("committed at least up to", fmt.Sprintf("entry %d", r.CertainIndex))
 	uncertainEntries := english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries")
 	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
@@ -110,7 +110,7 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	printMissingContent(w, r)
 	fmt.Fprintln(w)
 	for _, text := range r.Warnings() {
-		fmt.Fprintln(w, "- "+text)
+		fmt.Fprintln(w, "- "+localizeSentence(text))
 	}
 }
 

@@ -30,7 +30,7 @@ Stop this member and the recovered one first. Otherwise this member finds out ag
 				return errors.New("nothing was changed: this data directory is not out of use")
 			}
 			for _, reason := range reasons {
-				fmt.Fprintln(terminalFilter{c.App.Writer}, "was out of use:", reason)
+				fmt.Fprintln(terminalFilter{c.App.Writer}, "was out of use:", localizeSentence(reason))
 			}
 			fmt.Fprintf(c.App.Writer, "The data can be used again. Start the member:\n\n  %s\n", startCommand(c.String("config")))
 			return nil

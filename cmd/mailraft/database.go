@@ -321,7 +321,7 @@ func showDatabase(s *session) error {
 			fmt.Fprintf(s.out, "automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
 		if r := c.Replication; r != nil && r.Stale {
-			fmt.Fprintf(terminalFilter{s.out}, "copy %s is stale: %s\n", c.Name, r.Describe(one.Time))
+			fmt.Fprintf(terminalFilter{s.out}, "copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
 			fmt.Fprintf(terminalFilter{s.out}, "copy %s: %s\n", c.Name, r.DescribeFailures())
@@ -373,6 +373,6 @@ func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {
 	return []string{
 		name, health, since, seen, c.Addr, orDash(c.Site),
 		mail.FormatDuration(c.Lag.Std()), formatInt(c.Preference), slack,
-		orDash(c.DataThrough.String()), replication, truncateText(lastError, 60),
+		orDash(formatTime(c.DataThrough)), replication, truncateText(lastError, 60),
 	}
 }

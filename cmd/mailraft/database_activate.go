@@ -57,7 +57,8 @@ func changeHost(s *session, host string, op ops.Op) error {
 func printActivation(w io.Writer, a *api.Activation) {
 	fmt.Fprintf(w, "%s: copy %s, activation %d, replaces copy %s, activation %d\n",
 		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
-	fmt.Fprintf(w, "mail delivered from %s to %s is sent again: %s\n", a.Start, a.End, a.StartReason)
+	fmt.Fprintf(w, "mail delivered from %s to %s is sent again: %s\n",
+		formatTime(a.Start), formatTime(a.End), localizeSentence(a.StartReason))
 	if !a.DryRun {
 		printRequestAdded(w, a.Request)
 		return

@@ -124,8 +124,8 @@ func databaseHistory(s *session) error {
 			if e.Activation != 0 {
 				activation = fmt.Sprint(e.Activation)
 			}
-			return []string{e.Time.String(), e.Event, orDash(e.Copy), orDash(e.From), activation, orDash(e.Request), orDash(e.By),
-				truncateText(historyText(e), 250)}
+			return []string{formatTime(e.Time), e.Event, orDash(e.Copy), orDash(e.From), activation, orDash(e.Request), orDash(e.By),
+				truncateText(localizeSentence(historyText(e)), 250)}
 		},
 	})
 }

@@ -143,7 +143,8 @@ func printVerdict(w io.Writer, v verdict, database, copy string) {
 	}
 	fmt.Fprintln(w, "Only mail in the Safety Net was checked, and only its header.")
 	if v.notFound > 0 {
-		fmt.Fprintf(w, "The messages that were not found were delivered from %s to %s.\n", v.first, v.last)
+		fmt.Fprintf(w, "The messages that were not found were delivered from %s to %s.\n",
+			formatTime(v.first), formatTime(v.last))
 		fmt.Fprintln(w, "They need not be lost: mail that a rule has discarded or only forwarded, "+
 			"or that a user has deleted for good, is not found either.")
 	}

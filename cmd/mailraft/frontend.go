@@ -174,7 +174,7 @@ func printFrontend(s *session, st frontend.Status) error {
 		fmt.Fprintf(w, "%s is %s, up %s: %d sessions, %d transactions, %d messages accepted\n\n",
 			st.Name, state, shortDuration(st.Uptime.Std()), st.Sessions, st.Transactions, st.Received)
 		for _, fault := range st.Faults {
-			fmt.Fprintln(w, fault)
+			fmt.Fprintln(w, localizeSentence(fault))
 		}
 		t := newTable(w, "member\tsite\taccepts mail\ttransactions\tfrom others\tstreams\tmessages\taddress\tnote")
 		for _, m := range st.Members {

@@ -14,9 +14,7 @@ import (
 	"os/signal"
 	"slices"
 	"syscall"
-	"time"
 
-	"mailraft/internal/mail"
 	"mailraft/member"
 
 	"github.com/urfave/cli/v2"
@@ -59,7 +57,7 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		err = app.RunContext(ctx, args)
 	}
 	if text := explainError(err); text != "" {
-		fmt.Fprintln(errorWriter(errs), "mailraft: "+mail.LocalizeTimes(text, time.Local))
+		fmt.Fprintln(errorWriter(errs), "mailraft: "+localizeSentence(text))
 	}
 	return exitCode(err)
 }

@@ -186,8 +186,8 @@ func printMessage(w io.Writer, m *api.Message) {
 	if detail.User != "" {
 		from += ", authenticated as " + detail.User
 	}
-	line("Accepted", fmt.Sprintf("%s from %s", m.Accepted, from))
-	line("Finished", m.Finished.String())
+	line("Accepted", fmt.Sprintf("%s from %s", formatTime(m.Accepted), from))
+	line("Finished", formatTime(m.Finished))
 	line("Primary", m.Primary)
 	line("Shadow", orDash(m.Shadow))
 	line("Content", fmt.Sprintf("%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " ")))
@@ -210,9 +210,9 @@ func printMessage(w io.Writer, m *api.Message) {
 	fmt.Fprintln(w)
 	t = newTable(w, "recipient\tstate\tdestination\tattempts\ttime\treply")
 	for _, r := range detail.Recipients {
-		when := r.Done.String()
+		when := formatTime(r.Done)
 		if r.Done == 0 {
-			when = r.NextAttempt.String()
+			when = formatTime(r.NextAttempt)
 		}
 		reply := ""
 		if r.Reply != nil {
@@ -247,7 +247,7 @@ func eventRow(_ mail.Time, e api.Event) []string {
 	if e.Times > 1 {
 		text = fmt.Sprintf("%d times: %s", e.Times, text)
 	}
-	return []string{e.Time.String(), string(e.Event), orDash(e.Member), orDash(e.Recipient), joinLines(text)}
+	return []string{formatTime(e.Time), string(e.Event), orDash(e.Member), orDash(e.Recipient), joinLines(text)}
 }
 
 func catMessage(s *session) error {

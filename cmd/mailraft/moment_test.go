@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -54,5 +55,16 @@ func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
 	}
 	if m, err := api.ParseMoment(shown); err != nil || m.Of(0) != at {
 		t.Errorf("%s means %s, want %s: %v", shown, m.Of(0), at, err)
+	}
+}
+
+// A subject or a reply is evidence, and an operator searches for it in other logs.
+func TestTimesInForeignTextAreNotRewritten(t *testing.T) {
+	const foreign = "backup of 2026-03-01T09:00:00.123Z"
+	m := api.Message{Subject: foreign, Detail: &api.MessageDetail{Events: []api.Event{{Text: foreign}}}}
+	var b strings.Builder
+	printMessage(terminalFilter{&b}, &m)
+	if strings.Count(b.String(), foreign) != 2 {
+		t.Errorf("the subject or the reply was changed:\n%s", b.String())
 	}
 }

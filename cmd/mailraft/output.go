@@ -142,7 +142,7 @@ func (s *session) change(route string, q url.Values, body any) (c api.Change, er
 
 func (s *session) printWarnings(warnings []string) {
 	for _, w := range warnings {
-		fmt.Fprintln(terminalFilter{s.App.ErrWriter}, "warning: "+w)
+		fmt.Fprintln(terminalFilter{s.App.ErrWriter}, "warning: "+localizeSentence(w))
 	}
 }
 
@@ -171,7 +171,7 @@ func (s *session) printChange(c api.Change) error {
 			continue
 		}
 		if rows++; rows <= changesShown {
-			detail := truncateText(changeText(item.From, item.To)+item.Reason, changeWidth)
+			detail := truncateText(localizeSentence(changeText(item.From, item.To)+item.Reason), changeWidth)
 			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
 		}
 	}
@@ -210,6 +210,13 @@ func changeText(from, to string) string {
 	}
 	return without(was, is) + " -> " + without(is, was)
 }
+
+// formatTime returns t in the time zone of the user, or "" if t is 0.
+func formatTime(t mail.Time) string { return localizeSentence(t.String()) }
+
+// localizeSentence shows the times in a sentence of a member in the time zone of the user, which the member does not know.
+// It cannot tell who wrote a time, so do not use it for a subject or a reply, which must be shown as it was received.
+func localizeSentence(text string) string { return mail.LocalizeTimes(text, time.Local) }
 
 // formatAge returns how long before now t was, or "-" if t is 0.
 func formatAge(now, t mail.Time) string {
@@ -255,8 +262,7 @@ func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateText returns s as one line of at most n characters.
 func truncateText(s string, n int) string {
-	line := mail.LocalizeTimes(joinLines(s), time.Local) // a time that is cut off would stay in UTC
-	return mail.Truncate(line, n)
+	return mail.Truncate(joinLines(s), n)
 }
 
 func orDash(s string) string {

@@ -145,7 +145,7 @@ func requestListing() listing[api.Request] {
 		row: func(now mail.Time, r api.Request) []string {
 			return []string{
 				r.ID, string(r.State), truncateText(filterText(r.RequestFilter), 60),
-				orDash(r.Start.String()), r.End.String(), formatPercent(r.Progress),
+				orDash(formatTime(r.Start)), formatTime(r.End), formatPercent(r.Progress),
 				formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
 				formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
 			}

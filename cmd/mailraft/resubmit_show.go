@@ -76,7 +76,7 @@ func (watch *watcher) update(request api.OneRequest) error {
 	case watch.bar:
 		fmt.Fprintf(watch.s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
 	case watch.s.output == "table" && line != watch.last:
-		fmt.Fprintf(terminalFilter{watch.s.out}, "%s %s\n", request.Time, line)
+		fmt.Fprintf(terminalFilter{watch.s.out}, "%s %s\n", formatTime(request.Time), line)
 	}
 	watch.last = line
 	if request.Ended == 0 {
@@ -153,8 +153,8 @@ func printRequest(w io.Writer, request *api.OneRequest) {
 	line("Delivered", intervalText(request.RequestFilter))
 	line("Sent to", request.ResubmitTo)
 	line("Created by", originText(&request.Request))
-	line("Created", fmt.Sprintf("%s, %s ago", request.Created, formatAge(request.Time, request.Created)))
-	line("Ended", request.Ended.String())
+	line("Created", fmt.Sprintf("%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created)))
+	line("Ended", formatTime(request.Ended))
 	line("Correlation id", request.CorrelationID)
 	if request.Again {
 		line("Again", "mail is stored even if the mailbox has it")
@@ -173,7 +173,7 @@ func printRequest(w io.Writer, request *api.OneRequest) {
 	fmt.Fprintln(w)
 	t = newTable(w, "shadow request\tstate\tfor\tfrom\tto\tmatched\tsent\tdelivered\tfailed")
 	for _, c := range request.Shadows {
-		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(c.Start.String()), c.End.String(),
+		t.addRow(c.ID, string(c.State), c.OnBehalfOf, orDash(formatTime(c.Start)), formatTime(c.End),
 			formatCount(c.Matched), formatCount(c.Sent), formatCount(c.Delivered), formatCount(c.Failed))
 	}
 	t.Flush()
@@ -195,16 +195,16 @@ func stateText(request *api.Request) string {
 
 func intervalText(f api.RequestFilter) string {
 	if f.Start == 0 {
-		return "before " + f.End.String()
+		return "before " + formatTime(f.End)
 	}
-	return fmt.Sprintf("from %s to %s", f.Start, f.End)
+	return fmt.Sprintf("from %s to %s", formatTime(f.Start), formatTime(f.End))
 }
 
 // printCounts prints the figures of a request, or the expected figures of a dry run.
 func printCounts(w io.Writer, c *api.RequestCounts) {
 	fmt.Fprintf(w, "%s matched", countItems(c.Matched, "delivery"))
 	if c.Matched > 0 {
-		fmt.Fprintf(w, ", from %s to %s", c.First, c.Last)
+		fmt.Fprintf(w, ", from %s to %s", formatTime(c.First), formatTime(c.Last))
 	}
 	fmt.Fprintln(w)
 	if len(c.ServedBy) > 0 {
@@ -250,7 +250,7 @@ func leftOutText(reason api.LeftOutReason) string {
 
 // gapText describes a period of time whose mail cannot be sent again.
 func gapText(g api.RequestGap) string {
-	text := fmt.Sprintf("from %s to %s", g.Start, g.End)
+	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End))
 	if g.Member != "" {
 		text += ", primary safety net of " + g.Member
 	}

@@ -62,7 +62,7 @@ func summarizeSafetyNet(s *session) error {
 		fmt.Fprintf(w, "the hold time is %s\n", list.HoldTime)
 		for _, g := range list.Gaps {
 			fmt.Fprintf(w, "%s has lost its Primary Safety Net from before %s; other members have this mail\n",
-				g.Member, g.Until.String())
+				g.Member, formatTime(g.Until))
 		}
 	})
 }
@@ -74,7 +74,7 @@ func printCoverage(w io.Writer, list api.CoverageList) {
 	for _, c := range list.Items {
 		totals := []string{c.Database, formatInt(c.Deliveries), formatSize(c.Bytes)}
 		for _, m := range c.Missing {
-			missing := []string{m.Copy, formatInt(m.Deliveries), formatSize(m.Bytes), m.Start.String(), shortDuration(m.Duration.Std())}
+			missing := []string{m.Copy, formatInt(m.Deliveries), formatSize(m.Bytes), formatTime(m.Start), shortDuration(m.Duration.Std())}
 			t.addRow(append(totals, missing...)...)
 			totals = []string{"", "", ""}
 		}
@@ -106,7 +106,7 @@ func printHours(w io.Writer, list api.CoverageList) {
 	t := newTable(w, "database\thour\tdeliveries\tsize")
 	for _, c := range list.Items {
 		for _, h := range c.Hours {
-			t.addRow(c.Database, h.Hour.String(), formatInt(h.Deliveries), formatSize(h.Bytes))
+			t.addRow(c.Database, formatTime(h.Hour), formatInt(h.Deliveries), formatSize(h.Bytes))
 		}
 	}
 	t.Flush()

@@ -119,7 +119,7 @@ func (s *session) printSalvage(r salvageReport) error {
 		fmt.Fprintf(s.out, "%s sent\n", countItems(r.Sent, "message"))
 	}
 	fmt.Fprintf(terminalFilter{s.out}, "The log of this directory ends at entry %d of term %d (%s).\n",
-		r.LastIndex, r.LastTerm, r.LastTime)
+		r.LastIndex, r.LastTerm, formatTime(r.LastTime))
 	return nil
 }
 
@@ -140,7 +140,7 @@ func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 		if n := len(m.Recipients) - recipientsShown; n > 0 {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
-		t.addRow(m.ID.String(), m.Accepted.String(), formatSize(m.Size), senderText(m.Sender), recipients, note)
+		t.addRow(m.ID.String(), formatTime(m.Accepted), formatSize(m.Size), senderText(m.Sender), recipients, note)
 	}
 	t.Flush()
 }

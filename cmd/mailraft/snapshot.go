@@ -177,12 +177,12 @@ func printBackup(c *cli.Context, w io.Writer, head backup.Head, tail backup.Tail
 func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 	counts := tail.Counts
 	fmt.Fprintf(terminalFilter{w}, "Backup of boundary %s (%s), generation %d, as of %s\n",
-		head.Name, head.Boundary, head.Generation, head.Time)
+		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
 	fmt.Fprintf(w, "made by %s, version %s; sha256 %s\n\n", head.Member, head.Version, tail.SHA256)
 	t := newTable(w, "")
 	t.addRow("messages", fmt.Sprintf("%s, %s undelivered, %s in the Safety Net",
 		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished)))
-	t.addRow("accepted", orDash(counts.Oldest.String())+" to "+orDash(counts.Newest.String()))
+	t.addRow("accepted", orDash(formatTime(counts.Oldest))+" to "+orDash(formatTime(counts.Newest)))
 	t.addRow("state", formatSize(tail.State))
 	t.addRow("content", fmt.Sprintf("of %s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes)))
 	if tail.Expired > 0 {
@@ -199,7 +199,7 @@ func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 	t = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
 	for _, d := range counts.Databases {
 		t.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
-			orDash(d.Oldest.String()), orDash(d.Newest.String()))
+			orDash(formatTime(d.Oldest)), orDash(formatTime(d.Newest)))
 	}
 	t.Flush()
 }
@@ -235,7 +235,8 @@ func restoreBackup(c *cli.Context) error {
 	}
 	fmt.Fprintf(terminalFilter{c.App.Writer},
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
-		r.Name, r.Boundary, r.Of.Time, countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active), r.Member, r.MemberID)
+		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
+		r.Member, r.MemberID)
 	if r.Unheld > 0 {
 		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unheld, "message"), api.StateLost)

@@ -70,9 +70,9 @@ func healthAction(printText func(io.Writer, api.Status)) cli.ActionFunc {
 
 func printStatus(w io.Writer, st api.Status) {
 	self, now := st.Member, st.Now()
-	w = terminalFilter{w} // the headline may contain the reply of a server
-	st.WriteSummary(w)
-	fmt.Fprintln(w)
+	var summary strings.Builder
+	st.WriteSummary(&summary)
+	fmt.Fprintln(w, localizeSentence(summary.String()))
 	t := newTable(w, "member\tstate\trole\tsite\tsmtp\tbehind\tsince")
 	for _, info := range st.Members {
 		t.addRow(memberRow(now, st.Member.CommitIndex, info)...)
@@ -120,9 +120,9 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)
 	}
 	for _, c := range self.SMTPCerts {
-		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, c.NotAfter)
+		fmt.Fprintf(w, "        SMTP certificate %s expires %s\n", c.File, formatTime(c.NotAfter))
 	}
-	fmt.Fprintf(w, "        certificate expires %s\n", orDash(self.CertNotAfter.String()))
+	fmt.Fprintf(w, "        certificate expires %s\n", orDash(formatTime(self.CertNotAfter)))
 }
 
 // printDatabases summarizes databases, the Safety Net and resubmit requests.
@@ -133,7 +133,7 @@ func printDatabases(w io.Writer, st api.Status) {
 			states[st.Databases[i].State()]++
 		}
 		fmt.Fprintf(w, "Mail    %s: %s; the Safety Net has mail delivered since %s\n",
-			countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(st.SafetyNet.HeldSince.String()))
+			countItems(len(st.Databases), "database"), countsText(states, api.DatabaseStates()), orDash(formatTime(st.SafetyNet.HeldSince)))
 	}
 	r := &st.Requests
 	if r.Open > 0 {
@@ -146,7 +146,7 @@ func printDatabases(w io.Writer, st api.Status) {
 			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
 	}
 	for _, p := range st.SafetyNet.Pins {
-		fmt.Fprintf(w, "        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, p.From)
+		fmt.Fprintf(w, "        request %s keeps mail delivered since %s beyond the hold time\n", p.Request, formatTime(p.From))
 	}
 }
 
@@ -177,7 +177,7 @@ func printCheck(w io.Writer, st api.Status) {
 			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages)
 	}
 	text := strings.ReplaceAll(st.Headline.Text+" "+reasons, "|", "/") // the bar separates the performance data
-	fmt.Fprintf(terminalFilter{w}, "MAILRAFT %s - %s | %s\n", word, text, performanceData(st))
+	fmt.Fprintf(w, "MAILRAFT %s - %s | %s\n", word, localizeSentence(text), performanceData(st))
 }
 
 // performanceData returns numbers in the format of Nagios. Without a leader, the member's view of the queue and the

@@ -6,7 +6,6 @@ import (
 	"os"
 	"strings"
 	"text/tabwriter"
-	"time"
 
 	"mailraft/internal/mail"
 
@@ -38,19 +37,17 @@ func columnNames(header string) []string {
 	return names
 }
 
-// terminalFilter prepares text for people. It shows times in the local zone, and replaces control
-// characters. Addresses, subjects and replies come from untrusted hosts, and must not control the terminal
-// or change the direction of the text.
+// terminalFilter replaces control characters in text for people. Addresses, subjects and replies come from untrusted
+// hosts, and must not control the terminal or change the direction of the text.
 type terminalFilter struct{ io.Writer }
 
 func (w terminalFilter) Write(p []byte) (int, error) {
-	text := mail.LocalizeTimes(string(p), time.Local)
 	_, err := io.WriteString(w.Writer, strings.Map(func(r rune) rune {
 		if r != '\n' && mail.IsControl(r) {
 			return '?'
 		}
 		return r
-	}, text))
+	}, string(p)))
 	return len(p), err
 }
 
@@ -58,8 +55,7 @@ func (t textTable) addRow(cells ...string) {
 	for len(cells) > 0 && cells[len(cells)-1] == "" {
 		cells = cells[:len(cells)-1] // avoids trailing spaces
 	}
-	row := strings.Join(cells, "\t")
-	fmt.Fprintln(t, mail.LocalizeTimes(row, time.Local)) // before the columns are measured
+	fmt.Fprintln(t, strings.Join(cells, "\t"))
 }
 
 // addField adds a row with a name and a value, unless the value is empty.

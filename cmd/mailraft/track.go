@@ -74,7 +74,7 @@ func searchTracking(s *session, q url.Values) error {
 			fmt.Fprint(w, "; there are more, use --limit N or --older TIME to show them")
 		}
 		if found.Since != 0 {
-			fmt.Fprintf(w, "; the records begin at %s", found.Since)
+			fmt.Fprintf(w, "; the records begin at %s", formatTime(found.Since))
 		}
 		fmt.Fprintln(w)
 		if len(found.Unreachable) > 0 {
@@ -89,7 +89,7 @@ func trackingRow(m api.Message, wanted string) []string {
 	others := len(m.Detail.Recipients) - 1
 	m = m.ForRecipient(wanted)
 	if hasNoRecipient := others < 0; hasNoRecipient {
-		return []string{m.Accepted.String(), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State)}
+		return []string{formatTime(m.Accepted), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State)}
 	}
 	r := m.Detail.Recipients[0]
 	at := m.Accepted
@@ -108,5 +108,5 @@ func trackingRow(m api.Message, wanted string) []string {
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}
-	return []string{at.String(), m.ID.String(), m.Detail.Client, senderText(m.Sender), recipient, result, reply}
+	return []string{formatTime(at), m.ID.String(), m.Detail.Client, senderText(m.Sender), recipient, result, reply}
 }
