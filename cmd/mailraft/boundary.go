@@ -148,7 +148,7 @@ func countTimes(n int) string {
 
 func listMembers(s *session) error {
 	var st api.Status // its commit index shows how far a member is behind
-	if s.output == "table" {
+	if s.output == outputTable {
 		var err error
 		if st, err = get[api.Status](s, apiPath("status"), nil); err != nil {
 			return err

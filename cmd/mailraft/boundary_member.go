@@ -37,7 +37,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			}
 			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil, order)
 			hasBegun := err == nil && takesTime && !s.Bool("dry-run")
-			if hasBegun && s.output == "table" {
+			if hasBegun && s.output == outputTable {
 				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
 			}
 			return err

@@ -28,7 +28,7 @@ All other members must join again, including those that have survived. docs/oper
 		Flags: append(changeFlags(), configFlag(),
 			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
 			forceFlag("a program answers at the address of a lost member; you also need --consent"),
-			outputFlag("table", "json")),
+			outputFlag(outputTable, outputJSON)),
 		Action: withMemberConfig(recoverBoundary),
 	}
 }
@@ -44,7 +44,7 @@ func recoverBoundary(c *cli.Context, cfg config.Config) error {
 	if err != nil && !errors.Is(err, recovery.ErrConsent) {
 		return err
 	}
-	if c.String("output") == "json" {
+	if c.String("output") == outputJSON {
 		err = errors.Join(err, writeJSON(c.App.Writer, r))
 	} else {
 		printRecovery(terminalFilter{c.App.Writer}, r)

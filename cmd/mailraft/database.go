@@ -295,7 +295,7 @@ func showDatabase(s *session) error {
 	if err != nil {
 		return err
 	}
-	if s.output != "table" {
+	if s.output != outputTable {
 		return printDocument(s, one, one.Item.Name, nil)
 	}
 	d := one.Item

@@ -21,7 +21,7 @@ func verifyDatabaseCommand() *cli.Command {
 		stringFlag("start", "only mail delivered at `TIME` or later, such as "+momentForms),
 		boolFlag("restore", "send the mail again that is not found; only for the active copy"),
 		reasonFlag,
-		outputFlag("table", "jsonl"),
+		outputFlag(outputTable, outputLines),
 	}
 	return &cli.Command{
 		Name:      "verify",
@@ -78,7 +78,7 @@ func verifyDatabase(s *session) error {
 			s.String("recipient"), d.Name)
 	}
 	out := s.out
-	if s.output != "table" {
+	if s.output != outputTable {
 		out = s.App.ErrWriter
 	}
 	printVerdict(terminalFilter{out}, v, d.Name, name)
@@ -120,7 +120,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 				formatCount(v.mailboxes), countItems(v.mailboxes+v.remaining, "mailbox"))
 		}
 		switch {
-		case s.output == "jsonl":
+		case s.output == outputLines:
 			return mail.NewJSONEncoder(s.out).Encode(c)
 		case c.Error != "":
 			fmt.Fprintf(s.out, "%s: not checked: %s\n", c.Mailbox, c.Error)

@@ -36,7 +36,7 @@ func devCommand() *cli.Command {
 				Usage: "SMTP `PORT` of the first member; the others use the following ports",
 			},
 			&cli.StringFlag{Name: "domain", Value: "example.test", Usage: "`DOMAIN` for which mail is accepted"},
-			outputFlag("table", "json"),
+			outputFlag(outputTable, outputJSON),
 		},
 		Action: runDev,
 	}
@@ -74,7 +74,7 @@ func runDev(c *cli.Context) error {
 		return err
 	}
 	notices := c.App.Writer
-	if c.String("output") == "json" {
+	if c.String("output") == outputJSON {
 		notices = c.App.ErrWriter // so that standard output has only JSON
 		err = json.NewEncoder(c.App.Writer).Encode(d)
 	} else {

@@ -137,7 +137,7 @@ func listObjects[T any](s *session, kind objectKind[T]) error {
 	if err != nil {
 		return err
 	}
-	if s.output == "jsonl" {
+	if s.output == outputLines {
 		return mail.NewJSONEncoder(s.out).Encode(one.Item)
 	}
 	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}

@@ -98,7 +98,7 @@ func hasSelection(q url.Values) bool { return len(q) > 1 || len(q) == 1 && !q.Ha
 // limitTable limits a table for which the user has not set --limit.
 func (s *session) limitTable(q url.Values) {
 	const rows = "100"
-	if s.output == "table" && !q.Has("limit") {
+	if s.output == outputTable && !q.Has("limit") {
 		q.Set("limit", rows)
 	}
 }

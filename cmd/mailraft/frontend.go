@@ -126,7 +126,7 @@ func joinFrontend(c *cli.Context) error {
 // frontendFlags returns the flags of a command that sends requests to a front end.
 func frontendFlags() []cli.Flag {
 	usage := "`PATH` of the front end's socket; default: $MAILRAFT_FRONTEND_SOCKET, or " + defaultFrontendSocket
-	return []cli.Flag{outputFlag("table", "json"), &cli.StringFlag{Name: "socket", Category: flagsConnection, Usage: usage}}
+	return []cli.Flag{outputFlag(outputTable, outputJSON), &cli.StringFlag{Name: "socket", Category: flagsConnection, Usage: usage}}
 }
 
 // askFrontend returns the action of a command that sends requests to a front end.

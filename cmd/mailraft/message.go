@@ -89,7 +89,7 @@ func listMessages(s *session) error {
 			}
 		},
 	}
-	if s.output != "table" {
+	if s.output != outputTable {
 		return printList(s, apiPath("messages"), q, l)
 	}
 	doc, err := get[api.List[api.Message]](s, apiPath("messages"), q)
@@ -149,7 +149,7 @@ func showMessages(s *session) error {
 		return printDocument(s, m, m.ID.String(), func(w io.Writer) { printMessage(w, &m.Message) })
 	}
 	q.Set("detail", "true")
-	if s.output != "table" {
+	if s.output != outputTable {
 		return printList(s, apiPath("messages"), q, listing[api.Message]{id: func(m api.Message) string { return m.ID.String() }})
 	}
 	shown := 0

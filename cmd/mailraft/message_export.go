@@ -50,13 +50,13 @@ func exportMessages(s *session) error {
 		if err := exportMessage(s, dir, m); err != nil {
 			return fmt.Errorf("export %s: %w", m.ID, err)
 		}
-		if s.output == "table" {
+		if s.output == outputTable {
 			return nil
 		}
 		_, err := fmt.Fprintln(s.out, m.ID)
 		return err
 	})
-	if err == nil && s.output == "table" {
+	if err == nil && s.output == outputTable {
 		fmt.Fprintf(s.out, "%d exported to %s\n", n, dir)
 	}
 	return err

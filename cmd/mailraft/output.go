@@ -22,6 +22,14 @@ import (
 // for programs. There are three kinds of answers: a list (printList), one document (printDocument), and the result of
 // a change (sendChange). The functions at the end of this file format the cells of tables.
 
+// The values of --output.
+const (
+	outputTable = "table"
+	outputJSON  = "json"
+	outputLines = "jsonl" // one line of JSON for each item
+	outputID    = "id"    // one line with the name or the id of each item
+)
+
 // listing defines how items of one kind are printed.
 type listing[T any] struct {
 	noun   string                               // singular
@@ -37,9 +45,9 @@ type listing[T any] struct {
 // printList fetches a list from the API and prints it. It copies JSON unchanged.
 func printList[T any](s *session, route string, q url.Values, l listing[T]) error {
 	switch s.output {
-	case "json", "jsonl":
+	case outputJSON, outputLines:
 		accept := "application/json"
-		if s.output == "jsonl" {
+		if s.output == outputLines {
 			accept = api.TypeLines
 		}
 		body, err := s.client.Open(s.ctx, route, q, accept)
@@ -49,7 +57,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		defer body.Close()
 		_, err = io.Copy(s.out, body)
 		return err
-	case "id":
+	case outputID:
 		return api.Each(s.ctx, s.client, route, q, func(item T) error {
 			_, err := fmt.Fprintln(s.out, l.id(item))
 			return err
@@ -95,11 +103,11 @@ func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
 func printDocument(s *session, doc any, id string, printText func(io.Writer)) error {
 	var err error
 	switch s.output {
-	case "json":
+	case outputJSON:
 		err = writeJSON(s.out, doc)
-	case "jsonl":
+	case outputLines:
 		err = mail.NewJSONEncoder(s.out).Encode(doc)
-	case "id":
+	case outputID:
 		_, err = fmt.Fprintln(s.out, id)
 	default:
 		printText(terminalFilter{s.out})
@@ -148,13 +156,13 @@ func (s *session) printWarnings(warnings []string) {
 
 func (s *session) printChange(c api.Change) error {
 	switch s.output {
-	case "json":
+	case outputJSON:
 		return writeJSON(s.out, c)
-	case "jsonl", "id":
+	case outputLines, outputID:
 		e := mail.NewJSONEncoder(s.out)
 		for _, item := range c.Items {
 			switch {
-			case s.output == "jsonl":
+			case s.output == outputLines:
 				if err := e.Encode(item); err != nil {
 					return err
 				}

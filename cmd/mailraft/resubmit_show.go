@@ -36,7 +36,7 @@ const watchInterval = time.Second
 // watchRequest shows the progress of a request until it has ended: as a progress bar
 // on a terminal, and otherwise as a line for each change.
 func watchRequest(s *session) error {
-	watch := watcher{s: s, bar: s.output == "table" && isTerminal(s.out)}
+	watch := watcher{s: s, bar: s.output == outputTable && isTerminal(s.out)}
 	ticks := time.NewTicker(watchInterval)
 	defer ticks.Stop()
 	for {
@@ -69,13 +69,13 @@ type watcher struct {
 func (watch *watcher) update(request api.OneRequest) error {
 	line := progressText(&request)
 	switch {
-	case watch.s.output == "jsonl" && line != watch.last:
+	case watch.s.output == outputLines && line != watch.last:
 		if err := mail.NewJSONEncoder(watch.s.out).Encode(request); err != nil {
 			return err
 		}
 	case watch.bar:
 		fmt.Fprintf(watch.s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
-	case watch.s.output == "table" && line != watch.last:
+	case watch.s.output == outputTable && line != watch.last:
 		fmt.Fprintf(terminalFilter{watch.s.out}, "%s %s\n", formatTime(request.Time), line)
 	}
 	watch.last = line
@@ -84,7 +84,7 @@ func (watch *watcher) update(request api.OneRequest) error {
 	}
 	watch.endBar()
 	var err error
-	if watch.s.output != "jsonl" {
+	if watch.s.output != outputLines {
 		err = printDocument(watch.s, request, request.ID, func(w io.Writer) {
 			fmt.Fprintln(w)
 			printRequest(w, &request)

@@ -25,7 +25,7 @@ func salvageCommand() *cli.Command {
 The member of DIR must not be running. DIR is not changed, and can also be a copy or an old disk image.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
-		Flags: append(connectionFlags(), outputFlag("table", "json"),
+		Flags: append(connectionFlags(), outputFlag(outputTable, outputJSON),
 			consentFlag("boundary", "messages are sent that may have been delivered before")),
 		Action: askMember(oneArgument, salvageMessages),
 	}
@@ -88,7 +88,7 @@ func salvageMessages(s *session) error {
 const salvageShown = 20
 
 func (s *session) printSalvage(r salvageReport) error {
-	if s.output == "json" {
+	if s.output == outputJSON {
 		return writeJSON(s.out, r)
 	}
 	var size int64

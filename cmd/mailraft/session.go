@@ -60,7 +60,7 @@ func memberFlags(own ...cli.Flag) []cli.Flag {
 // Without forms, it offers all that printList supports.
 func outputFlag(forms ...string) cli.Flag {
 	if forms == nil {
-		forms = []string{"table", "json", "jsonl", "id"}
+		forms = []string{outputTable, outputJSON, outputLines, outputID}
 	}
 	last := len(forms) - 1
 	choice := strings.Join(forms[:last], ", ") + " or " + forms[last]

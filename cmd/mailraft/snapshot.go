@@ -21,7 +21,7 @@ import (
 // and the content of all messages. Its head names the boundary, and its tail has the counts and the checksum.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "print no progress"}
-	output := outputFlag("table", "json")
+	output := outputFlag(outputTable, outputJSON)
 	return &cli.Command{
 		Name:  "snapshot",
 		Usage: "back up a boundary, and restore it",
@@ -160,7 +160,7 @@ func inspectBackup(c *cli.Context) error {
 
 // printBackup describes a backup. It returns an error if content is missing in it.
 func printBackup(c *cli.Context, w io.Writer, head backup.Head, tail backup.Tail) error {
-	if c.String("output") == "json" {
+	if c.String("output") == outputJSON {
 		if err := writeJSON(w, map[string]any{"backup": head, "contents": tail}); err != nil {
 			return err
 		}
@@ -230,7 +230,7 @@ func restoreBackup(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if c.String("output") == "json" {
+	if c.String("output") == outputJSON {
 		return writeJSON(c.App.Writer, r)
 	}
 	fmt.Fprintf(terminalFilter{c.App.Writer},

@@ -111,16 +111,16 @@ func listUsers(c *cli.Context) error {
 	}
 	w := c.App.Writer
 	switch c.String("output") {
-	case "json":
+	case outputJSON:
 		return json.NewEncoder(w).Encode(map[string]any{"items": items})
-	case "jsonl":
+	case outputLines:
 		for _, u := range items {
 			if err := json.NewEncoder(w).Encode(u); err != nil {
 				return err
 			}
 		}
 		return nil
-	case "id":
+	case outputID:
 		for _, u := range items {
 			fmt.Fprintln(w, u.Name)
 		}
