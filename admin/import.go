@@ -67,7 +67,7 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 	d.addNextHops(doc.NextHops, nil)
 	d.addDomains(doc.Domains, nil)
 	if order.Source == "" {
-		for _, m := range keepAliases(v, doc) {
+		for _, m := range d.keepAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
 			}
@@ -107,16 +107,13 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 
 // keepAliases returns the mailboxes of a document. A mailbox without a list of aliases keeps its
 // existing aliases, unless the document uses them for something else.
-func keepAliases(v *tables.View, doc api.Document) []api.Mailbox {
+func (d *directoryPlan) keepAliases(doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
 	isUsed := func(alias string) bool { return used[api.Mailbox{Address: alias}.Key()] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
 	for i, m := range doc.Mailboxes {
 		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		key := mailboxes[i].Key()
-		old, ok := v.Mailbox(key)
-		exists := ok && old.Key() == key // and is not an alias of another mailbox
-		if exists && m.Aliases == nil {
+		if old, exists := d.findMailbox(m.Address); exists && m.Aliases == nil {
 			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), isUsed)
 		}
 	}

@@ -41,46 +41,42 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	return list
 }
 
+// nameTexts describe the events whose sentence needs only the name of the object.
+var nameTexts = map[tables.BoundaryEventKind]string{
+	tables.BoundaryLeader:        "Member %s became the leader",
+	tables.BoundaryMemberJoined:  "Member %s joined",
+	tables.BoundaryMemberDown:    "Member %s does not answer",
+	tables.BoundaryMemberUp:      "Member %s is in service",
+	tables.BoundaryMemberAddress: "Member %s has another address",
+	tables.BoundaryMemberDrained: "Member %s is drained, and can be switched off",
+	tables.BoundaryCopyDown:      "Copy %s has failed",
+	tables.BoundaryCopyUp:        "Copy %s is healthy",
+	tables.BoundaryRequest:       "Request %s sends delivered mail again",
+	tables.BoundaryToken:         "A token for a %s was created",
+	tables.BoundaryRecovered:     "The boundary continued with member %s alone, after the others were lost",
+}
+
 // describeEvent returns a sentence about an event. It does not repeat the administrator, the reason and
 // the values.
 func describeEvent(e tables.BoundaryEvent) string {
+	if text, ok := nameTexts[e.Kind]; ok {
+		return fmt.Sprintf(text, e.Name)
+	}
 	switch e.Kind {
 	case "": // changes by administrators have no kind
 		return describeChange(e)
-	case tables.BoundaryLeader:
-		return fmt.Sprintf("Member %s became the leader", e.Name)
 	case tables.BoundaryVoters:
 		return "The voting members are now " + e.To
-	case tables.BoundaryMemberJoined:
-		return fmt.Sprintf("Member %s joined", e.Name)
-	case tables.BoundaryMemberDown:
-		return fmt.Sprintf("Member %s does not answer", e.Name)
-	case tables.BoundaryMemberUp:
-		return fmt.Sprintf("Member %s is in service", e.Name)
-	case tables.BoundaryMemberAddress:
-		return fmt.Sprintf("Member %s has another address", e.Name)
-	case tables.BoundaryMemberDrained:
-		return fmt.Sprintf("Member %s is drained, and can be switched off", e.Name)
 	case tables.BoundaryMemberLeft:
 		return fmt.Sprintf("Member %s was %s", e.Name, e.Action)
 	case tables.BoundaryClientJoined:
 		return fmt.Sprintf("%s %s got access", clientNoun(tables.Role(e.To)), e.Name)
 	case tables.BoundaryTakeover:
 		return fmt.Sprintf("Other members took over the %s messages that %s had in its queue", humanize.Comma(int64(e.Count)), e.Name)
-	case tables.BoundaryCopyDown:
-		return fmt.Sprintf("Copy %s has failed", e.Name)
-	case tables.BoundaryCopyUp:
-		return fmt.Sprintf("Copy %s is healthy", e.Name)
 	case tables.BoundaryActivate:
 		return fmt.Sprintf("%s was activated on copy %s; request %d sends the missing mail again", e.Name, e.To, e.Count)
-	case tables.BoundaryRequest:
-		return fmt.Sprintf("Request %s sends delivered mail again", e.Name)
-	case tables.BoundaryToken:
-		return fmt.Sprintf("A token for a %s was created", e.Name)
 	case tables.BoundaryCA:
 		return rotationTexts[e.Action]
-	case tables.BoundaryRecovered:
-		return fmt.Sprintf("The boundary continued with member %s alone, after the others were lost", e.Name)
 	case tables.BoundaryRestored:
 		return "The boundary was restored from the backup of " + e.From
 	case tables.BoundaryRollback:
