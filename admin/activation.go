@@ -37,12 +37,12 @@ func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Act
 // planActivation returns the reply for an activation, and the command for it. The plan of the
 // resubmit request is included only for a dry run.
 func planActivation(r *http.Request, v *tables.View, as api.AsOf,
-	order *api.ActivateOrder) (a api.Activation, c command.Activate, err error) {
+	order *api.ActivateOrder) (reply api.Activation, activate command.Activate, err error) {
 	d, err := findDatabase(r, v)
 	if err != nil {
-		return a, c, err
+		return reply, activate, err
 	}
-	c = command.Activate{
+	activate = command.Activate{
 		Database:    d.Name,
 		Copy:        order.Copy,
 		DataThrough: order.DataThrough.Of(as.Time),
@@ -51,15 +51,15 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 		From:        cmp.Or(order.From, d.Active),
 		Activation:  cmp.Or(order.FromActivation, d.Activation),
 	}
-	if refusal := failover.CheckActivation(d, c, as.Time); refusal != nil {
+	if refusal := failover.CheckActivation(d, activate, as.Time); refusal != nil {
 		problem := problemFromReply(refusal)
 		if refusal.Temporary() { // another copy was activated meanwhile, so repeating the request would not help
 			problem.Status = http.StatusConflict
 		}
-		return a, c, problem
+		return reply, activate, problem
 	}
-	start := failover.MissingSince(v.Tables, d, order.Copy, c.DataThrough, as.Time)
-	a = api.Activation{
+	start := failover.MissingSince(v.Tables, d, order.Copy, activate.DataThrough, as.Time)
+	reply = api.Activation{
 		AsOf:           as,
 		DryRun:         order.DryRun,
 		Database:       d.Name,
@@ -73,30 +73,30 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 		End:            as.Time + 1,
 	}
 	if !isKnownHealthy(v, d, order.Copy) {
-		a.Warnings = append(a.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
+		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through
-	claimsMore := known != 0 && known < c.DataThrough
+	claimsMore := known != 0 && known < activate.DataThrough
 	if order.Copy != d.Active && claimsMore {
-		a.Warnings = append(a.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
+		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+
 			"unless it was filled from the active copy since then, activate it with this time", order.Copy, known))
 	}
 	if !order.DryRun {
-		return a, c, nil
+		return reply, activate, nil
 	}
 	isOver, cancel := limitPlanning(r.Context())
 	defer cancel()
 	p, refused := safetynet.PlanActivation(v.Tables, d, start.At, as.Time, isOver)
 	if refused != nil {
-		return a, c, problemFromReply(refused)
+		return reply, activate, problemFromReply(refused)
 	}
-	a.Plan = view.Plan(v, p, as)
-	if a.Plan.Start < a.Start {
-		a.Start = a.Plan.Start
-		a.StartReason += ", including mail that an earlier activation has not sent yet"
+	reply.Plan = view.Plan(v, p, as)
+	if reply.Plan.Start < reply.Start {
+		reply.Start = reply.Plan.Start
+		reply.StartReason += ", including mail that an earlier activation has not sent yet"
 	}
-	return a, c, nil
+	return reply, activate, nil
 }
 
 // isKnownHealthy reports whether the members have checked a copy, and have found it healthy.
@@ -110,28 +110,28 @@ func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 }
 
 // commitActivation activates the copy, and adds the results to the reply.
-func (s *Server) commitActivation(ctx context.Context, a *api.Activation, c command.Activate) error {
-	done, err := s.propose(ctx, command.KindActivate, c)
+func (s *Server) commitActivation(ctx context.Context, reply *api.Activation, activate command.Activate) error {
+	done, err := s.propose(ctx, command.KindActivate, activate)
 	if err != nil {
 		return err
 	}
-	a.Index = done.Index
+	reply.Index = done.Index
 	v, _ := s.openView()
 	defer v.Close()
-	history, _ := v.History(c.Database)
+	history, _ := v.History(activate.Database)
 	for _, event := range history.Events {
-		if request, ok := v.Request(event.Request); ok && event.Activation == a.Activation {
-			a.Request = request.Name()
-			a.Start, a.End = request.Start, request.End
-			a.StartReason = event.Text
+		if request, ok := v.Request(event.Request); ok && event.Activation == reply.Activation {
+			reply.Request = request.Name()
+			reply.Start, reply.End = request.Start, request.End
+			reply.StartReason = event.Text
 		}
 	}
-	s.logChanges(api.Order{By: c.By, Reason: c.Reason}, a.Index, api.ChangeItem{
+	s.logChanges(api.Order{By: activate.By, Reason: activate.Reason}, reply.Index, api.ChangeItem{
 		Kind:   ops.Database,
-		Name:   a.Database,
+		Name:   reply.Database,
 		Action: ops.Activate,
-		From:   fmt.Sprintf("copy %s, activation %d", a.From, a.FromActivation),
-		To:     fmt.Sprintf("copy %s, activation %d, request %s", a.Copy, a.Activation, a.Request),
+		From:   fmt.Sprintf("copy %s, activation %d", reply.From, reply.FromActivation),
+		To:     fmt.Sprintf("copy %s, activation %d, request %s", reply.Copy, reply.Activation, reply.Request),
 	})
 	return nil
 }

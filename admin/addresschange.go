@@ -45,20 +45,20 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 
 // writeMailbox plans to replace a mailbox by another one with the same address. It returns false if
 // both are the same.
-func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, x api.Mailbox) bool {
-	x.Database = d.canonicalDatabase(x.Database)
+func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
+	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
-		key:   x.Key(),
-		after: x.Keys(),
+		key:   next.Key(),
+		after: next.Keys(),
 		size:  1,
-		write: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, x) },
+		write: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, next) },
 	}
 	if exists {
 		c.before = old.Keys()
 	}
-	item := api.ChangeItem{Kind: ops.Mailbox, Name: x.Address, From: formatMailbox(old), To: formatMailbox(x)}
-	c.item = d.checkChange(item, exists, x.Validate(), x.Database)
-	if x.Validate() == nil { // without valid addresses, no other check makes sense
+	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
+	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
+	if next.Validate() == nil { // without valid addresses, no other check makes sense
 		d.changes = append(d.changes, c)
 	}
 	return isChange(c.item)
@@ -75,20 +75,20 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 
 // writeGroup plans to replace a group by another one with the same address. It returns false if both
 // are the same.
-func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, x api.AddressGroup) bool {
-	x.Version = 0
+func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
+	next.Version = 0
 	c := addressChange{
-		key:   x.Key(),
-		after: []string{x.Key()},
-		size:  1 + len(x.Members)*objectsPerEntry/membersPerEntry,
-		write: func(c *command.Directory) { c.Groups = append(c.Groups, x) },
+		key:   next.Key(),
+		after: []string{next.Key()},
+		size:  1 + len(next.Members)*objectsPerEntry/membersPerEntry,
+		write: func(c *command.Directory) { c.Groups = append(c.Groups, next) },
 	}
 	if exists {
 		c.before = c.after
 	}
-	item := api.ChangeItem{Kind: ops.Group, Name: x.Address, From: formatGroup(old), To: formatGroup(x)}
-	c.item = d.checkChange(item, exists, x.Validate(), noDatabase)
-	if x.Validate() == nil {
+	item := api.ChangeItem{Kind: ops.Group, Name: next.Address, From: formatGroup(old), To: formatGroup(next)}
+	c.item = d.checkChange(item, exists, next.Validate(), noDatabase)
+	if next.Validate() == nil {
 		d.changes = append(d.changes, c)
 	}
 	return isChange(c.item)

@@ -59,47 +59,47 @@ func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action !
 // commitPlan commits a plan, or with DryRun reports the expected change. If a step fails, the
 // steps before it stay committed, and the error gives their number. Repeating the request continues the
 // change.
-func (s *Server) commitPlan(r *http.Request, as api.AsOf, o api.Order, p plan) (api.Change, error) {
-	c := api.Change{AsOf: as, DryRun: o.DryRun, Items: p.items, Warnings: p.warnings}
-	if c.Items == nil {
-		c.Items = []api.ChangeItem{}
+func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p plan) (api.Change, error) {
+	change := api.Change{AsOf: as, DryRun: order.DryRun, Items: p.items, Warnings: p.warnings}
+	if change.Items == nil {
+		change.Items = []api.ChangeItem{}
 	}
 	for _, i := range p.items {
 		if isChange(i) {
-			c.Count++
+			change.Count++
 		}
 	}
-	if c.Count == 0 {
-		return c, nil
+	if change.Count == 0 {
+		return change, nil
 	}
-	if o.DryRun {
-		return c, s.tryPlan(p.steps)
+	if order.DryRun {
+		return change, s.tryPlan(p.steps)
 	}
 	recorded := 0 // number of items
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done]
-		a, err := s.propose(r.Context(), st.kind, addRecord(o, st.body, items))
+		answer, err := s.propose(r.Context(), st.kind, addRecord(order, st.body, items))
 		if err != nil {
 			if n > 0 {
 				problem := *problemFromError(err)
 				problem.Text = fmt.Sprintf("%d of %d steps are done, then one failed: %s", n, len(p.steps), problem.Text)
 				err = &problem
 			}
-			return c, err
+			return change, err
 		}
-		c.Index = a.Index
-		s.logChanges(o, c.Index, items...)
+		change.Index = answer.Index
+		s.logChanges(order, change.Index, items...)
 		recorded = st.done
 		if st.kind == command.KindActivate {
 			continue // its answer has no warnings, but describes the resubmit request
 		}
-		for line := range strings.Lines(a.Text) { // warnings of the state machine
-			if line = strings.TrimSuffix(line, "\n"); !slices.Contains(c.Warnings, line) {
-				c.Warnings = append(c.Warnings, line)
+		for line := range strings.Lines(answer.Text) { // warnings of the state machine
+			if line = strings.TrimSuffix(line, "\n"); !slices.Contains(change.Warnings, line) {
+				change.Warnings = append(change.Warnings, line)
 			}
 		}
 	}
-	return c, nil
+	return change, nil
 }
 
 // trySteps limits the steps that a dry run tries. Later steps of a long plan are like the first

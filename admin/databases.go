@@ -96,7 +96,7 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	case !exists:
 		return p, api.NotFoundf("there is no database %q", order.Name)
 	case order.Op == ops.Set:
-		return s.newVerifying(r, v).planSettings(old, next, order.Order)
+		return s.newVerifyCheck(r, v).planSettings(old, next, order.Order)
 	case order.Op == ops.Remove:
 		var copies []string
 		for _, c := range old.Copies {

@@ -125,7 +125,7 @@ func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Reso
 // exportDirectory returns the directory and the databases as a document that can be imported again. It leaves
 // out what changes during operation: which copy is active, suspensions, and up to which time copies are complete.
 func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.ExportedDocument, error) {
-	d := api.Document{
+	doc := api.Document{
 		Databases: []api.DocumentDatabase{},
 		Domains:   []api.Domain{},
 		Mailboxes: []api.DocumentMailbox{},
@@ -143,19 +143,19 @@ func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.Exported
 		if x.TestMailbox != "" {
 			database.TestMailbox = &x.TestMailbox
 		}
-		d.Databases = append(d.Databases, database)
+		doc.Databases = append(doc.Databases, database)
 	}
-	d.Domains = slices.AppendSeq(d.Domains, v.Domains())
+	doc.Domains = slices.AppendSeq(doc.Domains, v.Domains())
 	for m := range uniqueMailboxes(v) {
-		d.Mailboxes = append(d.Mailboxes, api.DocumentMailbox{
+		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{
 			Address:  m.Address,
 			Database: m.Database,
 			Aliases:  append([]string{}, m.Aliases...),
 		})
 	}
 	for g := range v.Groups() {
-		d.Groups = append(d.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
+		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
 	}
-	d.NextHops = slices.AppendSeq(d.NextHops, v.NextHops())
-	return api.ExportedDocument{AsOf: as, Document: d}, nil
+	doc.NextHops = slices.AppendSeq(doc.NextHops, v.NextHops())
+	return api.ExportedDocument{AsOf: as, Document: doc}, nil
 }

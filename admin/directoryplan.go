@@ -26,7 +26,7 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 	default:
 		return plan{}, api.BadRequestf("mode: %q is neither add nor set", order.Mode)
 	}
-	d := &directoryPlan{v: v, mode: order.Mode, force: order.Force, verifying: s.newVerifying(r, v)}
+	d := &directoryPlan{v: v, mode: order.Mode, force: order.Force, verifyCheck: s.newVerifyCheck(r, v)}
 	d.addNextHops(order.NextHops, order.Remove)
 	d.addDomains(order.Domains, order.Remove)
 	for _, m := range order.Mailboxes {
@@ -54,16 +54,16 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 // anything is changed.
 type directoryPlan struct {
 	v            *tables.View
-	mode         ops.Op     // ops.Add refuses existing objects, ops.Set refuses new objects, and "" allows both
-	force        bool       // also remove objects that are in use
-	newDatabases []string   // databases that the plan adds
-	verifying    *verifying // asks mailbox servers whether they can verify recipients
+	mode         ops.Op       // ops.Add refuses existing objects, ops.Set refuses new objects, and "" allows both
+	force        bool         // also remove objects that are in use
+	newDatabases []string     // databases that the plan adds
+	verifyCheck  *verifyCheck // asks mailbox servers whether they can verify recipients
 	plan         plan
 	domains      command.Directory   // changes of domains
 	changes      []addressChange     // changes of mailboxes and groups
 	removed      []string            // keys of the addresses that no object has after the changes
 	problems     []*api.Problem      // reasons why the plan is invalid; each concerns one object
-	inUse        []api.ObjectProblem // reasons why the plan needs "force"
+	needsForce   []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
 	database string // for new mailboxes; if it is empty, they get the database of their domain
@@ -80,7 +80,7 @@ func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a
 
 // requireForce notes a harmful effect of the plan, which is then carried out only with "force".
 func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...any) {
-	d.inUse = append(d.inUse, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
+	d.needsForce = append(d.needsForce, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
 // addDomains plans the changes of domains. New domains come before their mailboxes in the log, and
@@ -94,7 +94,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		d.plan.add(item)
 		if isChange(item) {
 			d.domains.Domains = append(d.domains.Domains, x)
-			if err := d.verifying.checkDomain(x); err != nil {
+			if err := d.verifyCheck.checkDomain(x); err != nil {
 				d.fail(problemFromError(err).Status, ops.Domain, x.Name, "%v", err)
 			}
 		}
@@ -206,19 +206,19 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 	if len(d.problems) > 0 {
 		return plan{}, joinProblems(d.problems)
 	}
-	if len(d.inUse) > 0 && !d.force {
+	if len(d.needsForce) > 0 && !d.force {
 		p := &api.Problem{
 			Status:    http.StatusConflict,
 			Forceable: true,
-			Objects:   d.inUse,
+			Objects:   d.needsForce,
 			Text:      "nothing was changed; to do it anyway, use --force:",
 		}
-		if len(d.inUse) == 1 {
-			p.Text = d.inUse[0].Text + "; to do it anyway, use --force"
+		if len(d.needsForce) == 1 {
+			p.Text = d.needsForce[0].Text + "; to do it anyway, use --force"
 		}
 		return plan{}, p
 	}
-	for _, u := range d.inUse {
+	for _, u := range d.needsForce {
 		d.plan.warnings = append(d.plan.warnings, u.Text)
 	}
 	for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {

@@ -57,7 +57,7 @@ const refusalMax = 500
 // planImport adds the objects of a document, and changes those that differ. Other objects stay,
 // except those that only earlier imports of the same source have added.
 func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrder) (plan, error) {
-	d := &directoryPlan{v: v, force: order.Force, database: order.Database, verifying: s.newVerifying(r, v)}
+	d := &directoryPlan{v: v, force: order.Force, database: order.Database, verifyCheck: s.newVerifyCheck(r, v)}
 	doc := order.Document
 	for _, x := range doc.Databases {
 		if err := s.importDatabase(d, x, order.Order); err != nil {
@@ -136,18 +136,18 @@ func usedAddresses(doc api.Document) map[string]bool {
 
 // importDatabase adds a database or the copies that it lacks, and changes copies that differ.
 // Other copies stay.
-func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api.Order) error {
-	old, exists := d.v.Database(x.Name)
-	wanted := withSettings(old, x.Verify, x.TestMailbox)
+func (s *Server) importDatabase(d *directoryPlan, listed api.DocumentDatabase, order api.Order) error {
+	old, exists := d.v.Database(listed.Name)
+	wanted := withSettings(old, listed.Verify, listed.TestMailbox)
 	op, name := ops.CopyAdd, old.Name
 	if !exists {
-		op, name = ops.Add, x.Name
-		d.newDatabases = append(d.newDatabases, x.Name)
-		d.plan.add(api.ChangeItem{Kind: ops.Database, Name: x.Name, Action: ops.Add, To: formatSettings(wanted)})
+		op, name = ops.Add, listed.Name
+		d.newDatabases = append(d.newDatabases, listed.Name)
+		d.plan.add(api.ChangeItem{Kind: ops.Database, Name: listed.Name, Action: ops.Add, To: formatSettings(wanted)})
 	}
-	d.verifying.useDatabase(x.Name, wanted.Verify, x.Copies)
+	d.verifyCheck.useDatabase(listed.Name, wanted.Verify, listed.Copies)
 	if exists && (wanted.Verify != old.Verify || wanted.TestMailbox != old.TestMailbox) {
-		p, err := d.verifying.planSettings(old, wanted, by)
+		p, err := d.verifyCheck.planSettings(old, wanted, order)
 		if err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 		}
 	}
 	var add, set []api.Copy
-	for _, c := range x.Copies {
+	for _, c := range listed.Copies {
 		copyOp := op
 		if known := old.Copy(c.Name); known != nil {
 			copyOp = ops.CopySet
@@ -183,8 +183,8 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 			Op:          op,
 			Name:        name,
 			Copies:      copies,
-			By:          by.By,
-			Reason:      by.Reason,
+			By:          order.By,
+			Reason:      order.Reason,
 			Verify:      wanted.Verify,
 			TestMailbox: wanted.TestMailbox,
 		})
@@ -195,11 +195,11 @@ func (s *Server) importDatabase(d *directoryPlan, x api.DocumentDatabase, by api
 	if len(set) > 0 {
 		change(ops.CopySet, set)
 	}
-	risks := warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: x.Copies}})
+	risks := warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: listed.Copies}})
 	d.plan.warnings = append(d.plan.warnings, risks...)
-	next := tables.Database{Name: name, Active: old.Active, Copies: x.Copies}
-	if !exists && len(x.Copies) > 0 {
-		next.Active = x.Copies[0].Name
+	next := tables.Database{Name: name, Active: old.Active, Copies: listed.Copies}
+	if !exists && len(listed.Copies) > 0 {
+		next.Active = listed.Copies[0].Name
 	}
 	d.plan.warnings = append(d.plan.warnings, s.warnResends(d.v, next, slices.Concat(add, set))...)
 	return nil

@@ -87,46 +87,46 @@ func (d *directoryPlan) checkShrinking() {
 
 // importMailbox plans to add or change a mailbox of a source. used has the keys of all addresses in its
 // document.
-func (d *directoryPlan) importMailbox(x api.Mailbox, source string, used map[string]bool) {
-	old, exists := d.findMailbox(x.Address)
+func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
+	old, exists := d.findMailbox(mailbox.Address)
 	// Without a list of aliases the mailbox keeps its aliases, except those that the document uses elsewhere.
 	isUsed := func(alias string) bool { return used[tables.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
-	if x.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
-		x.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
+	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
+		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
 	}
-	isBareAddress := x.Database == "" && x.Aliases == nil
-	if !exists && isBareAddress && d.isForeign(x.Key(), source) {
+	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
+	if !exists && isBareAddress && d.isForeignAliasOrGroup(mailbox.Key(), source) {
 		return // a list of valid addresses does not tell a mailbox from an alias or a group
 	}
-	changesDatabase := exists && x.Database != "" && !tables.SameName(x.Database, old.Database)
-	if changesDatabase && !d.force && isOfOthers(old.Sources, source) {
-		d.addConflict(ops.Mailbox, x.Address, old.SourceNames(), "database "+old.Database)
+	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
+	if changesDatabase && !d.force && hasOtherCreator(old.Sources, source) {
+		d.addConflict(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
 	}
-	if x, ok := d.completeMailbox(x); ok {
+	if x, ok := d.completeMailbox(mailbox); ok {
 		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
 	}
 }
 
 // importGroup plans to add or change a group of a source. A group that an administrator or another source has
 // set is shared if its members are the same, and otherwise replaced only with "force".
-func (d *directoryPlan) importGroup(x api.AddressGroup, source string, used map[string]bool) {
-	d.checkMembers(x, used)
-	old, exists := d.v.Group(x.Key(), 0)
+func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
+	d.checkMembers(group, used)
+	old, exists := d.v.Group(group.Key(), 0)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
-	switch isSame := slices.Equal(old.Members, x.Members); {
+	switch isSame := slices.Equal(old.Members, group.Members); {
 	case isOurs || !isSame && d.force:
-		x.Sources = []string{source}
+		group.Sources = []string{source}
 	case !isSame:
-		d.addConflict(ops.Group, x.Address, old.Sources, "other members")
+		d.addConflict(ops.Group, group.Address, old.Sources, "other members")
 		return
 	default:
-		x.Sources = old.Sources // empty for a group of an administrator, which no import may remove
-		if len(x.Sources) > 0 && !slices.Contains(x.Sources, source) {
-			x.Sources = append(slices.Clone(x.Sources), source)
+		group.Sources = old.Sources // empty for a group of an administrator, which no import may remove
+		if len(group.Sources) > 0 && !slices.Contains(group.Sources, source) {
+			group.Sources = append(slices.Clone(group.Sources), source)
 		}
 	}
-	d.writeGroup(old, exists, x)
+	d.writeGroup(old, exists, group)
 }
 
 // checkMembers warns of members that do not exist, because mail for the group would be accepted and then
@@ -155,16 +155,16 @@ func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []stri
 	d.requireForce(kind, name, "%s %s: %s has given it %s", kind, name, who, has)
 }
 
-// isOfOthers reports whether an administrator or another import has created a mailbox.
-func isOfOthers(sources []directory.Source, source string) bool {
+// hasOtherCreator reports whether an administrator or another import has created a mailbox.
+func hasOtherCreator(sources []directory.Source, source string) bool {
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(s directory.Source) bool { return s.Name != source })
 }
 
-// isForeign reports whether an address is an alias or a group that the source has not added.
-func (d *directoryPlan) isForeign(key, source string) bool {
+// isForeignAliasOrGroup reports whether an address is an alias or a group that the source has not added.
+func (d *directoryPlan) isForeignAliasOrGroup(key, source string) bool {
 	if g, ok := d.v.Group(key, 0); ok {
 		return !slices.Equal(g.Sources, []string{source})
 	}
 	m, ok := d.v.Mailbox(key)
-	return ok && isOfOthers(m.Sources, source)
+	return ok && hasOtherCreator(m.Sources, source)
 }

@@ -39,7 +39,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	if order.Text != "" && op != ops.Bounce {
 		return p, api.BadRequestf("only bounce takes a text for the sender")
 	}
-	c := command.MessageChange{
+	change := command.MessageChange{
 		Op:       op,
 		Reason:   order.Reason,
 		By:       order.By,
@@ -48,9 +48,9 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		Text:     order.Text,
 	}
 	if op == ops.Remove {
-		c.Op = ops.Delete // its name in log entries
+		change.Op = ops.Delete // its name in log entries
 	}
-	to, err := resolveRedirect(v, &c)
+	to, err := resolveRedirect(v, &change)
 	if err != nil {
 		return p, err
 	}
@@ -65,38 +65,38 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
 		hasOthers := false // a redirect must leave some recipients of the message alone
-		if c.Op == ops.Redirect {
+		if change.Op == ops.Redirect {
 			redirected, hasOthers = findRedirectable(selection.Within(m), m, to)
 		}
-		if reason := explainSkip(m, &c, redirected); reason != "" {
+		if reason := explainSkip(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
 				skipItem(&item, reason)
 				p.add(item)
 			}
 			continue
 		}
-		if refusal := explainRefusal(selection, m, &c, redirected, order.All); refusal != "" {
+		if refusal := explainRefusal(selection, m, &change, redirected, order.All); refusal != "" {
 			skipItem(&item, refusal)
 			p.add(item)
 			continue
 		}
 		if hasOthers {
-			p.addMessages(&c, nil) // this message gets a command of its own, which names the recipients
+			p.addMessages(&change, nil) // this message gets a command of its own, which names the recipients
 		}
 		changed++
 		p.add(item)
-		c.IDs = append(c.IDs, m.ID)
+		change.IDs = append(change.IDs, m.ID)
 		switch {
 		case hasOthers:
-			p.addMessages(&c, redirected)
-		case len(c.IDs) == idsPerEntry:
-			p.addMessages(&c, nil)
+			p.addMessages(&change, redirected)
+		case len(change.IDs) == idsPerEntry:
+			p.addMessages(&change, nil)
 		}
 		if op == ops.Retry || op == ops.Resume {
 			addQueues(waiting, m)
 		}
 	}
-	p.addMessages(&c, nil)
+	p.addMessages(&change, nil)
 	p.warnings = warnSuspended(v, slices.Sorted(maps.Keys(waiting))...)
 	return p, nil
 }

@@ -17,26 +17,26 @@ import (
 // A domain can be verified: if the directory does not list a recipient, the members ask the mailbox server
 // whether it exists, and remember the answer. This file sets verification up, and shows and discards the answers.
 
-// verifying checks a change that switches verification on. It refuses the change if the mailbox server cannot
+// verifyCheck checks a change that switches verification on. It refuses the change if the mailbox server cannot
 // tell a real recipient from an invented address, because verification would then be useless.
-type verifying struct {
+type verifyCheck struct {
 	ctx        context.Context
 	v          *tables.View
 	recipients Recipients                 // asks the servers; if it is nil, every server passes
 	databases  map[string]tables.Database // that the same change adds or sets, by name in lower case
 }
 
-func (s *Server) newVerifying(r *http.Request, v *tables.View) *verifying {
-	return &verifying{ctx: r.Context(), v: v, recipients: s.Recipients, databases: map[string]tables.Database{}}
+func (s *Server) newVerifyCheck(r *http.Request, v *tables.View) *verifyCheck {
+	return &verifyCheck{ctx: r.Context(), v: v, recipients: s.Recipients, databases: map[string]tables.Database{}}
 }
 
 // useDatabase notes a database that the same change adds or sets.
-func (c *verifying) useDatabase(name string, verify bool, copies []api.Copy) {
+func (c *verifyCheck) useDatabase(name string, verify bool, copies []api.Copy) {
 	c.databases[strings.ToLower(name)] = tables.Database{Verify: verify, Copies: copies}
 }
 
 // findDatabase returns whether a database will be verified, and the address of its server.
-func (c *verifying) findDatabase(name string) (verify bool, server string) {
+func (c *verifyCheck) findDatabase(name string) (verify bool, server string) {
 	d, exists := c.v.Database(name)
 	if x := d.ActiveCopy(); x != nil {
 		server = x.Addr
@@ -53,7 +53,7 @@ func (c *verifying) findDatabase(name string) (verify bool, server string) {
 
 // checkDomain returns an error if the domain will be verified and its server cannot be asked. It asks
 // only if the domain was not verified before, or gets another server.
-func (c *verifying) checkDomain(d api.Domain) error {
+func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
 		var verifiesDatabase bool
@@ -68,7 +68,7 @@ func (c *verifying) checkDomain(d api.Domain) error {
 	return c.askServer(server, d)
 }
 
-func (c *verifying) askServer(server string, d api.Domain) error {
+func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	if c.recipients == nil {
 		return nil
 	}
@@ -80,7 +80,7 @@ func (c *verifying) askServer(server string, d api.Domain) error {
 
 // planSettings changes the settings of a database from those of d to those of next. If that switches
 // verification on, it first checks the server for each domain of the database that was not verified yet.
-func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan, err error) {
+func (c *verifyCheck) planSettings(d, next tables.Database, order api.Order) (p plan, err error) {
 	_, server := c.findDatabase(d.Name)
 	startsVerifying := next.Verify && !d.Verify
 	for x := range c.v.Domains() {
@@ -96,8 +96,8 @@ func (c *verifying) planSettings(d, next tables.Database, by api.Order) (p plan,
 		Name:        d.Name,
 		Verify:      next.Verify,
 		TestMailbox: next.TestMailbox,
-		By:          by.By,
-		Reason:      by.Reason,
+		By:          order.By,
+		Reason:      order.Reason,
 	})
 	return p, nil
 }

@@ -48,14 +48,14 @@ func listRequests(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Re
 // showRequest returns a request with its shadow requests. These are the parts of a request that other members
 // serve in place of the member that first delivered the mail.
 func showRequest(r *http.Request, v *tables.View, as api.AsOf) (one api.OneRequest, err error) {
-	x, err := view.FindRequest(v, r.PathValue("id"))
+	request, err := view.FindRequest(v, r.PathValue("id"))
 	if err != nil {
 		return one, err
 	}
 	n := view.NamesOf(v)
-	one = api.OneRequest{AsOf: as, Request: view.Request(v, x, n, as.Time)}
+	one = api.OneRequest{AsOf: as, Request: view.Request(v, request, n, as.Time)}
 	one.Total.Add(&one.Request)
-	for _, id := range x.Children {
+	for _, id := range request.Children {
 		if c, ok := v.Request(id); ok {
 			shadow := view.Request(v, c, n, as.Time)
 			one.Shadows = append(one.Shadows, shadow)

@@ -21,7 +21,7 @@ import (
 
 // findStranded returns the messages of a data directory that the boundary has never received. Unless it is a
 // dry run, it also stores their list in the replicated state, which allows acceptSalvaged to accept them.
-func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Salvage, err error) {
+func (s *Server) findStranded(r *http.Request, order api.SalvageOrder) (reply api.Salvage, err error) {
 	v, _, err := s.openCurrentView(r.Context())
 	if err != nil {
 		return reply, err
@@ -29,19 +29,19 @@ func (s *Server) findStranded(r *http.Request, o api.SalvageOrder) (reply api.Sa
 	defer func() { v.Close() }() // v is replaced below
 	b, _ := v.Boundary()
 	reply.Name, reply.Messages = b.Name, []api.StrandedMessage{}
-	if reply.CommonIndex, err = findCommonIndex(v, &b, o); err != nil {
+	if reply.CommonIndex, err = findCommonIndex(v, &b, order); err != nil {
 		return reply, err
 	}
-	commands := listStranded(o, reply.CommonIndex)
-	if !o.DryRun {
-		count := fmt.Sprintf("%d undelivered messages", len(o.Messages))
+	commands := listStranded(order, reply.CommonIndex)
+	if !order.DryRun {
+		count := fmt.Sprintf("%d undelivered messages", len(order.Messages))
 		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: count}}
 		for _, c := range commands {
-			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(o.Order, c, items))
+			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(order.Order, c, items))
 			if err != nil {
 				return reply, err
 			}
-			s.logChanges(o.Order, a.Index, items...)
+			s.logChanges(order.Order, a.Index, items...)
 			items = nil // it is one change, with several commands
 		}
 		updated, _, err := s.openCurrentView(r.Context())

@@ -42,11 +42,11 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	}
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
-		x := api.DatabaseCopy{Copy: c}
+		described := api.DatabaseCopy{Copy: c}
 		isOfCopy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }
 		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
 			r := records[i]
-			x.Health = &api.CopyHealth{
+			described.Health = &api.CopyHealth{
 				Healthy:       r.Healthy,
 				Since:         r.Since,
 				LastHealthy:   r.LastHealthy,
@@ -55,10 +55,10 @@ func Database(v *tables.View, d tables.Database) api.Database {
 			}
 		}
 		if c.Name != d.Active {
-			x.Replication = describeReplication(v, d, c)
+			described.Replication = describeReplication(v, d, c)
 		}
 		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).Reported)
-		doc.Copies = append(doc.Copies, x)
+		doc.Copies = append(doc.Copies, described)
 	}
 	return doc
 }

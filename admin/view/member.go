@@ -37,7 +37,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		if self.Leader == 0 {
 			m.Up = true // the state may be old, so only the connections count
 		}
-		i := api.MemberInfo{
+		info := api.MemberInfo{
 			ID:                m.ID,
 			Name:              m.Name,
 			Site:              m.Site,
@@ -58,34 +58,34 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Gap:               gaps[m.ID],
 		}
 		if away != 0 {
-			i.Since = now.Add(-away.Std())
+			info.Since = now.Add(-away.Std())
 		}
 		switch {
 		case m.ID == self.Leader:
-			i.Role = api.RoleLeader
+			info.Role = api.RoleLeader
 		case slices.Contains(b.Voters, m.ID):
-			i.Role = api.RoleVoter
+			info.Role = api.RoleVoter
 		}
 		if m.Retired == 0 {
-			i.Contact = now.Add(-self.Unreachable[m.ID].Std())
+			info.Contact = now.Add(-self.Unreachable[m.ID].Std())
 		}
 		if k := slices.IndexFunc(progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
-			i.Progress = &progress[k]
+			info.Progress = &progress[k]
 		}
 		for _, n := range self.Notices {
 			if n.Member == m.ID {
-				i.Notices = append(i.Notices, n.Text)
+				info.Notices = append(info.Notices, n.Text)
 			}
 		}
 		if r, ok := reports.ByMember[m.ID]; ok {
-			i.Refill = &r.Refill
-			i.Refusal = r.Refusal
-			i.Shortages = r.Shortages
-			i.VerifyWarnings = r.VerifyWarnings
-			i.DiskFree, i.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // api.DiskUnknown becomes 0
-			i.Sessions = r.Sessions
+			info.Refill = &r.Refill
+			info.Refusal = r.Refusal
+			info.Shortages = r.Shortages
+			info.VerifyWarnings = r.VerifyWarnings
+			info.DiskFree, info.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // api.DiskUnknown becomes 0
+			info.Sessions = r.Sessions
 		}
-		list = append(list, i)
+		list = append(list, info)
 	}
 	slices.SortFunc(list, func(a, b api.MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return list

@@ -48,7 +48,7 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 
 // Message describes a message, without its details.
 func Message(m *tables.Message, n Names, now mail.Time) api.Message {
-	d := api.Message{
+	doc := api.Message{
 		ID:              m.ID,
 		State:           StateOf(m, now),
 		Sender:          m.Envelope.ReversePath,
@@ -69,31 +69,31 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		if i == 0 {
-			d.FirstRecipient = r.Address
+			doc.FirstRecipient = r.Address
 		}
 		if r.State == tables.Pending {
-			if d.NextAttempt == 0 || r.Next < d.NextAttempt {
-				d.NextAttempt = r.Next
+			if doc.NextAttempt == 0 || r.Next < doc.NextAttempt {
+				doc.NextAttempt = r.Next
 			}
 		} else {
-			d.RecipientsDone++
+			doc.RecipientsDone++
 		}
 		if r.Reply != nil && r.State != tables.Delivered && r.State != tables.Relayed {
-			d.Reason = r.Reply.String()
+			doc.Reason = r.Reply.String()
 		}
 	}
 	switch {
 	case m.HeldBy(tables.HoldPoison):
-		d.Reason = "poison: " + m.Hold.Text
+		doc.Reason = "poison: " + m.Hold.Text
 	case m.HeldBy(tables.HoldFilter):
-		d.Reason = "quarantine: " + m.Hold.Text
+		doc.Reason = "quarantine: " + m.Hold.Text
 	}
-	return d
+	return doc
 }
 
 // Detail describes the recipients, the history and all other details of a message.
 func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
-	d := &api.MessageDetail{
+	detail := &api.MessageDetail{
 		Content:    m.Content.ID,
 		Checksum:   fmt.Sprintf("%016x", m.Content.Sum),
 		Date:       m.Fields.Date,
@@ -113,14 +113,14 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		Events:     Events(m, n),
 	}
 	if m.HeldBy(tables.HoldPoison) {
-		d.Poison = m.Hold
+		detail.Poison = m.Hold
 	}
 	for x := range v.Resubmissions(m.ID) {
-		d.Resubmitted = append(d.Resubmitted, x.ID)
+		detail.Resubmitted = append(detail.Resubmitted, x.ID)
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		d.Recipients = append(d.Recipients, api.Recipient{
+		detail.Recipients = append(detail.Recipients, api.Recipient{
 			Address:     r.Address,
 			Original:    r.Original,
 			Via:         r.Via,
@@ -138,7 +138,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			To:          describeRedirect(m, r),
 		})
 	}
-	return d
+	return detail
 }
 
 // describeRedirect returns the address and destination that replace a recipient. It is empty if

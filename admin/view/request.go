@@ -13,7 +13,7 @@ import (
 // time. Such a request searches the Safety Net for delivered mail, and sends that mail again. Its children, the
 // shadow requests, send the mail that must come from the second member that keeps it.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
-	x := api.Request{
+	doc := api.Request{
 		ID:            r.Name(),
 		State:         api.RequestState(r.State.String()),
 		OnBehalfOf:    n.Name(r.OnBehalfOf),
@@ -37,21 +37,21 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		Unresponsive:  n.Names(r.Unresponsive),
 	}
 	for _, id := range r.Children {
-		x.Children = append(x.Children, RequestID(id))
+		doc.Children = append(doc.Children, RequestID(id))
 	}
 	for _, w := range r.Waiting {
-		x.Waiting = append(x.Waiting, api.RequestWait{
+		doc.Waiting = append(doc.Waiting, api.RequestWait{
 			Member:         n.Name(w.Member),
 			Count:          w.Count,
 			Since:          w.Since,
 			ContentMissing: w.ContentMissing,
 		})
 	}
-	x.Progress = requestProgress(v, r)
-	if r.State == tables.RequestRunning && x.Progress > 0 && x.Progress < 1 {
-		x.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - x.Progress) / x.Progress)
+	doc.Progress = requestProgress(v, r)
+	if r.State == tables.RequestRunning && doc.Progress > 0 && doc.Progress < 1 {
+		doc.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - doc.Progress) / doc.Progress)
 	}
-	return x
+	return doc
 }
 
 // FindRequest returns the resubmit request with an ID, which is a number.
