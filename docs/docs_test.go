@@ -250,6 +250,27 @@ func TestNamedPackagesExist(t *testing.T) {
 	}
 }
 
+// functionLink matches a link from docs/flow.md to a function or a method.
+var functionLink = regexp.MustCompile("\\[`(?:(\\w+)\\.)?(\\w+)`\\]\\(\\.\\./([^)]+\\.go)\\)")
+
+// The functions that docs/flow.md names must be in the files to which it links.
+func TestNamedFunctionsExist(t *testing.T) {
+	links := functionLink.FindAllStringSubmatch(read(t, "docs/flow.md"), -1)
+	if len(links) == 0 {
+		t.Fatal("docs/flow.md names no function")
+	}
+	for _, m := range links {
+		receiver, name, file := m[1], m[2], m[3]
+		if receiver != "" {
+			receiver = `\(\w+ \*?` + receiver + `\) `
+		}
+		declaration := regexp.MustCompile(`(?m)^func ` + receiver + name + `\(`)
+		if !declaration.MatchString(read(t, file)) {
+			t.Errorf("docs/flow.md links to %s, but that file has no such function", m[0])
+		}
+	}
+}
+
 // The samples must have CRLF line ends, independently of git's configuration.
 func TestSampleMail(t *testing.T) {
 	samples, err := filepath.Glob("testdata/mail/*.eml")
