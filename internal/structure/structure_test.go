@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"unicode/utf8"
 )
 
 // importTable lists the imports that a package and the packages below it may not use
@@ -217,6 +218,38 @@ func TestSizes(t *testing.T) {
 			return true
 		})
 	}
+}
+
+// A line has at most lineMax columns, if a tab has four. A line may be wider if it is one long string,
+// because a text that is not split can be found with grep.
+const (
+	lineMax         = 140
+	longStringMin   = 80
+	besideStringMax = 30 // characters on the line of a long string, such as the name of its field
+)
+
+var stringLiteral = regexp.MustCompile(`"(?:\\.|[^"\\])*"|` + "`[^`]*`")
+
+func TestLineWidth(t *testing.T) {
+	for _, f := range ReadTree(t) {
+		if f.IsTest {
+			continue
+		}
+		for i, line := range strings.Split(f.Text, "\n") {
+			width := utf8.RuneCountInString(line) + 3*strings.Count(line, "\t")
+			if width > lineMax && !isOneString(line) {
+				t.Errorf("%s:%d has %d columns; the limit is %d", f.Path, i+1, width, lineMax)
+			}
+		}
+	}
+}
+
+func isOneString(line string) bool {
+	longest := 0
+	for _, literal := range stringLiteral.FindAllString(line, -1) {
+		longest = max(longest, len(literal))
+	}
+	return longest >= longStringMin && len(strings.TrimSpace(line))-longest <= besideStringMax
 }
 
 // openAddress matches addresses that accept connections from every network. Only the operator
