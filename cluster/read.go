@@ -5,9 +5,9 @@ import (
 	"fmt"
 )
 
-// Linearize makes the next read of the state consistent, without writing to the log. It waits
-// until the state of this member contains everything that was committed before the call, and
-// returns the applied index. It works only on the leader.
+// Linearize makes the next read of the state consistent, without writing to the log (ReadIndex in Raft's
+// terms). It waits until the state of this member contains everything that was committed before the
+// call, and returns the applied index. It works only on the leader.
 //
 // The commit index must be read before leadership is confirmed. Otherwise another leader
 // could commit entries in between.
@@ -17,8 +17,8 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 		return 0, fmt.Errorf("read: %w", ErrNotLeader)
 	}
 	// The index is at least that of the entry with which this leader opened its term, so it
-	// covers all earlier terms. The wait for it ends, because Raft's own entries, which the
-	// machine never sees, come only before that entry.
+	// covers all earlier terms. Waiting for Raft's own no-op entry would never end, because the state
+	// machine does not see it. But that entry comes before the opening entry, so index is never its index.
 	index := max(n.raft.CommitIndex(), l.index)
 	if err := n.confirm(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)

@@ -72,7 +72,7 @@ func (c RequestCounts) CountLeftOut() (n int) {
 // LeftOutReason is why a matching delivery is not sent again.
 type LeftOutReason string
 
-// The reasons. LeftOutAlready is the only one that does not keep a message from a mailbox.
+// The reasons. With LeftOutAlready, the mailbox has the message. With all others, it may lack the message.
 const (
 	LeftOutAlready  LeftOutReason = "already"
 	LeftOutUnderway LeftOutReason = "underway"
@@ -114,7 +114,7 @@ type RequestWait struct {
 	ContentMissing bool      `json:"content_missing,omitempty"` // they wait for the content, which no running member has
 }
 
-// OneRequest is the reply to a request for one resubmit request.
+// OneRequest is the reply of the API that describes a single resubmit request.
 type OneRequest struct {
 	AsOf
 	Request

@@ -36,7 +36,7 @@ func activateCopy(s *session) error {
 	return printDocument(s, a, a.Request, func(w io.Writer) { printActivation(w, &a) })
 }
 
-// changeHost changes the databases with copies on a mailbox server. It returns an error if a
+// changeHost moves all databases away from a mailbox server, or back to it. It returns an error if a
 // database could not be moved, so that a script does not stop the server.
 func changeHost(s *session, host string, op ops.Op) error {
 	if s.Args().Len() > 0 || s.String("copy") != "" {

@@ -186,7 +186,7 @@ func (s *session) readNames(skip int) ([]string, error) {
 	return names, nil
 }
 
-// apiPath returns the path of an API resource. The client escapes the parts.
+// apiPath returns the path of an API resource. It is not escaped yet; api.Client does that.
 func apiPath(parts ...string) string { return "/v1/" + strings.Join(parts, "/") }
 
 // example returns the end of a command's description. docs/commands.md prints the

@@ -12,7 +12,8 @@ import (
 // Reader reads inventories, which list the recent messages of a mailbox, for deliveries that must know
 // whether the mailbox has their message already. It saves IMAP sessions in two ways. It caches inventories,
 // because mail that is sent again after a failover has many messages for the same mailbox. And it remembers
-// which servers fail, so that not every delivery waits for a timeout. It is safe for concurrent use.
+// what fails, so that not every delivery waits for a timeout. Transport uses both before it delivers.
+// A Reader is safe for concurrent use.
 type Reader struct {
 	Login LoginFunc
 
@@ -26,11 +27,12 @@ type Reader struct {
 type failure struct {
 	count     int
 	last      error
-	mailboxes []string // the first failuresMax different ones
+	mailboxes []string // the first failuresMax different mailboxes that have failed
 }
 
-// failuresMax is the number of failures in a row after which a server counts as failing. A single one may concern
-// only its mailbox.
+// failuresMax is the number of failures in a row that prove a lasting fault. After so many failures, the operator
+// is told (Failure), and the mailboxes that have failed are no longer asked. Only if the failures concern so
+// many different mailboxes is no mailbox of the server asked (expectsFailure).
 const failuresMax = 3
 
 // Read returns the present inventory of a mailbox, like the function Read.
@@ -82,8 +84,9 @@ func (r *Reader) expectsFailure(addr, mailbox string) bool {
 	return serverFails || f.count >= failuresMax && slices.Contains(f.mailboxes, mailbox)
 }
 
-// Failure returns the last error of a server that fails again and again, and otherwise nil. A server counts as
-// failing until Read or TestLogin succeeds, so the caller must call one of them now and then.
+// Failure returns the last error of a server whose latest readings have all failed, so that the status can show
+// it. Otherwise it returns nil. Only a successful Read or TestLogin ends a failure, so the caller must call one of
+// them now and then.
 func (r *Reader) Failure(addr string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -132,7 +135,7 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 	inventory, err := r.Read(ctx, k.addr, k.mailbox, e.since)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cached += len(inventory.Folders)
+	r.cached += len(inventory.Folders) // the map has one entry for each message
 	remove := func() {
 		r.cached -= len(inventory.Folders)
 		if r.cache[k] == e {

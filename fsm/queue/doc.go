@@ -10,11 +10,12 @@
 //   - report.go: outcomes of deliveries are recorded, until the message is finished.
 //   - notices.go: the sender is notified of success and delay.
 //   - poison.go: messages that repeatedly crash members are not tried any more.
-//   - reroute.go: queued messages follow changes of the directory.
+//   - reroute.go: queued messages follow changes of the directory, which says where each address belongs.
 //   - operator.go, bounce.go, redirect.go: operators change queued messages.
 //   - takeover.go, protect.go: messages of a failed member get other servers.
 //   - drain.go, holders.go: all mail of a drained or removed member moves elsewhere.
 //   - lostcontent.go: no member has the content of a message.
+//   - resubmission.go: mail that is sent again updates the counts of its request.
 //
 // Package safetynet decides which finished messages are sent again, and creates new
 // messages for that.

@@ -9,12 +9,13 @@ import (
 )
 
 // A resubmission is a message that sends delivered mail again, because a resubmit request asks for it.
-// Package safetynet creates resubmissions, and this package expands and delivers them like other mail. The
-// functions here keep the counts and waits of the request right meanwhile. They are not in safetynet,
-// because that package imports this one.
+// Package safetynet creates resubmissions, and this package delivers them like other mail. Meanwhile, the
+// request must show for how many recipients each server sends mail, and which deliveries it still waits for.
+// The functions here update that. They are not in safetynet, because that package imports this one.
 
-// filterExpanded returns those of the next members of a resubmission's groups that the request asks for,
-// and counts them. The expansion has already left out recipients that have the message.
+// filterExpanded is called while a large group address of a resubmission is expanded piece by piece. It
+// returns the recipients in the next piece that the request asks for, and counts them in the request.
+// The expansion has already left out recipients that have the message.
 func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) []directory.Resolved {
 	r := t.EditRequest(m.Request)
 	if r == nil {
@@ -22,14 +23,16 @@ func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) 
 	}
 	next = slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
 	if len(next) > 0 {
-		const shadow = true // only a shadow server resolves groups again
+		// The server that first delivered a message sends it again to the recipients that it has recorded.
+		// Groups are expanded again only if another server stands in, and that server owns m now.
+		const shadow = true
 		CountServed(r.Request, m.Primary, shadow, len(next))
 	}
 	return next
 }
 
-// CountServed adds n to the recipients to which a member sends mail for a request. shadow means that the
-// member does so in place of the member that delivered the mail first.
+// CountServed records in a request that the server by sends mail to n more recipients. shadow means that
+// this server stands in for the server that delivered the mail first.
 func CountServed(r *tables.Request, by mail.MemberID, shadow bool, n int) {
 	for i := range r.ServedBy {
 		if s := &r.ServedBy[i]; s.Member == by && s.Shadow == shadow {
@@ -40,9 +43,9 @@ func CountServed(r *tables.Request, by mail.MemberID, shadow bool, n int) {
 	r.ServedBy = append(r.ServedBy, tables.RequestServer{Member: by, Shadow: shadow, Count: n})
 }
 
-// stopWaiting is called when recipient i has got the message after all. Open requests that
-// wait for a member to send it again give that up. It must be called before the delivery
-// time changes, because the keys of waiting deliveries contain it.
+// stopWaiting is called when recipient i has got the message after all, so that no open request keeps waiting
+// for a server that could send it again. It must be called before the delivery time changes, because the
+// keys of waiting deliveries contain that time.
 func stopWaiting(t *tables.Tx, m *tables.Message, i int) {
 	for _, r := range t.EditOpenRequests() {
 		for _, w := range slices.Clone(r.Waiting) {

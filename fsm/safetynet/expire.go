@@ -12,6 +12,13 @@ import (
 // The Safety Net is the delivered mail that members keep, so that it can be sent again if a mailbox server
 // loses it. This file removes mail from it when its hold time is over. The leader proposes that as a
 // command, so that all members remove the same messages at the same point of the log.
+//
+// A message is removed safety-net-hold-time after its last delivery, with three exceptions:
+//
+//  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
+//     lost mail, and no resubmit request could ask for it yet (hold_time.go).
+//  2. A message that an open resubmit request needs is pinned until the request is done with it (pinned.go).
+//  3. A message stays longer if its standby, the shadow server, has not confirmed the delivery (expireMessage).
 
 // Expire applies Expire: it removes mail from the Safety Net after its hold time,
 // the oldest first, and at most c.Rows messages. The hold time begins with the
@@ -79,8 +86,8 @@ func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) 
 	p := t.Params()
 	cut := t.Ago(p.SafetyNetHoldTime)
 	for i := range e.Recipients {
-		// If only the Shadow Safety Net still has the message, its deliveries stay until
-		// the message is removed.
+		// Each delivery has its own hold time. But if only the shadow server still keeps the message, the
+		// deliveries stay until the message is removed.
 		r := &e.Recipients[i]
 		if r.Held() && r.Done < cut && e.Status != tables.StatusShadowOnly {
 			r.LeftSafetyNet = true
@@ -88,14 +95,16 @@ func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) 
 	}
 	switch {
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
+		// The message stays, because it has pending recipients, or its own hold time is not over.
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
-		// The message expires on the member that delivered it (Primary Safety Net). Its standby, the shadow
-		// server, has not acknowledged that the message is finished, so it keeps the message for
-		// message-expiration-timeout longer.
+		// The message expires on the member that delivered it. The shadow server has not confirmed the delivery,
+		// so it counts the message as queued until message-expiration-timeout is over. Only then does the
+		// hold time of the shadow server begin, and it covers all deliveries again.
 		e.Note(tables.Event{Kind: tables.EventExpire, At: t.Now(), Member: e.Primary})
-		e.Status, e.ShadowHoldStart = tables.StatusShadowOnly, e.Finished.Add(p.MessageExpirationTimeout)
+		e.Status = tables.StatusShadowOnly
+		e.ShadowHoldStart = e.Finished.Add(p.MessageExpirationTimeout)
 		for i := range e.Recipients {
-			e.Recipients[i].LeftSafetyNet = false // they can still be resubmitted from the Shadow Safety Net
+			e.Recipients[i].LeftSafetyNet = false
 		}
 	default:
 		t.Drop(e)

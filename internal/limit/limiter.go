@@ -86,8 +86,8 @@ func (l *Limiter) findNetwork(prefix netip.Prefix) *network {
 	return n
 }
 
-// forgetNetworks removes networks with a full bucket, and the oldest ones above
-// NetworksMax. The caller holds mu.
+// forgetNetworks bounds the memory. It removes networks that were idle for as long as an empty bucket needs
+// to fill, and the oldest networks above NetworksMax. The caller holds mu.
 func (l *Limiter) forgetNetworks(now time.Time) {
 	for e := l.recent.Back(); e != nil; e = l.recent.Back() {
 		n := e.Value.(*network)

@@ -234,8 +234,8 @@ func (s *Store) writeIndex(seg *segment) error {
 	return nil
 }
 
-// blockCache keeps the index blocks that were read. Contents that were stored at about the
-// same time are in the same blocks.
+// blockCache keeps the index blocks that were read. This saves many reads, because the id of a content begins
+// with its time, so contents that were stored at about the same time are in the same blocks.
 type blockCache map[blockAt][]entry
 
 type blockAt struct {
