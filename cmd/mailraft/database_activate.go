@@ -42,6 +42,9 @@ func changeHost(s *session, host string, op ops.Op) error {
 	if s.Args().Len() > 0 || s.String("copy") != "" {
 		return usageError("a host applies to all its databases; omit the database and --copy")
 	}
+	if s.IsSet("data-through") {
+		return usageError("--data-through describes one copy; use it with a database and --copy")
+	}
 	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, s.newOrder())
 	if err != nil {
 		return err
