@@ -13,11 +13,13 @@ import (
 // loses it. This file removes mail from it when its hold time is over. The leader proposes that as a
 // command, so that all members remove the same messages at the same point of the log.
 //
-// A message is removed safety-net-hold-time after its last delivery, with three exceptions:
+// A message is removed when the hold time (the parameter safety-net-hold-time) has passed since its last
+// recipient got an outcome. There are three exceptions:
 //
 //  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
-//     lost mail, and no resubmit request could ask for it yet (hold_time.go).
-//  2. A message that an open resubmit request needs is pinned until the request is done with it (pinned.go).
+//     lost mail that has not been asked for yet (isHolding and HeldAfterRestore; see hold_time.go).
+//  2. An open resubmit request, an order to send delivered mail again, may still need the message. Then the
+//     message is pinned: it stays until the request has nothing more to send (pinned.go).
 //  3. A message stays longer if its standby, the shadow server, has not confirmed the delivery (expireMessage).
 
 // Expire applies Expire: it removes mail from the Safety Net after its hold time,
@@ -75,8 +77,8 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
 
-// expireMessage removes the expired deliveries of a message from the Safety Net, and
-// the message itself if nothing holds it any more.
+// expireMessage removes the expired deliveries of a message from the Safety Net, and then the message itself if
+// its own hold time is over. If one of the requests in pinning needs the message, it is pinned instead.
 func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) {
 	e.KeptForRequest = findPinning(t, e.Message, pinning)
 	if e.KeptForRequest != 0 {

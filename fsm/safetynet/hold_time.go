@@ -9,20 +9,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Members keep delivered mail in the Safety Net for the hold time. A failover to another copy of a mailbox
-// database can only restore mail that is still there. This file says how far back the Safety Net reaches,
-// when mail is kept for longer, and when the hold time is too short for a copy.
+// Members keep delivered mail for the hold time (safety-net-hold-time), and this mail is the Safety Net. A failover
+// to another copy of a mailbox database can only restore mail that is still there. This file answers three questions:
+//
+//  1. How far back does the Safety Net reach (HeldSince)? Normally one hold time.
+//  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. WhyHeld only reads
+//     whether that is so, and returns the reason as a Held. isHolding is its variant for log entries.
+//  3. Is the hold time too short for a failover to a copy (HoldWarning)?
 
 // HeldSince returns the time since which the Safety Net is complete: all mail that
 // was delivered at this time or later can still be resubmitted.
 func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 	s := t.Settings()
+	// While expiry is paused, after an outage or after a restore from a backup, the hold time counts back from
+	// the last moment at which mail could expire.
 	if h, ok := WhyHeld(t, now); ok {
 		now = h.From
 	}
 	if r, ok := t.HeldAfterRestore(now); ok {
 		now = min(now, r.BackupTime)
 	}
+	// HeldFrom matters after the hold time was made longer, which does not bring expired mail back.
 	return max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
 }
 
@@ -36,6 +43,7 @@ func WhyHeld(t tables.Tables, now mail.Time) (h Held, ok bool) {
 		return Held{}, false
 	}
 	for d := range t.Databases() {
+		// The active copy is from before the end of the outage, and has not been found healthy since.
 		if d.Active != "" && d.Since < h.Since && t.HealthOf(d, d.Active).LastHealthy < h.Since {
 			h.Databases = append(h.Databases, d.Name)
 		}
@@ -51,11 +59,11 @@ type Held struct {
 	From      mail.Time // last log entry before the outage
 	Since     mail.Time // first log entry after it
 	Until     mail.Time // the latest time at which this ends
-	Databases []string  // their active copy was neither healthy nor replaced since the outage
+	Databases []string  // databases whose active copy was neither healthy nor replaced since the outage
 }
 
-// isHolding reports whether nothing expires now; see WhyHeld. When that is over, it
-// removes the record of the outage.
+// isHolding reports whether expiry is paused after an outage; see WhyHeld. When the pause is over, isHolding
+// removes the times of the outage from the state.
 func isHolding(t *tables.Tx) bool {
 	if t.Settings().Boundary.QuorumReturned == 0 {
 		return false
@@ -79,9 +87,10 @@ func HoldWarnings(p params.Params, d tables.Database) (w []string) {
 	return w
 }
 
-// HoldWarning returns a warning if the hold time may be too short for a failover to
-// a copy, or an empty text. The mail that the copy lacks must still be held when the
-// request for it can be served.
+// HoldWarning returns a warning if the hold time may be too short for a failover to a copy, or an empty text.
+// The mail that the copy lacks must still be there when it is sent again. That mail may be as old as the lag of
+// the copy, by which it is kept behind on purpose, plus its slack. Then the failover waits for failover-after,
+// and the sending may wait for a member that is down for unresponsive-primary-timeout.
 func HoldWarning(p params.Params, database string, c tables.Copy) string {
 	slack := Slack(p, c)
 	need := c.Lag.Std() + slack + p.FailoverAfter + p.UnresponsivePrimaryTimeout

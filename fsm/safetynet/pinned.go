@@ -8,13 +8,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Delivered mail expires after its hold time, but not while an open resubmit request still has to send it
-// again. Creating a request marks no messages, because there may be very many. Instead, when Expire finds
-// a message whose hold time is over, it pins the message if an open request needs it. A pinned message has
-// one key in TabPinned, instead of those in TabExpiry. When the request has nothing more to send, the
-// message is unpinned and expires.
+// Delivered mail expires after a fixed time, the hold time, but not while an open resubmit request still has to send
+// it again. Creating a request marks no messages, because there may be very many. Instead, when Expire finds
+// a message whose hold time is over, it pins the message if an open request needs it: Message.KeptForRequest gets
+// the number of the request. A pinned message has one key in the index TabPinned, instead of its keys in TabExpiry.
+// When the request has nothing more to send, the message is unpinned and expires.
 
-// pinningRequests returns the requests that messages may be kept for.
+// pinningRequests returns the requests that messages may be kept for. It leaves out the parts of a request
+// (Children, which name it as their Parent), because the parent does their work.
 func pinningRequests(t *tables.Tx) (rs []*tables.RequestEdit) {
 	for _, r := range t.EditOpenRequests() {
 		if r.Parent == 0 && Pins(r.Request) {
@@ -35,8 +36,12 @@ func findPinning(t *tables.Tx, m *tables.Message, rs []*tables.RequestEdit) uint
 	return 0
 }
 
-// needsMessage reports whether the request may still send a message, or has created
-// it. Messages that it has created show to whom it has sent mail already.
+// needsMessage reports whether a request needs a message, for one of two reasons:
+//
+//  1. The request has created the message. Such messages are the only record of the recipients that the request
+//     has sent mail to.
+//  2. The request asks for a delivery of the message, and its scan has either not reached the delivery yet, or
+//     has set it aside to wait for a member.
 func needsMessage(t *tables.Tx, r *tables.RequestEdit, m *tables.Message) bool {
 	if m.Request == r.ID || m.Request != 0 && slices.Contains(r.Children, m.Request) {
 		return true

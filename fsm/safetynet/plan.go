@@ -11,10 +11,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Plan is the result of a dry run. It shows an operator how much mail a resubmit request would send again,
-// and what would be missing, before the request is made. A dry run makes the same decisions as a real
-// request (see decider), but only counts them. It assumes that no time passes and that no member comes up.
-// Its requests have no numbers.
+// Plan is the result of a dry run. It shows an operator how much delivered mail a resubmit request would send again,
+// and what would be missing (the gaps), before the request is made. A dry run makes the same decisions as the command
+// Advance does for a real request (see decider), but only counts them. It assumes that no time passes and that no
+// member comes up. Its requests are not stored, so they have no numbers.
+//
+// Mail that a standby member would send in place of an unavailable member is counted separately, in one shadow
+// request for each unavailable member.
 type Plan struct {
 	Request tables.Request   // with its counts, gaps, and the members that would serve it or be waited for
 	Shadows []tables.Request // its parts that standby members would send in place of an unavailable member
@@ -63,6 +66,7 @@ func NewActivationRequest(t tables.Tables, d tables.Database, start, now mail.Ti
 // unsent mail of earlier activations' requests, so it may begin before start.
 func RequestOfActivation(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
 	r := NewActivationRequest(t, d, start, now)
+	// These are the steps of TakeOverRequests, without ending the old requests.
 	for old := range t.OpenRequests() {
 		gaps := slices.Clone(old.Gaps)
 		for _, id := range old.Children {
@@ -89,6 +93,7 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 	if r.Rate != 0 {
 		p.Rate = min(p.Rate, r.Rate)
 	}
+	// A member that was removed without handing over its delivered mail has a shadow request from the start.
 	for _, part := range lostParts(t, r, now) {
 		p.Shadows = append(p.Shadows, shadowRequest(&r, part))
 	}
@@ -107,38 +112,40 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 // planRows is how many deliveries are looked at between two calls of stop.
 const planRows = 500
 
-// add counts a choice that Advance would carry out.
+// add counts a choice, the decision about the deliveries of one message, as Advance would when it carries it out.
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {
-	case len(c.matched) == 0:
+	case len(c.matched) == 0: // the request asks for no delivery of this message
 		return
-	case c.source.waitFor != 0:
+	case c.source.waitFor != 0: // the message cannot be sent before that member is available
 		countSkipped(r, c)
 		countWaiting(r, c, d.now)
 		return
 	}
-	if c.source.onBehalf != 0 {
+	if c.source.onBehalf != 0 { // that member cannot send the message
 		r = p.shadowRequestFor(r, c)
 	}
 	count(r, c)
 	countPlanned(r, c, len(c.recipients))
 	d.planned.add(c.origin, c.recipients)
 
-	// Groups that Advance would leave to later entries are expanded here.
+	// Advance would leave large groups of recipients to later entries, so they are expanded here. Only a standby
+	// member sends to groups, when it resolves the original envelope again.
+	const byStandby = true
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.wasSentKey(&c, addressKey) }
 		next, groups = directory.Expand(d, groups, command.RecipientsPerRow, wasSent)
-		var members []tables.Recipient
+		var recipients []tables.Recipient
 		for _, x := range next {
 			if d.request.Wants(x) {
-				members = append(members, resubmissionTo(x))
+				recipients = append(recipients, resubmissionTo(x))
 			}
 		}
-		queue.CountServed(r, c.source.server, true, len(members))
-		countPlanned(r, c, len(members))
-		d.planned.add(c.origin, members)
+		queue.CountServed(r, c.source.server, byStandby, len(recipients))
+		countPlanned(r, c, len(recipients))
+		d.planned.add(c.origin, recipients)
 	}
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)

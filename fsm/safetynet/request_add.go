@@ -10,11 +10,16 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A resubmit request sends delivered mail again from the Safety Net, where members keep it for a while.
-// This file checks and stores a new request; resubmit.go then does the work. It also notes from the start
-// what cannot be sent as usual, so that the operator sees it: mail that has expired is a gap, and mail
-// that a lost member had delivered gets a shadow request, which counts what other members send in its
-// place.
+// A resubmit request sends delivered mail again from the Safety Net, where members keep it for a while. An operator
+// creates a request, or an activation does: the switch of a mailbox database to another of its copies. This file
+// checks and stores a new request; resubmit.go then does the work.
+//
+// Normally the member that delivered a message sends it again, from its Primary Safety Net. Two exceptions are
+// noted from the start, so that the operator sees them:
+//
+//  1. The mail at the beginning of the requested interval may have expired. That part is a gap (expiredGaps).
+//  2. A member may have been removed without handing over its mail (lostParts). Standby members then send that mail
+//     from their own copies, their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
 func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
@@ -131,7 +136,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	if refusal = parseAddresses(t, c, &r); refusal != nil {
 		return r, refusal
 	}
-	if c.Unresponsive != "" {
+	if c.Unresponsive != "" { // the operator names a member that the request must not wait for
 		m, ok := t.MemberNamed(c.Unresponsive)
 		if !ok {
 			return r, mail.Replyf(550, "5.1.0", "there is no member %s", c.Unresponsive)
@@ -173,7 +178,8 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 
 // resolveResubmitTo returns the one mailbox that a request sends everything to.
 func resolveResubmitTo(t tables.Tables, address string) (directory.Resolved, *mail.Reply) {
-	found, rest := directory.Resolve(t, []string{address}, true, 1)
+	const relay, limit = true, 1 // outside addresses are resolved, too, so that they get their own refusal
+	found, rest := directory.Resolve(t, []string{address}, relay, limit)
 	switch {
 	case len(found) != 1 || len(rest) > 0 || len(found[0].Via) > 0:
 		return directory.Resolved{}, mail.Replyf(550, "5.1.1", "resubmit to %s: this is a group; name one mailbox", address)
@@ -186,9 +192,8 @@ func resolveResubmitTo(t tables.Tables, address string) (directory.Resolved, *ma
 	}
 }
 
-// AddRequest numbers and stores a request that was checked before, together with
-// its shadow requests. For an activation, Database, Activation, Start, End and Gaps
-// are set.
+// AddRequest numbers and stores a request that was checked before, together with its shadow requests. For the
+// request of an activation, the caller must set Database, Activation, Start, End and Gaps.
 func AddRequest(t *tables.Tx, r tables.Request) tables.Request {
 	r.Created, r.State = t.Now(), tables.RequestRunning
 	if r.Activation != 0 {
@@ -239,9 +244,8 @@ type lostPart struct {
 	start, end mail.Time
 }
 
-// lostParts returns the parts of a request's interval for which a member had the
-// Primary Safety Net that was later removed without handing it over. Parts that
-// have expired are left out.
+// lostParts returns one part of a request's interval for each former member that was removed without handing over
+// its Primary Safety Net. The part is the time in which it was a member. Parts whose mail has expired are left out.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
 	held := HeldSince(t, now)
 	for f := range t.Formers() {

@@ -8,10 +8,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file has the life cycle of a resubmit request, an order to send delivered mail again. Operators and
-// back pressure, the automatic protection against overload, suspend and resume it. It ends by itself when
-// all its mail has an outcome, and its last state tells the operator whether mail is missing. Parts of a
-// request that standby members send (shadow requests) follow their parent.
+// This file has the life cycle of a resubmit request, an order to send delivered mail again. A request scans the
+// delivered mail, and creates a new message for each message that it finds.
+//
+//  1. It is running during the scan. After the scan it is waiting, if some mail can only be sent by a member that is
+//     not available.
+//  2. Operators suspend and resume it. So does back pressure, the automatic protection against overload.
+//  3. It ends by itself when all its messages have an outcome. Its last state tells the operator whether there are
+//     gaps (mail that was no longer there to be sent) or failed deliveries.
+//
+// A request may have Children, its shadow requests. They count what standby members send in place of an unavailable
+// member. They cannot be changed separately, but follow their Parent.
 
 // RequestChange applies RequestChange. A cancelled request creates no more
 // messages. Those that it has created stay queued like any other mail.
@@ -27,7 +34,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 	case r.Parent != 0:
 		return command.Refuse(550, "5.5.0", "request %d is part of request %d; %s request %d instead",
 			r.ID, r.Parent, c.Op, r.Parent)
-	case !r.Open() && c.Op == ops.Cancel:
+	case !r.Open() && c.Op == ops.Cancel: // no error, because the command may be a repeated one
 		return command.Answer{}
 	case !r.Open():
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
@@ -44,7 +51,7 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 		// Back pressure does not resume what an operator has suspended.
 		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
-	default:
+	default: // the request is in that state already, or back pressure may not change it
 		return command.Answer{}
 	}
 	return command.Answer{Count: 1}
@@ -73,9 +80,10 @@ func endRequest(t *tables.Tx, r *tables.RequestEdit, s tables.RequestState, reas
 	t.DeleteRange(k, k.End())
 }
 
-// recordMissing notes in the database since when its active copy lacks mail, if the request of its
-// activation ends without having sent everything. Otherwise copies that are filled from the active one
-// would count as complete. It must be called before the request ends.
+// recordMissing concerns the request that was created when the active copy of a mailbox database became active. If
+// that request ends without having sent everything, recordMissing notes in the database since when the copy lacks
+// mail. Otherwise copies that are filled from the active one would count as complete. recordMissing must be called
+// before the request ends.
 func recordMissing(t *tables.Tx, r *tables.RequestEdit) {
 	d, ok := t.Database(r.Database)
 	if !ok || r.Parent != 0 || r.Activation != d.Activation {
@@ -96,10 +104,10 @@ func UpdateState(t *tables.Tx, r *tables.RequestEdit) {
 		root = t.EditRequest(r.Parent)
 	}
 	switch {
-	case !r.Open() || root == nil:
+	case !r.Open() || root == nil: // the request has ended, or its parent was removed
 	case isComplete(t, r, root):
 		endRequest(t, r, finalState(t, r), "", "")
-	case r.State == tables.RequestSuspended:
+	case r.State == tables.RequestSuspended: // it stays so until it is resumed
 	case root.Scanned && len(root.Waiting) > 0:
 		r.State = tables.RequestWaiting
 	default:
@@ -107,9 +115,9 @@ func UpdateState(t *tables.Tx, r *tables.RequestEdit) {
 	}
 }
 
-// isComplete reports whether a request, or a shadow request of root, has nothing
-// left to do: the scan is finished, nothing waits, and every message that it
-// created has an outcome. A request is complete after its shadow requests.
+// isComplete reports whether r has nothing left to do: queued mail was retried, the scan is finished, nothing waits,
+// and every message that r created has an outcome. root is the parent of r, or r itself if it has none. A parent is
+// complete only after its shadow requests have ended.
 func isComplete(t *tables.Tx, r, root *tables.RequestEdit) bool {
 	if !root.Scanned || root.RetryCursor != nil || len(root.Waiting) > 0 {
 		return false

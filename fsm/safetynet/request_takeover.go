@@ -12,7 +12,17 @@ import (
 // When another copy of a mailbox database becomes active, a resubmit request sends it the delivered mail
 // that it lacks. If a further copy is activated before that request has sent everything, this copy may
 // lack the rest, too. So the new request takes over the rest, and a database has at most one such request
-// that still scans. A gap is a part of a request's interval whose mail cannot be sent.
+// that still scans.
+//
+// A request goes through the deliveries of an interval in the order of their times (its scan). Its mail is unsent if
+//
+//  1. the scan has not reached the delivery, or
+//  2. the delivery waits for a member that is not available, or
+//  3. the delivery is in a known gap.
+//
+// A gap is a part of the interval whose mail cannot be sent. In a known gap (Count > 0), the request has found the
+// deliveries, but no member had the bytes of the messages; a later request may have more luck. In any other gap, the
+// mail has expired for good. The gaps of a request's Children, which count what standby members send, count as well.
 
 // TakeOverRequests ends the unfinished requests of earlier activations of the
 // database, and extends next to cover their unsent mail. The caller then adds next,
@@ -27,8 +37,8 @@ func TakeOverRequests(t *tables.Tx, next *tables.Request) {
 	}
 }
 
-// extend makes next cover the unsent mail of r, which begins at unsent, and sets
-// the gaps of next in that interval.
+// extend makes next cover the unsent mail of the older request r, which begins at the time unsent. It also corrects
+// the gaps of next in that interval, because r has kept some mail from expiring.
 func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 	next.Start = min(next.Start, unsent)
 	addGap := func(g tables.RequestGap) {
@@ -36,7 +46,8 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// Mail that the scan of r has passed without sending it may have expired, if r is older than the hold time.
+	// Mail that the scan of r has passed without sending it may have expired, if r was created before HeldSince,
+	// the time back to which delivered mail is kept.
 	if unsent < r.Position() && r.Created < HeldSince(t, now) {
 		for _, g := range expiredGaps(t, tables.Request{Start: unsent, End: r.End}, now) {
 			addGap(g)
@@ -125,8 +136,7 @@ func firstUnsent(t tables.Tables, r *tables.Request, gap mail.Time) mail.Time {
 	return first
 }
 
-// firstGap returns where the first gap of a request and its shadow requests begins
-// that has known deliveries, or zero if there is none.
+// firstGap returns the start of the earliest known gap of a request and its children, or zero if there is none.
 func firstGap(t *tables.Tx, r *tables.Request) mail.Time {
 	gaps := slices.Clone(r.Gaps)
 	for _, id := range r.Children {

@@ -43,8 +43,8 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 	}
 	rows := tables.LimitRows(c.Rows)
 
-	// The request of an activation begins with mail that is still queued, because
-	// that was never delivered to any copy.
+	// If the request was made because another database copy became active (an activation), it begins with the mail
+	// that is still queued for the database, which no copy has got yet. RetryCursor is set until that is done.
 	if r.RetryCursor != nil {
 		retryQueuedMail(t, r, rows)
 		return command.Answer{More: CanAdvance(t.Tables, r.Request, t.Now())}
@@ -134,6 +134,7 @@ func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (i
 // them.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
+		// The original envelopes are looked up in the directory again, and each may lead to many recipients.
 		rows = min(rows, resolvedMessagesMax)
 	}
 	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, messagesMax))
@@ -179,13 +180,13 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	}
 	c := d.decide(m, f.recipients)
 	switch {
-	case len(c.matched) == 0:
+	case len(c.matched) == 0: // the request asks for no delivery of this message
 		return
-	case c.source.waitFor != 0:
+	case c.source.waitFor != 0: // the message cannot be sent before that member is available
 		addWaiting(t, r, c)
 		return
 	}
-	if c.source.onBehalf != 0 {
+	if c.source.onBehalf != 0 { // that member cannot send the message from its Primary Safety Net
 		r = shadowRequestFor(t, r, c)
 	}
 	count(r.Request, c)
@@ -194,9 +195,8 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	}
 }
 
-// shadowRequestFor returns the shadow request of r that counts the messages sent on
-// behalf of a member, because its Primary Safety Net cannot send them. It is
-// created if needed.
+// shadowRequestFor returns the shadow request for a choice, and creates it if needed. A shadow request is a child of
+// r that only counts: it has the messages that other members send in place of one unavailable member.
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
 	for _, id := range r.Children {
 		s := t.EditRequest(id)
@@ -232,6 +232,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Recipients = c.recipients
 	e.ContentLost = old.ContentLost
 
+	// The new message needs a member that delivers it, a standby, and the list of the members that have its content.
 	e.Primary = c.source.server
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.Has(old) })
 	s := t.Settings()

@@ -8,13 +8,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request counts what it does with each delivery that it finds, so that the operator can see
-// what was sent again, what was skipped and why, and what is lost. Real requests and dry runs both count
-// with these functions, so their numbers agree. A choice is the decision about the deliveries of one
-// message.
+// A resubmit request sends delivered mail again. It counts what it does with each delivery that it finds, so that
+// the operator can see what was sent again, what was skipped and why, and what is lost. Real requests and dry runs
+// both count with these functions, so their numbers agree.
+//
+// A choice is the decision about the deliveries of one message. Its deliveries are counted like this:
+//
+//  1. c.matched lists all deliveries that the request asks for. Each of them is either skipped or selected.
+//  2. For the skipped ones, the choice only has a number for each reason (countSkipped).
+//  3. c.selected lists the rest, which are to be sent again. If no member has the bytes of the message any more
+//     (c.source.lost), they are counted as lost instead (countLost).
+//
+// Counts.Matched, which the operator sees, is the sum of the skipped and the selected deliveries. Deliveries that
+// must wait for a member are added to it only when the wait is over, so the callers also use countSkipped alone.
 
-// count adds a choice to the counts of a request. The outcomes of the new message
-// are counted when it is saved.
+// count adds a choice to the counts of a request, and widens First and Last, the range of the matched delivery
+// times. The outcomes of the new message are counted later, whenever that message is saved.
 func count(r *tables.Request, c choice) {
 	countSkipped(r, c)
 	r.Counts.Matched += len(c.selected)
@@ -25,11 +34,12 @@ func count(r *tables.Request, c choice) {
 		}
 		r.Last = max(r.Last, at)
 		if c.source.lost && slices.Contains(c.selected, i) {
-			countLost(r, at, c.source.onBehalf)
+			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the message
 		}
 	}
 	if n := len(c.recipients); n > 0 {
-		queue.CountServed(r, c.source.server, c.source.onBehalf != 0, n)
+		byStandby := c.source.onBehalf != 0 // the server stands in for the member that delivered the message
+		queue.CountServed(r, c.source.server, byStandby, n)
 	}
 }
 
@@ -37,15 +47,16 @@ func count(r *tables.Request, c choice) {
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
 	n.Matched += c.already + c.moved + c.gone
-	n.AlreadySent += c.already
-	n.Underway += c.underway
-	n.Moved += c.moved
-	n.Removed += c.gone
-	n.Outside += c.outside
+	n.AlreadySent += c.already // this request has sent the message to the mailbox, or another one is sending it
+	n.Underway += c.underway   // the part of c.already that another request is sending
+	n.Moved += c.moved         // the mailbox is in another database now
+	n.Removed += c.gone        // the mailbox was removed
+	n.Outside += c.outside     // counts new addresses that lead to other mail systems, not deliveries, so not in Matched
 }
 
-// countLost notes a delivery whose content no member has. The request has one gap, an interval with
-// missing mail, for each member that should have had such content. The gap grows to cover the delivery.
+// countLost notes a delivery whose message no member has. The request has one gap, an interval with missing mail,
+// for each member that should have had such a message. The gap grows to cover the delivery. Gaps with a Count of
+// zero are left alone, because they stand for expired mail, whose amount is unknown.
 func countLost(r *tables.Request, at mail.Time, member mail.MemberID) {
 	for i := range r.Gaps {
 		if g := &r.Gaps[i]; g.Member == member && g.Count > 0 {

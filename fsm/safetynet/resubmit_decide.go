@@ -11,11 +11,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A decider decides about the deliveries that a resubmit request finds: which member sends them again, and
-// to which recipients. Normally that is the member that delivered the message, from its Primary Safety
-// Net. If that member is not available, the message's standby sends it from its Shadow Safety Net.
+// A decider decides about the deliveries that a resubmit request, an order to send delivered mail again, has found.
+// For each message it takes three steps:
 //
-// A decider only reads. Advance carries its choices out, and Plan only counts them, so a dry run always
+//  1. It finds the deliveries that the request asks for. These are matched.
+//  2. It chooses the source, the member that sends the message again. Normally that is the primary server, which
+//     delivered the message and keeps it in its Primary Safety Net. If that member is not available, the message's
+//     standby (shadow server) or another member sends it on its behalf, from a Shadow Safety Net. The member must
+//     have the content, the bytes of the message. If none qualifies now, the deliveries wait or are lost.
+//  3. It skips the matched deliveries that need not or cannot be repeated. The rest are selected.
+//
+// A decider only reads. The command Advance carries its choices out, and Plan only counts them, so a dry run always
 // agrees with the real one.
 type decider struct {
 	tables.Tables
@@ -29,8 +35,8 @@ type decider struct {
 	resolveAgain bool
 	resolved     int // recipients that were resolved again so far
 
-	// awaitFetch is true while a running member that lacks a content may still
-	// fetch it. Then deliveries wait for that member instead of becoming a gap.
+	// awaitFetch is true while a running member that lacks a content may still fetch it. Then deliveries wait for
+	// that member instead of being counted as lost, as a gap of the request. resumeWaiting ends this after a timeout.
 	awaitFetch bool
 
 	resubmitted resubmittedIDs
@@ -147,8 +153,8 @@ type source struct {
 	waitFor mail.MemberID // no other member can send it before this one is available
 	lost    bool          // no member has the content
 
-	// onBehalf is set if a Shadow Safety Net sends the message. It is the member
-	// that would send it from its Primary Safety Net, but cannot.
+	// onBehalf is the member that should send the message from its Primary Safety Net, but cannot. It is set if a
+	// Shadow Safety Net is to send the message instead, or if the message is lost.
 	onBehalf mail.MemberID
 	// needsContent is set with waitFor if the wait is for the content, and not for
 	// the Primary Safety Net.
@@ -164,7 +170,7 @@ func (d *decider) chooseSource(m *tables.Message) source {
 	s := d.Settings()
 	primary := s.Member(m.Primary)
 	switch {
-	case m.LostWith != 0 || primary == nil || primary.Retired != 0:
+	case m.LostWith != 0 || primary == nil || primary.Retired != 0: // LostWith is a primary server that was removed
 		return d.shadowSource(m)
 	case m.Status == tables.StatusShadowOnly: // the message has expired there, and only the shadow is left
 		return d.shadowSource(m)
@@ -204,7 +210,7 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 	var good, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.Retired != 0 || mb.Drained != 0 || !mb.Has(m):
+		case !mb.Up || mb.Retired != 0 || mb.Drained != 0 || !mb.Has(m): // cannot send the message at all
 		case mb.InService() && !unresponsive(mb):
 			good = append(good, mb.ID)
 		default:
@@ -312,8 +318,9 @@ func (d *decider) selectFromEnvelope(c *choice) {
 		return
 	}
 	c.selected, c.resolvedAgain = c.matched, true
+	const relay = true // outside addresses are resolved, too, so that they can be counted
 	var found []directory.Resolved
-	found, c.groups = directory.Resolve(d, envelope, true, command.RecipientsPerRow)
+	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
 	d.resolved += len(found)
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
@@ -326,9 +333,9 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	c.envelope = envelope
 }
 
-// originalEnvelope returns the envelope recipients of the message as it was
-// accepted. A piece of a large group has none of its own. If the whole message was
-// removed, only the recipients of the matched deliveries are known.
+// originalEnvelope returns the envelope recipients of the message as it was accepted. Mail to a large group is
+// split into several messages (pieces), and only their Parent has the envelope. If the parent was removed, only the
+// recipients of the matched deliveries are known.
 func (d *decider) originalEnvelope(c *choice) []string {
 	if e := c.message.Envelope.Recipients; len(e) > 0 {
 		return slices.Clone(e)

@@ -31,8 +31,8 @@ func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 	return append(found, foundMessage{id: d.ID, recipients: []int{d.Recipient}})
 }
 
-// nextDeliveries continues the scan by up to limit deliveries, and moves the
-// cursor. It returns more only to complete the last message.
+// nextDeliveries continues the scan by up to limit deliveries, and moves the cursor. It exceeds the limit only to
+// complete the deliveries of the last message. At the end of the scan it sets r.Scanned.
 func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessage {
 	if r.MessageID != "" {
 		return nextByMessageID(t, r, limit)
@@ -153,7 +153,7 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 	}
 	rc := &m.Recipients[i]
 	switch {
-	case !rc.Held():
+	case !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired
 		return false
 	case rc.Done < r.Start || rc.Done >= r.End:
 		return false
@@ -167,7 +167,9 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		r.Recipient != tables.AddressKey(rc.Original):
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
-		return false // it went to the copy that this activation made active, or to a later one
+		// The request was made when another copy of the database became active, and has the number of that
+		// activation. The delivery went to that copy or to a later one, so the copy does not lack it.
+		return false
 	}
 	return true
 }

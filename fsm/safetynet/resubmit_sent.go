@@ -8,17 +8,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file keeps resubmit requests, which send delivered mail again, from causing duplicates. A request
-// sends a message to each recipient once, and not while another request is sending it. There is no
-// separate record of this: the messages that requests have created are the record. A finished delivery of
-// another request is no reason to skip a message, because the mailbox may have lost it since. Only the
-// mailbox knows that.
+// This file keeps resubmit requests, which send delivered mail again, from causing duplicates. The rules are:
+//
+//  1. A request sends a message to each recipient only once.
+//  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
+//     for the mail in any case (Request.Again).
+//  3. A finished delivery of another request is no reason to skip, because the mailbox may have lost the message since.
+//
+// There is no separate record of this. The messages that requests have created (resubmissions) are the record, and
+// each names the original message as its origin. A dry run creates no messages, and has decider.planned instead.
 
 // sentBefore lists the recipients that must be skipped, because of an earlier
 // resubmission of the message.
 type sentBefore struct {
 	recipients map[string]sendState // by tables.AddressKey
-	envelope   []string             // envelope recipients that this request has resolved again
+	// envelope lists the original envelope recipients for which this request has sent the message already. It is
+	// only used if requests look these up in the directory again, instead of repeating the old deliveries.
+	envelope []string
 }
 
 // sendState says how far a resubmission to a recipient is. Zero means that there is
@@ -39,9 +45,7 @@ func (s *sentBefore) add(address string, state sendState) {
 	s.recipients[k] = max(s.recipients[k], state)
 }
 
-// findSentBefore returns the recipients of earlier resubmissions of a message.
-// Those of other requests count only while they are pending, and only if the request
-// does not have Again set.
+// findSentBefore returns the recipients that rules 1 and 2 exclude for the original message origin.
 func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	if d.planned != nil {
 		s.envelope = slices.Clone(d.planned.envelopes[origin])
@@ -50,8 +54,8 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 		return s
 	}
 	for m := range d.Resubmissions(origin) {
-		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)
-		if own && m.Recategorized {
+		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request) // children are its parts
+		if own && m.Recategorized {                                                        // the recipients of m come from looking up the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
 		for i := range m.Recipients {

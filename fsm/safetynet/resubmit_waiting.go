@@ -10,7 +10,14 @@ import (
 // A resubmit request cannot send a message again while the member that keeps it is down, or while no
 // running member has its content. That must not hold up the other mail. So such deliveries are set aside,
 // each with a key in TabWaiting, and the request counts them in one wait for each member. This file adds
-// deliveries to a wait, and decides when a wait is over.
+// deliveries to a wait, and decides when a wait is over. Then the request decides about its deliveries anew.
+//
+//  1. A wait for the member that keeps the message is over when the member is up, or has been down for the
+//     parameter unresponsive-primary-timeout. After that time, a standby member sends the message instead.
+//  2. A wait for the content, the bytes of the message (ContentMissing), is over when a member has the content, or
+//     when the awaited member has been running for that time without fetching it. While the member is down, the
+//     wait has no limit, because the member may have the last copy.
+//  3. Any wait is over if the member was removed.
 
 // nextServable returns the first wait of a request that is over. It returns false
 // if there is none.
@@ -57,8 +64,8 @@ func isContentBack(t tables.Tables, r *tables.Request, w tables.RequestWait, s *
 	return true
 }
 
-// addWaiting lets the selected deliveries wait for the member that the choice
-// names.
+// addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.waitFor.
+// The deliveries that the choice skips need not wait, and are counted now.
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
 	w := countWaiting(r.Request, c, t.Now())
