@@ -16,6 +16,9 @@ import (
 // the failure of the primary server: a majority of the voters has the content, and a holder becomes the
 // shadow server, which takes over. The checks are repeated here, because members may have changed since
 // the upload.
+//
+// A submission is the description of such an uploaded message. A member is drained to move all its mail to other
+// members, before maintenance or its removal. A DSN is a notification to a sender, and is accepted in the same way.
 
 // Accept applies the command Accept. If the submission was answered before, that answer
 // is returned again, so a repeated command creates no second message.
@@ -25,13 +28,15 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 		return a
 	}
 	var a command.Answer
+	// Salvages is set if an operator submits a message that was found on an old disk. The state lists such messages
+	// as stranded until they are accepted, so that each is accepted once, even if several disks have it.
 	if from := c.Salvages; from != nil && !t.IsStranded(from.Term, from.ID) {
 		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished",
 			from.ID)
 	} else if admitted, refusal := admitSubmission(t, s); refusal != nil {
 		a.Refused = refusal
 	} else {
-		a.ID = createMessage(t, s, admitted, mail.ID{})
+		a.ID = createMessage(t, s, admitted, mail.ID{}) // no origin, because the message is not our own DSN
 		if from != nil {
 			t.DeleteStranded(from.Term, from.ID)
 		}
@@ -69,6 +74,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
+	// The parameters demand a shadow server, and no holder qualifies. A draining holder is the last resort.
 	if a.shadow = findDrainingShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
@@ -96,11 +102,11 @@ func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
 	switch {
-	case !settings.Boundary.Opened:
+	case !settings.Boundary.Opened: // a new cluster has not reached min-voters yet
 		return reply.NoVoters.Reply()
 	case t.Now() >= s.Content.NotAfter: // members may have deleted the content
 		return reply.UploadExpired.Reply()
-	case s.Content.NotAfter > t.Now().Add(notAfterMax):
+	case s.Content.NotAfter > t.Now().Add(notAfterMax): // the upload could outlive its stored answer
 		return reply.ClocksDiffer.Reply()
 	case primary == nil || !primary.InService() || !settings.Voter(s.Primary):
 		return reply.PrimaryNotAccepting.Reply()
@@ -126,12 +132,15 @@ func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Re
 	if held := tables.Count(b.Voters, holds); held <= len(b.Voters)/2 {
 		return false, reply.TooFewCopies.Reply(held, len(b.Voters))
 	}
+	// The voters are about to change, and a majority of the future voters lacks the content.
 	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.NextVoters, holds), len(b.NextVoters))
 }
 
-// findDrainingShadow returns a holder that is still being drained, or zero. Such a member normally gets no
-// new mail, but the primary server may have sent it the content before it knew of the drain. The drain can
-// only end when another member takes over as shadow server, so such a member must exist.
+// findDrainingShadow returns a holder that is still being drained, or zero. A draining member normally gets no new
+// mail, but the primary server may have sent it the content before it knew of the drain.
+//
+// The drain can only end after some other member has replaced the holder as shadow server. So the result is also
+// zero if no member in service could be the shadow server of this primary server.
 func findDrainingShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	settings := t.Settings()
 	if !slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return settings.CanShadow(&m, s.Primary) }) {
@@ -159,9 +168,10 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	NoteShadow(t, e.Message)
 	addFilterResults(t, e.Message, s)
 	relay := s.Envelope.Relay || !origin.IsZero() // our own DSNs may go to any address
+	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.
 	resolved, rest := directory.Resolve(t.Tables, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
-	oweExpansions(e.Message, rest)
+	oweExpansions(e.Message, rest) // the sender may have asked to be told that a group was expanded
 	if len(rest) > 0 {
 		BeginExpansion(t, e.Message, rest)
 	}
@@ -201,7 +211,7 @@ const recipientEventsMax = 20
 // addRecipients adds the recipients that the directory has found for the envelope. They
 // are due at once.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	asked := indexAsked(m)
+	asked := indexAsked(m) // by envelope recipient: position of the sender's request for DSNs
 	for _, r := range resolved {
 		rc := tables.Recipient{
 			Address:     r.Address,
@@ -222,6 +232,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			}
 		}
 		if r.Kind == directory.Failed {
+			// The recipient has no destination, so it waits in mail.FailQueue, where it fails with this reply.
 			rc.Reply = r.Reply
 		}
 		rc.HasDomainRoute = r.Listed

@@ -14,21 +14,24 @@ import (
 // up and sends the DSN. A delivery that has already begun may still succeed.
 //
 // The sender reads the reply in the DSN, so the reply has neither the name nor the reason of the operator.
+// bounceMessage returns false if there was nothing to bounce.
 func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
-	if e.Request != 0 {
+	if e.Request != 0 { // the message repeats delivered mail for a resubmit request
 		return false // senders are never notified of resubmissions
 	}
 	reply := mail.Replyf(550, "5.7.1", "returned by the administrator")
 	if c.Text != "" {
 		reply.Text += ": " + tables.Short(c.Text)
 	}
+	// Mail to large groups is expanded over many log entries into further messages, which are held back until the
+	// expansion ends. The bounce stops the expansion, and OnRelease bounces these messages when they are released.
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
 		e.PendingGroups = nil
 		e.OnRelease = &tables.OnRelease{Bounce: true, Reply: reply} // for the recipients that were expanded already
 	}
-	clearHold(e.Message)
+	clearHold(e.Message) // the bounce also ends a suspension or a quarantine
 	return bouncePending(t, e.Message, reply) || expanding
 }
 

@@ -9,15 +9,14 @@ import (
 // A member is drained before it is removed, or before longer maintenance. It gets no new
 // messages, and its mail moves to other members:
 //
-//   - The member itself proposes HandOver for its active messages, because only it knows
-//     which of them it is delivering at the moment.
-//   - The leader proposes Takeover for the rest: messages for which the member is the standby
-//     (shadow server), and delivered messages that it keeps (its Safety Net). Each pass looks at
-//     all messages, a piece at a time.
-//     Messages that cannot be moved yet are tried again in the next pass.
+//   - The member itself proposes HandOver for its active (not yet finished) messages, for which it is the primary
+//     server. Only the member knows which of them it is delivering at the moment.
+//   - The leader proposes Takeover for the rest: messages for which the member is the standby (shadow server),
+//     and delivered messages that the member keeps (its Safety Net). This happens in passes over all messages, a
+//     piece at a time. Messages that cannot be moved yet are tried again in the next pass.
 //
-// The drain ends after a pass that finds no message with the member. After the removal of a
-// failed member, the same passes find other members for its Safety Net.
+// The drain ends after a pass that finds no message with the member. If a member was removed (retired) without a
+// drain, the same passes find other members for its Safety Net. Its Phase is PhaseHolders meanwhile.
 
 // Drain applies the command Drain. Stopping a drain also cancels a removal that waits for its
 // end.
@@ -66,6 +65,9 @@ func resetDrain(m *tables.Member) {
 
 // HandOver applies the command HandOver. A message stays with the draining member if no
 // other running member has its content. Then the draining member delivers it.
+//
+// Each HandOver must name the present HandOverNumber, and increases it. So a member that did not learn the result of
+// a HandOver can make that one invalid with a later one, and can then deliver the messages again.
 func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
@@ -146,7 +148,7 @@ func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		replaceHolder(t, msg, m)
 		return
 	}
-	if msg.Primary == m.ID && !m.Up {
+	if msg.Primary == m.ID && !m.Up { // a member that is down cannot propose HandOver
 		replacePrimary(t, msg, m.ID)
 	}
 	if msg.Shadow != m.ID {

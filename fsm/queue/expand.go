@@ -7,8 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A group may have more members than one log entry can add. Then the message is expanded
-// in pieces:
+// A group, such as a mailing list, may have more addresses than one log entry can add as recipients. Then the
+// message is expanded in pieces:
 //
 //  1. BeginExpansion stores the groups that are left, and keeps their present versions.
 //  2. Each Expand adds up to command.RecipientsPerRow recipients. They form a message of
@@ -16,7 +16,8 @@ import (
 //  3. When no group is left, further Expands release the pieces for delivery, and finally
 //     the message itself.
 //
-// The progress is part of the state, so another leader can continue at any point.
+// The progress is part of the state, so another leader can continue at any point. An address may be in several
+// groups, so each address that has become a recipient is marked as reached until the expansion ends.
 
 // BeginExpansion stores the groups that could not be expanded in this entry. It also marks
 // the recipients that the message has already, so that they get it only once.
@@ -41,7 +42,7 @@ func Expand(t *tables.Tx, c command.Expand) command.Answer {
 		e.Status, e.OnRelease = tables.StatusQueued, nil
 		dropGroups(t, e.Message)
 		t.ForgetReached(e.ID)
-		finishMessage(t, e.Message)
+		finishMessage(t, e.Message) // the message itself may have no pending recipient
 	}
 	t.Save(e)
 	return command.Answer{Count: 1, More: e.Status == tables.StatusExpanding}
@@ -54,7 +55,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	found, left := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
 	keepGroups(t, e.Message, left)
 	e.PendingGroups = left
-	if e.Request != 0 {
+	if e.Request != 0 { // a resubmit request sends this mail again, and may only want some of the recipients
 		found = filterExpanded(t, e.Message, found)
 	}
 	if len(found) == 0 {
@@ -73,6 +74,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	}
 	piece.Note(tables.Event{Kind: kind, At: t.Now(), Member: e.Primary, Text: "piece of " + e.ID.String()})
 	addRecipients(t, piece.Message, found)
+	// The piece does not repeat the whole envelope, but only the requests for notifications that its recipients use.
 	piece.Envelope.DSNParams = copyAsked(piece.Message)
 	piece.Envelope.Recipients = nil
 	for i := range piece.Recipients {
@@ -98,7 +100,7 @@ func releasePieces(t *tables.Tx, parent *tables.Message) bool {
 		if p := t.Open(id); p != nil {
 			p.Status = tables.StatusQueued
 			switch order := parent.OnRelease; {
-			case order == nil:
+			case order == nil: // no operator has stepped in, so the piece is delivered
 			case order.Bounce:
 				bouncePending(t, p.Message, order.Reply)
 			default:

@@ -8,20 +8,27 @@ import (
 // A finished message is kept for a while, so that it can be sent again if a mailbox server loses it. It
 // has up to two holders for that: the member that delivered it (msg.Primary) has it in its Primary Safety
 // Net, and the standby (msg.Shadow) in its Shadow Safety Net. This file replaces a holder that is drained
-// or removed, so that the message keeps two holders if possible.
+// or removed, so that the message keeps two holders if possible. A member is drained to move its mail to other
+// members in an orderly way. A removed member is called retired.
+//
+// The status of the message says how far the standby, or shadow server, is:
+//
+//   - StatusFinished: it has not confirmed the end of the delivery yet (with the command Discard), or there is none.
+//   - StatusAcknowledged: it has confirmed that.
+//   - StatusShadowOnly: it never did, and the message has expired on the primary server.
 
-// replaceHolder finds new holders for a finished message of the member. The new holder must
-// have the content. If no member has it now but one may get it later, the message stays with
-// the member for the time being. If there is no such member either, the other holder keeps the
-// message alone.
+// replaceHolder finds new holders for a finished message of the member m. A new holder must have the content, the
+// bytes of the message. If no member qualifies now but one may do so later, the message stays with m for the time
+// being. If there is no such member either, the other holder keeps the message alone.
 func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	// If only the Shadow Safety Net has the message, the shadow server must stay, and the primary server needs
 	// no content.
 	isShadowOnly := msg.Status == tables.StatusShadowOnly
 
-	// A running shadow server first confirms with Discard that the message is finished.
+	// Replace m as the shadow server. If m is running, it first confirms with Discard that the message is finished.
 	if msg.Shadow == m.ID && (!m.Up || msg.Status != tables.StatusFinished) {
-		switch shadow := findHolder(t, msg, msg.Primary, true); {
+		const needsContent = true
+		switch shadow := findHolder(t, msg, msg.Primary, needsContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
 			msg.Note(tables.Event{
@@ -30,13 +37,15 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 				Member: shadow,
 				Text:   "Shadow Safety Net, from " + m.ID.String(),
 			})
-		case !isShadowOnly && !canWaitForHolder(t, msg, m.ID):
+		case !isShadowOnly && !canWaitForHolder(t, msg, m.ID): // the primary server keeps the message alone
 			msg.Shadow, msg.Status = 0, tables.StatusFinished
 		}
 	}
 	if msg.Primary != m.ID {
 		return
 	}
+
+	// Replace m as the primary server. If no third member can ever do that, the shadow server takes its place.
 	primary := findHolder(t, msg, msg.Shadow, !isShadowOnly)
 	canPromoteShadow := !isShadowOnly && msg.Shadow != 0 && msg.Shadow != m.ID
 	if primary == 0 && canPromoteShadow && !canWaitForHolder(t, msg, m.ID) {
@@ -47,7 +56,9 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		return
 	}
 	if m.Retired != 0 && msg.LostWith == 0 {
-		msg.LostWith = m.ID // its Primary Safety Net is lost; the new holder only keeps the message
+		// m has left without handing the message over. LostWith makes a later resubmission count as sent by a
+		// standby in place of m, although the message has a new primary server.
+		msg.LostWith = m.ID
 	}
 	msg.Primary = primary
 	msg.Note(tables.Event{

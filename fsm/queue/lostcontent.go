@@ -7,10 +7,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// ContentLost applies the command ContentLost: it marks messages whose bytes (content) no member has any
-// more. Each member must fetch the content of all messages before it counts as complete, so without the
-// mark no member would ever be complete again. The messages stay queued, and are delivered if a member
-// finds the content.
+// ContentLost applies the command ContentLost: it marks messages whose bytes (content) no member has any more.
+// Each member reports up to which log entry it has the content of all messages. A content that cannot be fetched
+// would stop that progress for ever, so members skip the marked messages.
+//
+// The messages stay queued, and are delivered if a member finds the content. That member then sends the same command
+// with FoundOn set. The mark stays even so, and only the members in Holders count as having the content.
 func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
@@ -19,7 +21,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 		return addFinder(t, c)
 	}
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		if e.Lost() {
+		if e.Lost() { // marked before, and not found since
 			return false
 		}
 		e.ContentLost, e.Holders = true, nil

@@ -10,14 +10,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Besides failures, a sender is notified of delays, and on request of successful
-// deliveries and the expansion of groups (RFC 3461). Such a notice is pending from the entry
-// that makes it necessary: Recipient.PendingNotices has those about a recipient, Message.Expanded those
-// about groups. The primary server then writes the notice. Report stores it and ends the
-// pending state in one entry, so that the sender gets it exactly once.
+// Besides failures, a sender is notified of delays, and on request of successful deliveries and the expansion of
+// groups (RFC 3461). Such a notice, a DSN, is sent exactly once:
+//
+//  1. The log entry that makes the notice necessary marks it as pending, or owed. Recipient.PendingNotices has the
+//     notices about a recipient, and Message.Expanded has those about groups.
+//  2. The member that delivers the message writes the notice, and includes it in the command Report.
+//  3. Report accepts the notice as a new message and removes the mark, both in one entry.
+//
+// Silent messages cause no notices. They have no sender, or they repeat mail that was delivered before.
 
 // oweExpansions adds pending notices about the groups of the envelope whose success the
-// sender has asked for (RFC 3461 §5.2.7.3 (c)).
+// sender has asked for (RFC 3461 §5.2.7.3 (c)). An envelope recipient is a group if it is in rest, the groups that
+// are still to be expanded, or if a recipient of m was found through it (Via).
 func oweExpansions(m *tables.Message, rest []directory.GroupRef) {
 	if m.Silent() {
 		return
@@ -128,8 +133,8 @@ func indexAsked(m *tables.Message) map[string]int {
 	return asked
 }
 
-// copyAsked returns the entries of Envelope.DSNParams that the recipients of a piece refer to,
-// under the same numbers. The others are empty.
+// copyAsked returns the entries of Envelope.DSNParams that the recipients of m refer to, under the same numbers.
+// The other entries are empty. m is a piece: one of the messages into which mail to a large group is split.
 func copyAsked(m *tables.Message) []mail.DSNParams {
 	most := 0
 	for i := range m.Recipients {

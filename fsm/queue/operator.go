@@ -9,7 +9,10 @@ import (
 
 // This file applies what operators do to queued mail: they suspend or resume a destination, and retry,
 // suspend, resume, delete, bounce or redirect single messages. These are log entries, so that they still
-// hold when another member takes over the mail.
+// apply when another member takes over the mail.
+//
+// Only active messages can be changed: those that still have pending recipients, or groups to expand. A single
+// message is suspended by setting its Hold, which also serves for quarantine and for messages that crash members.
 
 // destinationMax is the longest name of a destination, in bytes. The name becomes part of a
 // key.
@@ -118,8 +121,8 @@ func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	return true
 }
 
-// deleteMessage deletes the pending recipients of a message. If it is still being expanded,
-// releasePieces later deletes those of its pieces.
+// deleteMessage deletes the pending recipients of a message. If its large groups are still being expanded, the
+// expansion stops. The messages that it has created so far (pieces) are deleted later, as OnRelease orders.
 func deleteMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	reply := mail.Replyf(550, "5.7.1", "deleted%s", describeOrder(c))
 	if e.Status == tables.StatusExpanding {

@@ -11,8 +11,11 @@ import (
 // operator resumes, bounces or deletes it.
 const faultsMax = 2
 
-// recordFault records whether an attempt ended in a fault. Any other result begins the count
-// anew. The fault has the new count itself, so a repeated report changes nothing.
+// recordFault records the result of an attempt by a member. f is nil if the attempt ended without a fault, which
+// begins the count anew. f.Count is the new total, not an increment, so a repeated report changes nothing.
+//
+// An attempt either delivers the message, or writes a notice about it to the sender. Only an active message, which
+// has pending recipients, becomes poison. That is a Hold, like a suspension by an operator or a quarantine.
 func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberID) {
 	switch {
 	case f == nil:

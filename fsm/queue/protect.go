@@ -19,7 +19,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	if !ok {
 		return command.Answer{}
 	}
-	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows)
+	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows) // TabNeed lists these messages
 	n := 0
 	for _, k := range keys {
 		b.ProtectCursor = k
@@ -41,8 +41,13 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	return command.Answer{Count: n, More: b.ProtectCursor != nil}
 }
 
-// repairMessage finds a running primary server and a shadow server for a message, if it has
-// none. If a majority has the content now, it no longer lacks copies.
+// repairMessage repairs the three risks of a message as far as that is possible now:
+//
+//  1. NoOwner: its primary server went down, and no running member had the content to take over. Either the
+//     primary server is back, or another member may have the content now.
+//  2. It has no shadow server. That is chosen only when it is settled which member is the primary server.
+//  3. FewerCopies: less than a majority had the content. Members fetch content by themselves, so this only checks
+//     whether a majority has it now.
 func repairMessage(t *tables.Tx, m *tables.Message, b tables.Boundary) {
 	if m.Risks.NoOwner {
 		if owner, _ := t.Member(m.Primary); owner.Up {

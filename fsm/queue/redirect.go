@@ -11,9 +11,11 @@ import (
 
 // An operator can redirect pending recipients to another address, or to the database that
 // their mailboxes are in now. The old recipient stays in the message, in the state
-// Redirected, and a replacement is added. Recipient.RedirectedTo names the replacement. So if a delivery
-// to the old recipient had already begun, its outcome is recorded there, and not for the
-// replacement.
+// Redirected, and a replacement is added. So if a delivery to the old recipient had already begun, its outcome is
+// recorded for the old recipient. If that delivery succeeds, the replacement is dropped, to avoid a duplicate.
+//
+// Recipient.RedirectedTo is the position of the replacement, counted from 1. It stays zero if the new address was
+// an ordinary recipient of the message already, because that recipient must never be dropped.
 
 // redirectedMax limits the recipients of a message that is redirected repeatedly, because the
 // old ones stay.
@@ -43,14 +45,14 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 	return found[0], nil
 }
 
-// Redirectable reports whether a recipient is pending and can be redirected. Only mailboxes
-// can be redirected to a database. A recipient that already leads to the new destination
-// cannot be redirected there.
+// Redirectable reports whether a recipient is pending and can be redirected. Only mailboxes can be redirected to a
+// database. A recipient that already leads to the new destination cannot be redirected there, unless it is
+// Unrouted: it waits because the directory has no destination for it any more.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
 	case r.State != tables.Pending || r.BouncedByOperator:
 		return false
-	case to.Address == "":
+	case to.Address == "": // the redirect is to a database
 		return r.Database != "" && (r.Unrouted || !tables.SameName(r.Database, to.Database))
 	}
 	return !leadsTo(r, to)
@@ -64,8 +66,8 @@ func leadsTo(r *tables.Recipient, to directory.Resolved) bool {
 }
 
 // redirectMessage replaces the recipients of a message that c names, or all that can be
-// redirected. It does not change resubmissions, because their requests decide about the
-// recipients. Nor does it change a message that is still being expanded, because not all
+// redirected. It does not change a resubmission, which repeats delivered mail, because the resubmit request decides
+// about its recipients. Nor does it change a message whose groups are still being expanded, because not all
 // recipients are known yet.
 func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if e.Request != 0 || e.Status == tables.StatusExpanding {
@@ -83,9 +85,9 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		return false
 	}
 	for _, i := range from {
-		n, own := addReplacement(t, e.Message, i, target)
+		n, isOrdinary := addReplacement(t, e.Message, i, target)
 		r, to := &e.Recipients[i], &e.Recipients[n]
-		if !own {
+		if !isOrdinary {
 			r.RedirectedTo = n + 1
 		}
 		r.State, r.Done = tables.Redirected, t.Now()
@@ -105,9 +107,8 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 
 // addReplacement returns the index of the recipient that replaces the i-th one. If several
 // recipients are redirected to one address, they share a replacement, so the message is
-// delivered there once. If the new recipient was an ordinary recipient before, own is true:
-// then it must be delivered in any case, and is not a replacement.
-func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Resolved) (n int, own bool) {
+// delivered there once. isOrdinary is true if the address was a recipient already, and not as a replacement.
+func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Resolved) (n int, isOrdinary bool) {
 	n = slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool { return target.Address != "" && leadsTo(&r, target) })
 	if n >= 0 {
 		return n, len(findReplaced(m, n)) == 0

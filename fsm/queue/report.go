@@ -15,6 +15,12 @@ import (
 // member that has lost the message to another one. Two rules keep them from losing mail: a delivery counts
 // only if the message has reached the mailbox server that is in use now, and a failure counts only
 // together with the notification (DSN) to the sender, if one is necessary.
+//
+// The primary server, or owner, is the member that must deliver a message now. A mailbox database has copies on
+// several mailbox servers, of which one is active. Each switch to another copy increases its activation number.
+// Delivered mail stays in the Safety Net for the hold time, so that a resubmit request can send it again. The message
+// that does so is a resubmission, and has the number of the request in Message.Request. Resubmissions and DSNs are
+// Silent: they cause no DSN themselves.
 
 // Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each
 // message. It is nil if the report was applied. Otherwise it is the reason why failures could not be
@@ -60,10 +66,10 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		switch {
 		case o.Result == mail.Delivered || o.Result == mail.Relayed:
 			applyDelivery(t, e.Message, o, by)
-		case !owner:
+		case !owner: // any other outcome counts only from the owner
 		case o.Result == mail.Deferred:
 			applyDeferral(t, e.Message, o, by)
-		case !isFailure(e.Message, o):
+		case !isFailure(e.Message, o): // for example, the recipient has an outcome already
 		case refusal == nil:
 			applyFailure(t, e.Message, o, by)
 		default: // the failure cannot be recorded, so the recipient is tried again
@@ -74,7 +80,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	if failuresRecorded && r.DSN != nil && !e.Silent() {
 		createDSN(t, e.Message, *r.DSN, dsn)
 	}
-	if owner && len(r.Notified) > 0 {
+	if owner && len(r.Notified) > 0 { // the report includes a DSN about a success, a delay or a group
 		if noticeRefusal := applyNotices(t, e.Message, r); refusal == nil {
 			refusal = noticeRefusal
 		}
@@ -101,7 +107,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 			continue
 		}
 		switch x := &m.Recipients[o.Recipient]; {
-		case x.BouncedByOperator:
+		case x.BouncedByOperator: // this failure does not depend on any destination
 		case hasMoved(x, o):
 			return a, mail.Replyf(451, "4.3.0", "the directory has another destination for the recipient now")
 		case isOutdated(t, x.Database, o):
@@ -155,18 +161,19 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 	ev := attemptEvent(t, tables.EventDeliver, by, r, o)
-	reached := *r
+	reached := *r // the recipient with the destination that the attempt has used
 	reached.SetDestination(o.Queue)
 	if isOutdated(t, reached.Database, o) {
 		ev.Kind = tables.EventStale
 		m.Note(ev)
 		if r.State == tables.Pending {
 			r.Next = t.Now()
+			// The next attempt must expect that the mailbox has the message, because the old copy may have been replicated.
 			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return
 	}
-	if r.State == tables.Undelivered { // a resubmit request may be waiting to send it again
+	if r.State == tables.Undelivered { // its resubmission had failed, and another request may be waiting to repeat it
 		stopWaiting(t, m, o.Recipient)
 	}
 	// The directory may have changed during the attempt. The Safety Net needs the database that has the message.
@@ -182,8 +189,8 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	if m.Request != 0 {
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
 		// If the mailbox already had an old message, this delivery does not begin a new hold time. Otherwise
-		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. An
-		// earlier attempt with an unknown result may have stored the message, so then it counts as a delivery.
+		// repeated requests would keep the message for ever, and bring it back after its user has deleted it.
+		// InDoubt means that an earlier attempt may have stored the message, so then it counts as a delivery.
 		wasOnlyFound := o.Duplicate && !r.InDoubt
 		r.LeftSafetyNet = wasOnlyFound && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
@@ -216,7 +223,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 	kind := tables.EventDefer
 	switch {
-	case o.Uncertain:
+	case o.Uncertain: // the recipient may have got the message all the same
 		kind, r.InDoubt = tables.EventUncertain, true
 	case m.Request != 0:
 		kind = tables.EventResubmitDefer
@@ -228,6 +235,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 	r.Attempts++
 	r.Next = min(max(o.Next, t.Now()), t.Now().Add(deferMax))
+	// Doubt is not related to InDoubt. It says why a refusal of the recipient was only taken as a deferral.
 	r.Reply, r.Remote, r.Doubt = &o.Reply, o.Remote, o.Doubt
 }
 

@@ -7,16 +7,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Queued mail follows the directory. If a mailbox moves to another database, or a domain
-// gets another next hop, the pending recipients get the new destination. The primary server
-// finds such messages, before it attempts them and after each change of the directory, and
-// proposes Reroute for them.
+// Queued mail follows the directory, which says where the mail for each address goes. If a mailbox moves to another
+// database, or a domain gets another next hop, the pending recipients get the new destination. The member that
+// delivers the messages looks for such changes before each attempt and after each change of the directory, and
+// proposes Reroute. If the directory has no destination any more, the recipient is Unrouted, and waits.
 //
 // An attempt may be in progress meanwhile. Its outcome names the queue in which it began: a
 // delivery counts, and is recorded with the database that has the message. A failure does not
 // count, because the new destination may accept the message.
 //
-// Groups are not expanded again. Resubmissions stay, because they restore one database.
+// Groups are not expanded again. Resubmissions (Message.Request is set) are not rerouted, because they send
+// delivered mail again to restore one particular database.
 
 // Reroute applies the command Reroute.
 func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
@@ -61,19 +62,21 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	if !isQueued || !isPending || !hasRoute {
 		return to, false
 	}
+	// An address whose own domain was in the directory must not fall back to the default route.
 	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.HasDomainRoute)
 	isMailbox := ok && now.Kind == directory.ToMailbox
 	renamed := isMailbox && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
 	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {
-	case !ok && to.Unrouted:
+	case !ok && to.Unrouted: // there is still no destination
 		return to, false
 	case ok && sameRoute && !renamed:
 		return to, false
-	case isDatabaseChosen(m, i):
+	case isDatabaseChosen(m, i): // the operator's choice overrides the directory
 		return to, false
 	}
 	to.Unrouted = !ok
+	// The results of earlier attempts were about the old destination.
 	to.Attempts = 0
 	to.Reply, to.Remote, to.Doubt = nil, "", mail.Doubt{}
 	if !ok {

@@ -11,6 +11,11 @@ import (
 // not know: they are stranded. "mailraft salvage" submits them again. It lists them in the state first,
 // and Accept removes each from the list. So a message is accepted once, even if the tool runs twice or
 // several disks have the message.
+//
+// The log of such a disk has diverged from that of the cluster, so it is another history. One command covers the
+// entries From to End of one Raft term of that history, and lists their undelivered messages. All other messages in
+// this range count as finished. The state remembers up to which index the term is covered (SalvagedTo), so the
+// ranges must leave no gap. Where two disks cover the same range, a message is stranded only if both list it.
 
 // Salvage applies the command Salvage: from now on, the listed messages can be accepted from
 // any disk with the same history, each of them once.

@@ -11,9 +11,9 @@ import (
 // default it prefers another site, so that the loss of one site does not hit both. All members must choose
 // alike, so the random ID of the content stands in for a random number.
 
-// ChooseShadow returns the shadow server for a message of the primary server: one of the
-// members that CanShadow allows and that qualify, or zero if there is none. The spread
-// distributes messages among equally good members.
+// ChooseShadow returns the shadow server for a message of the primary server, or zero if there is none. The member
+// must qualify, must be in service, and must be at a site that the parameter shadow-message-preference allows.
+// spread is the ID of the content, and distributes messages among equally good members.
 func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {
@@ -61,7 +61,7 @@ func findShadow(t *tables.Tx, m *tables.Message) mail.MemberID {
 }
 
 // replaceShadow gives an active message another shadow server. If no member can be the
-// shadow server now, the message has none until Protect finds one.
+// shadow server now, the message has none until the periodic command Protect finds one.
 func replaceShadow(t *tables.Tx, m *tables.Message) {
 	was := m.Shadow
 	m.Shadow = findShadow(t, m)
@@ -77,6 +77,7 @@ func NoteShadow(t *tables.Tx, m *tables.Message) {
 		m.Note(tables.Event{Kind: tables.EventUnshadowed, At: t.Now(), Member: m.Primary})
 		return
 	}
+	// As in the message tracking of Exchange, one event is for sending the copy, and one for receiving it.
 	m.Note(tables.Event{Kind: tables.EventRedirect, At: t.Now(), Member: m.Primary})
 	m.Note(tables.Event{Kind: tables.EventShadow, At: t.Now(), Member: m.Shadow})
 }

@@ -19,7 +19,9 @@ import (
 //  3. Only then MemberUp is accepted. So a member that returns knows all messages that it no
 //     longer owns before it delivers anything.
 //
-// Finished messages stay with the member, unless it is drained or removed (drain.go).
+// Active messages are those that are not finished yet. Finished ones stay with the member, unless an operator drains
+// it, which moves all its mail away, or removes (retires) it. Then Takeover moves them, too: see drain.go. For a
+// retired member that is the last phase of its takeover, PhaseHolders.
 
 // MemberDown applies the command MemberDown. It counts only in the term of the leader that
 // decided it, because the leader of another term may have granted the member a new lease.
@@ -54,7 +56,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
 	if !m.Up {
 		m.Up, m.Since = true, t.Now()
 	}
-	if c.Addr != "" {
+	if c.Addr != "" { // the command includes the present configuration of the member
 		m.Addr, m.SMTP, m.Host, m.Site = c.Addr, c.SMTP, c.Host, c.Site
 	}
 	t.PutMember(m)
@@ -90,7 +92,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	}
 	movesPrimaries := m.Phase == tables.PhasePrimaries
 	if movesPrimaries && m.TakeoverCursor == nil {
-		m.TakenOver = 0
+		m.TakenOver = 0 // a new takeover begins; the number is for the event that reports it
 	}
 	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
 	for _, k := range keys {
@@ -128,7 +130,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 	next := findPrimary(t, m, from)
 	if next == 0 {
-		m.Risks.NoOwner = true
+		m.Risks.NoOwner = true // the periodic command Protect tries again
 		return
 	}
 	m.Risks.NoOwner = false
