@@ -10,35 +10,49 @@ import (
 // which there is only one: the identity and the certificate authority (CA), the leader and the voters,
 // some counters, and what is still known about the last outage or disaster. Commands read them from here,
 // because the result of a command may depend on nothing but the state.
+//
+// There are three kinds of disaster, each with a field of its own:
+//
+//   - Recovery: a majority of the voters was lost for good, and the boundary continues from one survivor.
+//   - Restored: all members were lost, and a new boundary was made from a backup.
+//   - Rollback: a majority continued with older disks, such as snapshots of virtual machines.
 type Boundary struct {
-	Boundary         string          `cbor:"1,keyasint"` // random identity
-	Name             string          `cbor:"2,keyasint"`
-	Generation       uint64          `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
-	CA               []byte          `cbor:"4,keyasint"`
-	CAKey            []byte          `cbor:"5,keyasint"` // private key, encrypted
-	Created          mail.Time       `cbor:"6,keyasint"`
-	Opened           bool            `cbor:"7,keyasint,omitempty"` // mail is accepted, because there were min-voters once
-	Term             uint64          `cbor:"8,keyasint,omitempty"`
-	Leader           mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
-	Voters           []mail.MemberID `cbor:"10,keyasint,omitempty"`
-	Learners         []mail.MemberID `cbor:"11,keyasint,omitempty"`
-	Config           []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
-	ConfigIndex      uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
-	LastGroupVersion uint64          `cbor:"14,keyasint,omitempty"` // last version number of a group
-	ProtectCursor    []byte          `cbor:"15,keyasint,omitempty"` // last index key that Protect has processed
-	PreviousSpan     mail.Duration   `cbor:"16,keyasint,omitempty"` // shadow-resubmit-time-span before its last change
-	SpanChanged      mail.Time       `cbor:"17,keyasint,omitempty"` // time of that change
-	NextVoters       []mail.MemberID `cbor:"18,keyasint,omitempty"` // announced voters; see command.VotersChange
+	Boundary   string    `cbor:"1,keyasint"` // random identity
+	Name       string    `cbor:"2,keyasint"`
+	Generation uint64    `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
+	CA         []byte    `cbor:"4,keyasint"`
+	CAKey      []byte    `cbor:"5,keyasint"` // private key, encrypted
+	Created    mail.Time `cbor:"6,keyasint"`
+	// Opened is set once the number of voters has reached the parameter min-voters. Before that, no mail is accepted.
+	Opened      bool            `cbor:"7,keyasint,omitempty"`
+	Term        uint64          `cbor:"8,keyasint,omitempty"`
+	Leader      mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
+	Voters      []mail.MemberID `cbor:"10,keyasint,omitempty"`
+	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"`
+	Config      []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
+	ConfigIndex uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
+	// LastGroupVersion numbers the versions of the groups (mailing lists) in the directory.
+	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
+	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that
+	// have too few copies, or lack a member to deliver them or a standby.
+	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
+	// PreviousSpan is the value of shadow-resubmit-time-span before its last change, which was at SpanChanged.
+	// LongestSpan explains the parameter, and why its old value matters.
+	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
+	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
+	// NextVoters are the future voters. The leader announces them before it changes Raft's configuration, so that
+	// new mail is stored on a majority of them, too.
+	NextVoters []mail.MemberID `cbor:"18,keyasint,omitempty"`
 	// NextVotersIndex is the log index of the announcement. It is zero if the voters do not change.
 	NextVotersIndex uint64 `cbor:"19,keyasint,omitempty"`
 	NextVotersBase  uint64 `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
-	LastRequest     uint64 `cbor:"21,keyasint,omitempty"` // number of the last resubmit request
+	LastRequest     uint64 `cbor:"21,keyasint,omitempty"` // number of the last request to send delivered mail again
 	// QuorumReturned is when the quorum returned after an outage. From then on, no delivered mail expires
 	// until the mailbox databases are healthy again.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"` // when that outage began
-	// HeldFrom is the time before which delivered mail may have expired, because the hold time was shorter
-	// then.
+	// HeldFrom is set when the hold time, for which delivered mail is kept, is made longer. Mail that was delivered
+	// before HeldFrom may have expired under the shorter time.
 	HeldFrom mail.Time   `cbor:"24,keyasint,omitempty"`
 	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
 	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
@@ -82,12 +96,14 @@ func Count(ids []mail.MemberID, has func(mail.MemberID) bool) (n int) {
 // Uses reports whether entries of the given format may be in the log.
 func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) }
 
-// SpanMemory is for how long, in state machine time, leases from before a change of
-// shadow-resubmit-time-span may still be valid. It includes a safety margin.
+// SpanMemory is for how long after a change of shadow-resubmit-time-span LongestSpan still considers the old value.
+// It is measured in the time of the log entries, and includes a safety margin.
 const SpanMemory = 30 * time.Second
 
-// LongestSpan returns the longest shadow-resubmit-time-span that a valid lease may be based on. A lease is
-// the permission of a member to deliver, so no other member may take over its mail earlier.
+// LongestSpan returns how long a member must be unreachable before other members may take over its mail. Normally
+// that is the parameter shadow-resubmit-time-span. A member delivers only while it has a lease, a permission from
+// the leader that ends within this span. Shortly after the parameter was lowered, a lease from before may still be
+// valid. Then the old value counts, so that two members never deliver the same mail at once.
 func (t Tables) LongestSpan() time.Duration {
 	span := t.Params().ShadowResubmitTimeSpan
 	b, _ := t.Boundary()
@@ -136,9 +152,9 @@ type Restored struct {
 // for nil.
 func (r *Restored) Suspended() bool { return r != nil && r.Resumed == 0 }
 
-// HeldAfterRestore reports whether the Safety Net keeps everything because the boundary was
-// restored from a backup. That ends one hold time after delivery was resumed, so
-// that there is time to find out what the mailbox servers lack, and to send it.
+// HeldAfterRestore reports whether no delivered mail may expire, because the boundary was restored from a backup.
+// Normally members keep such mail for safety-net-hold-time. After a restore they keep all of it until that time has
+// passed since delivery was resumed. So the operator can find out what the mailbox servers lack, and send it again.
 func (t Tables) HeldAfterRestore(now mail.Time) (r *Restored, ok bool) {
 	s := t.Settings()
 	r = s.Boundary.Restored

@@ -79,10 +79,13 @@ type BoundaryEvents struct {
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
 	Omitted int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
-	Order   uint64          `cbor:"6,keyasint,omitempty"` // number of the administrator's order; zero: the entry has none
+	// Order is a random number that identifies the administrator's command, so that a repeated log entry is
+	// recorded only once. It is zero if no administrator has proposed the entry.
+	Order uint64 `cbor:"6,keyasint,omitempty"`
 }
 
-// isFrequent reports whether the events are deleted when there are too many.
+// isFrequent reports whether the row counts against FrequentEventsMax: no administrator has caused it, and all its
+// events are of frequentKinds.
 func (e *BoundaryEvents) isFrequent() bool {
 	isRare := func(event BoundaryEvent) bool { return !slices.Contains(frequentKinds, event.Kind) }
 	return e.Order == 0 && !slices.ContainsFunc(e.Events, isRare)

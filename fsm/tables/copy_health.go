@@ -23,6 +23,7 @@ type CopyRecord struct {
 	// The copy answers, but does not store a test message.
 	StoresNothing bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"`
 	// NeedsTest is set from StoresNothing until the copy is healthy again, even if it stops answering in between.
+	// Meanwhile an answer is not enough to make the copy healthy: it must store a test message.
 	NeedsTest bool `cbor:"10,keyasint,omitempty" json:"needs_test,omitempty"`
 }
 

@@ -13,6 +13,9 @@ import (
 // Making a copy the active one is an activation. An operator orders it, or the Active Manager, the part of
 // the leader that fails over automatically. Activations are numbered, so that a late report about a
 // delivery to an earlier copy is recognized.
+//
+// The other copies are replicated with a delay. So each activation except the first creates a resubmit request,
+// which sends the recently delivered mail again to the new active copy.
 type Database struct {
 	Name       string    `cbor:"1,keyasint"`
 	Active     string    `cbor:"2,keyasint,omitempty"` // name of the active copy
@@ -24,7 +27,8 @@ type Database struct {
 	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing
 	// delivery.
 	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
-	Verify      bool      `cbor:"9,keyasint,omitempty"` // its domains are verified; see directory.Domain
+	// Verify makes members ask the mailbox server whether a recipient exists, for all domains of the database.
+	Verify bool `cbor:"9,keyasint,omitempty"`
 
 	// TestMailbox gets a test message if a copy seems to store no mail. Without it, such a copy is not replaced automatically.
 	TestMailbox string `cbor:"11,keyasint,omitempty"`
@@ -33,7 +37,7 @@ type Database struct {
 }
 
 // Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.
-// Slack is a safety margin for DataThrough.
+// Slack is a safety margin. When the copy is activated, it is sent all mail since DataThrough less Lag and Slack.
 type Copy struct {
 	Name       string        `cbor:"1,keyasint" json:"name"`
 	Addr       string        `cbor:"2,keyasint" json:"address"` // lmtp://, smtp://, maildir:

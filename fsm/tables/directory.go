@@ -25,7 +25,8 @@ const (
 // directoryKey returns the beginning of the keys in a part of the directory.
 func directoryKey(part byte) Key { return Tab(tabDirectory).Byte(part) }
 
-// Domain implements directory.Lookup. All domains of a verified database are verified.
+// Domain implements directory.Lookup. Verify means that members ask the mailbox server whether a recipient exists.
+// A domain with mailboxes here inherits this setting from its database.
 func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 	read := func() (d directory.Domain, ok bool) {
 		d, ok = t.StoredDomain(name)

@@ -17,6 +17,10 @@ import (
 //
 // One destination is special: mail.NoticeQueue has the messages whose sender must be told of a success or
 // a delay, whatever other queues they are in.
+//
+// The keys of finished attempts are removed, but stay in the storage for a while, and slow down each scan that
+// passes them. So each function has a variant with Starts, a cache that knows for some queues up to which time they
+// are empty. The keys of that cache are the key prefixes of these queues.
 
 // Waiting is a message that waits for its next attempt.
 type Waiting struct {
@@ -30,8 +34,8 @@ func (t Tables) Destinations(primary mail.MemberID) []mail.QueueKey {
 	return Starts(nil).Destinations(t, primary)
 }
 
-// Destinations is like Tables.Destinations, but does not scan the queues that s knows, because that would
-// pass their removed keys. It returns them even if no message waits there any more.
+// Destinations is like Tables.Destinations, but only searches between the queues that s knows, so that it does not
+// pass their removed keys. It returns all known queues, even if no message waits there any more.
 func (s Starts) Destinations(t Tables, primary mail.MemberID) (all []mail.QueueKey) {
 	base := Tab(TabDue).Mem(primary)
 	known := slices.Sorted(maps.Keys(s))

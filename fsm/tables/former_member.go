@@ -42,9 +42,9 @@ func (t *Tx) PutFormer(f FormerMember) { t.Put(Tab(tabFormer).Mem(f.ID), f) }
 // Formers iterates over the former members by ID.
 func (t Tables) Formers() iter.Seq[FormerMember] { return Rows[FormerMember](t, Tab(tabFormer)) }
 
-// Gaps iterates over the former members whose Primary Safety Net was lost so
-// recently that it would still hold something. Mail that they delivered before At is
-// missing from the Primary Safety Net of their successor.
+// Gaps iterates over the former members whose disk was lost so recently that it might still keep delivered mail.
+// Mail that they delivered before At is missing from the Primary Safety Net of their successor. Members that an
+// operator has removed are left out, because they have no successor.
 func (t Tables) Gaps() iter.Seq[FormerMember] {
 	p := t.Params()
 	held := t.Applied().Time.Add(-p.SafetyNetHoldTime - p.MessageExpirationTimeout)

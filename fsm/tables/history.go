@@ -68,8 +68,9 @@ func (t *Tx) PutTerm(n Term) {
 	}
 }
 
-// FindCommon returns the last log index that this history has in common with another one,
-// which ends at the given index. ok is false if they have no term in common.
+// FindCommon returns the last log index that this history has in common with another one, which has the terms
+// other and ends at the index end. That index is in the latest term that both have, where the term ends first. ok is
+// false if they have no term in common.
 func (t Tables) FindCommon(other []Term, end uint64) (last uint64, ok bool) {
 	own := slices.Collect(t.Terms())
 	for i, n := range slices.Backward(other) {
@@ -120,7 +121,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 		return min(own.Begin, p.Last.Begin), true
 	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // there the term went on for longer
 		return next.Begin, true
-	case hasTerm:
+	case hasTerm: // the same term, and nothing contradicts it
 		return 0, true
 	case hasLater: // this history has skipped the term
 		return min(next.Begin, p.Last.Begin), true

@@ -15,6 +15,10 @@ import (
 // The row also has the progress of moving the member's mail to other members, so that any leader can
 // continue. That happens after a failure (takeover), or on an operator's order (drain). A removed member
 // is retired, and keeps its row until nothing refers to it.
+//
+// A message is active until all its recipients have an outcome. Its owner is the member that delivers it, and its
+// shadow server is the standby. A drain looks at all messages in passes, until no message names the member. The
+// member gives up the active messages that it owns by itself, with the command HandOver.
 type Member struct {
 	ID       mail.MemberID `cbor:"1,keyasint"`
 	Name     string        `cbor:"2,keyasint"`
@@ -62,9 +66,10 @@ type Member struct {
 // drained or removed.
 func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
 
-// Has reports whether the member has the content of a message. CompleteActive only counts for active
-// messages, because the member need not have fetched a content whose message was finished by then. If the
-// content was marked as lost, only Holders have it.
+// Has reports whether the member has the content of a message. Either the message lists the member in Holders, or
+// the member has reported that it has all content up to the log entry that created the message. Such a report does
+// not cover content that was marked as lost. CompleteActive only counts while the message is active, because the
+// member need not have fetched the content of a finished message.
 func (m *Member) Has(msg *Message) bool {
 	if slices.Contains(msg.Holders, m.ID) {
 		return true

@@ -13,6 +13,9 @@ import (
 // if the primary server fails. After the delivery both keep the message for a while in their Safety Nets,
 // so that it can be sent again (resubmitted). One row describes all of this, so the two servers cannot
 // contradict each other.
+//
+// Three similar words mean different things here. Holders are members that have the content. Hold is a reason not to
+// deliver the message, such as a suspension. The hold time is how long a message stays in a Safety Net.
 type Message struct {
 	ID       mail.ID       `cbor:"1,keyasint,omitzero"`
 	Content  mail.Content  `cbor:"2,keyasint"`
@@ -73,7 +76,8 @@ func (m *Message) Active() bool { return m.Status < StatusFinished }
 // created for it (RFC 5321 §6.1).
 func (m *Message) Bounce() bool { return m.Envelope.ReversePath == "" }
 
-// Silent reports whether no DSN is sent when the message cannot be delivered.
+// Silent reports whether the sender never gets a notification (DSN) about the message. That is so without a sender,
+// and for a resubmission, which only repeats an earlier delivery.
 func (m *Message) Silent() bool { return m.Bounce() || m.Request != 0 }
 
 // Expands reports whether the expansion of large groups has work to do: it creates messages for their
@@ -122,6 +126,8 @@ func (m *Message) MayHaveArrived(r *Recipient) bool {
 	if m.Request != 0 || r.Attempts > 0 || r.InDoubt {
 		return true
 	}
+	// After a takeover, a delivery to an outdated database copy or a change of the destination, an attempt may have
+	// been made that Attempts does not count.
 	hidesAttempt := func(e Event) bool {
 		return e.Kind == EventTakeover || e.Kind == EventStale || e.Kind == EventRedirected
 	}
@@ -140,7 +146,8 @@ func (m *Message) Marks() []byte {
 	return fmt.Appendf(nil, "%s: %d\r\n", mail.ResubmitField, m.Request)
 }
 
-// Lost reports whether the content was given up and no member has reported it since.
+// Lost reports whether the content was given up (ContentLost) and no member has reported it since. IsContentMissing
+// is also true if only members that are down have reported it, and WaitsForContent is about the delivery.
 func (m *Message) Lost() bool { return m.ContentLost && len(m.Holders) == 0 }
 
 // IsContentMissing reports whether the content was given up and no running member has

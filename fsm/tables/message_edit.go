@@ -28,6 +28,9 @@ func (t *Tx) Open(id mail.ID) *Edit {
 
 // Create returns a new message with the given content, and counts its reference to
 // the content. It is not stored before Save.
+//
+// The content is the bytes of the message, which are stored outside the state. Several messages may share them, and
+// members may delete them when the last reference is dropped.
 func (t *Tx) Create(c mail.Content) *Edit {
 	id := mail.NewID(t.Now(), t.At.Index, t.MessagesCreated)
 	t.MessagesCreated++
@@ -91,7 +94,8 @@ func (t *Tx) deleteIndex(m *Message, k Key) {
 	t.noteHeld(m, k, true)
 }
 
-// noteHeld notes in t.Held that the index key k of a message was added or removed.
+// noteHeld notes in t.Held that the index key k of a message was added or removed, if the key stands for a delivery
+// that is kept to be sent again (TabSafetyNet). After the commit, the member updates its statistics from this list.
 func (t *Tx) noteHeld(m *Message, k Key, removed bool) {
 	if k[1] == TabSafetyNet {
 		t.Held = append(t.Held, HeldChange{Key: k, Removed: removed, Size: m.Content.Size})
@@ -143,8 +147,8 @@ func (m *Message) restoreReduced(id mail.ID) {
 	}
 }
 
-// MarkReached records that an address has the message, so that the rest of its
-// expansion skips it.
+// MarkReached records that an address is a recipient of the message. Large groups are expanded into recipients over
+// many log entries, and the later entries skip the marked addresses.
 func (t *Tx) MarkReached(id mail.ID, address string) { t.Set(Tab(tabSeen).Id(id).Text(address), nil) }
 
 // HasReached reports whether MarkReached was called for the address.

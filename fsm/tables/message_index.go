@@ -13,6 +13,9 @@ import (
 // what each member must deliver and when, what needs repair, what expires next. key.go describes each. The
 // keys depend only on the row, so Save can find out which keys to add and remove, and the indexes cannot
 // disagree with the messages.
+//
+// A message is active until all its recipients have an outcome. Primary is the member that delivers it, and Shadow
+// is the standby. A finished message is kept for a while so that it can be sent again, and then expires.
 func (m *Message) Indexes() []Key {
 	ks := make([]Key, 0, 8) // most messages have fewer
 	if m.Active() {
@@ -20,10 +23,10 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 {
 			ks = append(ks, Tab(TabShadow).Mem(m.Shadow).Id(m.ID))
 		}
-		if m.Shadow == 0 || m.Risks != (Risks{}) {
+		if m.Shadow == 0 || m.Risks != (Risks{}) { // its redundancy must be repaired
 			ks = append(ks, Tab(TabNeed).Id(m.ID))
 		}
-		if m.Expands() {
+		if m.Expands() { // its large groups are being split into further messages, its pieces
 			ks = append(ks, Tab(tabExpand).Id(m.ID))
 		}
 		if m.Status == StatusPiece {
@@ -31,14 +34,14 @@ func (m *Message) Indexes() []Key {
 		}
 		ks = append(ks, m.dueKeys()...)
 	} else {
-		if m.Shadow != 0 && m.Status == StatusFinished {
+		if m.Shadow != 0 && m.Status == StatusFinished { // the standby must confirm that the message is finished
 			ks = append(ks, Tab(tabDiscard).Mem(m.Shadow).Id(m.ID))
 		}
 		if m.KeptForRequest == 0 {
 			ks = append(ks, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).Id(m.ID))
 		}
 	}
-	if m.KeptForRequest != 0 {
+	if m.KeptForRequest != 0 { // it does not expire, because a request to send it again still needs it
 		ks = append(ks, Tab(TabPinned).U64(m.KeptForRequest).Id(m.ID))
 	}
 	if m.ContentLost {
@@ -47,15 +50,15 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		ks = append(ks, Tab(TabMessageID).U64(MessageIDHash(m.Fields.MessageID)).Id(m.ID))
 	}
-	if m.NeedsNotice() && !m.HeldBy(HoldPoison) {
+	if m.NeedsNotice() && !m.HeldBy(HoldPoison) { // the sender must be notified, unless the message crashes members
 		ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(mail.NoticeQueue).Time(0).Id(m.ID))
 	}
-	if m.Request != 0 {
+	if m.Request != 0 { // it repeats the delivered message Origin
 		ks = append(ks, Tab(TabOrigin).Id(m.Origin).Id(m.ID))
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		if r.Held() {
+		if r.Held() { // the delivery can still be repeated
 			ks = append(ks, m.DeliveryKey(i))
 			// A delivery expires by itself, unless the whole message is kept for longer.
 			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 {
@@ -67,10 +70,12 @@ func (m *Message) Indexes() []Key {
 	return slices.CompactFunc(ks, func(a, b Key) bool { return bytes.Equal(a, b) })
 }
 
-// dueKeys returns one key for each destination that has pending recipients. It has
-// the time of the earliest next attempt, or is in tabParked if nothing may be
-// attempted now. A recipient that an operator has bounced only needs a DSN, so
-// only HoldPoison stops it.
+// dueKeys returns one key for each destination that has pending recipients. The key is in TabDue, with the time of
+// the earliest next attempt. It is in tabParked instead if nothing may be attempted now: groups are being expanded,
+// the message is held back, or its primary server lacks its bytes.
+//
+// A recipient that an operator has bounced only needs a notification to the sender. So it is parked only if the
+// message has repeatedly crashed members (HoldPoison).
 func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Hold != nil || m.ownerLacksContent()
 	next := map[mail.QueueKey]mail.Time{}

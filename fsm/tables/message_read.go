@@ -90,8 +90,8 @@ func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(TabOrigin).Id(origin))
 }
 
-// Lost iterates over the messages whose content was given up, beginning at the ID
-// from.
+// Lost iterates over the messages whose bytes (content) were marked as lost, because no member had them. It begins at
+// the ID from.
 func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 	return t.messagesBetween(Tab(tabLost).Id(from), Tab(tabLost).End())
 }
@@ -112,23 +112,25 @@ func (t Tables) messagesBetween(low, high Key) iter.Seq[*Message] {
 	}
 }
 
-// Discards iterates over the finished messages that a shadow server has not
-// discarded from its shadow queue yet.
+// Discards iterates over the finished messages whose end a shadow server has not confirmed yet, with the command
+// Discard.
 func (t Tables) Discards(shadow mail.MemberID) iter.Seq[mail.ID] {
 	return t.Ids(Tab(tabDiscard).Mem(shadow))
 }
 
-// Expanding iterates over the messages for which Expand has something to do.
+// Expanding iterates over the messages for which the command Expand has something to do. That command splits mail to
+// large groups into further messages, the pieces, and finally releases these for delivery.
 func (t Tables) Expanding() iter.Seq[mail.ID] { return t.Ids(Tab(tabExpand)) }
 
 // Pieces iterates over the messages that the expansion of a message has created, and
 // that are not released yet.
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.Ids(Tab(tabChild).Id(parent)) }
 
-// HasParked reports whether messages for the destination must not be attempted now.
+// HasParked reports whether there are messages for the destination that must not be attempted now, for example
+// because an operator has suspended them.
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
-// NeedsProtection reports whether an active message needs Protect: it has no shadow server,
+// NeedsProtection reports whether the command Protect has an active message to repair: one with no shadow server,
 // too few copies, or an owner that is down.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabNeed)) }
 

@@ -10,6 +10,9 @@ import (
 // own state, so that a retry or a takeover does not repeat the successful deliveries. The destination
 // comes from the directory when the message is accepted. A delivery to a mailbox then stays in the Safety
 // Net for a while, from where it can be sent again in a resubmission.
+//
+// A mailbox belongs to a database, which has copies on several mailbox servers. One copy is active, and each switch
+// to another copy gets the next activation number. A DSN is a notification to the sender.
 type Recipient struct {
 	Address       string         `cbor:"1,keyasint"`
 	Original      string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
@@ -44,11 +47,18 @@ type Recipient struct {
 	// the last destination.
 	Unrouted bool `cbor:"23,keyasint,omitempty"`
 
-	Missing         bool `cbor:"24,keyasint,omitempty"` // part of a resubmission: the mailbox was searched, and lacked the message
-	InDoubt         bool `cbor:"25,keyasint,omitempty"` // an attempt has sent the whole message, but its result does not count
-	DeliveredBefore bool `cbor:"26,keyasint,omitempty"` // a copy of the mailbox has accepted the message before
+	// Missing is set in a resubmission if the mailbox was searched, and lacked the message.
+	Missing bool `cbor:"24,keyasint,omitempty"`
 
-	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"` // Pending: why the refusal in Reply does not count yet
+	// InDoubt means that the recipient may have the message already. An attempt has sent all of it, but the result
+	// is unknown, or it went to a database copy that is no longer active.
+	InDoubt bool `cbor:"25,keyasint,omitempty"`
+	// DeliveredBefore means that some copy of the database is known to have accepted the message for this mailbox.
+	DeliveredBefore bool `cbor:"26,keyasint,omitempty"`
+
+	// Doubt has nothing to do with InDoubt. It says why a server's refusal of the recipient, in Reply, is not
+	// believed yet, so that the recipient is still Pending.
+	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"`
 }
 
 // RecipientState is the outcome for a recipient. The numbers are stored: never
@@ -104,7 +114,7 @@ func (r *Recipient) Destination() mail.QueueKey {
 		return mail.QueueDatabase.Key(r.Database)
 	case r.NextHop != "":
 		return mail.QueueRelay.Key(r.NextHop)
-	default:
+	default: // the address has no destination, so the attempt only reports the failure
 		return mail.FailQueue
 	}
 }

@@ -41,8 +41,9 @@ func (d *Database) ReplicationOf(copy string) *Replication {
 	return &Replication{}
 }
 
-// ThroughAt returns up to when the copy was complete at the given time and ever since. It
-// returns zero if that is unknown.
+// ThroughAt returns the lowest DataThrough that the copy has had since the given time, but at most that time. The
+// lowest counts because the value can go back, for example after a restore from a backup. ThroughAt returns zero if
+// Progress does not reach back that far.
 func (r *Replication) ThroughAt(at mail.Time) mail.Time {
 	through := at
 	for _, p := range slices.Backward(r.Progress) {

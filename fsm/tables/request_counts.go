@@ -40,7 +40,7 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Missing {
 				o.missing++
 			}
-		default:
+		default: // given up, or deleted by an operator
 			o.failed++
 		}
 	}

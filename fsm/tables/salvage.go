@@ -10,6 +10,10 @@ import (
 // cluster was recovered or restored without this disk, whose log is then another history. "mailraft
 // salvage" submits such messages again. The state lists them until they are accepted, so that each is sent
 // once, even if several old disks have it.
+//
+// The list is kept for each Raft term of that history (a Term), and by the log index that created each message.
+// SalvagedTo says how far disks have reported on a term. Up to there, a message that is not listed is finished, or
+// was salvaged already.
 type Stranded struct {
 	ID mail.ID `cbor:"1,keyasint" json:"id"`
 	// Recipients are the positions of the pending recipients. It is empty if the groups of
@@ -49,9 +53,12 @@ func (t *Tx) PutStranded(n Term, from, to uint64, list []Stranded) {
 // DeleteStranded records that a message was salvaged.
 func (t *Tx) DeleteStranded(n Term, id mail.ID) { t.Delete(strandedKey(n, id)) }
 
-// MergeStranded returns which of the given messages of a term can be salvaged. known has those
-// that can be salvaged according to other disks, which know the messages up to the index end.
-// A recipient is pending only if all disks say so.
+// MergeStranded returns which of the undelivered messages found on one disk can be salvaged. Other disks have
+// reported on the same term up to the index end, and known has the messages that are still stranded according to them.
+//
+//  1. A message after end is new, and is taken as found.
+//  2. Any other message must be in known, because otherwise it is finished or was salvaged.
+//  3. A recipient of such a message is pending only if all disks say so. An empty list stands for all recipients.
 func MergeStranded(known []Stranded, end uint64, found []Stranded) (list []Stranded) {
 	pending := make(map[mail.ID][]int, len(known))
 	for _, s := range known {

@@ -32,8 +32,8 @@ const (
 	StatusShadowOnly Status = 5
 )
 
-// Hold says why an active message is not delivered. It ends when an operator resumes,
-// bounces or deletes the message.
+// Hold says why an active message is not delivered. It ends when an operator resumes, bounces or deletes the
+// message. It has nothing to do with the hold time, for which delivered mail is kept.
 type Hold struct {
 	Cause HoldReason `cbor:"1,keyasint" json:"-"`
 	At    mail.Time  `cbor:"2,keyasint" json:"at"`
@@ -62,15 +62,16 @@ func (m *Message) Quarantine() string {
 	return m.Hold.Text
 }
 
-// Risks is the protection that an active message should have, and has not. The command
-// Protect repairs it. A missing shadow server is shown by Message.Shadow.
+// Risks lists the redundancy that an active message lacks. The leader repeats the command Protect to repair that. The
+// content is the bytes of the message, and the primary server is the member that delivers it. A missing shadow server
+// is not listed here, but shown by Message.Shadow.
 type Risks struct {
 	FewerCopies bool `cbor:"1,keyasint,omitempty"` // fewer members than a majority have the content
 	NoOwner     bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
 }
 
-// OnRelease is an operator's order about a message whose groups are being expanded. It
-// applies to its pieces when they are released.
+// OnRelease is an operator's order to bounce or delete a message whose groups are being expanded. The expansion may
+// have created further messages already (StatusPiece). The order applies to these when they are released.
 type OnRelease struct {
 	Bounce bool        `cbor:"1,keyasint,omitempty"` // false: they are deleted
 	Reply  *mail.Reply `cbor:"2,keyasint"`

@@ -14,7 +14,8 @@ import (
 
 // Tx is the transaction in which commands change the state. It reads the state with the changes that it
 // has made so far, and collects them in one batch, so that several log entries are committed together or
-// not at all. It also notes what the changes mean for the caches and for the rest of the member.
+// not at all. It also notes what the changes mean for the rest of the member, and for two caches that must never
+// outlive the rows behind them: CachedSettings (parameters, members, directory lookups and the like) and Starts.
 type Tx struct {
 	Tables
 	Batch           *state.Batch
@@ -27,9 +28,14 @@ type Tx struct {
 	DirectoryChanged bool            // by this batch
 	Log              hclog.Logger
 
-	row    bytes.Buffer            // buffer of Put
-	Starts Starts                  // up to when the time indexes are empty; nil after this batch wrote a key with a past time
-	Edited map[uint64]*RequestEdit // requests that the current entry has read or changed, by number
+	row bytes.Buffer // buffer of Put
+
+	// Starts remembers up to which time each index that is sorted by time is empty, so that scans can begin there.
+	// A new key with a past time makes that wrong. Set then changes Starts to nil, which turns the cache off for the
+	// rest of the batch, and tells the state machine to clear it after the commit.
+	Starts Starts
+
+	Edited map[uint64]*RequestEdit // resubmit requests that the current entry has read or changed, by number
 }
 
 // Now returns the state machine time. It comes from the log entry, never from a
@@ -68,14 +74,14 @@ func (t *Tx) Delete(k Key) {
 
 // DeleteRange removes all keys in [low, high).
 func (t *Tx) DeleteRange(low, high Key) {
-	t.CachedSettings = nil
+	t.CachedSettings = nil // the range may include cached rows
 	t.Batch.DeleteRange(low, high)
 }
 
-// forgetSettings drops the cached settings if k is one of the rows that they are
-// read from.
+// forgetSettings drops the cached settings if k is one of the rows that they are read from. A change of the domains,
+// mailboxes or groups also sets DirectoryChanged, so that members check the destinations of queued mail again.
 func (t *Tx) forgetSettings(k Key) {
-	switch k[1] {
+	switch k[1] { // the second byte of a key names its table, and in the directory the third names the kind of row
 	case tabDirectory:
 		if k[2] == dirGroupVersion || k[2] == dirNextHop || k[2] == dirRefusal { // these parts are not cached
 			return
