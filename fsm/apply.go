@@ -24,8 +24,8 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data)
 		recordEvents(t, before, nil)
 		return command.Answer{}, false
-	case raft.LogCommand:
-	default:
+	case raft.LogCommand: // continues below
+	default: // Raft's own entries change nothing
 		return command.Answer{}, false
 	}
 	kind, at, body, err := command.Header(l.Data)
@@ -35,9 +35,9 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 	}
 	advanceTime(t, at)
 	t.MessagesCreated = 0
-	t.CachedSettings = t.Settings()
+	t.CachedSettings = t.Settings() // a handler that changes a setting resets this to nil, which recordEvents notices
 	before := t.CachedSettings
-	record, malformed := command.DecodeRecord(l.Data)
+	record, malformed := command.DecodeRecord(l.Data) // an administrator's note for the audit trail, or nil
 	handle, ok := handlers[kind]
 	switch {
 	case malformed != nil:
@@ -49,7 +49,7 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 			record = nil
 		}
 		recordEvents(t, before, record)
-	case kind&command.KindSkippable == 0:
+	case kind&command.KindSkippable == 0: // skipping an unknown kind would make our state differ from the others'
 		err = fmt.Errorf("kind %d: %w: this member runs an older version than its boundary", kind, command.ErrEntry)
 	}
 	if err != nil {
@@ -71,7 +71,7 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		return
 	}
 	b, _ := t.Boundary()
-	if b.QuorumReturned == 0 {
+	if b.QuorumReturned == 0 { // otherwise an earlier outage is still recorded, and its beginning stays
 		b.QuorumLost = was
 	}
 	b.QuorumReturned = at
@@ -156,7 +156,8 @@ func refuseMalformed(t *tables.Tx, err error) command.Answer {
 
 // saveRequests updates the states of the resubmit requests that the entry has read or changed, and writes
 // the changed ones. Doing this once, after the handler, spares each handler from checking whether it has
-// completed a request. A shadow request is a part of another request, its parent; see tables.Request.
+// completed a request. A resubmit request sends delivered mail again. A shadow request is a part of another request,
+// its parent, and cannot end before the parent has scanned all that mail; see tables.Request.
 func saveRequests(t *tables.Tx) {
 	for _, id := range t.RequestIDs() {
 		r := t.Edited[id]

@@ -54,9 +54,11 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 	return f.Restore(io.NopCloser(r))
 }
 
-// restoreBoundary applies Refound. All members of the old boundary are retired, and
-// their messages are taken over. Delivery is suspended until an operator resumes it,
-// because it is not known what was delivered after the backup.
+// restoreBoundary applies Refound. All members of the old boundary are retired: they count as removed, and their
+// messages are taken over by the new first member. Delivery is suspended until an operator resumes it, because it is
+// not known what was delivered after the backup.
+//
+// The entry has the time of the backup, so t.Now() is that time here.
 func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	b, _ := t.Boundary()
 	_, isMember := t.Member(c.First.ID)
@@ -87,7 +89,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		b.Name = c.Name
 	}
 	t.PutBoundary(b)
-	beginHistory(t, c.Index+1, c.Nonce)
+	beginHistory(t, c.Index+1, c.Nonce) // from here on, the log differs from that of the old boundary
 	for _, m := range slices.Collect(t.Members()) {
 		if m.Retired == 0 {
 			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: c.By, Reason: why})
@@ -95,11 +97,14 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	}
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
-	m.Complete = t.At.Index // earlier entries have marked all missing content as lost
+	// The member counts as having the bytes of all messages so far. Earlier entries have marked those that it lacks
+	// as lost.
+	m.Complete = t.At.Index
 	t.PutMember(m)
 	inheritLostName(t, m)
 	t.DeleteTokens() // the tokens name the old CA
 	t.DeletePeers()  // front ends and API clients have certificates from the old CA
+	// Without a Key, it covers all queues.
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
 	openBoundary(t)
 	return command.Answer{Count: 1}

@@ -27,11 +27,12 @@ func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 		return a
 	}
 	b, _ := t.Boundary()
-	// setParameters has noted what depends on the old values, but no lease and no delivery exists yet.
+	// setParameters has remembered the old values of two parameters for members that are still delivering under
+	// them, and for mail that has expired under them. A new boundary has neither.
 	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0
 	b.Boundary, b.Name = c.Boundary, c.Name
 	b.CA, b.CAKey = c.CA, c.CAKey
-	b.Generation = 1
+	b.Generation = 1 // grows with each recovery from the loss of a majority
 	b.Created = t.Now()
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
@@ -66,8 +67,9 @@ func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick: it records what members have reported about their content and log. The
-// numbers only grow. A report about an entry that does not exist yet is ignored.
+// recordProgress applies Tick: it records what members have reported about their log, and about their content, the
+// bytes of messages, which they fetch separately. The numbers only grow. A report about an entry that does not exist
+// yet is ignored.
 func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 	for _, r := range c.Complete {
 		m, ok := t.Member(r.Member)
@@ -75,10 +77,10 @@ func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 			continue
 		}
 		was := m.Complete + m.CompleteActive + m.Commit + m.Starts // the sum changes if any of the numbers grows
-		m.Commit = max(m.Commit, r.Commit)
-		m.Starts = max(m.Starts, r.Starts)
-		m.Complete = max(m.Complete, r.Index)
-		m.CompleteActive = max(m.CompleteActive, r.Active)
+		m.Commit = max(m.Commit, r.Commit)                         // highest log index that it knows to be committed
+		m.Starts = max(m.Starts, r.Starts)                         // how often its data directory was opened
+		m.Complete = max(m.Complete, r.Index)                      // it has all content up to this log index
+		m.CompleteActive = max(m.CompleteActive, r.Active)         // likewise, for unfinished messages only
 		if m.Complete+m.CompleteActive+m.Commit+m.Starts != was {
 			t.PutMember(m)
 		}

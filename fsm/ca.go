@@ -18,7 +18,7 @@ import (
 // set. A pin is the hash of the public key of a CA.
 func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	b, _ := t.Boundary()
-	r := b.Rotation
+	r := b.Rotation // the exchange that is under way, or nil
 	isUsableCA := c.Pin != "" && c.Pin != c.PreviousPin && len(c.CA) > 0 && len(c.CAKey) > 0
 	switch {
 	case b.Boundary == "":
@@ -47,7 +47,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 		return command.Answer{} // a repeated command
 	case c.Op == ops.Finish && !r.NewCASigns:
 		return command.Refuse(450, "4.3.2", "the new CA is not used yet")
-	default:
+	default: // Use or Finish, in the right order
 		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
 			return command.Refuse(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
 		}

@@ -43,7 +43,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
-	for _, r := range c.Refused {
+	for _, r := range c.Refused { // notes about imports that were held back for an administrator's consent
 		r.At = t.Now()
 		t.PutImportRefusal(r)
 	}

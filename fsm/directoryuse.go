@@ -15,6 +15,9 @@ import (
 // removal of a domain that still has mailboxes. Such a change needs Force. The admin API calls the
 // exported functions to warn before it proposes the change. The state machine checks again, because
 // another administrator may have changed the directory since.
+//
+// The directory says where the mail for an address goes. An accepted domain has its mailboxes here. The mail of a
+// relay domain is passed on to another server, its next hop.
 
 // checkUse refuses a change that would cut off mail: mailboxes and groups in domains that do not
 // receive mail here, and the removal of objects that are in use.
@@ -24,7 +27,8 @@ func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 		return r
 	}
 	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
-	// result is outdated if a group was written since.
+	// result is outdated if a group was written since. GroupsAsOf is LastGroupVersion at the time of the search plus
+	// one, so that zero can mean that there was no search.
 	if c.GroupsAsOf != 0 && c.GroupsAsOf != b.LastGroupVersion+1 {
 		return mail.Replyf(451, "4.3.0", "a group was changed at the same time; try again")
 	}
@@ -34,7 +38,8 @@ func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 	return nil
 }
 
-// checkHomes refuses mailboxes and groups whose domain is not an accepted one after the change.
+// checkHomes refuses mailboxes and groups whose domain is not an accepted one after the change. Force does not
+// override this.
 func checkHomes(t *tables.Tx, c command.Directory) *mail.Reply {
 	domains := DomainsAfter(t.Tables, c)
 	for _, m := range c.Mailboxes {
@@ -54,7 +59,7 @@ func checkHomes(t *tables.Tx, c command.Directory) *mail.Reply {
 
 // DomainsAfter returns a function that finds a domain as it is after a change.
 func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (directory.Domain, bool) {
-	changed := map[string]*directory.Domain{}
+	changed := map[string]*directory.Domain{} // nil for a removed domain
 	for _, n := range c.Remove {
 		if n.Kind == ops.Domain {
 			changed[directory.DomainKey(n.Name)] = nil
@@ -181,7 +186,7 @@ func countUnchanged(t tables.Tables, lost map[string]*addressCount, changed map[
 // isQueuedOnlyFor reports whether mail is queued for the next hop of a relay domain, and no other
 // domain has this next hop after the change.
 func isQueuedOnlyFor(t tables.Tables, d directory.Domain, after func(string) (directory.Domain, bool)) bool {
-	if d.NextHop == directory.MX+":" { // each recipient domain has its own queue
+	if d.NextHop == directory.MX+":" { // the next hop comes from MX records, so each recipient domain has its own queue
 		return hasQueued(t, func(queue mail.QueueKey) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)

@@ -17,9 +17,9 @@ import (
 // can forget to report them. record has the name, the reason and the changes of an administrator, and is
 // nil if no administrator has ordered the entry.
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
-	events := t.Events
+	events := t.Events // those that the handler has added itself
 	t.Events = nil
-	if t.CachedSettings == nil { // the entry has changed a setting
+	if t.CachedSettings == nil { // each change of a setting, such as a member's row, drops this cache
 		t.CachedSettings = t.Settings()
 		events = append(events, compareBoundaries(before, t.CachedSettings)...)
 		events = append(events, compareMembers(t, before, t.CachedSettings)...)
@@ -42,8 +42,8 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 	}
 }
 
-// isRecorded reports whether an earlier entry had the same order of an administrator. The proposer
-// repeats an entry if it does not learn the result, for example because the leader has changed.
+// isRecorded reports whether an earlier entry had the same order, the random number of an administrator's command.
+// The proposer repeats an entry if it does not learn the result, for example because the leader has changed.
 func isRecorded(t *tables.Tx, order uint64) bool {
 	const latest = 20 // rows; a repeated entry follows at once
 	rows := 0
@@ -137,6 +137,7 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 			From: was.Addr,
 			To:   m.Addr,
 		})
+		// In PhasePrimaries, other members take over the queued messages of a member that is down.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
 		add(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})

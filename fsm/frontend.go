@@ -18,7 +18,7 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	switch c.Op {
 	case ops.Join:
 		return joinFrontend(t, c, peer, known)
-	case ops.Renew, ops.Trust, ops.Remove:
+	case ops.Renew, ops.Trust, ops.Remove: // continues below
 	default:
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	}
@@ -33,10 +33,10 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 		return command.Refuse(535, "5.7.8", "this certificate of front end %s is not valid any more", peer.Name)
 	case c.Op == ops.Trust:
 		peer.SigningCA, peer.TrustedCA = c.SigningCA, c.TrustedCA
-	default: // ops.Renew
+	default: // ops.Renew; the presented certificate stays valid, because the answer with the new one may get lost
 		peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 		peer.Renewed = t.Now()
-		if t.Settings().Boundary.Rotation != nil {
+		if t.Settings().Boundary.Rotation != nil { // the certificate authority (CA) is being replaced
 			peer.SigningCA, peer.TrustedCA = "", "" // unknown until the front end reports them with ops.Trust
 		}
 	}

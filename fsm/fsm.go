@@ -55,8 +55,8 @@ func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	return f
 }
 
-// Coverage returns the sums of the deliveries in the Safety Net. Unless the state was empty when New was
-// called, they must be counted first.
+// Coverage returns statistics of the delivered mail that is kept to be sent again (the Safety Net). Unless the state
+// was empty when New was called, they are incomplete until Sums.Count has run.
 func (f *FSM) Coverage() *coverage.Sums { return f.coverage }
 
 // View opens a view of the present state. The caller must close it.
@@ -71,9 +71,9 @@ func (f *FSM) View() *tables.View {
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, CachedSettings: s}, V: v}
 }
 
-// Early tells readers when their tables.Starts, a cache of up to when the time indexes are empty, has
-// become wrong. The number changes after an index key with a past time was written. A reader must call
-// Early before it opens a view, and clear its cache if the number has changed.
+// Early tells readers when to clear their tables.Starts. That cache remembers up to which time each index that is
+// sorted by time is empty, so that scans can begin there. A new key with an earlier time makes the cache wrong, and
+// then the number changes. A reader must call Early before it opens a view, and compare the number with the last one.
 func (f *FSM) Early() int64 { return f.early.Load() }
 
 // DirectoryChanges returns a number that changes after domains, mailboxes or groups have
@@ -118,8 +118,8 @@ func (f *FSM) Changed() <-chan struct{} {
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // ApplyBatch implements raft.BatchingFSM. All entries and the new position become
-// visible in one commit, and a crash keeps or loses them together. A Mark ends the
-// commit, so that the hash is that of the state at the Mark.
+// visible in one commit, and a crash keeps or loses them together. The exception is the command Mark, which asks all
+// members for a hash of their state. It ends the commit, so that the hash is that of the state at exactly that entry.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	answers := make([]any, len(logs))
 	t := f.begin()
@@ -171,7 +171,7 @@ func (f *FSM) commit(t *tables.Tx) {
 	if t.DirectoryChanged {
 		f.routes.Add(1)
 	}
-	if t.Starts == nil {
+	if t.Starts == nil { // the transaction has written a key with a past time; see Early
 		f.forgetStarts() // after the commit, but before Changed wakes the readers
 	}
 	f.setPosition(t.At)
@@ -189,9 +189,8 @@ func (f *FSM) setPosition(at tables.Applied) {
 // Sync makes everything that was applied durable.
 func (f *FSM) Sync() { f.db.Sync() }
 
-// Freed returns how many contents have lost their last message since the process
-// started. If the number has changed, the content store may have something to
-// delete.
+// Freed returns how many contents, the stored bytes that messages refer to, have lost their last message since the
+// process started. If the number has changed, the content store may have something to delete.
 func (f *FSM) Freed() int64 { return f.freed.Load() }
 
 // ownPrefix begins the keys of the rows that are local to this member.

@@ -13,8 +13,8 @@ import (
 // replaced in one step, so keyInstalling marks the time in which they may not fit together.
 
 // Restore implements raft.FSM. It replaces all replicated rows with those of a
-// received snapshot, or none. The state never goes back to an earlier index, because
-// a lease may depend on the index that this member has reached.
+// received snapshot, or none. The state never goes back to an earlier index. The leader's permission to deliver (a
+// lease) may rely on this member having applied an entry, such as one that gave its messages to another member.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	b := f.db.NewBatch()
@@ -22,7 +22,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	b.Commit()
 	f.db.Sync()
 	s := &streamReader{r: r, position: f.checkNotOlder}
-	f.settings.Store(nil)
+	f.settings.Store(nil) // so that no view combines new rows with old settings
 	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.fault)
 	v := f.View()
 	at := v.Tables.Applied()
@@ -32,6 +32,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 		f.Settled() // the old state was kept
 		return err
 	}
+	// Everything that was derived from the old rows is invalid now.
 	f.forgetStarts()
 	f.coverage.Reset()
 	f.routes.Add(1)

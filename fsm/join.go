@@ -60,10 +60,10 @@ func describeToken(c command.TokenAdd) string {
 	return text
 }
 
-// addMember applies MemberAdd. A host that did not get the answer repeats the command. Until
-// the member has started, this needs a valid token, but does not use the same token again.
-// Without a token anybody could get a certificate of this member, because its ID and name are
-// not secret.
+// addMember applies MemberAdd. A host that did not get the answer repeats the command, so its row may exist already.
+// Such a repetition is accepted until the member has started for the first time. It still needs a token that has not
+// expired, because otherwise anybody could get a certificate of this member, whose ID and name are not secret. With
+// the same token as before, the repetition does not count as another use.
 func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	if c.Member.ID == 0 || c.Member.Name == "" {
 		return command.Refuse(501, "5.5.4", "a member needs an id and a name")
@@ -71,8 +71,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	k, ok := t.Token(c.Token)
 	old, known := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
-	isNew := known && old.Name == c.Member.Name && notStarted
-	sameToken := isNew && old.Token != nil && *old.Token == c.Token
+	isRepeated := known && old.Name == c.Member.Name && notStarted
+	sameToken := isRepeated && old.Token != nil && *old.Token == c.Token
 	isUsable := ok && (k.Uses >= 1 || sameToken)
 	switch {
 	case !isUsable:
@@ -82,8 +82,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	case k.Role != tables.RoleMember:
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
 	}
-	replacesOther := k.Replace != 0 && k.Replace != old.ID
-	if sameToken || isNew && !replacesOther {
+	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
+	if sameToken || isRepeated && !replacesOther {
 		return updateNewMember(t, c, old, k, sameToken)
 	}
 	if a := checkName(t, c.Member, k); a.Refused != nil {
@@ -167,7 +167,8 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.An
 	return command.Answer{}
 }
 
-// retireReplaced retires the member that the token of a new member replaces.
+// retireReplaced retires the member that the token of a new member replaces. A retired member is shut out for good,
+// and its messages move to other members.
 func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 	old, ok := t.Member(k.Replace)
 	switch {

@@ -59,8 +59,8 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// removeMember applies MemberRemove. A member that is up is drained first, unless
-// the command says otherwise.
+// removeMember applies MemberRemove. A member that is up is only marked as Leaving and drained, and is retired by a
+// later MemberRemove. With c.Now it is retired at once. Removing a removed member is no error.
 func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
@@ -123,10 +123,11 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
-	former.SafetyNetLost = m.Drained == 0
+	former.SafetyNetLost = m.Drained == 0 // without a drain, it has not handed over the delivered mail that it keeps
 	t.PutFormer(former)
 	m.Retired = t.Now()
-	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // the search for its messages begins anew
+	// MemberDown was applied before, so the takeover of its messages begins now.
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

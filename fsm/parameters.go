@@ -26,7 +26,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 		if !ok {
 			return command.Refuse(501, "5.5.4", "there is no parameter %q", name)
 		}
-		if !b.Uses(param.SinceFormat) {
+		if !b.Uses(param.SinceFormat) { // during an upgrade, older members could not apply a new parameter
 			return command.Refuse(451, "4.3.0",
 				"%s: some members run an older version that does not know this parameter; see \"mailraft boundary members\"", name)
 		}
@@ -44,19 +44,20 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	was := t.Params()
 	rememberOldParams(t, was, p)
 	for _, name := range names {
-		if c.Set[name] == "" {
+		if c.Set[name] == "" { // back to the default
 			t.DeleteParam(name)
 			continue
 		}
 		param, _ := params.FindParameter(name)
 		t.PutParam(name, param.Text(p))
 	}
-	openBoundary(t)
+	openBoundary(t) // a lower min-voters may let the cluster begin to accept mail
 	return command.Answer{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkParams refuses a hold time that is shorter than the replay lag of a database copy. The mail that
-// such a copy lacks could expire before a failover to it.
+// checkParams refuses a hold time, for which delivered mail is kept, that is shorter than the replay lag of a copy of
+// a mailbox database. Such a copy is kept behind on purpose, and the mail that it lacks could expire before a
+// failover to it.
 func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
@@ -91,9 +92,13 @@ func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	return nil
 }
 
-// rememberOldParams records what still depends on the old parameters. Leases (permissions to deliver) that
-// were granted under the old time span stay valid, so a takeover must wait for them. A longer hold time
-// does not bring back mail that has expired under the old one.
+// rememberOldParams records what still depends on the old values of two parameters:
+//
+//  1. shadow-resubmit-time-span is how long a member must be unreachable before others take over its mail. Its
+//     permission to deliver (lease) ends within that time. Leases from before the change stay valid, so a takeover
+//     must respect the old value for a while.
+//  2. A longer hold time does not bring back mail that has expired under the old one. HeldFrom records how far back
+//     the kept mail really reaches.
 func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	b, _ := t.Boundary()
 	if was.ShadowResubmitTimeSpan != p.ShadowResubmitTimeSpan {
@@ -109,8 +114,8 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	t.PutBoundary(b)
 }
 
-// holdWarnings returns warnings about databases for which the new hold time may be
-// too short. It returns none if nothing relevant was changed.
+// holdWarnings returns warnings about databases for which the hold time may be too short for a failover. It returns
+// none if neither the hold time nor one of the delays that it must cover has changed.
 func holdWarnings(t *tables.Tx, was, p params.Params) (warnings []string) {
 	sameHoldTime := was.SafetyNetHoldTime == p.SafetyNetHoldTime
 	sameMargins := was.ReplicationSlack == p.ReplicationSlack &&

@@ -16,7 +16,9 @@ import (
 // indexes. The caller must call end.
 func (f *FSM) Preview(logs func(yield func(*raft.Log) bool)) (t tables.Tables, end func()) {
 	tx := f.begin()
-	tx.Starts = nil // this cache must not learn of removed keys, because they still exist afterwards
+	// Starts is a cache, shared with the real state, of the parts of indexes that are empty. It must not learn of
+	// keys that are only removed in this transaction.
+	tx.Starts = nil
 	for l := range logs {
 		replayEntry(tx, l)
 	}

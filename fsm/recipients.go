@@ -12,6 +12,13 @@ import (
 // For some domains, members ask the mailbox server whether a recipient exists before they accept mail.
 // This file remembers the accepted recipients for all members. Mail for them is then accepted without
 // asking, even while the mailbox server is down or wrongly refuses everybody.
+//
+//  1. An acceptance is remembered, and ends any period of refusals.
+//  2. A refusal is recorded only for a remembered recipient. Refused is the first refusal of the present period, and
+//     Repeated is the latest. When the period has lasted for refusedFor, the row is deleted.
+//  3. An operator can order the answers for an address to be forgotten. Members also have answers in their own
+//     memory, so the row then keeps the time of that order (Forgotten), which tells them to discard these.
+//  4. A row that was not used for unusedFor is deleted.
 
 const (
 	// refusedFor is how long a mailbox server must refuse a recipient that it has accepted before,
@@ -22,7 +29,7 @@ const (
 	// no member knows whether the server has refused the recipient all the time.
 	refusalGap = 30 * time.Minute
 
-	unusedFor = 90 * 24 * time.Hour // after which a recipient without mail is forgotten
+	unusedFor = 90 * 24 * time.Hour // after which the row of a recipient without mail is deleted
 
 	recipientsCleaned = 100 // recipients checked for their last use with each entry
 )
@@ -70,7 +77,7 @@ func recipientKey(address string) (string, bool) {
 func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a command.RecipientAnswer) bool {
 	r, found := t.KnownRecipient(key)
 	switch {
-	case a.Refusal == "":
+	case a.Refusal == "": // the server has accepted the recipient
 		if !found {
 			if totals.Count >= maxKnownRecipients {
 				return false

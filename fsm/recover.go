@@ -38,8 +38,8 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 		Config:       c.Config,
 	}
 	t.PutBoundary(b)
-	beginHistory(t, c.LastIndex+1, c.Nonce)
-	if self.Draining { // no other member could take over its messages
+	beginHistory(t, c.LastIndex+1, c.Nonce) // from here on, the log may differ from those of the lost members
+	if self.Draining {                      // its mail was being moved to other members, but none is left
 		queue.StopDrain(&self)
 		t.PutMember(self)
 	}

@@ -9,8 +9,8 @@ import (
 // to snapshots of virtual machines, the mail since then may be missing. The state keeps this interval as a
 // warning until an operator confirms it.
 //
-// Several members report the same rollback. c.From is the time of the newest disk, so a report from before
-// the end of the recorded interval is not about a new rollback.
+// Several members report the same rollback. c.From is the time of the newest of the old disks. If that is before
+// the end of the recorded interval, the report is about the recorded rollback, and is ignored.
 func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
 	b, _ := t.Boundary()
 	was := b.Rollback
@@ -20,7 +20,7 @@ func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
 		return command.Answer{}
 	case isReport:
 		b.Rollback = &tables.Rollback{From: c.From, Until: t.Now()}
-	case was == nil || was.Confirmed != 0:
+	case was == nil || was.Confirmed != 0: // there is nothing to confirm
 		return command.Answer{}
 	default:
 		b.Rollback.Confirmed = t.Now()

@@ -19,10 +19,10 @@ type DatabaseChange struct {
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
 	By     string        `cbor:"4,keyasint,omitempty"`
 	Reason string        `cbor:"5,keyasint,omitempty"`
-	Verify bool          `cbor:"6,keyasint,omitempty"` // add, set: see tables.Database
+	Verify bool          `cbor:"6,keyasint,omitempty"` // add, set: ask the mailbox server whether recipients exist
 
-	TestMailbox string `cbor:"11,keyasint,omitempty"` // add, set: see tables.Database
-	Vacate      bool   `cbor:"16,keyasint,omitempty"` // suspend-activation: see tables.Stop
+	TestMailbox string `cbor:"11,keyasint,omitempty"` // add, set: for tests of whether a copy stores mail
+	Vacate      bool   `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
 
 	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
 	// the copies that the run has filled, with the time at which it began as DataThrough.
@@ -31,8 +31,8 @@ type DatabaseChange struct {
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
 }
 
-// Activate makes another copy of a database the active one. The same entry creates the
-// resubmit request for the mail that this copy lacks.
+// Activate makes another copy of a database the active one. The same entry creates a resubmit request, which sends
+// the delivered mail that this copy lacks again. Activations are numbered.
 type Activate struct {
 	Database    string    `cbor:"1,keyasint"`
 	Copy        string    `cbor:"2,keyasint"`
@@ -41,7 +41,7 @@ type Activate struct {
 	// read. The command is refused if they have changed.
 	From       string `cbor:"4,keyasint"`
 	Activation uint64 `cbor:"5,keyasint"`
-	Auto       bool   `cbor:"6,keyasint,omitempty"` // decided by the leader's Active Manager, not by an operator
+	Auto       bool   `cbor:"6,keyasint,omitempty"` // an automatic failover, decided by the leader
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // Auto: term of the leader that decided it
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`

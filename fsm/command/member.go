@@ -60,15 +60,15 @@ type Drain struct {
 	Reason string        `cbor:"4,keyasint,omitempty"`
 }
 
-// HandOver gives messages of a draining member to other members. Only the owner of
-// the messages proposes it, and it does not deliver them meanwhile.
+// HandOver gives queued messages of a draining member to other members. Only that member itself proposes it, and it
+// does not deliver these messages meanwhile.
 type HandOver struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint,omitempty"`
-	// Number is the value of Member.HandOverNumber that the owner has read. Each HandOver
-	// increases the counter, so an older one that arrives late is refused. If the owner
-	// does not learn the result of a HandOver, it may deliver those messages again only
-	// after a later one was applied.
+	// Number is the value of Member.HandOverNumber that the draining member has read. Each HandOver increases that
+	// counter, and is refused if Number is outdated. If the member does not learn the result of a HandOver, the
+	// command may still be applied later. So the member may deliver those messages again only after it has seen a
+	// later HandOver applied, which makes the earlier one invalid.
 	Number uint64 `cbor:"3,keyasint,omitempty"`
 }
 

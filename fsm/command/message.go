@@ -80,7 +80,7 @@ type Reroute struct {
 
 // ContentLost marks messages as lost, because no member has their content. Either an
 // operator decides this, or a member that found the content nowhere. The messages stay
-// queued, but members no longer have to find the content to be complete.
+// queued, but members stop waiting for this content before they report that they have all content.
 //
 // If FoundOn is set, the command does the opposite: that member has found the content.
 type ContentLost struct {
@@ -93,8 +93,9 @@ type ContentLost struct {
 // ContentLostMax limits the messages in one ContentLost command.
 const ContentLostMax = 1000
 
-// Limit is the body of Expire and Protect. They do a piece of their work at a time, so
-// that other entries are not held up.
+// Limit is the body of two commands that do a piece of their work at a time, so that other entries are not held up.
+// Expire removes old delivered mail. Protect repairs queued messages that have too few copies, or lack a primary or
+// shadow server.
 type Limit struct {
 	Rows int `cbor:"1,keyasint"` // messages to look at, at most
 }

@@ -11,6 +11,9 @@ import (
 // Recorded is a command of an administrator together with a record for the audit trail: who has changed
 // what, and why. Both are in the same log entry, so no crash can separate them. If the command is refused,
 // nothing is recorded.
+//
+// Such an entry has four parts: the usual header with the version versionRecorded, the length of the record, the
+// record, and the body of the command. A plain entry has only the header and the body.
 type Recorded struct {
 	Command any // the struct of the kind
 	Record  Record

@@ -5,9 +5,9 @@ import "mailraft/fsm/tables"
 // countRows is how many rows Count reads between two calls of pause.
 const countRows = 1000
 
-// Count builds the sums from the state that open returns. That is necessary after a start or a snapshot,
-// because the sums are only in memory. Reading all deliveries takes long, so entries are applied
-// meanwhile: Follow collects their changes, and Count adds them at the end.
+// Count builds the sums of the kept deliveries, by database and time, from the state that open returns. That is
+// necessary after a start or a snapshot, because the sums are only in memory. Reading all deliveries takes long, so
+// entries are applied meanwhile: Follow collects their changes, and Count adds them at the end.
 //
 // Count calls pause regularly, so that the caller can limit the processor time, and ends if pause returns
 // an error. If the state is replaced meanwhile, the sums stay incomplete, and the caller must call Count
@@ -46,8 +46,8 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 	return nil
 }
 
-// countDeliveries counts the deliveries without their sizes. The index has them in the order of their
-// times, which series needs to make small spans.
+// countDeliveries counts the deliveries without their sizes. It reads the index, which has them in the order of their
+// times, because a series can only divide deliveries into small intervals (spans) if it gets them in that order.
 func (s *Sums) countDeliveries(v *tables.View, pause func() error) error {
 	n := 0
 	for k := range v.Scan(tables.Tab(tables.TabSafetyNet), tables.Tab(tables.TabSafetyNet).End()) {

@@ -15,6 +15,9 @@ import (
 // Safety Net, where members keep delivered mail. Both happen in the entry that activates the copy, so no
 // crash can separate them. In doubt the request begins earlier, because a duplicate is better than a lost
 // message.
+//
+// The request begins at DataThrough, the time up to which the copy is known to have all mail, less two margins: the
+// lag, by which the copy is kept behind on purpose, and the slack, a safety margin for the replication.
 
 // Activate applies the command Activate. Answer.Text names the resubmit request, and
 // the time from which on mail is missing.
@@ -34,8 +37,9 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	recordDataThrough(t, &d, c.Copy)
 	r := createRequest(t, d, start, c)
 	next := d.Copy(c.Copy)
-	// The copy is known to be complete only up to the start of its request. If it is
-	// replaced later, recordDataThrough takes the progress of the request into account.
+	// The copy is known to be complete only up to the start of its request. The margins are added here because
+	// MissingSince subtracts them again. If the copy is replaced later, recordDataThrough takes the progress of the
+	// request into account.
 	margin := next.Lag.Std() + safetynet.Slack(t.Params(), *next)
 	next.DataThrough = min(r.Start.Add(margin), t.Now())
 	d.Active, d.Activation = next.Name, r.Activation
@@ -76,7 +80,7 @@ func CheckActivation(d tables.Database, c command.Activate, now mail.Time) *mail
 			d.Name, d.Active, d.Activation, d.Since, c.From, c.Activation)
 	case c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Copy, d.Name)
-	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto):
+	case c.Copy == d.Active && (c.DataThrough == 0 || c.Auto): // an operator may do so after restoring the copy
 		return mail.Replyf(550, "5.5.0",
 			"copy %s of %s is already active; if it was restored, add the time up to which it is complete: --data-through TIME",
 			c.Copy, d.Name)
@@ -129,6 +133,7 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 	s.Through = through
 	if through == 0 {
 		s.Through = c.DataThrough
+		// A live copy is replicated continuously, so being found healthy also shows up to when it is complete.
 		if live := t.HealthOf(d, name).DataThrough; c.Live && live > s.Through {
 			s.Through, word = live, "seen healthy"
 		}
@@ -167,7 +172,7 @@ func completeThrough(t *tables.Tx, d tables.Database) mail.Time {
 	if from, ok := safetynet.FirstUnsentTo(t, d.Name); ok {
 		through = min(through, from)
 	}
-	if d.MissingFrom != 0 {
+	if d.MissingFrom != 0 { // the request of the active copy has ended without sending everything
 		through = min(through, d.MissingFrom)
 	}
 	return through

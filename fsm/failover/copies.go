@@ -17,7 +17,10 @@ import (
 // This file applies an operator's changes to the copies of a mailbox database, which are the mailbox
 // servers that store it. The delicate property is DataThrough, the time up to which a copy has all mail.
 // After a failover, older mail is not sent to the copy again, so a time that is too late would lose mail.
-// Therefore a given time is lowered to what is known for certain.
+// Therefore a given time is lowered to what is known for certain. Zero means that the time is unknown.
+//
+// Only the active copy gets mail from us. The others are passive, and are filled by replication. When a copy becomes
+// active, a resubmit request sends it the delivered mail that it lacks.
 
 // addCopies adds copies to a database. The first copy that a database ever has becomes
 // the active one.
@@ -26,7 +29,7 @@ func addCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 		if e.Copy(n.Name) != nil {
 			return mail.Replyf(550, "5.5.0", "database %s has a copy %s already", e.Name, n.Name)
 		}
-		n.Suspended = nil
+		n.Suspended = nil // only setSuspended changes this
 		if r := checkCopy(t, &e.Database, n); r != nil {
 			return r
 		}
@@ -55,7 +58,7 @@ func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 		switch sameAddr := n.Addr == old.Addr; {
 		case n.Name == e.Active: // the completeness of the active copy depends on its resubmit request
 			n.DataThrough = old.DataThrough
-		case sameAddr && n.DataThrough == 0:
+		case sameAddr && n.DataThrough == 0: // the operator has given no time
 			n.DataThrough = old.DataThrough
 		case !sameAddr && n.DataThrough == old.DataThrough: // this time is about the store at the old address
 			n.DataThrough = 0
@@ -97,9 +100,10 @@ func removeCopies(e *databaseEdit, copies []tables.Copy) *mail.Reply {
 	return nil
 }
 
-// limitToSources corrects a DataThrough that an operator gives without naming the source of the mail. The
-// source may be any other copy, so the time counts only as far as all copies are known to be complete.
-// Such a source does not lower it below known, the time that the copy had before.
+// limitToSources lowers a DataThrough that an operator gives without saying from which copy c was filled. The source
+// may be any other copy, so the time counts only as far as each of them is complete. limitDataThrough checks the
+// active copy, and the loop checks the passive ones. A passive copy is ignored if nothing is known about it, and does
+// not lower the time below known, which is the DataThrough that c had before.
 func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Time) {
 	limitDataThrough(t, e, c)
 	given := c.DataThrough
@@ -153,7 +157,7 @@ func unknownCopy(d *tables.Database, name string) *mail.Reply {
 	return mail.Replyf(550, "5.1.0", "database %s has no copy %q", d.Name, name)
 }
 
-// lagMax is the longest replay lag of a copy, the same as in Exchange.
+// lagMax is the longest replay lag, by which a copy is kept behind on purpose. It is the same as in Exchange.
 const lagMax = 14 * params.Day
 
 // checkCopy refuses invalid properties of a copy.
@@ -172,7 +176,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 			c.Name, d.Name, c.Addr)
 	case lag > lagMax:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above 14d", c.Name, d.Name, mail.FormatDuration(lag))
-	case lag > p.SafetyNetHoldTime:
+	case lag > p.SafetyNetHoldTime: // the mail that the copy lacks would expire before it could be sent again
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s is above safety-net-hold-time %s",
 			c.Name, d.Name, mail.FormatDuration(lag), mail.FormatDuration(p.SafetyNetHoldTime))
 	}

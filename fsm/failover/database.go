@@ -81,6 +81,8 @@ func (e *databaseEdit) addWarning(text string) {
 func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
 	case ops.Set:
+		// With Verify, members ask the mailbox server whether a recipient exists. TestMailbox gets the test messages
+		// that show whether a copy stores mail.
 		e.Verify, e.TestMailbox = c.Verify, c.TestMailbox
 		text := fmt.Sprintf("verify=%t", c.Verify)
 		if c.TestMailbox != "" {
@@ -97,6 +99,7 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	case ops.Report:
 		return reportCopies(t, e, c)
 	case ops.SuspendActivation:
+		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop, tables.HistorySuspend)
 	case ops.ResumeActivation:
@@ -116,7 +119,7 @@ func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) c
 		return command.Refuse(550, "5.5.0", "mail for database %s is queued; deliver or delete it first", d.Name)
 	}
 	for r := range t.OpenRequests() {
-		if r.Parent == 0 && tables.SameName(r.Database, d.Name) {
+		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // a request with a Parent is only a part of that one
 			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for its end or cancel it first",
 				r.Name(), d.Name, r.State)
 		}

@@ -11,7 +11,8 @@ import (
 // Members probe the copies of each mailbox database, and the leader proposes what a majority has found.
 // The result is replicated for two reasons: an automatic failover is only accepted from an unhealthy copy
 // to a healthy one, and a live copy, which is replicated continuously, counts as complete up to the time
-// when it was last healthy.
+// when it was last healthy. That time is stored as DataThrough. A failover to the copy sends the mail again that was
+// delivered after it, so DataThrough must never be too late.
 
 // Health applies the command Health. Results from an earlier term are refused, because
 // the present leader may have newer ones. Results for a copy that was removed, or moved
@@ -53,6 +54,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		addHistory(t, d, e)
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
+	// A copy that has failed to store a test message must pass such a test before it counts as healthy again.
 	r.StoresNothing = result.StoresNothing
 	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.StoresNothing)
 	r.Text = tables.Short(result.Text)
@@ -61,7 +63,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		r.LastHealthy = t.Now()
 	}
 	if result.Healthy && feedsLiveCopies(d) {
-		r.DataThrough = completeThrough(t, d)
+		r.DataThrough = completeThrough(t, d) // now, unless the active copy itself still lacks mail
 		// An active copy that is down replicates nothing. So the other copies are
 		// complete only up to the time when it was last healthy, however long ago that is.
 		active := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active })
@@ -76,7 +78,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 // copies share their mail with each other, and with the copy that the database began with. They do not get
 // the mail of any other copy that becomes active.
 func feedsLiveCopies(d tables.Database) bool {
-	isFirstActivation := d.Request == 0
+	isFirstActivation := d.Request == 0 // each later activation creates a request for the mail that the copy lacks
 	return isFirstActivation || d.ActiveCopy().Live
 }
 

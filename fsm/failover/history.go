@@ -9,7 +9,7 @@ import (
 
 // Each mailbox database has a history, in which operators see which copy was active when, and why. The
 // history is one row, so its length is limited. Frequent events, such as changes of health, are dropped
-// first.
+// first. So are reports, with which the replication of the mailboxes says up to when a copy is complete.
 
 // Limits of a database's history, in events.
 const (
@@ -54,7 +54,7 @@ func reportEvent(t *tables.Tx, database string, e tables.HistoryEvent) {
 		copy.Kind = tables.BoundaryCopyUp
 		t.AddEvent(copy)
 	case tables.HistoryFailover:
-		activation.By = "Active Manager"
+		activation.By = "Active Manager" // the part of the leader that fails over automatically
 		t.AddEvent(activation)
 	case tables.HistoryActivate:
 		t.AddEvent(activation)

@@ -9,7 +9,8 @@ import (
 )
 
 // InOrder returns the copies of a mailbox database in the order in which they should be activated. The
-// automatic failover and the vacating of a mailbox server both use it, so that they choose alike.
+// automatic failover uses it, and so does an operator's order to move all databases away from one mailbox server,
+// so that both choose alike.
 func InOrder(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
 	for _, c := range d.Copies {

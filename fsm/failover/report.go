@@ -14,7 +14,14 @@ import (
 // mailraft does not replicate mailboxes itself. The system that does so reports each run: which copy of a
 // database it has filled, from which source, and when the run began. From this we derive DataThrough, the
 // time up to which the copy has all mail. A failover sends only later mail again, so DataThrough must
-// never be too late. In particular, a copy does not become more complete than its source was.
+// never be too late. In particular, a copy does not become more complete than its source was:
+//
+//  1. If the source was the active copy, which gets our deliveries, during the whole run, DataThrough is the time
+//     at which the run began. It is earlier if the active copy itself still lacks mail (limitDataThrough).
+//  2. Any other source is passive. Then the copy inherits what the source had when the run began.
+//  3. A run with failed mailboxes may be reported without a time. It does not change DataThrough.
+//
+// A live copy is replicated continuously. It also counts as complete up to the time when it was last healthy.
 
 // reportCopies records that copies were filled from another one, as reported by the system
 // that replicates them. Reports about the active copy are not recorded, because that system
@@ -67,6 +74,7 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 	if began < x.DataThrough {
 		text += ", back from " + x.DataThrough.String()
 	}
+	// e.Since is when the active copy became active. e.Request is zero if no other copy was active before.
 	hasStayedActive := source.Name == e.Active && (e.Request == 0 || began >= e.Since)
 	if hasStayedActive {
 		// Resubmissions that reached the source after the run began are no exception. They
@@ -105,8 +113,8 @@ func inheritedThrough(t *tables.Tx, d tables.Database, x, source tables.Copy, be
 	if source.Live && health.Healthy && max(health.Since, d.Since) < began {
 		through = max(through, health.DataThrough)
 	}
-	// A failover to the source would subtract the lag and the slack of the source. A failover to x must go
-	// back as far.
+	// A failover goes back further than DataThrough: by the lag, by which a copy is kept behind on purpose, and by
+	// the slack, a safety margin. A failover to x must go back at least as far as one to the source would.
 	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), x), 0)
 	return max(through.Add(-source.Lag.Std()-extraSlack), 0)
 }

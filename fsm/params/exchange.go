@@ -41,7 +41,8 @@ var (
 	binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`)                            // in Exchange, 1 KB is 1024 bytes
 )
 
-// fromExchange translates a value of Exchange. Set reports whether it is valid.
+// fromExchange translates a value of Exchange, according to the type of the parameter. It does not check the value,
+// and leaves that to Parameter.Set.
 func (d Parameter) fromExchange(value string) string {
 	switch d.Field(new(Params)).(type) {
 	case *time.Duration:
@@ -57,8 +58,8 @@ func (d Parameter) fromExchange(value string) string {
 			return m[1] + strings.ToUpper(m[2]) + "iB"
 		}
 	case *bool:
-		return strings.ToLower(strings.TrimPrefix(value, "$")) // $true
-	case *string: // PreferRemote
+		return strings.ToLower(strings.TrimPrefix(value, "$")) // $true becomes true
+	case *string: // PreferRemote becomes prefer-remote
 		return strings.ToLower(wordStart.ReplaceAllString(value, "$1-$2"))
 	}
 	return value

@@ -168,7 +168,7 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		m.Note(ev)
 		if r.State == tables.Pending {
 			r.Next = t.Now()
-			// The next attempt must expect that the mailbox has the message, because the old copy may have been replicated.
+			// The mailbox may have the message all the same, because the old copy may have been replicated.
 			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return

@@ -51,7 +51,7 @@ func countSkipped(r *tables.Request, c choice) {
 	n.Underway += c.underway   // the part of c.already that another request is sending
 	n.Moved += c.moved         // the mailbox is in another database now
 	n.Removed += c.gone        // the mailbox was removed
-	n.Outside += c.outside     // counts new addresses that lead to other mail systems, not deliveries, so not in Matched
+	n.Outside += c.outside     // addresses that lead to other mail systems now; no part of Matched
 }
 
 // countLost notes a delivery whose message no member has. The request has one gap, an interval with missing mail,

@@ -54,8 +54,9 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 		return s
 	}
 	for m := range d.Resubmissions(origin) {
-		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request) // children are its parts
-		if own && m.Recategorized {                                                        // the recipients of m come from looking up the envelope again
+		// The Children of a request are its parts, and count as the request itself.
+		own := m.Request == d.request.ID || slices.Contains(d.request.Children, m.Request)
+		if own && m.Recategorized { // the recipients of m come from looking up the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
 		for i := range m.Recipients {
