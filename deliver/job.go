@@ -28,10 +28,10 @@ type Job struct {
 	Destination Destination
 	Recipients  []Recipient
 	Notices     []PendingNotice
-	Bounce      bool     // the message is a notice itself, so that none is sent about it
-	Quiet       bool     // the message is a resubmission, so that no notice is sent about it
-	Faults      int      // how many of the last attempts in a row crashed a member, or failed because of an internal error
-	Origin      mail.ID  // of a resubmission or a piece of a large group: the message as it was accepted; else zero
+	Bounce      bool     // the message has the null reverse-path, as notices do, so no notice is sent about it
+	Quiet       bool     // the message is a resubmission (see Request), so no notice is sent about it
+	Faults      int      // how many attempts in a row have crashed a member, or failed with an internal error
+	Origin      mail.ID  // the received message that this one was made from, see Source; otherwise zero
 	Header      []byte   // header fields to add above the content, as whole lines with CRLF
 	All         []string // envelope recipients, for the "for" clause of Received
 
@@ -42,15 +42,16 @@ type Job struct {
 	Again     bool      // the operator wants the message stored even if the mailbox has it
 }
 
-// Destination is where a job is delivered, as resolved when it fell due.
+// Destination is where a job is delivered, as resolved when the job fell due. It is another mail system, or
+// one of our mailbox databases. A database has copies on several servers, and mail goes to the active copy.
 type Destination struct {
-	Key        mail.QueueKey
-	Addr       string // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
-	Database   string // mailbox database; empty for other mail systems
-	Copy       string // name of the server at Addr among those that have a copy of the database
-	Activation uint64 // changes each time a copy of the database is made the active one
-	IMAP       string // where that copy can be asked which messages it has; empty: nowhere
-	Yields     bool   // the queue has resubmissions, which leave most connections to new mail
+	Key        mail.QueueKey // the queue in which the job waits
+	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
+	Database   string        // mailbox database; empty for other mail systems
+	Copy       string        // name of the server at Addr among those that have a copy of the database
+	Activation uint64        // changes each time a copy of the database is made the active one
+	IMAP       string        // where that copy can be asked which messages it has; empty: nowhere
+	Yields     bool          // the queue is one for resubmissions, so it gets fewer connections than new mail
 }
 
 // Recipient is a recipient that is due.
@@ -58,22 +59,27 @@ type Recipient struct {
 	Index    int            // in the message
 	Address  string         // where to deliver
 	Original string         // as given in the envelope
-	InGroup  bool           // Original is a group, and Address one of its members, which the sender must not learn
+	InGroup  bool           // Original is a group, and the sender must not learn that Address is in it
 	Detail   string         // of user+detail@domain, if Address is the mailbox of user
 	Attempts int            // before this one
-	Doubt    mail.Doubt     // about the refusal in the last attempt
+	Doubt    mail.Doubt     // why the server's refusal in the last attempt was not believed; unrelated to InDoubt
 	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)
-	After    []int          // indexes of the recipients that this one replaces; it waits for deliveries to them
+	After    []int          // indexes of the recipients that were redirected to this one; their deliveries end first
 	Returned bool           // an operator has bounced the recipient, so the text of Refused is meant for the sender
 	Refused  mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
 
-	// Repeated means that the mailbox may already have the message: this is a resubmission, or
-	// the result of an earlier attempt is unknown.
-	Repeated bool
+	// The last three fields help to avoid duplicates. They say with growing certainty that the mailbox has
+	// the message already. Job.Again is different: with it, the operator asks for a duplicate.
 
-	// These two say why a recipient is Repeated. Both are false if there is only a general suspicion, as after a takeover.
-	InDoubt         bool // an earlier attempt of this job has sent the whole message, and a mailbox server may have stored it
-	DeliveredBefore bool // a mailbox server has accepted the message before, so the rules of the user have run
+	// Repeated means that an earlier delivery cannot be ruled out: for example, this is a resubmission or a
+	// retry, or the message was taken over from another member.
+	Repeated bool
+	// InDoubt means that an earlier attempt has sent the whole message, but got no clear reply, or went to a
+	// copy of the database that is no longer active.
+	InDoubt bool
+	// DeliveredBefore means that some copy has accepted the message for this mailbox. So the user's rules,
+	// such as a vacation reply, have run already.
+	DeliveredBefore bool
 }
 
 // PendingNotice is an event about which the sender must be notified, other than a failure.
@@ -89,8 +95,9 @@ type PendingNotice struct {
 // groupExpanded is the Event of the notice that a group was replaced by its members.
 const groupExpanded mail.Notify = 0
 
-// Source returns the id under which the message was accepted, and when. A resubmission has those
-// of the original message.
+// Source returns the id under which the message was accepted, and when. Two kinds of messages are made from
+// a received one, and use its id and time: a resubmission, and a message for some of the addresses in a large
+// group. A notice is a message of its own.
 func (j *Job) Source() (mail.ID, mail.Time) {
 	if j.Origin.IsZero() {
 		return j.ID, j.Accepted
@@ -105,6 +112,7 @@ func (j *Job) AddedHeader() []byte {
 	id, at := j.Source()
 	fields := j.Trace.Received(id, at, j.All)
 	if j.Destination.Database != "" {
+		// A stamp that is marked as repeated lets the mailbox server drop a duplicate, which Again must prevent.
 		isRepeated := !j.Again && slices.ContainsFunc(j.Recipients, func(r Recipient) bool { return r.Repeated })
 		stamp := mail.Stamp{ID: id, Activation: j.Destination.Activation, Repeated: isRepeated}
 		fields = append(fields, stamp.Field()...)

@@ -54,6 +54,7 @@ func (f *flight) isHanging() bool {
 	if f.answered || len(f.job.Recipients) == 0 {
 		return false
 	}
+	// Before a repeated delivery, the mailbox may be searched by IMAP. A delay there says nothing about storing mail.
 	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].Repeated && !f.final
 	return !mayWaitForIMAP && time.Since(f.begun) > hangTime
 }
@@ -63,9 +64,9 @@ func (d *Deliverer) recordSigns(j *Job, answers []RecipientResult, now mail.Time
 	id := CopyID{Database: j.Destination.Database, Addr: j.Destination.Addr}
 	for i, a := range answers {
 		switch {
-		case a.Reply.Code/100 == 2 && !a.Duplicate:
+		case a.Reply.Code/100 == 2 && !a.Duplicate: // a duplicate proves nothing, because nothing was written
 			d.signs[id] = []mail.StorageSign{{At: now, Stored: true}}
-		case a.Down && a.Remote == "":
+		case a.Down && a.Remote == "": // no connection could be opened
 			delete(d.signs, id) // the server was stopped, so earlier refusals say nothing about its next start
 		case a.BlamesServer():
 			reply := shortenReply(a.Reply)

@@ -35,7 +35,8 @@ type Attempt struct {
 	IsTest bool
 }
 
-// RecipientResult is the result of an attempt for one recipient.
+// RecipientResult is the result of an attempt for one recipient, also called an answer. Reply decides whether
+// the recipient is delivered, deferred or failed. The other fields add what a reply code cannot tell.
 type RecipientResult struct {
 	Reply          mail.Reply // zero: the recipient was not tried
 	Remote         string     // that has replied: a server with its address, or a Maildir
@@ -48,7 +49,7 @@ type RecipientResult struct {
 	Fault          bool       // neither the server nor the network is the cause: handling the message failed here
 	Postponed      bool       // we have deferred the recipient without sending the message, so the server has refused nothing
 	Unreadable     bool       // the content could not be read, so the message must not expire
-	Doubt          mail.Doubt // deferred, because the refusal of the recipient is not certain
+	Doubt          mail.Doubt // the server has refused the recipient, but is not believed; unrelated to Uncertain
 
 	Down         bool // the destination could not be used at all, or closed the connection
 	AboutMessage bool // with Down: the cause may be the message, so other hosts must not be tried

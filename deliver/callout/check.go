@@ -47,7 +47,8 @@ func inventRecipient(domain string) string {
 
 func inventName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
 
-// checkAnswers returns the answers that can be shared now, and those that must be checked again later.
+// checkAnswers decides which answers about recipients are shared, that is, stored in the replicated state.
+// It returns those that can be shared now, and those that must be checked again later. It drops the rest.
 //
 // Strangers could fill the replicated state with invented recipients if a server accepts every address of
 // a domain, or every detail of a user (user+detail@domain). So checkAnswers first asks for invented ones:
@@ -71,6 +72,7 @@ func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verificat
 			continue // the directory lists it now
 		}
 		if answer.Refusal != "" || r.wasAccepted() {
+			// This adds no new recipient to the state, so it needs no check.
 			list = append(list, answer)
 			continue
 		}

@@ -13,13 +13,16 @@ import (
 // This file asks a mailbox server whether one recipient exists, and caches the answer. A refusal
 // makes us reject or return mail, and a server whose user database is down refuses everybody. So a
 // refusal counts only if the server accepts another recipient at the same time, see askServer.
+//
+// Answers are kept in two places. Each member caches its own questions. In addition, the replicated state
+// remembers for all members the recipients that a server has ever accepted (Recipient.Known, wasAccepted).
 
 // question asks for one recipient. All clients that name the recipient meanwhile wait for it.
 type question struct {
 	Recipient
 	done chan struct{} // closed when the fields below are set
 
-	result result
+	result result     // what we believe; unclear if reply is a refusal that could not be confirmed
 	reply  mail.Reply // of the server; zero if it has not replied to RCPT
 	at     time.Time
 }
@@ -78,6 +81,7 @@ func (q *question) isFresh(r *Recipient, maxAge time.Duration) bool {
 	if q.reply.Code == 0 {
 		age = downPause
 	}
+	// Known.Forgotten is the time at which an operator last discarded the answers for this recipient.
 	stillApplies := q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
 	return stillApplies && time.Since(q.at) < min(age, maxAge)
 }
@@ -94,7 +98,7 @@ func (v *Verifier) ask(r Recipient, maxAge time.Duration) *question {
 	}
 	q := &question{Recipient: r, done: make(chan struct{})}
 	s := v.findServer(&r)
-	if !s.isUsable() {
+	if !s.isUsable() { // the server is overloaded or has just failed, so the result is unclear without asking
 		close(q.done)
 		return q
 	}
@@ -178,7 +182,7 @@ func (v *Verifier) askServer(q *question, s *server) {
 	switch domain := domainOf(q.Address); {
 	case answer == exists:
 		s.setAccepted(q.Address)
-	case others == missing && !s.refusesOnlyQuestions(q):
+	case others == missing && !s.refusesOnlyQuestions(q): // it refuses everybody, so it has lost its users
 		s.setFault(domain, missing)
 	case others == exists: // it refuses one recipient, and accepts another one
 		delete(s.faults, domain)
@@ -227,7 +231,10 @@ func (v *Verifier) askForOthers(ctx context.Context, q *question, s *server) res
 	return ifAllRefused
 }
 
-// shareNews queues an answer for sharing if it is new for the other members. The caller holds mu.
+// shareNews queues an answer for the replicated state if the state needs it. The caller holds mu.
+//
+//   - An acceptance is shared if the state has a refusal, or no acceptance within sharedAge.
+//   - A refusal is shared only if the recipient was accepted before, because strangers can invent other ones.
 func (v *Verifier) shareNews(q *question) {
 	switch {
 	case q.result == exists && (q.Known.Refused != 0 || mail.At(q.at).Sub(q.Known.Accepted) > sharedAge):

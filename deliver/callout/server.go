@@ -14,6 +14,11 @@ import (
 // This file keeps what we know about each mailbox server that is asked whether recipients exist.
 // It limits the questions, because strangers can cause any number of them. It also records when the
 // answers of a server are useless, so that the status can tell the operator what to repair.
+//
+// A question is a RCPT command without a message. Its result is exists, missing, or unclear. There are two
+// kinds of servers (Recipient.MustAnswer). The server of a mailbox database, or of a domain whose recipients
+// are verified, must answer, because mail waits until it does. Any other next hop is asked only to confirm
+// that it has refused a delivery, and need not support questions at all.
 
 const (
 	askingMax  = 4                // questions to one server at the same time
@@ -31,10 +36,10 @@ type server struct {
 	slots       chan struct{} // has an element for each question that is being asked
 
 	// protected by Verifier.mu:
-	pending     int       // questions without an answer, including those that wait for a slot
-	failed      time.Time // last failure; zero if the server has answered since
-	unclear     time.Time // first unclear answer in a row
-	lastUnclear time.Time
+	pending     int                 // questions without an answer, including those that wait for a slot
+	failed      time.Time           // last failure; zero if the server has answered since
+	unclear     time.Time           // first of the present series of unclear answers; zero: there is no such series
+	lastUnclear time.Time           // latest answer of that series
 	problem     string              // reason of the last unclear answer
 	faults      map[string]fault    // by domain
 	accepted    map[string]accepted // the last recipient that the server has accepted, by domain
@@ -49,7 +54,7 @@ type accepted struct {
 // fault means that a server gives the same answer for all recipients of a domain.
 type fault struct {
 	answer result    // exists: it accepts invented recipients; missing: it refuses those that it has accepted before
-	seen   time.Time // when the server showed it last; after existsAge, it does not count
+	seen   time.Time // when the server last did so; the fault expires an hour later (existsAge)
 }
 
 // findServer returns the server of a recipient. The caller holds mu.
@@ -83,13 +88,15 @@ func (s *server) acquire(ctx context.Context) error {
 
 func (s *server) release() { <-s.slots }
 
-// record notes whether the server has answered a question. err is that of Config.Ask.
+// record notes whether the server has answered a question, and keeps the reason of an unclear answer for
+// Problems. err is that of Config.Ask: the server has not replied to RCPT at all.
 func (s *server) record(q *question, err error) {
 	s.failed = time.Time{}
 	if err != nil {
 		s.failed = q.at
 	}
 	if q.result != unclear || !q.MustAnswer {
+		// Nothing to report: the answer is clear, or no mail depends on a clear answer of this server.
 		s.unclear, s.problem = time.Time{}, ""
 		return
 	}
@@ -99,6 +106,7 @@ func (s *server) record(q *question, err error) {
 	s.lastUnclear = q.at
 	s.problem = fmt.Sprintf("it replies %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // its text may contain addresses
 	if interpret(q.reply) == missing {
+		// The reply is a refusal, but askServer has not believed it.
 		s.problem += ", and has accepted no other recipient, not even postmaster"
 	}
 	if err != nil {
@@ -123,12 +131,16 @@ func (s *server) setAccepted(address string) {
 		}
 	}
 	s.accepted[domain] = accepted{address: address, at: time.Now()}
+	// The server has its users again. A fault of accepting everybody is not disproved by this.
 	s.endFault(domain, missing)
 }
 
-// refusesOnlyQuestions reports whether a next hop has accepted mail for the domain since it first refused the message.
-// If so, it has not lost its users. It probably refuses all questions because they have the null reverse-path.
-// The caller holds mu.
+// refusesOnlyQuestions recognizes a next hop that refuses every question, probably for its null reverse-path,
+// although it accepts real mail. Such a server looks as if it had lost its users, but must not get that fault.
+//
+// q was asked because the next hop refused a message, for the first time at q.firstRefusal. The evidence is
+// that the next hop has accepted another recipient of the same domain since then. A server that must answer
+// questions does not get this excuse. The caller holds mu.
 func (s *server) refusesOnlyQuestions(q *question) bool {
 	return !q.MustAnswer && s.accepted[domainOf(q.Address)].at.After(q.firstRefusal)
 }
@@ -174,7 +186,8 @@ func (v *Verifier) Problems() (list []string) {
 	return list
 }
 
-// describeDomains returns the domains with a fault, or "" if there are none.
+// describeDomains lists the domains in which the server gives this answer for all recipients. It returns ""
+// if there are none.
 func (s *server) describeDomains(answer result) string {
 	var domains []string
 	for _, d := range slices.Sorted(maps.Keys(s.faults)) {

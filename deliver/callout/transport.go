@@ -83,7 +83,8 @@ func findFirstRefusal(previous mail.Doubt) time.Time {
 	return previous.Since.Std()
 }
 
-// ask asks the server again about a recipient that it has just refused.
+// ask asks the server again about a recipient that it has just refused. If the recipients of the domain are
+// verified, the question includes what all members remember about the recipient.
 func (t Transport) ask(r Recipient) *question {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.find(a); ok {
@@ -98,11 +99,19 @@ func (t Transport) ask(r Recipient) *question {
 
 // findDoubt returns why a recipient may exist although its server has refused a message for it. It returns the
 // zero value if the refusal is certain. previous is the result for the previous attempt.
+//
+// A refusal is certain, so that the mail is returned, in three cases:
+//
+//  1. The question q confirms it, and the replicated state has no record that the recipient ever existed.
+//  2. The server accepts the recipient in q, but has now refused the message twice in this way.
+//  3. The server need not answer questions (MustAnswer is false, as for most next hops), gives no clear
+//     answer, shows no sign of lost users, and has refused the message for refusedMin.
 func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Doubt) mail.Doubt {
 	first := findFirstRefusal(previous) // not q.firstRefusal, because messages for the same recipient share a question
 	switch answer := t.Verifier.wait(ctx, q); {
 	case answer == missing && !q.wasAccepted():
-		// Mail for a recipient who was accepted before waits until the state machine forgets the recipient.
+		// A recipient who was accepted before does not get here until the state machine has dropped that
+		// record, which it does after a long series of refusals.
 		return mail.Doubt{}
 	case answer == exists && previous.RecipientExists:
 		return mail.Doubt{} // the second refusal of this message, so the user database is not the cause

@@ -45,8 +45,9 @@ type Recipient struct {
 	Server      string              // address of the server, such as lmtp://host:24; empty: there is none
 	Destination string              // mailbox database or next hop
 	Known       directory.Recipient // what all members remember
-	// MustAnswer means that mail waits until the server says clearly whether the recipient exists. Other
-	// servers may not answer questions at all.
+	// MustAnswer means that mail waits until the server says clearly whether the recipient exists. It is set for
+	// mailbox databases, and for domains whose recipients are verified. Other next hops are asked only after
+	// they have refused a delivery, and may not answer questions at all.
 	MustAnswer bool
 
 	firstRefusal time.Time // of the message whose refusal caused the question; zero: there is no such message
@@ -101,6 +102,9 @@ func New(ctx context.Context, c Config) *Verifier {
 
 // Verify returns nil if mail for a recipient can be accepted, and otherwise a *mail.Reply. Known
 // recipients are accepted at once, so that mail for them is accepted while their server is down.
+//
+// A known recipient is checked first only if its server has refused it, or all recipients, the last time. If the
+// server refuses it again, the reply is temporary, because the user database may be at fault.
 func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 	r, ok := v.find(a)
 	if !ok {
@@ -132,7 +136,7 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 // remembered as one recipient, so the server is asked for the address that is remembered.
 func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	r, ok := v.Find(a)
-	r.MustAnswer = ok
+	r.MustAnswer = ok // the recipients of this domain are verified, so their mail depends on an answer
 	if r.wasAccepted() {
 		r.Address = r.Known.Address
 	}

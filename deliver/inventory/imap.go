@@ -26,7 +26,8 @@ import (
 
 // Inventory lists the recent messages of a mailbox.
 type Inventory struct {
-	// Folders has a folder of each message, by queue id. It is mail.ExpungedFolder only if no other folder has the message.
+	// Folders has a folder of each message, by queue id. It names the folder for deleted mail
+	// (mail.ExpungedFolder) only if no other folder has the message.
 	Folders map[mail.ID]string
 	// Unreadable is the error of a folder that could not be read. If it is set, the mailbox may have further messages.
 	Unreadable error
@@ -155,7 +156,7 @@ func (s *scan) readMailbox() error {
 		}
 		for _, folder := range folders {
 			err := s.readFolder(folder)
-			if refusal := (*imap.Error)(nil); errors.As(err, &refusal) {
+			if refusal := (*imap.Error)(nil); errors.As(err, &refusal) { // the other folders can still be read
 				s.Unreadable = fmt.Errorf("folder %s: %w", folder, err)
 			} else if err != nil {
 				return fmt.Errorf("folder %s: %w", folder, err)
@@ -198,8 +199,9 @@ func (s *scan) readFolder(folder string) error {
 	options := &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}
 	messages, err := s.client.Fetch(uids, options).Collect()
 	for _, m := range messages {
-		// A message that the user has deleted counts as present. But a twin was put away by us, as the
-		// second copy of a message, and the first copy may have been lost with another server.
+		// A message that the user has deleted counts as present, so that it does not come back. But
+		// mail.TwinKeyword marks a message that we have moved there ourselves, as a duplicate (a twin).
+		// That does not count, because the copy that we kept may have been lost with another server.
 		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.TwinKeyword) {
 			continue
 		}

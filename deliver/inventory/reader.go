@@ -96,8 +96,9 @@ func (r *Reader) Failure(addr string) error {
 	return nil
 }
 
-// cacheKey names the inventory that the messages of one resubmit request share. Each request, and each
-// activation of a copy, reads the mailbox anew, because the mailbox may have lost mail since.
+// cacheKey names the inventory that the messages of one resubmit request share. Such a request is the order
+// to send delivered mail again. activation changes with each failover or restore of the mailbox database.
+// A new request or activation reads the mailbox anew, because the mailbox may have lost mail since.
 type cacheKey struct {
 	addr, mailbox       string
 	activation, request uint64

@@ -13,10 +13,17 @@ import (
 // the message already. That is likely in two cases: a resubmission, which sends mail again that a failover
 // may have lost, and a delivery in doubt, whose earlier attempt got no clear reply. Only then is the mailbox
 // asked, and only if its server has an IMAP address.
+//
+// The mailbox is asked for its inventory, the list of its recent messages:
+//
+//  1. If the message is there, the recipient counts as delivered, and nothing is sent.
+//  2. If IMAP fails, a resubmission is deferred, but only until WaitMax after the request that caused it, and
+//     not if this is its last attempt before it expires.
+//  3. In all other cases the message is sent, because a duplicate is better than lost mail.
 type Transport struct {
 	callout.Prober // the wrapped transport
 	Reader         *Reader
-	Now            func() mail.Time // the time of the boundary
+	Now            func() mail.Time // the common time of the cluster, in which requests are dated
 }
 
 const (
@@ -32,7 +39,7 @@ const (
 
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	if a.Destination.IMAP == "" || a.Again {
+	if a.Destination.IMAP == "" || a.Again { // with Again, the operator wants the message stored in any case
 		return t.Prober.Deliver(ctx, a)
 	}
 	answers, unanswered := t.askMailboxes(ctx, a)

@@ -54,6 +54,9 @@ type Receipt struct {
 
 // Deliver stores a message in a mailbox. When it returns, the message is in new/, and its
 // content and name are synced.
+//
+// If m.Repeated is set, Deliver first searches the mailbox for the queue id, and adds nothing if it finds
+// the message. Otherwise the scans below do nothing.
 func (s *Store) Deliver(m Message) (Receipt, error) {
 	if err := s.checkDir(); err != nil {
 		return Receipt{}, err

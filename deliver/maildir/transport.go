@@ -95,7 +95,7 @@ func (s *Store) deliverTo(
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
 	case err == nil:
 		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
-		answer.Missing = repeated
+		answer.Missing = repeated // only then was the mailbox searched for the message
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:

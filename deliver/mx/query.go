@@ -37,7 +37,7 @@ type question struct {
 }
 
 // answer is the answer to a question. If the name exists, but has no such record, all
-// fields except expires are empty.
+// fields except expires are empty. A failed query is an answer too, so that it is cached for a moment.
 type answer struct {
 	noName  bool // the name does not exist
 	mx      []*dns.MX

@@ -22,6 +22,7 @@ func (t *Transport) Ask(ctx context.Context, addr, recipient string) (r mail.Rep
 		if r, err := t.askOn(ctx, s, recipient); err == nil && !mayConcernSession(r) {
 			return r, nil
 		}
+		// An earlier message on that connection may have caused the failure, so a new connection decides.
 	}
 	s, err := t.openSession(ctx, to)
 	if err != nil {

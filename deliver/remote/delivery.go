@@ -21,6 +21,10 @@ import (
 // mail and a wrong refusal returns it. So if an earlier message on the connection may have caused
 // a refusal, the recipients are tried on a new connection. If a reply to the final dot is missing
 // or unclear, they are marked as uncertain, and get the message again later.
+//
+// A refusal is not the only problem that would repeat in each attempt. If a server hangs up or miscounts its
+// replies when it has several recipients, later transactions with it get fewer recipients (sendFewer, limits).
+// Replies are "out of step" if they no longer belong to our commands; then no refusal in the transaction counts.
 
 // delivery is one attempt to deliver a message. It usually takes one transaction, from MAIL
 // to the replies after the final dot. It takes more of them, on one session or several, if a
@@ -62,6 +66,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 	d.client.CommandTimeout = mailTimeout
 	if err := d.client.Mail(d.from, d.mailOptions()); err != nil {
 		if d.reused {
+			// The server may only limit the messages on one connection.
 			return false, errNewConnection
 		}
 		d.answerFailure(err)
@@ -71,7 +76,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 	d.client.CommandTimeout = rcptTimeout
 	if err := d.sendRecipients(); err != nil {
 		if !d.reused { // otherwise earlier transactions may be the cause
-			d.sendFewer(err, len(d.named)-1, rcptLimitTime)
+			d.sendFewer(err, len(d.named)-1, rcptLimitTime) // the last RCPT may have been one too many
 		}
 		return d.endTransaction(err)
 	}
@@ -90,7 +95,8 @@ func (d *delivery) transact() (reusable bool, err error) {
 			return false, errNewConnection // it may be a late reply to an earlier transaction
 		}
 		if r.Permanent() && !requiresSettings(r) && d.hasMore {
-			for _, i := range d.accepted { // the recipients that were not named yet have not been refused
+			// The refusal is final, but only for the recipients of this transaction.
+			for _, i := range d.accepted { // the remaining recipients get a transaction of their own
 				d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
 			}
 			return false, errNewConnection
@@ -120,7 +126,9 @@ func (d *delivery) sendRecipients() error {
 		limit = min(limit, n)
 	}
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
-		limit = 1 // suppressionFields names the recipient in the header, and other recipients must not see that
+		// The mailbox has accepted this message before, so suppressionFields adds a header field with the
+		// address of the recipient. Other recipients must not see that address.
+		limit = 1
 	}
 	// Each attempt begins with another recipient. Otherwise a recipient that always breaks the
 	// connection would block all recipients after it.
@@ -260,7 +268,7 @@ func (d *delivery) finishLMTP(data *smtp.DataCommand) (reusable bool) {
 	_, isRefusal := err.(smtp.LMTPDataError)
 	reusable = err == nil || isRefusal // there was a reply for each recipient
 	switch {
-	case reusable:
+	case reusable: // the server has counted correctly, so it needs no limit
 	case len(accepted)+len(refused) > 0:
 		d.limits.set(d.target.addr, 1, rcptLimitTime) // a server that sends too few replies does so each time
 	default:
@@ -312,8 +320,9 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	replies = append(replies, surplus...)
 	isRefusal := func(r mail.Reply) bool { return r.Code/100 != 2 }
 	if !slices.ContainsFunc(replies, isRefusal) {
-		return true
+		return true // all replies are positive, so their order does not matter
 	}
+	// The replies can be matched only if there is one for each RCPT, and those for refused recipients refuse again.
 	if len(replies) != len(d.named) {
 		return false
 	}

@@ -91,7 +91,7 @@ func (d *delivery) suppressionFields() string {
 func (d *delivery) mailOptions() *smtp.MailOptions {
 	offered, _ := d.client.Extension("SMTPUTF8")
 	o := &smtp.MailOptions{UTF8: d.utf8 && offered, Size: d.messageSize()}
-	if d.attempt.Quiet || d.target.hop.NoDSN {
+	if d.attempt.Quiet || d.target.hop.NoDSN { // a resubmission, or the operator has turned DSN off for this server
 		return o
 	}
 	if id := d.attempt.EnvelopeID; mail.IsPrintable(id) && mail.IsASCII(id) {
@@ -102,7 +102,8 @@ func (d *delivery) mailOptions() *smtp.MailOptions {
 }
 
 // rcptOptions returns the parameters of RCPT: the sender's wishes (RFC 3461 §5.2.1), or
-// NOTIFY=NEVER for a resubmission, because its sender was notified before.
+// NOTIFY=NEVER for a resubmission (Quiet). That is mail which is sent again after a failover, so its
+// sender was notified before.
 func (d *delivery) rcptOptions(i int) *smtp.RcptOptions {
 	if d.target.hop.NoDSN {
 		return &smtp.RcptOptions{}

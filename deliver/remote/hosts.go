@@ -44,9 +44,9 @@ const (
 	hostDown            // it has failed, and may not be tried yet
 )
 
-// enter reserves a connection to a host. If the host is down, enter returns the reason. last
-// means that the message expires if it is not delivered now: then the host is tried even if
-// it is down.
+// enter reserves a connection to a host, if it returns hostReady. limit is the configured number of
+// connections, or 0 for hostMax. If the host is down, the reply is that of its last failure. last means
+// that the message expires if it is not delivered now: then the host is tried even if it is down.
 func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -21,6 +21,9 @@ const hostsTried = 6
 // deliverMX delivers to the mail servers of a domain, in the order of preference (RFC 5321
 // §5.1). The next one is tried only if a server cannot be used at all. What a server replies
 // about the message or its recipients is final.
+//
+// Two flags of an answer lead to the next host: Down, if the host has failed, and Busy, if it has no free
+// connection. Down with AboutMessage does not, because the message itself may be the cause.
 func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	targets, err := t.resolve(ctx, domain)
 	if err != nil {
@@ -31,7 +34,7 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		d.answerRemaining(*r, r.Temporary())
 		return
 	}
-	if !d.encodeAddresses(false) {
+	if !d.encodeAddresses(false) { // a +detail is restored only for configured servers
 		return
 	}
 	skipped := false // a working host had no free connection
@@ -42,7 +45,7 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		if failure == nil || d.denied || ctx.Err() != nil {
 			return
 		}
-		skipped = skipped || failure.Reply.Code == 0
+		skipped = skipped || failure.Reply.Code == 0 // markBusy leaves the reply empty
 	}
 	if skipped {
 		d.markBusy() // although other hosts are down, the domain may be reachable

@@ -47,6 +47,7 @@ var errStartTLS = errors.New("STARTTLS failed")
 // (RFC 7435) and the server's TLS does not work, it uses a connection without TLS.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
 	policy := to.hop.Policy()
+	// STARTTLS is tried unless TLS is off, or the connection has TLS from its first byte (implicit TLS).
 	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.hop.Implicit())
 	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
 		reason := err
