@@ -70,13 +70,14 @@ type Tail struct {
 	SHA256      string           `json:"sha256"` // of everything before the tail
 }
 
-// Counts describes the messages in the state.
+// Counts describes the messages in the state. The Safety Net keeps messages for a time after their delivery,
+// so that they can be sent again if a mailbox server loses them.
 type Counts struct {
 	Messages  int64      `json:"messages"`
-	Active    int64      `json:"active"`    // not delivered yet
-	Finished  int64      `json:"safetynet"` // in the Safety Net
-	Lost      int64      `json:"content_lost,omitempty"`
-	Oldest    mail.Time  `json:"oldest,omitzero"` // time of acceptance
+	Active    int64      `json:"active"`                 // not delivered yet
+	Finished  int64      `json:"safetynet"`              // in the Safety Net
+	Lost      int64      `json:"content_lost,omitempty"` // their content was given up as lost
+	Oldest    mail.Time  `json:"oldest,omitzero"`        // time of acceptance
 	Newest    mail.Time  `json:"newest,omitzero"`
 	Databases []Database `json:"databases"`
 }

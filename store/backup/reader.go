@@ -173,6 +173,7 @@ func (r *Reader) readContent(
 			return err
 		}
 	}
+	// With a drop record, the writer has marked a content that it could not read to the end. The file is intact.
 	whole := r.err == nil && r.next.kind != kindDrop
 	if whole && (size != c.Size || sum.Sum64() != c.Sum) {
 		r.fail("size or checksum of content %s is wrong", c.ID)
@@ -195,7 +196,7 @@ func (r *Reader) Close() error {
 	if r.err == nil && r.next.kind != kindTail {
 		r.fail("it has a record of kind %q instead of a tail", r.next.kind)
 	}
-	seen := r.Tail
+	seen := r.Tail // so far it has what readContent has counted
 	r.decodeJSON(&r.Tail)
 	switch {
 	case r.err != nil:

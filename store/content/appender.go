@@ -12,6 +12,10 @@ const (
 // takes all waiting requests, writes them, and syncs once. So many messages share the cost of a sync.
 // An upload learns of its success only after that sync.
 //
+// A small content is one record (kindSmall). A large content is several chunk records and an end record, which
+// lists the positions (extents) of the chunks. Only the last record of a content has a request.done, and
+// gets an entry in the index. To "roll" is to close the open segment, so that the next record begins a new one.
+//
 // The appender runs in one goroutine, which owns its fields.
 type appender struct {
 	*Store
@@ -70,6 +74,7 @@ func (a *appender) appendRecord(r *request) {
 		a.gather = append(a.gather, b.b...)
 	}
 	if r.header.kind == kindEnd {
+		// encodeRecord has allocated this buffer. The buffers of other records are released with their requests.
 		b.free()
 	}
 }
@@ -123,11 +128,11 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	case kindEnd:
 		b = newBuffer(len(r.writer.extents) * extentLen)
 		b.b = appendExtents(b.b, r.writer.extents)
-		e.span = a.file.number - r.writer.extents[0].segment
+		e.span = a.file.number - r.writer.extents[0].segment // how many segments earlier the content begins
 	}
 	r.header.length = uint32(len(b.data()))
 	r.header.dataSum = checksum(b.data())
-	r.header.synced = uint32(a.file.synced)
+	r.header.synced = uint32(a.file.synced) // lets recovery tell damage from an interrupted write
 	r.header.encode(b.b, a.file.marker, off)
 	if r.done != nil {
 		a.entries++

@@ -15,6 +15,9 @@ import (
 
 // This file searches for damaged contents, so that a member can replace them while other members still
 // have intact copies. A running member uses ReadThrough, and the check of a stopped member uses Check.
+//
+// Contents are stored in large files, the segments. Only sealed segments are checked, which get no more
+// records and have an index with an entry for each content.
 
 // ReadThrough verifies the contents of one segment file: the first sealed segment whose number is at
 // least number. It calls bad for each damaged content. It returns the number for the next call, or 0
@@ -50,6 +53,7 @@ func (s *Store) ReadThrough(
 		if f != nil && isIntact(f, seg.segmentID, e, b) {
 			return true
 		}
+		// Damage matters only in the copy that readers get. An older copy in this segment is no longer used.
 		ok, err := s.isNewestCopy(e, seg.number, cache)
 		if err == nil && ok {
 			err = s.readThrough(e.ID, b)

@@ -19,7 +19,8 @@ type copier struct {
 
 func newCopier(s *Store) *copier { return &copier{Store: s, copied: map[mail.ContentID]bool{}} }
 
-// copyContent copies one content. The reader verifies it.
+// copyContent copies one content, record by record. The reader verifies each record (a piece). A large content
+// consists of chunks, so it also gets a new end record, which lists the new positions (extents) of the chunks.
 func (c *copier) copyContent(id mail.ContentID) error {
 	if c.copied[id] {
 		return nil
@@ -43,7 +44,7 @@ func (c *copier) copyContent(id mail.ContentID) error {
 		r.loaded = noPiece // writeRecord overwrites the header in the buffer of the reader
 		h := header{kind: p.kind, chunk: p.number, content: r.content}
 		if p.kind == kindChunk {
-			h.content = mail.Content{ID: id, Size: p.start}
+			h.content = mail.Content{ID: id, Size: p.start} // in a chunk, Size is its offset in the content
 		}
 		extents = append(extents, extent{segment: c.file.number, off: uint32(c.file.end), length: p.length})
 		if err := c.writeRecord(h, r.buf); err != nil {

@@ -20,6 +20,12 @@ import (
 // The file contains blocks of entries sorted by id, the first id of each block (the fences), and a
 // trailer. Only fences and trailer are kept in memory, which takes a quarter of a byte per content.
 // A look-up finds the right block among the fences, and reads only that block.
+//
+// An entry describes one content: its id, size and checksum, and the offset (off) of its last record in the
+// segment. A large content consists of several records, and can begin in an earlier segment. The span of the
+// entry says how many segments earlier.
+//
+// An index has nothing that the records do not have. So a damaged index is built again (see rebuildIndex).
 const (
 	entryLen     = contentLen + 8
 	blockEntries = 64
@@ -91,6 +97,7 @@ func decodeBlock(b []byte, number uint32) ([]entry, error) {
 			off:     binary.LittleEndian.Uint32(c[contentLen:]),
 			span:    binary.LittleEndian.Uint32(c[contentLen+4:]),
 		}
+		// A span greater than number would mean that the content begins before the first segment.
 		if entries[i].Size < 0 || entries[i].Size > contentMax || entries[i].span > number {
 			return nil, fmt.Errorf("index entry: %w", errRecord)
 		}
@@ -135,7 +142,12 @@ func encodeIndex(seg *segment) []byte {
 }
 
 // decodeTrailer decodes the trailer of an index file. It returns the segment without its fences, and
-// the checksum that the fences must have.
+// the checksum that the fences must have. The fields of the trailer begin at these offsets:
+//
+//	 0  indexMagic           24  end of the last record    40  highest id
+//	 8  version              32  number of entries         60  checksum of the trailer
+//	12  segment number       36  checksum of the fences
+//	16  segment marker
 func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 	le := binary.LittleEndian
 	if len(trailer) != trailerLen || [8]byte(trailer[:8]) != indexMagic ||
@@ -266,6 +278,8 @@ func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache)
 	return entries[k], true, nil
 }
 
+// readBlock returns the entries of block i: from memory if the index is not on disk, and otherwise from
+// the cache, which may be nil, or from the file.
 func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error) {
 	if seg.entries != nil {
 		return seg.entries[i*blockEntries : min((i+1)*blockEntries, seg.count)], nil

@@ -4,6 +4,9 @@ import "sync"
 
 // This file has the queue between the uploads, which run in many goroutines, and the appender, the one
 // goroutine that writes their records to the disk. The queue slows uploads down if the disk is slow.
+//
+// A small content is one record. A large content is several records, its chunks, and then an end record
+// with the position (extent) of each chunk. Records are appended to a file, the open segment.
 
 // queuedMax limits the bytes of chunks that wait for the disk. Writer.Write waits when they
 // reach it. Commit never waits, because its last buffer is in memory anyway.

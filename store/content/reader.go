@@ -17,6 +17,10 @@ import (
 // Reader reads one content, the bytes of a message. It verifies each record before it returns any of
 // its bytes, so that damaged mail is never delivered. It keeps at most one record in memory.
 //
+// A small content is one record in a segment file. A large content is several records, its chunks, and an
+// end record that lists their positions (extents). The store can have several copies of a content, because a
+// sweep, which frees disk space, moves contents to new segments. A Reader reads the newest copy.
+//
 // The Reader keeps its segment files open, so it continues to work if a sweep deletes them. Its
 // methods are safe for concurrent use.
 type Reader struct {
@@ -58,7 +62,8 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 			return r, nil
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// A sweep may have moved it to another segment.
+			// A sweep may have moved or deleted the content since find. Only if find still names the same
+			// segment is the missing file damage.
 			if _, now, again := s.find(id); again != nil || now != at {
 				continue
 			}
@@ -203,6 +208,7 @@ func (r *Reader) loadPiece(i int) error {
 		return &Damage{ID: c.ID, copy: r.copy, at: p.position(), why: err}
 	}
 	r.loaded = i
+	// The checksum of the whole content can be computed only while the records are read in order.
 	if p.start == r.summed {
 		r.sum.Write(r.buf.data())
 		r.summed += int64(p.length)

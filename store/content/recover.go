@@ -47,7 +47,7 @@ func (s *Store) loadSegments() error {
 	for _, f := range files {
 		segID, suffix, ok := parseName(f)
 		switch {
-		case !ok:
+		case !ok: // not a file of a segment
 		case suffix == segmentSuffix:
 			seg, err := s.loadSegment(segID)
 			if err != nil {
@@ -55,8 +55,8 @@ func (s *Store) loadSegments() error {
 			}
 			s.newest = segID.number
 			segments = append(segments, seg)
-		case s.ReadOnly:
-		case suffix == newSuffix || suffix == indexSuffix && !have[segID]:
+		case s.ReadOnly: // nothing may be removed
+		case suffix == newSuffix || suffix == indexSuffix && !have[segID]: // an unfinished or orphaned index
 			if suffix == indexSuffix {
 				s.reportDamage("a content segment is missing, but its index exists", "segment", segID.number)
 			}
@@ -121,7 +121,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	current := s.sealed.segment(bad.number)
 	s.mu.RUnlock()
 	if current != bad {
-		return current, nil
+		return current, nil // another goroutine has rebuilt the index, or a sweep has deleted the segment
 	}
 	isDamage := errors.Is(cause, errRecord) || errors.Is(cause, fs.ErrNotExist) || errors.Is(cause, errRead)
 	if !isDamage {
@@ -224,7 +224,7 @@ func (f *readWatcher) ReadAt(b []byte, off int64) (int, error) {
 func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error {
 	from := scanned.proof
 	if from <= segmentHeaderLen {
-		from = 0
+		from = 0 // no record is proven, so the header of the segment is written again too
 	}
 	end := min(scanned.end, scanned.size)
 	b := make([]byte, min(coalesceMax, max(0, end-from)))
@@ -270,7 +270,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 		if !ok {
 			next := findRecord(f, segID, off+1, scanned.size, b)
 			if next == scanned.size && isZero(f, off, next) {
-				break // written by zeroAhead
+				break // no damage: zeroAhead writes zeros after the last record, to make syncs faster
 			}
 			scanned.gaps = append(scanned.gaps, gap{from: off, to: next})
 			off = next
@@ -297,8 +297,10 @@ func isZero(f vfs.File, off, to int64) bool {
 	return true
 }
 
-// addRecord adds a valid record. An end record counts only if all its chunks exist. Chunks in
-// earlier segments need no check, because they were synced before this segment was created.
+// addRecord adds a valid record to the scan. A small content is one record, and gets an index entry at once.
+// A large content is several chunk records, which are collected in chunks, and an end record with their
+// positions. It gets an entry only if all its chunks exist. Chunks in earlier segments need no check, because
+// they were synced before this segment was created.
 func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
 	e := entry{Content: h.content, off: off}
 	switch h.kind {

@@ -41,8 +41,8 @@ func parseName(s string) (segID segmentID, suffix string, ok bool) {
 	return segID, s[i:], true
 }
 
-// entry is what an index knows about a content. It points to the only record of the content, or to
-// its end record.
+// entry is what an index knows about a content. A small content is one record, to which the entry points.
+// A large content is several records, its chunks, and the entry points to an end record that lists them.
 type entry struct {
 	mail.Content
 	off  uint32 // of the record in its segment

@@ -52,7 +52,7 @@ type Store struct {
 	openIndex map[mail.ContentID]entry // synced contents of the open segment
 	sealed    table
 	uploads   map[mail.ContentID]*Writer  // contents that are being written, and are not synced yet
-	forgotten map[mail.ContentID]position // damaged copies; these and older copies do not count
+	forgotten map[mail.ContentID]position // the newest damaged copy of a content, see Forget
 	wantRoll  bool                        // the next record goes to a new segment
 }
 
@@ -153,6 +153,7 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	}
 	s.mu.Unlock()
 	if err == nil {
+		// The id is reserved first and looked up then, so that two uploads of one content cannot both begin.
 		if _, _, err = s.find(id); err == nil {
 			err = ErrExists
 		} else if errors.Is(err, ErrNotFound) {
@@ -297,6 +298,8 @@ func (s *Store) Forget(d *Damage) bool {
 	isNew := s.forgotten[d.ID].before(d.copy)
 	if isNew {
 		s.forgotten[d.ID] = d.copy
+		// The replacement goes to a new segment, so that it counts as newer than the damaged copy.
+		// The open segment may be older than one that a sweep has written.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()

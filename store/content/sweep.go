@@ -15,6 +15,10 @@ import (
 //   - A sparse segment has little. The needed contents are copied, and then the segment is deleted.
 //   - A dense segment has much, and stays.
 //   - A pinned segment stays in any case, for example because it has a part of an unfinished upload.
+//
+// A large content is stored in chunks, which can lie in several segments. Only the segment with its end has
+// an index entry for it. entry.span says how many segments earlier it begins, and its extents are the positions
+// of its chunks. Such a content keeps all these segments alive.
 
 // livePercent is the share of needed content in a segment below which a sweep copies this
 // content and deletes the segment.
@@ -100,6 +104,7 @@ func (sw *sweep) pinUploads() (open []entry) {
 	sw.table = sw.sealed
 	sw.openID = sw.Store.open
 	for _, seg := range sw.table.segments {
+		// After a read error, the index may lack needed contents, so the segment must stay.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
 	for _, u := range sw.uploads { // in any order
@@ -146,7 +151,7 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 			}
 			if !isNewest { // an older copy, or a damaged one
 				if _, _, err := sw.find(e.ID); err == nil {
-					return true
+					return true // a valid copy is in another segment, so this one is not needed
 				} else if !errors.Is(err, ErrNotFound) {
 					failure = err
 					return false
@@ -269,7 +274,8 @@ func (sw *sweep) removeSegments(uses []*segmentUse) error {
 		return err
 	}
 	for _, use := range uses {
-		// The index is deleted first, because an index without its segment means damage.
+		// The index is deleted first, because an index without its segment means damage. An index that is
+		// in memory (entries) may have no file.
 		if err := sw.FS.Remove(sw.path(use.segmentID, indexSuffix)); err != nil && use.entries == nil {
 			return fmt.Errorf("remove index: %w", err)
 		}
@@ -332,7 +338,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 			}
 			d := new(Damage)
 			switch err := c.copyContent(id); {
-			case errors.Is(err, ErrNotFound): // forgotten meanwhile; this may be the last copy
+			case errors.Is(err, ErrNotFound): // marked as damaged meanwhile (Forget); this may be the last copy
 				isComplete = false
 			case errors.As(err, &d):
 				isComplete = false

@@ -14,6 +14,15 @@ import (
 // has its index in memory. Each of the other, sealed segments has an index file. A content can have
 // several copies, because a sweep moves contents and damaged contents are stored again. The newest
 // copy counts.
+//
+// A segment file consists of records. A small content is one record. A large content is several records,
+// its chunks, which may lie in several segments, and an end record that lists their positions (extents).
+// An index has one entry for each content, which points to its only record or to its end record.
+//
+// A copy is not valid, and a look-up does not return it, in two cases:
+//
+//  1. It, or a newer copy, was found damaged. Store.Forget records that in Store.forgotten.
+//  2. A segment with one of its chunks was deleted, see hasAllChunks.
 
 // table is the set of sealed segments, sorted by number. It never changes, so it can be
 // used without a lock.
@@ -33,7 +42,7 @@ func newTable(segments []*segment) table {
 	for i, seg := range segments {
 		t.ranges[i] = idRange{low: 1, high: 0} // an empty range
 		if seg.count > 0 {
-			t.ranges[i] = idRange{low: prefix(seg.fences[0]), high: prefix(seg.max)}
+			t.ranges[i] = idRange{low: prefix(seg.fences[0]), high: prefix(seg.max)} // the lowest and the highest id
 		}
 	}
 	return t
@@ -84,7 +93,7 @@ type view struct {
 	open   segmentID
 	entry  entry    // the content in the open segment
 	found  bool     // whether entry is set
-	after  position // this copy and older ones do not count
+	after  position // only copies after this position count; it is that of the newest damaged copy, or zero
 }
 
 func (s *Store) newView(id mail.ContentID) view {
@@ -112,7 +121,8 @@ func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 	return s.findAfter(id, 0, nil)
 }
 
-// findAfter is like find, but ignores segments up to number.
+// findAfter is like find, but ignores the segments up to and including number. If an index cannot be read,
+// findAfter builds it again from the records of its segment, and starts over. cache may be nil.
 func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
 	for {
 		v := s.newView(id)
@@ -129,6 +139,7 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 				continue
 			}
 		}
+		// e.span > 0 means that the content begins in an earlier segment, which a sweep may have deleted.
 		switch {
 		case err != nil:
 			return entry{}, segmentID{}, err
@@ -139,8 +150,8 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 	}
 }
 
-// findSealed searches the sealed segments of v, newest first. If the index of a segment
-// cannot be read, it returns this segment with the error.
+// findSealed searches the sealed segments of v, newest first. The segment that it returns is nil if no copy
+// counts. If the index of a segment cannot be read, it returns this segment with the error.
 func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := prefix(id)
 	for i := len(v.sealed.ranges) - 1; i >= 0; i-- {
@@ -163,11 +174,11 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 // of a large content behind: it copies the content and deletes a segment with old chunks, and a later
 // sweep deletes the new copy. The remains must not count as a valid copy.
 func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
-	entries, err := s.readExtents(at, e)
+	extents, err := s.readExtents(at, e)
 	if err != nil {
 		return true // the reader will get the error
 	}
-	for _, x := range entries {
+	for _, x := range extents {
 		if _, ok := v.findSegment(x.segment); !ok {
 			return false
 		}
@@ -217,11 +228,11 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 
 // isNewestCopy reports whether e, found in segment number, is the copy that counts.
 func (s *Store) isNewestCopy(e entry, number uint32, cache blockCache) (bool, error) {
-	_, n, err := s.findAfter(e.ID, number-1, cache)
+	_, newest, err := s.findAfter(e.ID, number-1, cache)
 	if errors.Is(err, ErrNotFound) {
 		return false, nil
 	}
-	return n.number == number, err
+	return newest.number == number, err
 }
 
 // eachEntry calls f for each entry of seg until f returns false. It returns whether all calls

@@ -15,6 +15,9 @@ import (
 
 // This file finds damage in the log before anything relies on it: quickly at each start (checkFile),
 // and completely for an administrator who checks the disk of a stopped member (Check).
+//
+// The log has two files. Most entries are in a database of bbolt. The newest entries may be only in
+// the journal, a small write-ahead file (see journal.go).
 
 // checkFile checks the file before bbolt opens it: all pages in use, the order of the keys,
 // the checksums of term and vote, and that no entry is missing between the first and the

@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the format of the journal (see journal.go), and reads the journal after a crash.
+// This file has the format of the journal, and reads the journal after a crash. The journal is a small
+// write-ahead file for the newest entries of the Raft log, which are later moved to the database bbolt (see
+// journal.go). It has two halves with the same contents, so that one damaged place loses nothing.
 //
 // A frame is the record of one append. It has a header and entries, and is filled up with zeros to
 // whole pages, so that an interrupted append cannot damage an earlier one. All numbers are little

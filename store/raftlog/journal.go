@@ -84,6 +84,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	}
 	j.generation = generation
 	if !known {
+		// bbolt has never had a journal, so a journal with entries cannot be its own.
 		if len(logs) > 0 {
 			return fmt.Errorf("%w: the journal belongs to another log", ErrMismatch)
 		}
@@ -208,6 +209,7 @@ func (j *journal) DeleteRange(lo, hi uint64) error {
 		case hi >= last:
 			err = j.checkpoint()
 		case len(j.tail) > 0 && hi >= j.tail[0].Index:
+			// The range reaches into the entries that only the journal has, and only bbolt can delete entries.
 			err = j.moveToBolt()
 		}
 		if err != nil {

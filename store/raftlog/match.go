@@ -25,8 +25,11 @@ var ErrMismatch = errors.New("the raft log and the state do not belong together"
 //     this member could send them as committed when it is the leader. Therefore discard is
 //     true, and the caller must delete all entries with Empty (section 7 of the Raft paper).
 //
-// If restart is true as well, a running Raft relies on entries that will be deleted, and
-// must be started again. If the log lacks the entry for any other reason, the error is ErrMismatch.
+// restart is true as well if the log reaches up to index or beyond, but has an entry of another term there.
+// A running Raft then relies on entries that will be deleted, and must be started again. If the log ends before
+// index, the snapshot is newer than all its entries, and Raft can go on.
+//
+// If the log lacks the entry for any other reason, the error is ErrMismatch.
 func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart bool, err error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -35,17 +38,17 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 		return false, false, fmt.Errorf("compare the raft log with the state: %w", err)
 	}
 	switch {
-	case index == 0 && first <= 1:
+	case index == 0 && first <= 1: // nothing was applied yet, and the log is empty (first is 0) or complete
 		return false, false, nil
-	case first > index+1:
+	case first > index+1: // the entries in between are in neither
 		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log begins at entry %d",
 			ErrMismatch, index, first)
-	case current < term:
+	case current < term: // the log, with the vote, is an older copy
 		return false, false, fmt.Errorf("%w: the state is from term %d, but the log only from term %d",
 			ErrMismatch, term, current)
-	case first == index+1 || first == 0: // emptied before, or compacted
+	case first == index+1 || first == 0: // reason 1, or the log was emptied before
 		return false, false, nil
-	case last >= index:
+	case last >= index: // the log has an entry at index, which must be of the same term
 		var l raft.Log
 		if err := s.GetLog(index, &l); err != nil {
 			return false, false, fmt.Errorf("compare the raft log with the state: %w", err)
@@ -58,7 +61,7 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing in the log (entries %d to %d)",
 			ErrMismatch, index, term, first, last)
 	}
-	return true, last >= index, nil
+	return true, last >= index, nil // reason 2
 }
 
 // Empty deletes all entries of l. Pass the log that Raft uses, so that its cache forgets

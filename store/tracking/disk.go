@@ -26,7 +26,8 @@ const (
 	neverStalls = 1 << 20          // a limit that is never reached, so that Pebble never blocks a write; see errMemory
 )
 
-// errMemory is returned when the disk does not keep up. Pebble would block the write instead, until the disk
+// errMemory is returned when the disk does not keep up. By default, Pebble would block the write until the disk
+// has caught up, which a full disk never does. So its limits are turned off, and checkMemory replaces them.
 var errMemory = errors.New("the disk accepts no tracking records, because it is full or too slow")
 
 // tableFS changes how Pebble creates and opens table files.

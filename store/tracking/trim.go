@@ -15,6 +15,9 @@ import (
 // space that mail needs. It deletes the records of all days that ended before the given time. Then it
 // deletes the oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger,
 // its older half is deleted.
+//
+// All keys begin with their day, so whole days are one range of keys. Within a day, the key of a record ends
+// with a reference (ref), which sorts the newest record first.
 func (s *Store) Trim(before mail.Time, sizeMax int64) error {
 	var surplus []span
 	err := s.use(func(db *pebble.DB) (err error) {
@@ -50,7 +53,8 @@ func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span
 		switch {
 		case isExpired, i > 0 && size > sizeMax: // this day and all older days
 			return append(surplus, span{begin: day(0).key(), end: (d + 1).key()}), nil
-		case size > sizeMax:
+		case size > sizeMax: // the newest day alone is too large
+			// Half of the limit is left for the terms, the keys by which a search finds the records.
 			if surplus, err = findOlderHalf(db, d, uint64(sizeMax/2)); err != nil {
 				return nil, err
 			}
