@@ -40,10 +40,10 @@ type Copy struct {
 	Name      string
 	Addr      string
 	Suspended bool // it is not activated automatically
-	Judged    bool // a Verdict was declared
-	Healthy   bool // according to that verdict
-
-	StoresNothing bool // according to that verdict
+	// The last Verdict, which is what a majority of the voters has found, as the state records it:
+	Judged        bool // there is a verdict; otherwise the next two fields mean nothing
+	Healthy       bool
+	StoresNothing bool // the copy answers, but does not store a test message
 }
 
 // Boundary is the cluster of members as a Manager sees it during one Raft term. Both

@@ -17,6 +17,14 @@ import (
 // that mail again. The state machine does this in small pieces, one for each Advance command in the
 // Raft log. The Driver runs on the leader and decides when the next piece is proposed and how large
 // it is, so that the missing mail arrives soon, but new mail is not delayed.
+//
+// A request gets its next piece only if all of this is true:
+//
+//  1. No member reports back pressure, a shortage of disk space or memory, or a very long queue. A request that
+//     only retries mail which is queued already is exempt.
+//  2. Its window has room. The window limits the recipients in flight, which have no outcome yet, and shrinks
+//     when the cluster slows down (window.go). After a stall, a long time without any outcome, a piece is sent anyway.
+//  3. The rate limit for all requests allows it, and so does the limit of the request.
 
 const (
 	pieceRows    = 32 // most deliveries of one piece; applying them delays new mail by some milliseconds
@@ -27,8 +35,9 @@ const (
 	reportTime   = 2 * intervalMax // after which a new leader has received the pressure of all members
 )
 
-// Request is an open resubmit request. Its numbers include the mail that other members send in place
-// of the one that first delivered it (shadow requests).
+// Request is an open resubmit request. A message is normally sent again by the member that delivered it. If
+// other members stand in for that member, they use requests of their own (shadow requests), whose numbers are
+// included here.
 type Request struct {
 	ID            uint64
 	Activation    bool // created when another copy of the database was activated, as in a failover
@@ -51,7 +60,7 @@ type Piece struct {
 	More     bool // another piece has something to do already
 }
 
-// Requests are the resubmit requests of the boundary during one term. Proposals are
+// Requests are the resubmit requests of the cluster during one Raft term. Proposals are
 // refused when the term is over.
 type Requests interface {
 	// Open returns the open requests, and the limit for all of them in messages per
@@ -85,12 +94,12 @@ type termDriver struct {
 	requests    Requests
 	began       time.Time
 	errorPause  time.Duration
-	total       rateLimiter
+	total       rateLimiter             // for all requests together
 	limiters    map[uint64]*rateLimiter // of requests with a rate of their own
 	window      window
 	stalls      map[uint64]stall
-	foundNone   map[uint64]bool // the last piece created no message
-	pausedUntil map[uint64]time.Time
+	foundNone   map[uint64]bool      // the last piece created no message
+	pausedUntil map[uint64]time.Time // after a refusal, or when the request had nothing more to do
 }
 
 // Run advances the requests until ctx ends, which must be when the term is over.
@@ -229,7 +238,7 @@ func (t *termDriver) hasRoom(q *Request, now time.Time) bool {
 	settled := q.settled()
 	s, stalled := t.stalls[q.ID]
 	if hasRoom || !stalled || s.settled != settled {
-		t.stalls[q.ID] = stall{settled: settled, since: now}
+		t.stalls[q.ID] = stall{settled: settled, since: now} // no stall so far; one would count from now
 		return hasRoom
 	}
 	return now.Sub(s.since) >= stallMax && q.Pending-min(q.Deferred, settled) < 2*windowMax

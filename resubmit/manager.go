@@ -28,6 +28,11 @@ const (
 // the votes, to the Manager of the leader. It records in the replicated state which copies a
 // majority finds healthy or dead (the verdicts), and activates another copy if the active one is dead.
 //
+// The votes on a copy can add up to three results (countVotes). It is dead if a majority has found it failing
+// for the time failover-after, healthy if a majority finds it working now, and steady if it has been working for
+// failover-after. Only a steady copy is activated. A copy also counts as failing if it answers, but does not
+// store a test message (storesNothing). Then its replacement must have stored one.
+//
 // It forgets everything at the end of a Raft term, so a new leader counts from the
 // beginning.
 type Manager struct {
@@ -39,7 +44,7 @@ type Manager struct {
 	pressures map[mail.MemberID]receivedPressure
 	stuck     map[string]Stuck      // by database
 	refreshed map[copyKey]time.Time // when a copy was last declared healthy
-	inquiries map[string]*inquiry   // by database
+	inquiries map[string]*inquiry   // whether the active copy needs a test message, by database; see suspicion.go
 }
 
 type copyKey struct{ database, copy string }
@@ -135,9 +140,12 @@ func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 			v := Verdict{Database: d.Name, Copy: c.Name, Addr: c.Addr, Healthy: found.healthy}
 			switch {
 			case found.dead && (c.Healthy || !c.Judged || c.StoresNothing != found.storesNothing):
+				// The copy is newly dead, or dead for another reason.
 				v.Text, v.StoresNothing = found.text, found.storesNothing
 			case found.healthy && !c.Judged, found.steady && !c.Healthy:
+			// A copy without a verdict is declared healthy at once, but a dead one only when it is steady.
 			case found.healthy && c.Healthy && now.Sub(m.refreshed[k]) >= refreshInterval:
+				// The verdict is repeated.
 			default:
 				continue
 			}

@@ -10,6 +10,9 @@ import (
 // full. If the leader suspects that of the active copy of a database, each member sends test
 // messages to it. While the active copy refuses them, the other copies are tested too, because a
 // failover helps only if one of them does better. The results become part of the member's findings.
+//
+// A copy that was declared dead for this reason has Target.NeedsTest in the replicated state. It is tested
+// even if it is no longer active, and stays unhealthy until it stores a test message.
 
 const (
 	testTimeout = 15 * time.Second
@@ -98,7 +101,7 @@ func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) 
 		wait := Interval(w.failoverAfter)
 		answers := p != nil && p.healthy
 		w.mu.Unlock()
-		if answers {
+		if answers { // a test is useless while even the probe, a mere connection, fails
 			if w.testOnce(ctx, t, test) == TestStored {
 				return
 			}
@@ -132,8 +135,8 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestRes
 	return result
 }
 
-// addTestResult changes the finding about a copy that answers according to its test. refusal is the
-// test that the active copy of the database refuses, or nil. The caller holds mu.
+// addTestResult adds the result of the test message to the finding f about a copy whose probe succeeds. refusal
+// is the test that the active copy of the same database refuses, or nil. The caller holds mu.
 func (w *Watch) addTestResult(f *Finding, t Target, refusal *storeTest) {
 	test := w.tests[t.testKey()]
 	if test == nil {

@@ -13,6 +13,14 @@ import (
 // Members report signs: when the copy last stored a delivery, and which ones it has refused since.
 // Refusals prove nothing, because one broken mailbox or a stranger can cause them. So they only make
 // the leader ask all members to send a test message (storetest.go), and that decides.
+//
+// Three things follow from refusals that are newer than the last stored delivery:
+//
+//   - The database becomes a suspect (Suspects), which means that the members must send test messages. This
+//     ends when a member reports that its message was stored, or had an unclear result.
+//   - If a refusal is temporary, or the test message is refused, there is a Suspicion, which the status shows to
+//     the operator. Permanent refusals alone cause only a test.
+//   - The inquiry, the leader's record of both, starts a pause before the next test.
 
 // The pause between two tests of an active copy doubles, so that strangers cannot cause many test messages.
 const (

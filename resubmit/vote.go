@@ -21,9 +21,9 @@ type vote struct {
 	received time.Time
 	text     string
 
-	storesNothing bool
-	test          TestResult
-	signs         []mail.StorageSign
+	storesNothing bool               // the copy answers, but is unhealthy because it does not store a test message
+	test          TestResult         // of the member's test message; empty if there is none
+	signs         []mail.StorageSign // the member's last stored delivery to the copy, and refusals since then
 }
 
 // isCurrent reports whether the vote is recent, and is about the present address of the copy.
@@ -128,7 +128,8 @@ func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) 
 		storesNothing: hasMajority(func(v vote) bool { return v.storesNothing }),
 		passedTest:    hasMajority(func(v vote) bool { return v.test == TestStored }),
 	}
-	// Members may disagree about the cause. Unless a majority gets no answer at all, another copy must pass the test.
+	// Members may disagree about why the copy is dead. Unless a majority gets no answer at all, the cause counts as
+	// "stores nothing". That is the careful choice: another copy must then store a test message before it is activated.
 	if found.dead && !hasMajority(func(v vote) bool { return !v.healthy && !v.storesNothing }) {
 		found.storesNothing = true
 	}

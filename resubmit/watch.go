@@ -18,6 +18,10 @@ import (
 // copies and reports its findings to the leader, which decides about a failover by majority. This
 // file is the member's part. It also says for how long each result has lasted, because a copy counts
 // as dead only after it has failed without interruption for the time failover-after.
+//
+// A probe only connects, so it misses a server that answers but stores no mail. For that case, a finding
+// also has signs, which tell whether the copy has stored or refused this member's latest deliveries, and the
+// result of a test message, if the leader has asked for one (storetest.go).
 
 const (
 	intervalMin = time.Second
@@ -79,7 +83,7 @@ type Watch struct {
 	failoverAfter time.Duration
 	probers       map[string]*prober // by address, which several copies may share
 	tests         map[testKey]*storeTest
-	suspects      []string      // see SetSuspects
+	suspects      []string      // databases whose active copy the leader wants to have tested
 	slots         chan struct{} // one element per running probe
 	sendNow       chan struct{}
 	work          sync.WaitGroup

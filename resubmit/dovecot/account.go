@@ -31,9 +31,13 @@ type account struct {
 	user string
 
 	state    string    // what "doveadm sync -s" has returned; empty: the next synchronization compares everything
-	synced   folders   // the folders for which the last synchronization is known to be complete
-	syncedAt time.Time // the start of that synchronization
-	settled  folders   // the folders after the last synchronization that has succeeded
+	syncedAt time.Time // the start of the last synchronization that has succeeded
+	// settled is the status of the folders after that synchronization. A comparison with it shows whether a
+	// folder has lost messages since.
+	settled folders
+	// synced is the same status, but is set only if no change has come too late for that synchronization. While
+	// the folders still have this status, the mailbox can be skipped.
+	synced folders
 }
 
 // folders has the status of each folder by its name, for both sides.
@@ -56,7 +60,7 @@ type message struct {
 	Flags      string
 	Received   unixTime `json:"date.received.unixtime"` // when it was delivered
 	Saved      unixTime `json:"date.saved.unixtime"`    // when it came into this folder, or later
-	Stamps     string   `json:"hdr.x-mailraft-id"`      // one in each line
+	Stamps     string   `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
 
 	side       side
 	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none

@@ -139,7 +139,8 @@ func (p *Pair) listJobs(ctx context.Context) (idle []*job, err error) {
 	return slices.DeleteFunc(idle, func(j *job) bool { return j.isRunning }), nil
 }
 
-// runJobs runs several jobs at a time. It returns an error if it has given up, because the failure is not that of a mailbox.
+// runJobs runs several jobs at a time. The failure of one mailbox is kept in its job. runJobs starts no more
+// jobs, and returns an error, only if the cause is general: the peer does not answer, or many mailboxes are slow.
 func (p *Pair) runJobs(ctx context.Context, jobs []*job, began time.Time, work task) error {
 	var (
 		ended   = make(chan error, len(jobs))
@@ -160,7 +161,7 @@ func (p *Pair) runJobs(ctx context.Context, jobs []*job, began time.Time, work t
 		}
 		failure := <-ended
 		pending--
-		if failure != nil && err == nil {
+		if failure != nil && err == nil { // if the peer is down, all further mailboxes would fail too
 			err = p.checkPeer(ctx)
 		}
 		if failure == errSlow {

@@ -114,7 +114,7 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 type additions struct {
 	*Setup
 	Doveadm, ProgramDir        string
-	Namespace, Folder          string // the namespace with INBOX, and mail.ExpungedFolder with its prefix
+	Namespace, Folder          string // the namespace with INBOX, and the full name of the folder for deleted mail
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
 	Readers                    []reader
@@ -146,6 +146,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	}
 	a.addSieve()
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
+	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Folder, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
 	p.addFile(filepath.Join(s.Dir, "options.json"), string(options)+"\n", 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf"), 0o644)

@@ -13,11 +13,15 @@ import (
 // "doveadm sync" keeps two Dovecot servers equal: what has vanished on one server, it deletes on the other. It cannot
 // tell a deletion from a file that a damaged disk has lost, so it could destroy the last copy of a message. This file
 // first saves a spare copy of such messages in the folder for deleted mail, mail.ExpungedFolder.
+//
+// A message has the same GUID on both servers (the sides). Its UID is its number within a folder, and a folder
+// gives out UIDs in ascending order; UIDNext is the next one. So a message that only one server has is new if the other
+// server has not reached its UID yet. Otherwise it may have vanished there, and is endangered.
 
 // prepareSync keeps the next synchronization from losing or doubling mail. recent are the recent messages of both
 // servers. All messages are listed only if a folder has lost one, because that is costly.
 func (a *account) prepareSync(ctx context.Context, f folders, recent []message) error {
-	if f.hasOnlyGrown(a.settled) {
+	if f.hasOnlyGrown(a.settled) { // nothing has vanished since the last successful synchronization
 		return a.putDoubleMovesAway(ctx, recent)
 	}
 	all, err := a.fetchMessages(ctx, f, "mailbox mailbox-guid uid guid flags", "all")
@@ -55,7 +59,9 @@ func (a *account) copyToExpunged(ctx context.Context, f folders, q query) error 
 	return err
 }
 
-// hasOnlyGrown reports whether no folder has lost a message since an earlier status. It returns false if there is none.
+// hasOnlyGrown reports whether no folder has lost a message since an earlier status. Each message takes a UID,
+// so the difference between UIDNext and the number of messages changes with each removal. Without an earlier
+// status, it returns false.
 func (f folders) hasOnlyGrown(earlier folders) bool {
 	countRemoved := func(x folder) int64 { return toInt(x.UIDNext) - toInt(x.Messages) }
 	for s := range earlier {
@@ -91,7 +97,7 @@ func findEndangered(f folders, all, recent []message) (endangered []message) {
 			nextUID[place{side: side(s), guid: folder.GUID}] = toInt(folder.UIDNext)
 		}
 	}
-	wereSynchronized := f[local]["INBOX"].GUID == f[peer]["INBOX"].GUID
+	wereSynchronized := f[local]["INBOX"].GUID == f[peer]["INBOX"].GUID // a synchronization makes these equal
 	for _, m := range all {
 		next, hasFolder := nextUID[place{side: m.side.other(), guid: m.FolderGUID}]
 		mayHaveVanished := toInt(m.UID) < next // the other server has used this UID

@@ -43,7 +43,7 @@ func (a *account) synchronize(ctx context.Context) error {
 	if a.syncedAt.IsZero() {
 		since = began.Add(-firstLookBack)
 	}
-	a.synced = folders{}
+	a.synced = folders{} // the mailbox is not skipped again until verify sets this
 	for attempt := 1; ; attempt++ {
 		before, twinErr := a.putTwinsAway(ctx, f, since)
 		// A synchronization hides which server had which twin, so it waits until the twins are handled. The last
@@ -59,7 +59,7 @@ func (a *account) synchronize(ctx context.Context) error {
 			a.syncedAt = began
 			return nil
 		}
-		a.state = ""
+		a.state = "" // the next attempt compares everything, instead of only the changes
 		if attempt == syncAttempts {
 			return err
 		}
@@ -105,9 +105,9 @@ func (a *account) verify(ctx context.Context, foldersBefore folders, before []me
 	if m, isMissing := findOneSided(before, after); isMissing {
 		return fmt.Errorf("doveadm sync has not copied UID %s of the folder %s", m.UID, m.Folder)
 	}
-	a.settled = f
+	a.settled = f // prepareSync compares with it to notice folders that have lost messages
 	// Later rounds can skip these folders, unless they have a change that came too late for this synchronization.
-	_, hasNewMail := findOneSided(after, after)
+	_, hasNewMail := findOneSided(after, after) // mail that arrived meanwhile is on one server only
 	if f.equal(foldersBefore) || !hasNewMail && maps.Equal(f[local], f[peer]) {
 		a.synced = f
 	}

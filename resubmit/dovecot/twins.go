@@ -19,6 +19,16 @@ import (
 // may have filed, flagged or deleted either twin, and that must survive. Above all, the last visible
 // copy may go only if the user has deleted its twin before both could be seen, because a user who sees
 // both deletes one as a duplicate. In doubt, both stay.
+//
+// A delivery can have several copies: on both servers (the sides), and in several folders. A copy is visible,
+// put away by us, or deleted by the user. The first of these rules that applies decides:
+//
+//  1. No server has both twins. The newer one stays, and gets the flags and the folder of the older one. If the
+//     user has deleted one twin, the other goes too (chooseWhileApart).
+//  2. Both are visible in one folder. The older one stays if possible (chooseInSameFolder).
+//  3. The user had filed or deleted the older twin before the newer one arrived. The newer one goes (chooseByTime).
+//
+// A twin in another folder is no reason by itself, because that folder may be the trash.
 
 // step puts away a twin in one folder, and keeps what the user has done to it.
 type step struct {
@@ -52,8 +62,9 @@ func chooseStep(all copies) step {
 	return chooseByTime(older, newer)
 }
 
-// splitDeliveries returns the copies of the latest repeated delivery, and those of earlier activations.
-// It leaves out deliveries that were put away completely.
+// splitDeliveries returns as newer the copies of the latest delivery whose stamp is marked as repeated, that
+// is, as mail that the mailbox may have had. older are the copies from earlier activations: the activation
+// number grows with each failover. Deliveries that were put away completely are left out.
 func splitDeliveries(all copies) (older, newer copies) {
 	var latest mail.Stamp
 	remains := map[mail.Stamp]bool{}
@@ -72,10 +83,10 @@ func splitDeliveries(all copies) (older, newer copies) {
 // so whatever the user has done to a twin was meant for the message.
 func chooseWhileApart(older, newer copies) step {
 	losers, keepers := older.with(message.isVisible), newer.with(message.isVisible)
-	if len(losers) == 0 {
+	if len(losers) == 0 { // the older twin is deleted; a newer one that the user has moved or flagged stays anyway
 		return step{loser: findDeletedToo(newer, older).without(message.isClaimed)}
 	}
-	if len(keepers) == 0 {
+	if len(keepers) == 0 { // the newer twin is deleted
 		return step{loser: findDeletedToo(older, newer)}
 	}
 	// The newer twin stays, because it is on the server that the users work on. Copies in different
@@ -89,6 +100,8 @@ func chooseWhileApart(older, newer copies) step {
 		// into INBOX from a folder such as Junk, where a rule has put the other twin.
 		isOldRescued := oldCopy.isInInbox() && older.has(message.isDeleted) && !newer.has(message.isDeleted)
 		isNewRescued := newCopy.isInInbox() && newer.has(message.isDeleted) && !older.has(message.isDeleted)
+		// The remaining twin belongs where the user has put one of them. A twin in INBOX was probably just
+		// delivered there, so the other folder wins, unless that twin was rescued.
 		switch {
 		case isNewRescued:
 			return step{loser: onlyOld, keeper: onlyNew}
