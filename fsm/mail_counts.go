@@ -1,9 +1,15 @@
 package fsm
 
 import (
+	"time"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 )
+
+// mailCountsAhead is how far in the future a count may be. Without a quorum, a member counts by its own
+// clock. If that clock is far ahead, its rows would stay for years.
+const mailCountsAhead = time.Hour
 
 // recordMailCounts applies MailCounts, with which a member reports how much mail it has handled per
 // minute. The counts are replicated so that any member can show the rates of the whole cluster, including
@@ -14,8 +20,9 @@ func recordMailCounts(t *tables.Tx, c command.MailCounts) command.Answer {
 		return command.Refuse(501, "5.5.4", "more than %d counts of mail", command.MailCountsMax)
 	}
 	oldest := t.Ago(tables.MailCountsKept)
+	latest := t.Now().Add(mailCountsAhead)
 	for _, count := range c.Counts {
-		if count.Minute >= oldest {
+		if count.Minute >= oldest && count.Minute <= latest {
 			t.PutMailCount(count)
 		}
 	}
