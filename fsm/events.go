@@ -66,7 +66,8 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 			events = append(events, e)
 		}
 	}
-	add(b.Leader != was.Leader, tables.BoundaryEvent{
+	isFounded := b.Boundary != "" // the first leader is elected earlier, when it has no name yet
+	add(isFounded && b.Leader != was.Leader, tables.BoundaryEvent{
 		Kind:   tables.BoundaryLeader,
 		Object: ops.Member,
 		Name:   nameMembers(after, b.Leader),
