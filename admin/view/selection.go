@@ -164,7 +164,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 func (s *Selection) Match(m *tables.Message) bool {
 	switch {
 	case s.Sender != nil && !s.Sender.MatchString(m.Envelope.ReversePath),
-		s.User != nil && !s.User.MatchString(m.Trace.User),
+		s.User != nil && (m.Trace.User == "" || !s.User.MatchString(m.Trace.User)),
 		s.MessageID != "" && m.Fields.MessageID != s.MessageID,
 		!s.isWithin(m.Accepted, s.Newer, s.Older),
 		m.Content.Size < s.SizeMin,
