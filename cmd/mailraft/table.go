@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
@@ -13,12 +14,17 @@ import (
 )
 
 // textTable prints rows for people, with aligned columns. Call Flush after the last row.
-type textTable struct{ *tabwriter.Writer }
+type textTable struct {
+	out     io.Writer
+	columns *tabwriter.Writer // writes to aligned
+	aligned *bytes.Buffer
+}
 
 // newTable starts a table. header has the names of the columns, separated by tabs, or is empty.
 func newTable(w io.Writer, header string) textTable {
 	const tabWidth, padding = 8, 2
-	t := textTable{tabwriter.NewWriter(terminalFilter{w}, 0, tabWidth, padding, ' ', 0)}
+	t := textTable{out: terminalFilter{w}, aligned: new(bytes.Buffer)}
+	t.columns = tabwriter.NewWriter(t.aligned, 0, tabWidth, padding, ' ', 0)
 	if header != "" {
 		t.addRow(columnNames(header)...)
 	}
@@ -52,10 +58,19 @@ func (w terminalFilter) Write(p []byte) (int, error) {
 }
 
 func (t textTable) addRow(cells ...string) {
-	for len(cells) > 0 && cells[len(cells)-1] == "" {
-		cells = cells[:len(cells)-1] // avoids trailing spaces
+	fmt.Fprintln(t.columns, strings.Join(cells, "\t"))
+}
+
+// Flush prints the rows. It removes the spaces that empty cells leave at the end of a line.
+func (t textTable) Flush() error {
+	t.columns.Flush() // writes only to memory
+	defer t.aligned.Reset()
+	for line := range strings.Lines(t.aligned.String()) {
+		if _, err := fmt.Fprintln(t.out, strings.TrimRight(line, " \n")); err != nil {
+			return err
+		}
 	}
-	fmt.Fprintln(t, strings.Join(cells, "\t"))
+	return nil
 }
 
 // addField adds a row with a name and a value, unless the value is empty.
