@@ -16,6 +16,7 @@ import (
 const agreement = 5 * time.Second
 
 // readingTime is how long the clock reading of a member is used.
+// A member sends its reading with each request for a lease, so a running member renews it in time.
 const readingTime = LeaseMax
 
 // timekeeper keeps the common time of one term. It starts with the time of the last applied
@@ -52,6 +53,7 @@ func (k *timekeeper) now() mail.Time {
 
 // timeAt returns the common time at a boot time. The common time advances at half speed until
 // it has lost the amount by which it was ahead.
+// Boot time is the time since this host was started, which cannot be set; see Clock.
 func (k *timekeeper) timeAt(boot time.Duration) mail.Time {
 	passed := boot - k.at
 	return k.base.Add(passed - min(passed/2, k.ahead))

@@ -11,6 +11,7 @@ import (
 
 // A leader that was paused or cut off may have been replaced without knowing it. So before it
 // grants a lease or answers a consistent read, a majority must confirm that it still leads.
+// A lease permits a member to deliver mail for a few seconds.
 
 // confirmations lets callers share one confirmation, because each costs a round trip to the
 // followers. A caller that arrives during a confirmation must wait for the next confirmation,
@@ -111,6 +112,7 @@ func (n *Node) confirmOnce(l *leadership) error {
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return fmt.Errorf("confirm leadership: %w", ErrNotLeader)
 	}
+	// The leader declares members down only while it is confirmed regularly, because only then can they get leases.
 	l.leases.noteConfirmation(n.clock.Boot(), n.cfg.Span())
 	return nil
 }

@@ -65,6 +65,7 @@ func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte
 	ctx, cancel := context.WithTimeout(ctx, min(wait, handleTime))
 	defer cancel()
 	l := n.lead.Load()
+	// This member does not lead, so the sender must look for the leader again.
 	if l == nil {
 		return []byte{answerNotLeader}, nil
 	}

@@ -15,6 +15,10 @@ import (
 // This file is the leader's side of leases. A lease permits a member to deliver mail for a few
 // seconds. The leader grants leases on request, and blocks them before it has a member's messages
 // taken over, so that the old and the new owner of a message never deliver at the same time.
+//
+// The "span" is how long a member may be without a lease before it is declared down and loses its messages (the
+// parameter shadow-resubmit-time-span). Each request for a lease is also a heartbeat: it reports the member's
+// progress.
 
 // HandleLease answers a lease request from another member.
 func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
@@ -56,7 +60,7 @@ func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
 	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
 	ticket := l.leases.recordHeartbeat(heartbeat, index, n.clock.Boot(), span)
 	l.time.addReading(req.Member, req.Wall, n.Voters())
-	if index < l.index {
+	if index < l.index { // l.index is the entry with which this leader opened its term
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
 	}
 	if why := l.leases.refusal(req.Member, ticket); why != "" {

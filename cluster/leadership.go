@@ -18,6 +18,9 @@ import (
 // still lack entries of earlier leaders. So the winner first "opens" its term: it proposes
 // an entry, and leads only after it has applied that entry itself. A leader that is about to
 // stop transfers leadership, so that mail does not wait for an election timeout.
+//
+// Two types describe this. Every member has an epoch, which says whom it knows as the leader. Only the leader also
+// has a leadership, which has the common time and the leases (permissions to deliver mail) of its term.
 
 // noMember is an id that no member has: no leader is known, or no successor is named.
 const noMember mail.MemberID = 0
@@ -117,7 +120,7 @@ func (n *Node) updateLeader() {
 	n.epoch.Store(newEpoch(n.ctx, id, string(addr)))
 	old.end()
 	n.mu.Lock()
-	delete(n.chosen, id)
+	delete(n.chosen, id) // it leads, so it has not failed as a successor
 	n.mu.Unlock()
 }
 
@@ -174,6 +177,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	}
 	_, now := n.cfg.Machine.Applied()
 	l.time.raiseTo(now)
+	// The state is complete now, so it tells how long the leases of earlier leaders can last.
 	l.leases.earlierLeaseMax = leaseTime(n.cfg.LongestSpan())
 	l.index = index
 	close(l.ready)
@@ -298,6 +302,7 @@ type succession struct {
 	until time.Duration // boot time at which the pause ends
 }
 
+// noteChoice begins the pause of a member that is chosen as successor. updateLeader ends it if the member leads.
 func (n *Node) noteChoice(id raft.ServerID) {
 	member, _ := mail.ParseMemberID(string(id))
 	n.mu.Lock()
@@ -377,6 +382,7 @@ func (t *transferGuard) checkRefusal(n *Node, refused bool) {
 		return
 	}
 	now := n.clock.Boot()
+	// A longer gap than several retries of Propose begins a new series.
 	if t.last == 0 || now-t.last > 4*retryMax {
 		t.first = now
 	}

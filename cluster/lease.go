@@ -124,7 +124,7 @@ type leaseRequest struct {
 	Complete uint64        `cbor:"3,keyasint"` // all content up to this applied index is there
 	Commit   uint64        `cbor:"4,keyasint"` // highest known commit index
 	Wall     mail.Time     `cbor:"5,keyasint"`
-	Starts   uint64        `cbor:"6,keyasint"`
+	Starts   uint64        `cbor:"6,keyasint"`           // how often the member's data directory was started
 	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but only content of undelivered messages
 	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest format of log entries that the member knows
 }

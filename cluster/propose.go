@@ -17,6 +17,9 @@ import (
 // This file is how any member gets an entry into the Raft log. A follower forwards the entry to the
 // leader, and the leader writes the common time into it and passes it to Raft. The errors keep two
 // cases apart: the entry was certainly not committed, or the result is unknown (errUnknown).
+//
+// The common time is the leader's steady estimate of the time of day (clock.go). A new leader accepts proposals only
+// when its term is "open": it has applied its own first entry, and so all entries of earlier leaders.
 
 // Kinds of requests between members.
 const (
@@ -164,6 +167,7 @@ func (n *Node) proposeHere(ctx context.Context, l *leadership, entry []byte) ([]
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+	// Admit can refuse an entry before it is in the log. The proposer gets the refusal like a result of the machine.
 	if n.cfg.Admit != nil {
 		if refusal := n.cfg.Admit(entry); refusal != nil {
 			return refusal, nil

@@ -19,7 +19,7 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	// The index is at least that of the entry with which this leader opened its term, so it
 	// covers all earlier terms. Waiting for Raft's own no-op entry would never end, because the state
 	// machine does not see it. But that entry comes before the opening entry, so index is never its index.
-	index := max(n.raft.CommitIndex(), l.index)
+	index := max(n.raft.CommitIndex(), l.index) // l.index is the index of the opening entry
 	if err := n.confirm(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)
 	}

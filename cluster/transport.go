@@ -30,7 +30,7 @@ type guardedTransport struct {
 	clock      Clock
 	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
 	written    func(index uint64) uint64 // limits an index to what this disk has
-	abstains   func(mail.MemberID) bool  // nil if all members vote
+	abstains   func(mail.MemberID) bool  // reports whether a member refuses to vote now; nil if all vote
 
 	mu    sync.Mutex
 	term  uint64                          // the highest term in which a peer has answered
@@ -66,6 +66,7 @@ func (g *guardedTransport) AppendEntries(
 	}
 	// Heartbeats have no commit index. They must not be changed, because Raft sends the
 	// same request again while another goroutine may read it.
+	// Other requests may name as committed only what is on this disk (see asyncLog), and what the follower will have.
 	if req.LeaderCommitIndex > 0 {
 		req.LeaderCommitIndex = min(g.written(req.LeaderCommitIndex), lastSent(req))
 	}

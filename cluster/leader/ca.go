@@ -18,6 +18,7 @@ func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	if b.Rotation == nil || b.Rotation.NewCASigns {
 		return nil
 	}
+	// Wait while a member or front end does not trust the new CA yet. The pin is the hash that identifies this CA.
 	if _, untrusted := v.BehindCA(ops.Use, b.Rotation.Pin); untrusted {
 		return nil
 	}

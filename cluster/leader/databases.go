@@ -63,6 +63,7 @@ func (t *Term) State() resubmit.State {
 const automaticTime = time.Hour
 
 // databaseOf returns what package resubmit needs to know about a database.
+// A database is a set of mailboxes, and each mailbox server that has it is a copy. The active copy gets the mail.
 func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Database {
 	out := resubmit.Database{
 		Name:       d.Name,
@@ -83,7 +84,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 		copies = failover.InOrder(v.Tables, d, now)
 	}
 	for _, c := range copies {
-		record, judged := known[c.Name]
+		record, judged := known[c.Name] // a copy is judged once the state has a verdict about its health
 		out.Copies = append(out.Copies, resubmit.Copy{
 			Name:          c.Name,
 			Addr:          c.Addr,

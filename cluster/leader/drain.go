@@ -15,6 +15,9 @@ import (
 // concerns members that an operator drains, and retired members (removed or replaced). The leader
 // moves their messages to other members in passes over all messages, and does not stay the leader
 // if it is such a member itself.
+//
+// To drain a member means to empty it while it runs, for example before maintenance. A lease is a member's permission
+// to deliver mail for a few seconds. A takeover gives the undelivered messages of a member that is down to others.
 
 const (
 	passRows  = 500             // messages looked at in one entry
@@ -57,6 +60,12 @@ func (d *Duties) endRetired(ctx context.Context, term uint64) error {
 // members. Each round does a part of a pass over all messages. Passes are
 // repeated until one finds nothing to move. While another member is catching up,
 // each round proposes only one entry, so that the member does not fall behind.
+//
+// A member gets passes in two cases:
+//
+//  1. It is being drained. If it goes down meanwhile, the passes wait until its takeover is done.
+//  2. It is retired, and its takeover has reached the last phase (PhaseHolders), in which other members replace it
+//     for the delivered mail that is still kept.
 func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
@@ -68,6 +77,7 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 		now := d.node.Boot()
 		p := d.passes[m.ID]
 		if m.DrainCursor == nil { // the next entry begins a new pass
+			// Remaining counts the messages that still referred to the member in the last pass.
 			if m.Remaining > 0 && p.mustWait(now) {
 				continue
 			}

@@ -21,7 +21,7 @@ func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
 			continue
 		}
 		i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == m.ID })
-		if i < 0 || now-beats[i].At > cluster.LeaseMax {
+		if i < 0 || now-beats[i].At > cluster.LeaseMax { // no recent heartbeat, so the member's version is unknown
 			return nil
 		}
 		format = min(format, beats[i].Format)

@@ -7,6 +7,8 @@
 //
 // The package only reads the state and proposes log entries. It stores nothing
 // that the next leader would need.
+//
+// Times of the type Duration are boot times: the time since this host was started, which cannot jump.
 package leader
 
 import (

@@ -14,6 +14,9 @@ import (
 // A resubmit request sends delivered mail again, for example after a mailbox database has lost
 // its newest mail in a failover. Package resubmit decides how fast each request advances. The
 // methods here implement resubmit.Requests for it, with the replicated state and the log.
+//
+// A request is suspended by an operator, or by back pressure: a member is short of disk space or memory, or the queue
+// is long.
 
 // Open returns the requests that have not ended, and the parameter that limits their rate. A
 // request can have parts of its own (shadow requests), whose counts are added to their parent's.

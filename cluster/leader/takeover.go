@@ -25,7 +25,7 @@ const takeoverRows = 250
 // the next round proposes the entry again, because the first entry may still be committed.
 func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 	v := d.state.View()
-	span := v.Params().ShadowResubmitTimeSpan
+	span := v.Params().ShadowResubmitTimeSpan // how long a member may be without a lease
 	v.Close()
 	for _, id := range append(slices.Clone(d.undecided), d.node.Overdue(span)...) {
 		if !d.node.BlockLeases(id) {
@@ -58,6 +58,10 @@ func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 
 // takeOver moves the messages of members that are down to other members. It
 // also completes takeovers that an earlier leader began.
+//
+// A takeover has phases. In PhasePrimaries, the messages that the member had to deliver get another owner. In
+// PhaseShadows, the messages for which it was the stand-in (shadow server) get another stand-in. The last phase,
+// PhaseHolders, is only for members that were removed or replaced (retired), and emptyMembers does it.
 func (d *Duties) takeOver(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		hasMessagesLeft := m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows
@@ -75,6 +79,7 @@ func (d *Duties) takeOver(ctx context.Context, term uint64) error {
 
 // readmit proposes MemberUp for members that have reported since they were
 // declared down, are caught up, and whose takeover is complete.
+// A member reports by a heartbeat, which it sends with each request for a lease.
 func (d *Duties) readmit(ctx context.Context, term uint64) error {
 	now := d.node.Boot()
 	for _, m := range d.members() {

@@ -27,6 +27,9 @@ const (
 
 // tick lets time pass in the log. It also records up to which log index each
 // member has all content, because only such a member may take over a message.
+//
+// The members report these numbers in their heartbeats (see cluster.Heartbeat). The entry lists only members for
+// which a number has grown. Commit and Starts are recorded to recognize a member that returns with an older disk.
 func (d *Duties) tick(ctx context.Context, term uint64) error {
 	now := d.node.Boot()
 	if d.lastTick != 0 && now-d.lastTick < tickInterval {
@@ -65,7 +68,7 @@ func (d *Duties) protect(ctx context.Context, term uint64) error {
 	needed := v.NeedsProtection()
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
-		interval = unshadowedProtect // only messages without a primary server can be helped
+		interval = unshadowedProtect // no shadow servers are wanted, so only a missing primary can be helped
 	}
 	v.Close()
 	if now-d.lastProtect < interval {

@@ -89,6 +89,7 @@ func (c *clientConn) handle(f frame) error {
 
 // call sends a request and waits for the answer. If ctx ends first, the call keeps its
 // slots until the answer arrives, because the other side still counts it.
+// Slots are the peer's budget for pending calls: each call takes one, and a large request takes more.
 func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, error) {
 	p := &pendingCall{slots: int64(slotsFor(len(body))), done: make(chan struct{})}
 	if err := c.acquireSlots(ctx, p.slots); err != nil {

@@ -137,6 +137,7 @@ func (c *Client) servePeer(addr string, p *peer, dialled chan struct{}) {
 	// The connection is removed before its calls fail. Otherwise, a caller that retries
 	// immediately could get it again.
 	conn := newClientConn(raw, func() { c.updatePeer(p, dialled, func() { p.conn = nil }) })
+	// The error is for callers that wake up only after this connection has ended.
 	c.updatePeer(p, dialled, func() { p.conn, p.err = conn, net.ErrClosed })
 	stop := context.AfterFunc(c.ctx, func() { conn.close(errClosed) })
 	defer stop()

@@ -31,6 +31,8 @@ var (
 // and it lets both sides trust each other at their first contact. The host recognizes the cluster
 // by the pin, the hash of the CA's key. The cluster recognizes the host by the secret. The
 // token's text is mailraft1.PIN.SECRET.CHECKSUM; the checksum detects typing errors.
+//
+// The CA is the certificate authority of the cluster, which signs the certificate of the new host.
 type Token struct {
 	pin    string
 	secret [secretSize]byte

@@ -105,6 +105,7 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if err := p.addConn(c); err != nil {
 		return nil, err
 	}
+	// A host that joins has no certificate yet, and so no identity that Allow could check.
 	if c.proto != Join {
 		if err := p.cfg.Allow(c.peer, c.proto); err != nil {
 			return nil, err

@@ -14,6 +14,11 @@ import (
 // that each member can take over any message. Content of undelivered messages comes first and at
 // full speed. Content of delivered messages is fetched at a limited rate, so that new mail does
 // not suffer. A fetch that fails is repeated after a growing pause.
+//
+// Each missing content is in Repairer.missing and, unless it is being fetched, in one of two queues: activeQueue if a
+// message with it is still to be delivered, otherwise finishedQueue. A content is "unavailable" after its first try
+// has failed. It is "lost" when the state records that no member has it (lost.go). The "scan" is the search that
+// finds missing content (scan.go).
 
 // missingContent is a content that this member should have, but does not.
 type missingContent struct {
@@ -126,9 +131,10 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 	defer cancel()
+	// Pull transfers nothing if the content is here. isHere only keeps such a content from being counted as fetched.
 	err := r.peers.Pull(ctx, item.content)
 	v := r.State.View()
-	_, wanted := v.HasContent(id)
+	_, wanted := v.HasContent(id) // false if its last message was deleted meanwhile
 	v.Close()
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -48,6 +48,7 @@ func (r *Repairer) startSurvey(ranges []idRange) {
 
 // countMissing counts missing content in as many messages as fit into one view. It
 // returns the ID to continue with.
+// A view is a snapshot of the state. It must not stay open for long, so it is used for scanMax messages at most.
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
 	defer v.Close()

@@ -17,6 +17,9 @@ import (
 // messages in the state with the disk. What it finds is queued for fetching. It also yields the
 // log index up to which nothing is missing. The leader relies on that index before it gives this
 // member messages or a vote, so the index must never pass a message that was not checked.
+//
+// There are two such indexes: completeTo for all messages, and activeCompleteTo for the active ones, which are still
+// to be delivered. The ID of a message contains the log index at which it was accepted.
 
 // scan records which messages were already checked for missing content.
 //
@@ -101,6 +104,7 @@ func (r *Repairer) loadProgress() {
 func (r *Repairer) addBacklog() {
 	v := r.State.View()
 	defer v.Close()
+	// Only the newest message is read, because its ID is the end of the range.
 	for m := range v.MessagesBack(r.scan.next, mail.ID{}) {
 		end := nextID(m.ID)
 		r.scan.backlog = append(r.scan.backlog, idRange{Low: r.scan.next, High: end})
@@ -148,6 +152,10 @@ func (r *Repairer) runScan() {
 }
 
 // scanSome checks some messages. It returns true if more can be checked at once.
+//
+//  1. If the store has found new damage or the state was replaced, all earlier progress is void.
+//  2. New messages are checked first, then the older active messages, then the rest of the backlog.
+//  3. The scan pauses while many contents wait to be fetched (isFull).
 func (r *Repairer) scanSome() (more bool) {
 	if n := r.Content.Stats().Damages; n > r.scan.damages {
 		r.scrub.recordDamage(fmt.Errorf("%d damaged places in content segments", n-r.scan.damages))
@@ -193,7 +201,7 @@ func (r *Repairer) scanNew() (more bool) {
 		}
 		r.scan.next = nextID(id)
 		if item := r.findMissing(v, contents, id, c); item != nil {
-			item.since = time.Now()
+			item.since = time.Now() // the fetch waits a little, because the upload may still be running
 			r.addMissing([]*missingContent{item})
 		}
 	}
@@ -289,7 +297,7 @@ func (r *Repairer) updateProgress() {
 	}
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.lost {
+		if item.lost { // no member had it, so it must not hold the indexes back
 			continue
 		}
 		completeTo = min(completeTo, indexBefore(item.message))
@@ -315,7 +323,7 @@ func (r *Repairer) saveProgress() {
 	row := savedProgress{Next: r.scan.next, Todo: slices.Clone(r.scan.backlog), Volume: r.Volume}
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.message.IsZero() {
+		if item.message.IsZero() { // found as a damaged copy, not through a message
 			row.Damaged = append(row.Damaged, item.content.ID)
 		} else {
 			row.Todo = append(row.Todo, idRange{Low: item.message, High: nextID(item.message)})

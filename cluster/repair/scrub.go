@@ -17,6 +17,9 @@ import (
 // finds damage while other members still have intact copies. Damaged content is
 // fetched again from another member. Damage in the log or in the state stops the
 // process, because the member must then join again.
+//
+// A pass reads the content (the bytes of messages, in numbered files called segments), then the Raft log, then the
+// rows of the replicated state. Only the position in the segments is saved for a restart.
 type scrub struct {
 	r       *Repairer
 	limiter rateLimiter
@@ -100,7 +103,7 @@ func (s *scrub) row() savedScrub {
 // has ended or the member stops.
 func (s *scrub) readAll() error {
 	s.updateRow(func(r *savedScrub) {
-		if r.Done != 0 || r.Last == 0 {
+		if r.Done != 0 || r.Last == 0 { // the last pass has ended, or none has begun
 			*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest()}
 		}
 	})

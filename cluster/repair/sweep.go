@@ -64,6 +64,8 @@ func (r *Repairer) sweepNow() (content.SweepStats, error) {
 
 // Sweep deletes content that is not needed in the state v at the given time. Start calls
 // it regularly.
+//
+// A content is kept if a message refers to it, if a running backup needs it, or if its message may still be accepted.
 func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, error) {
 	r.pins.mu.RLock() // during the whole sweep: a backup must not pin content that is being deleted
 	defer r.pins.mu.RUnlock()

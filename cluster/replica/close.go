@@ -13,6 +13,15 @@ import (
 
 // This file ends an upload, and decides whether the message is safe enough to be accepted: a
 // majority of the voters must be holders, which means that they have synced the whole content.
+//
+// Three functions of Config state the exact rule, in which this member always must be a holder:
+//
+//   - Need is the number of voters that must be holders, normally a majority.
+//   - Enough is a further condition for the holders, for example that one can take the message over.
+//   - Extra is only a wish, for example a holder at another site. The upload waits for it for ExtraWait at most.
+//
+// A peer is "streaming" if it got every frame and has not answered. It is "left out" if it missed a part, and can get
+// the content again. A peer that has "refused" is not asked again.
 
 // ErrNoMajority reports that too few voters have a content.
 var ErrNoMajority = errors.New("no majority of the voters has the content")
@@ -135,6 +144,7 @@ func (u *Upload) seal(notAfter mail.Time) {
 // recordOwnCommit is called by the own disk when the commit has ended. The claim
 // is released only now, because Stat may have reported the content before it was
 // synced.
+// The claim is the exclusive right to write this content, and Disk.Stat is how others check whether it is stored.
 func (u *Upload) recordOwnCommit(err error) {
 	u.mu.Lock()
 	u.stored, u.ownErr = err == nil, err

@@ -17,6 +17,9 @@ import (
 // One connection carries all uploads of new mail. It is kept open, and dialled again whenever it
 // ends, so that no message waits for a handshake. Pulls of missing content use other connections,
 // so that they do not delay new mail.
+//
+// An upload sends a new message to the peer, and a pull fetches an older one from it. A session is one connection for
+// uploads. Config.Silence is how long a peer may send or accept nothing before its connection counts as failed.
 type link struct {
 	r    *Replica
 	id   mail.MemberID

@@ -10,6 +10,10 @@ import (
 // This file decides how fast an upload goes. A message needs only a majority of the voters, so one
 // slow peer must not slow down all mail. But a peer that is left out must fetch the content later,
 // so an upload waits a short time even for a peer that it does not need: its grace (Config.Grace).
+//
+// Config.Need is how many voters must have the content, and Config.Enough is a further condition for which ones. Each
+// peer is a "target" of the upload. It is streaming while it has got every frame, left out after it has missed one,
+// and refused if it has answered that it will not store the content.
 
 // offer queues a complete frame for every peer that takes part. A peer without room
 // in its queue is handled as follows:
@@ -112,6 +116,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 	}
 	need := u.r.Need(voters)
 	switch {
+	// u.finished means that this is the last frame. Close then waits for missing voters itself.
 	case blocked == 0 && (reachable >= need || u.finished):
 		return proceed
 	case voters-refusals < need:

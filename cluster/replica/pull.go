@@ -15,6 +15,10 @@ import (
 // This file fetches ("pulls") the content of a message that this member lacks, because it missed
 // the upload or its copy is damaged. It asks one peer after the other, and stores only bytes with
 // the expected size and checksum.
+//
+// The peer answers with one frame PUT, with BEGIN, DATA and END, or with a refusal (NACK). The bytes go into a Sink,
+// which writes one content to the own disk. NotAfter is the time after which the copy may be deleted if no message
+// refers to it.
 
 // sharedPull is the transfer of one content, for all callers that wait for it. It
 // is cancelled when no caller is left.
@@ -174,6 +178,7 @@ type pullConn struct {
 
 // idlePeriods is how long an unused connection is kept, as a multiple of Silence.
 // It must be shorter than the time that the peer waits for the next pull.
+// Config.Silence is how long a peer may be silent during a transfer.
 const idlePeriods = 6
 
 // fetchContent fetches a content from this peer. If an idle connection turns out to be

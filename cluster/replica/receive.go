@@ -16,6 +16,11 @@ import (
 // other members are accepting. The sender acknowledges a message to its SMTP client on the strength
 // of our ACK. So an ACK is sent only when the whole content is synced and its size and checksum
 // match. Anything else is answered with a NACK, or dropped when the connection ends.
+//
+// A small content arrives as one frame PUT. A larger one arrives as BEGIN, DATA frames and END, and is an "open
+// upload" in between. It is written to a Sink of the own disk, under a claim: the exclusive right to write this
+// content. If the content is stored here already, there is no Sink: the bytes are ignored, and the stored copy is
+// confirmed.
 
 // Serve accepts connections from peers, receives their uploads, and answers their
 // pulls (requests for content that they lack). It returns when l or the Replica is closed.
@@ -349,6 +354,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 
 // canOpenUpload reports whether a connection with n open uploads may begin another
 // one. It is not asked for a PUT, which does not stay open.
+// One connection may have half of OpenMax, so that one peer cannot lock out the others.
 func (r *Replica) canOpenUpload(n int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -13,6 +13,9 @@ import (
 // whole content again, from the own disk. Since this is rare, each voter gets a goroutine.
 //
 // The zero value is ready, and costs nothing until start is called.
+//
+// Each peer is a target of the upload. A target is "streaming" while it has got every frame, and "left out" after it
+// has missed one. A session is one connection to the peer.
 type resends struct {
 	u    *Upload
 	ctx  context.Context

@@ -15,6 +15,8 @@ import (
 // peer blocks no upload by itself. The queue is limited in total and for each upload (its share),
 // so that one large message cannot hold up the small ones. A second goroutine passes the peer's
 // answers to the uploads. A session ends once: a new connection is a new session.
+//
+// A target is the part of one upload that concerns this peer. An upload "leaves out" a peer by continuing without it.
 type session struct {
 	link   *link
 	conn   net.Conn

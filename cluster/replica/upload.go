@@ -17,6 +17,10 @@ import (
 // the content later.
 //
 // Write, Close and Abort are for one goroutine. Holders may be called by any.
+//
+// From Begin until the own disk has committed or discarded the content, the upload holds its claim: the exclusive
+// right to write this content on this member. A session is the present connection to a peer. The peer answers with
+// ACK if it has synced the content, and otherwise with NACK.
 type Upload struct {
 	r         *Replica
 	id        mail.ContentID

@@ -181,6 +181,8 @@ type acceptedConn struct {
 	hasDeadline bool // for reading
 }
 
+// Read has a deadline only within a request. Between two requests a connection may be idle for any time, so Read then
+// removes the deadline of the last request.
 func (c *acceptedConn) Read(b []byte) (int, error) {
 	if c.inRequest || c.hasDeadline {
 		var deadline time.Time
