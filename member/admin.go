@@ -94,6 +94,7 @@ func (p proposer) Propose(ctx context.Context, k command.Kind, body any) (comman
 	return a, err
 }
 
+// Try returns what the state machine would answer to the entries, for a dry run. Nothing is added to the log.
 func (p proposer) Try(entries [][]byte) []command.Answer { return p.m.fsm.Try(entries) }
 
 // NewToken implements admin.Boundary.
@@ -130,6 +131,7 @@ func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 // contents implements admin.Contents.
 type contents struct{ m *Member }
 
+// Unheld lists the messages that would be lost if the given member were removed, because no other has their content.
 func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, error) {
 	ctx, cancel := c.m.WithCommitTimeout(ctx)
 	defer cancel()

@@ -34,11 +34,15 @@ func (m *Member) openMail() error {
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
 	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
 	m.work.Go(func() { m.inventories.ProbeIMAP(m.ctx) })
+	// Deliveries to other servers pass two layers before out sends them. The outer one asks by IMAP whether the
+	// mailbox already has a message that is sent again. The inner one judges whether a refusal of a recipient can be
+	// believed.
 	verified := callout.Transport{Prober: out, Verifier: m.verifier}
 	for _, scheme := range remote.Schemes {
 		m.transports[scheme] = inventory.Transport{Prober: verified, Reader: reader, Now: m.now}
 	}
 	m.onClose(out.Close)
+	// A message may have caused a crash. So the messages that are being delivered ("in flight") are noted in a file.
 	crashed, err := datadir.OpenCrashReport(m.cfg.Dir)
 	if err != nil {
 		return err

@@ -36,9 +36,10 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 	}
 	leader, _ := m.node.Leader()
 	applied, appliedAt := m.fsm.Applied()
+	// For the lag, Raft's own applied index counts too, because the state machine does not see all kinds of entries.
 	last := number("last_log_index")
 	disk := m.content.Stats()
-	refill := api.Refill(m.repair.Progress())
+	refill := api.Refill(m.repair.Progress()) // the fetching of content that this member lacks
 	s := api.MemberStatus{
 		ID:               m.id.ID,
 		Name:             m.cfg.Name,

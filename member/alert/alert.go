@@ -4,6 +4,9 @@
 // The mail does not pass through the queue, so it also arrives without a quorum. The leader
 // reports, or without a leader each member that notices it. The members tell each other what
 // was reported last, so that another leader does not repeat it.
+//
+// The boundary is the group of servers (members) that share the mail queue. A failover means that another mailbox
+// server has automatically become the one that gets the mail of a database.
 package alert
 
 import (
@@ -92,6 +95,7 @@ func (a *Alerter) Run(ctx context.Context) {
 		if now.Sub(failed) < retryInterval {
 			continue
 		}
+		// Failovers are reported at once. Other problems only when the watch finds that they have lasted (watch.go).
 		if !a.reportFailovers(ctx, &st) {
 			failed = now
 			continue
@@ -176,6 +180,7 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage) (succeeded bool) {
 	failing := false
 	for _, r := range a.send(ctx, m) {
+		// A result with both an error and a reply is a mail that only some recipients got.
 		succeeded = succeeded || r.Error == "" || r.Reply != ""
 		if r.Error == "" {
 			a.Logger.Info("alert sent", "to", r.To, "health", m.Health, "reply", r.Reply)

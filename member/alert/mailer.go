@@ -36,6 +36,7 @@ const membersMax = 100
 // Send delivers a mail to an address, which may be an alias or a group. It returns the replies of the servers.
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
+	// The address may be outside of the own domains. Recipients with the same destination share one attempt.
 	const mayRelay = true
 	resolved, _ := directory.Resolve(v, []string{to}, mayRelay, membersMax)
 	jobs := map[mail.QueueKey]*deliver.Attempt{}
@@ -93,8 +94,8 @@ func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text [
 			Trace:       mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
 		},
 		Open:  func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
-		Final: func() error { return nil },
-		Last:  true,
+		Final: func() error { return nil }, // no lease is needed, because no other member has this mail
+		Last:  true,                        // contact the server even if it is known to be down
 	}
 }
 

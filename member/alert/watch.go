@@ -46,6 +46,9 @@ func newWatch(last api.Alert) *watch {
 }
 
 // observe records which problems exist now.
+//
+// A problem is "present" if the status has it now, and "counts" if it is in w.lasting. While the two differ, w.since
+// has the time at which the difference began. After settleTime, w.lasting follows the status.
 func (w *watch) observe(now time.Time, st *api.Status) {
 	present := w.findProblems(st)
 	for key := range w.since {
@@ -134,6 +137,7 @@ func (w *watch) findProblems(st *api.Status) map[string]string {
 		delete(problems, degraded)
 		delete(problems, critical)
 	}
+	// A critical boundary has both keys, so that a change between degraded and critical does not count as healthy.
 	if st.Health != healthy {
 		problems[degraded] = degraded
 	}

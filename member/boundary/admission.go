@@ -40,6 +40,7 @@ func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
 	if r.Frontend != "" || r.Client != "" {
+		// At most one of the two names is set.
 		admit, name = auth.admitFrontend, r.Frontend+r.Client
 	}
 	a, err := admit(r)
@@ -58,7 +59,7 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("the request to join does not name a member")
 	}
-	if b.Format > max(req.Format, 1) {
+	if b.Format > max(req.Format, 1) { // the new member could not read the log entries that are in use
 		return enroll.Response{}, datadir.ErrTooOld
 	}
 	who := pki.Identity{Role: pki.RoleMember, Member: req.Member.ID, Name: req.Member.Name}
@@ -88,6 +89,7 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 }
 
 // newJoinResponse returns what every new member, front end and client receives. b is the boundary at the log index at.
+// While the certificate authority (CA) is being replaced, the host gets both the old and the new one.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
 	return enroll.Response{
 		Boundary: b.Boundary,

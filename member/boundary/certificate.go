@@ -16,6 +16,13 @@ import (
 	"mailraft/fsm/tables"
 )
 
+// This file keeps the certificate of this member valid. It must be renewed before it expires, and when an operator
+// replaces (rotates) the certificate authority (CA) of the cluster. A rotation has three steps:
+//
+//  1. The new CA is trusted too, as Rotation.CA. The old one still signs.
+//  2. The two change places (NewCASigns), and each member gets a certificate from the new CA.
+//  3. The old CA is no longer trusted, and Rotation is nil again.
+
 const (
 	checkEvery = time.Hour              // between two checks whether the certificate is due for renewal
 	recordTime = time.Minute            // timeout for recording the certificate in the state
@@ -108,6 +115,7 @@ func (auth *Authority) recordCertificate() {
 // together with the CA that signed it.
 func (auth *Authority) followCA() error {
 	b, at := auth.boundaryAt()
+	// A state that is older than the CA files on disk may name CAs that were replaced long ago.
 	if b.CA == nil || at < auth.Identity.CAIndex {
 		return nil
 	}
@@ -123,6 +131,7 @@ func (auth *Authority) followCA() error {
 	// A new certificate is needed when another CA signs. Before that step of a rotation,
 	// there is nothing to renew.
 	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
+		// The CA of the present certificate stays trusted until the new certificate is on disk.
 		if err := auth.trustCAs(append(slices.Clone(want), creds.CADER), at); err != nil {
 			return err
 		}

@@ -44,6 +44,8 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	case protocol == port.Raft:
 		return nil
 	}
+	// The peer is a member. For the admin API it is enough that it was not removed. For content and requests, accept
+	// must agree too, which refuses for example a member whose history differs from ours.
 	if err := p.checkMember(peer); err != nil || protocol == port.API {
 		return err
 	}

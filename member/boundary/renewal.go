@@ -38,6 +38,8 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 
 // RecordTrust records which CAs a front end trusts, so that the boundary knows whether the front end has
 // followed a rotation of the CA.
+// A rotation replaces the certificate authority (CA), and a pin is the hash that identifies a CA. The state keeps
+// only one trusted pin: that of the newest CA if the front end has it, otherwise that of its signer.
 func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enroll.Trust) error {
 	b, _ := auth.boundaryAt()
 	if len(t.SigningCA) != len(pki.Pin(b.CA)) {

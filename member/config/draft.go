@@ -56,6 +56,8 @@ var assignedText = regexp.MustCompile(`=\s*("[^"]*"|'[^']*')`)
 func (d *Draft) Set(key, value string) error {
 	table, name, inTable := strings.Cut(key, ".")
 	lines := strings.SplitAfter(d.text, "\n")
+	// If the key has a line, its value is replaced. Otherwise a line is added below the header of its table. Without
+	// such a table, the full key goes to the top of the file, where it belongs to no other table.
 	if n := ingress.FindKeyLine(d.text, key); n > 0 {
 		if !assignedText.MatchString(lines[n-1]) {
 			return fmt.Errorf("%s:%d: cannot change this line; set %s to %q yourself", d.path, n, key, value)

@@ -24,6 +24,7 @@ type Inventories struct {
 
 // Read returns the messages that a mailbox has in a copy, as a map from the queue ID to a folder with the message.
 // It includes all messages that were accepted at since or later.
+// A copy is one mailbox server with the database. If it is a Maildir, it is read directly, otherwise by IMAP.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)

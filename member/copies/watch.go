@@ -3,6 +3,10 @@
 // copies to probe, and sends the findings to the leader. It also checks that each copy can be asked by IMAP.
 //
 // The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
+//
+// There are two checks. A probe only asks whether a server answers. A test delivers a message to the test mailbox of
+// the database, because a server can answer and still store nothing. The leader orders tests of the "suspects": the
+// databases for which the results of deliveries (signs) suggest this.
 package copies
 
 import (

@@ -74,6 +74,10 @@ func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 
 // Track records that a delivery begins, and returns the function to call at its end. It implements
 // deliver.Config.Track. If the file cannot be written, the message is delivered all the same.
+//
+// faults is the number of faults that the message has if the process crashes now. So it is 1 for a normal message,
+// which gets a free record, and more for a suspect. All suspects share the first record, so that a crash is blamed
+// only on the suspect that was started last.
 func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()

@@ -177,6 +177,10 @@ func (s *Stores) reconcile() error {
 // Reconcile empties the log if it does not contain the last entry of an installed
 // snapshot. l is the log as Raft sees it. Reconcile returns true if Raft must be
 // restarted, because Raft still relies on entries that are gone.
+//
+// index and term are those of the last entry in the state. installing means that the state has just been replaced by
+// a snapshot from the leader. The state keeps this mark until the log fits again, so that a crash cannot skip this
+// step.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {
@@ -198,6 +202,8 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 // log. It applies the whole log, because no other member can have a different one any
 // more. This must happen before the member talks to others, because only the state
 // shows them that the boundary was recovered.
+//
+// In a recovery, an operator makes this member the only one, because a majority of the members was lost.
 func (s *Stores) FinishRecovery() error {
 	last, err := s.Log.LastIndex()
 	if err != nil {

@@ -73,12 +73,14 @@ func (id *Identity) ClearMark(mark string) error {
 
 // ClearLimits removes the marks that keep a member from voting. After a recovery, no other member
 // can know more.
+// In a recovery, an operator makes this member the only one, because a majority was lost.
 func (id *Identity) ClearLimits() error {
 	return errors.Join(id.ClearMark(MarkSetBack), id.ClearMark(MarkWaiting))
 }
 
 // Reinstate removes the marks that put a data directory out of use, and returns their
 // reasons. The member decides again when it has greeted the others.
+// Members greet each other before each Raft connection, and compare their histories then.
 func Reinstate(dir string) (reasons []string, err error) {
 	id := &Identity{dir: IdentityDir(dir)}
 	for _, mark := range []string{fileUnusable, MarkWaiting} {

@@ -48,6 +48,8 @@ func (s *Stores) CompactState(ctx context.Context) {
 	var compacted int64 // value of freed at the last compaction
 	for cluster.Sleep(ctx, interval) {
 		freed := s.FSM.Freed()
+		// Freed counts the contents that have lost their last message, which stands for the number of deleted
+		// messages.
 		if freed == compacted || s.State.LiveSize() > share*(freed-compacted) {
 			continue
 		}

@@ -15,6 +15,14 @@ import (
 
 // A member that is refused, or that does not vote, looks like one that is down. This file tells the operator
 // the real reason in "mailraft status", and what to do.
+//
+// Members learn these reasons when they greet each other before a Raft connection. A member can be:
+//
+//   - set back: its disk was restored from an older image, so it does not vote until it has caught up;
+//   - waiting: the cluster was recovered without it, and an operator must decide what becomes of it;
+//   - refused: this member does not connect to it (p.refused), or it does not connect to this member (p.denies).
+//
+// A "copy" is a second process with the identity of a member, for example from a cloned disk.
 
 // copyReported is for how long a refused copy of a member is reported. The copy stops at once, but
 // an operator should find the reason.

@@ -53,6 +53,7 @@ func (p *Proposer) Propose(ctx context.Context, k command.Kind, body any) (comma
 
 // RefusalAsError takes the results of a proposal, and also returns an error if the state machine has
 // refused the command. It is for callers that treat a refusal like any other failure.
+// Without it, a refusal is only in Answer.Refused, because the command was committed and applied.
 func RefusalAsError(a command.Answer, err error) (command.Answer, error) {
 	if err == nil && a.Refused != nil {
 		return a, a.Refused

@@ -34,6 +34,13 @@ type Deliverer interface {
 //
 // The caller must have called d.Hold(true). DrainSelf allows deliveries as soon as the
 // lease is valid and the state shows that the member is not being drained.
+//
+// The lease proves recent contact with a majority, and so that the state is fresh. Each round does one of these:
+//
+//  1. Deliveries are held and the state is not fresh: they stay held, because a drain may have begun.
+//  2. The member is not being drained: deliveries are allowed.
+//  3. It is being drained: deliveries are held, and the messages are offered to other members. If some find no taker,
+//     deliveries are allowed for finishTime, so that these messages are not stuck.
 func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 	held := true
 	for {
@@ -57,7 +64,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 		default:
 			d.Hold(true)
 			held = true
-			q.acknowledgeDiscards()
+			q.acknowledgeDiscards() // gives up the spare copies of messages that other members have delivered
 			if left, err := q.handOver(d); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {

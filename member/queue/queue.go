@@ -87,6 +87,7 @@ func (q *Queue) Stopping() bool { return q.stopping.Load() }
 
 // Withdrawals returns how many submissions were answered 4xx because the result was
 // not known in time, and how many of these had been accepted nevertheless.
+// A submission is one attempt of a client to hand in a message. To withdraw it means to prevent its late acceptance.
 func (q *Queue) Withdrawals() (all, tooLate int64) { return q.withdrawals.Load(), q.tooLate.Load() }
 
 // Ready implements smtpd.Gate. It returns the reply with which new mail must be
@@ -99,7 +100,7 @@ func (q *Queue) Ready() error {
 		return reply.NoLease.Reply()
 	}
 	s := q.State.Settings()
-	if !s.Boundary.Opened {
+	if !s.Boundary.Opened { // a new cluster accepts mail only after enough voters (min-voters) have joined
 		return reply.NoVoters.Reply()
 	}
 	self := s.Member(q.Self)

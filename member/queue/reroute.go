@@ -12,6 +12,9 @@ import (
 
 // A message gets its destination when it is accepted. If an administrator then moves the mailbox or changes a
 // route in the directory, the queued message must follow. This file finds such messages, and proposes to reroute them.
+//
+// They are found in two ways. Schedule checks each message when its delivery is due, and passes it to Reroute.
+// followDirectory searches all undelivered (active) messages of this member after a change.
 
 const (
 	rerouteInterval   = time.Second

@@ -16,6 +16,10 @@ import (
 
 // Schedule selects the messages that this member must deliver now. It implements deliver.Queue: it reads the
 // replicated state, and turns its rows into the jobs that package deliver understands.
+//
+// A destination is a queue with the server that its mail goes to now: the active copy of a mailbox database, or a
+// next hop. Mail that is delivered again after a failover (resubmitted) has queues of its own, and so have notices to
+// senders. A job is one message for one destination.
 type Schedule struct {
 	self   mail.MemberID
 	state  *fsm.FSM
@@ -50,6 +54,9 @@ func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 // deferred messages does not slow down the others. If the limit is reached, the next
 // call continues with the next destination. Otherwise the destinations that come
 // first in the alphabet would use all connections. Resubmitted messages come last.
+//
+// room says how many more jobs a destination can take, and taken whether the deliverer has a job already. next is
+// when the next message becomes due, or zero if none was seen.
 func (s *Schedule) Due(
 	now mail.Time, room func(deliver.Destination) int, taken func(mail.ID, deliver.Destination) bool, limit int,
 ) (jobs []deliver.Job, next mail.Time, err error) {
@@ -112,6 +119,7 @@ func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKe
 }
 
 // Current implements deliver.Queue.
+// It reports whether the mail of a queue still goes to the same server, which is not so after a failover.
 func (s *Schedule) Current(to deliver.Destination) bool {
 	v := s.state.View()
 	defer v.Close()
@@ -217,11 +225,11 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 	}
 	if m.Request != 0 { // the message is delivered again for a resubmit request
 		request, _ := q.v.Request(m.Request)
-		j.Quiet = true
+		j.Quiet = true // the sender gets no notices about it
 		j.Header = m.Marks()
 		j.Request = m.Request
 		j.Requested = request.Created
-		j.Again = request.Again
+		j.Again = request.Again // store it even if the mailbox has it
 	}
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
@@ -243,14 +251,17 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		dr := recipientOf(m, i)
 		dr.Attempts = r.Attempts
 		dr.After = after[i]
+		// Three degrees of "it may be there already": an earlier delivery cannot be ruled out (Repeated), the whole
+		// message was sent without a clear result (InDoubt), or a server has accepted it (DeliveredBefore).
 		dr.Repeated = m.Accepted <= q.since || m.MayHaveArrived(r)
 		dr.InDoubt = r.InDoubt
 		dr.DeliveredBefore = r.DeliveredBefore
+		// The detail of user+detail@domain is passed on only to a mailbox that was not reached through a group.
 		if r.Database != "" && len(r.Via) == 0 {
 			dr.Detail = directory.Detail(q.v, r.Original, r.Address)
 		}
-		dr.Doubt = r.Doubt
-		if to.Key == mail.FailQueue && r.Reply != nil {
+		dr.Doubt = r.Doubt                              // why the last refusal was not believed; unrelated to InDoubt
+		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only bounces, with this reply
 			dr.Refused, dr.Returned = *r.Reply, r.BouncedByOperator
 		}
 		j.Recipients = append(j.Recipients, dr)

@@ -20,6 +20,9 @@ import (
 // This file accepts a message in two steps. First its content is uploaded to a majority of the members, outside
 // of the Raft log. Then a small Accept command goes through the log. The client gets 250 only after both steps. If
 // the result of the command is unknown, the client gets 4xx, and the submission is withdrawn to avoid a duplicate.
+//
+// A submission is one such attempt, and has the ID of its content. The holders are the members that have stored the
+// content. Back pressure means that disk space or memory is short, or the queue is too long.
 
 // notAfterTime is how long an Accept command may still be applied after its content
 // was uploaded. It is measured in state machine time, from what this member has
@@ -153,6 +156,7 @@ func (q *Queue) uploadError(err error) error {
 		return q.shortageReply(resubmit.Disk)
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
+	// A majority has the content, but none of them can be the shadow server, which takes over if this member fails.
 	case errors.As(err, &few) && isMajority(q.State.Settings(), few.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject the message for the same reason
 	case errors.Is(err, replica.ErrNoMajority):

@@ -95,7 +95,7 @@ func (r *Recorder) endMinute() {
 	totals := r.Totals()
 	count := tables.MailCount{
 		Minute:    r.minute,
-		Nonce:     rand.Uint32(),
+		Nonce:     rand.Uint32(), // gives the rows of one minute different keys
 		Accepted:  totals.Accepted - r.counted.Accepted,
 		Rejected:  totals.Rejected - r.counted.Rejected,
 		Delivered: totals.Delivered - r.counted.Delivered,

@@ -59,6 +59,8 @@ func Recover(c config.Config, o RecoverOrder, log hclog.Logger) (r Recovery, err
 		return r, err
 	}
 	defer p.end()
+	// An earlier call has recovered the boundary. Only its last step may be left: to remove the marks that keep this
+	// member from voting.
 	if p.report.Done {
 		return p.report, dir.Identity.ClearLimits()
 	}
@@ -202,6 +204,7 @@ func (r *Recovery) checkConsent(o RecoverOrder) error {
 
 // checkRecoverable returns an error if there is nothing to recover, or if it cannot
 // be done with this member.
+// It also sets p.self, and sets p.report.Done if this member is the only voter because of an earlier recovery.
 func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) error {
 	row, ok := p.state.Member(self)
 	p.self = row

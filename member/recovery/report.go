@@ -11,6 +11,8 @@ import (
 
 // Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
 // reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
+//
+// The boundary is the cluster. A message is "unheld" if this disk has its row in the state, but not its content.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // ID
 	Name       string        `json:"name"`
@@ -69,6 +71,7 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	if err := p.checkRecoverable(dir.Identity.ID, b); err != nil {
 		return err
 	}
+	// An entry is certainly committed if it was applied here, or if any member has reported it as committed.
 	r.CertainIndex = min(max(r.AppliedIndex, highestCommit(p.state)), r.LastIndex)
 	contents := dir.Content.Lookup()
 	for id, c := range p.state.MessageContents(mail.ID{}) {

@@ -150,6 +150,8 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 		open--
 		return <-pending
 	}
+	// b.Contents calls take with each part of a content, and done at its end. whole is false if the backup has only a
+	// part of this content, which is then discarded.
 	take := func(c mail.Content, p []byte) (err error) {
 		if w == nil {
 			if w, err = rs.Content.Create(c.ID); err != nil {
@@ -208,6 +210,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	if err != nil {
 		return nil, err
 	}
+	// Refound is the command that gives the restored state its new boundary ID, CA and first member.
 	refound := command.Refound{
 		Boundary: f.Identity.Boundary,
 		Name:     o.Name,

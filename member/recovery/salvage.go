@@ -23,6 +23,10 @@ import (
 // boundary was recovered without this member. It sends the undelivered messages to the boundary, if the boundary
 // has never received them. The directory is only read. The boundary decides which messages are
 // accepted, and accepts each message once. So a salvage can be interrupted and repeated.
+//
+// The boundary is the cluster, and a message that it has never received is called "stranded". Find sends the Raft
+// terms of the directory, from which the boundary sees where their two histories have split. Send then sends one
+// message.
 type Salvage struct {
 	archive  *datadir.Archive
 	boundary tables.Boundary
@@ -78,6 +82,7 @@ func isUndelivered(m *tables.Message) bool {
 	case tables.StatusPiece:
 		return false
 	case tables.StatusExpanding:
+		// OnRelease is an operator's order to bounce or delete the message. Only a deleted one is left out.
 		return m.OnRelease == nil || m.OnRelease.Bounce
 	}
 	return len(pendingRecipients(m)) > 0
@@ -118,6 +123,8 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
 			Root:     m.ID.Index(),
 		}
+		// A piece, a notice or a repeated delivery was made from another message. Root is the oldest of their log
+		// indexes.
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())

@@ -21,6 +21,9 @@ import (
 //
 // Domains that are found by MX records count as one destination. Some of them are always down, which is not
 // the operator's problem. So this destination is down only if no DNS resolver answers.
+//
+// Any other destination is down if the last attempts to reach it have failed (Failures). It is slow if its server
+// answers, but defers all mail (Refusing, the time since when it does).
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
@@ -31,7 +34,7 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		f := flows[queue]
 		f.Queue = queue
 		f.Rate += d.PerSecond
-		switch byMX := queue != d.Key; {
+		switch byMX := queue != d.Key; { // FlowQueue renames only the queues of MX domains
 		case byMX && !dnsFailingSince.IsZero() && d.Failures > 0:
 			f.State, f.Note = api.FlowDown, "no DNS resolver answers"
 		case byMX:
@@ -65,6 +68,7 @@ func UnusableDestinations(
 	defer v.Close()
 	domains := 0
 	for _, d := range destinations {
+		// since is when the trouble began: the first deferral of all mail, or the first failure if that was earlier.
 		since := d.Refusing
 		if d.Failures > 0 && (since == 0 || d.Since < since) {
 			since = d.Since

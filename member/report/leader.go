@@ -14,11 +14,13 @@ import (
 // it knows which databases cannot fail over. It receives the heartbeats of all members, so it knows how far each
 // member has applied the log, and how much its clock differs.
 func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
+	// The time in the log is trusted if the clocks of a majority agree. ahead is how far it is ahead of these clocks.
 	ahead, trusted := node.Trusted()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
 	for _, x := range manager.Stuck() {
 		lv.Stuck = append(lv.Stuck, stuckView(x))
 	}
+	// A suspicion means that the active mailbox server of a database answers, but seems to store no mail.
 	lv.Suspicions = map[string]api.Suspicion{}
 	for database, x := range manager.Suspicions() {
 		lv.Suspicions[database] = api.Suspicion(x)

@@ -82,6 +82,7 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 		Reason:  "no lease: no contact to a quorum, or the state lags behind",
 		Command: listMembers,
 	}
+	// The greeter knows whether this member waits for an operator, or has an older disk and may not vote yet.
 	if why, waits := greeter.Limits(); waits {
 		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
@@ -92,6 +93,7 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 
 // canBeShadowed reports whether the messages of a member can have a shadow server, or need none. A shadow
 // server is a second member that keeps a message, and delivers it if the first member fails.
+// They need none if shadow servers are switched off, or if the operator accepts mail that has none.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.ShadowRedundancyEnabled || !s.Params.RejectMessageOnShadowFailure ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })

@@ -156,7 +156,7 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 	v := t.State.View()
 	p := v.Params()
 	v.Close()
-	if p.TrackingHoldTime == 0 {
+	if p.TrackingHoldTime == 0 { // records are kept for no time, so tracking is off
 		return nil
 	}
 	began := time.Now()
@@ -170,6 +170,8 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 		if err != nil {
 			return err
 		}
+		// A copy replaces an own record only if the message is undelivered (active) in the own one, and finished in
+		// the copy.
 		isNewer := own == nil || own.Active() && copied.Status >= tables.StatusFinished
 		if !isNewer {
 			continue

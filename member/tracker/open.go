@@ -14,6 +14,8 @@ import (
 // Open returns a tracker with the records in dir. It sets c.Store. The records must never keep a member
 // from starting. If they are damaged, Open begins new ones, and the missing records are copied from other
 // members. If the disk does not let it read or write them, the new ones stay in memory until the next start.
+//
+// A tracking record says what became of one message, for "mailraft track".
 func Open(c Config, dir string) (*Tracker, error) {
 	t, err := openOnDisk(c, dir)
 	if isDamage(err) {

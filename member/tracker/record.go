@@ -18,6 +18,7 @@ import (
 // NewRecord returns the tracking record of a message. Records are kept much longer than messages, so a record has
 // only the fields that describe what happened, and the terms by which a search finds it. It has nothing about
 // the content, or about the members that store the content.
+// subjects is the parameter tracking-subjects. If it is false, the subject is left out too.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
@@ -109,6 +110,8 @@ func termsOf(m *tables.Message) []string {
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
+		// m.Recipients are the addresses after aliases and groups were resolved. Those of the envelope are added
+		// already.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
 			terms = appendAddress(terms, termRecipient, r.Address)
 		}

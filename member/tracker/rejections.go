@@ -63,6 +63,8 @@ type origin struct {
 }
 
 // rejection is the record of an origin.
+// It has the form of a message, so that a search treats both alike: Accepted is the time of the first attempt,
+// Finished that of the last one, and Primary the member that has rejected them.
 type rejection struct {
 	message tables.Message
 	changed bool // since it was written
@@ -193,6 +195,7 @@ func (t *Tracker) writeRejections(all bool) error {
 }
 
 // writeRecords writes some records. If tracking-hold-time is 0, it forgets all records instead.
+// That parameter says how long records are kept, so 0 switches tracking off.
 func (t *Tracker) writeRecords(some []*rejection) error {
 	r := &t.rejected
 	r.writing.Lock()

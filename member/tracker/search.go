@@ -20,6 +20,9 @@ import (
 // If more messages match than q.Limit allows, it returns one more. A message that is selected by its ID comes
 // with its resubmissions. If tracking-subjects is false, no subject is found or returned, although messages in
 // the state, and older records, still have theirs.
+//
+// A resubmission is a repeated delivery of a message, with an ID of its own. A term is a key of the index, such as a
+// sender or a word of the subject (record.go).
 func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tables.Message, err error) {
 	v := t.State.View()
 	defer v.Close()
@@ -30,6 +33,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		return nil, err
 	}
 	subjects := v.Params().TrackingSubjects
+	// add keeps a message if the query selects it, and returns whether more are wanted.
 	add := func(m *tables.Message) bool {
 		if !subjects {
 			m.Fields.Subject = ""
@@ -48,7 +52,7 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		before = mail.NewID(q.End, 0, 0)
 	}
 	t.mu.Lock()
-	recorded := t.at.Created
+	recorded := t.at.Created // the newest message that has a record
 	t.mu.Unlock()
 	pending := slices.Equal(q.States, []api.State{api.StatePending})
 	if pending {

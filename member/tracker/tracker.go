@@ -199,6 +199,7 @@ func (t *Tracker) resetPosition() error {
 func (t *Tracker) findGap(now mail.Time, p params.Params) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// The state keeps a delivered message for SafetyNetHoldTime. Within half of that time, none can have been missed.
 	if t.at.Seen != 0 && now.Sub(t.at.Seen) < max(p.SafetyNetHoldTime/2, gapMin) {
 		return
 	}
@@ -228,6 +229,8 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	t.mu.Lock()
 	at := t.at
 	t.mu.Unlock()
+	// Messages that have a record get a new one if they have finished. addPinned and addAged find those that
+	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
 	w := writer{tracker: t, view: v, ctx: ctx, subjects: p.TrackingSubjects, began: time.Now()}
 	for id := range v.FinishedBetween(at.Seen, now) {
 		if bytes.Compare(id[:], at.Created[:]) > 0 {

@@ -16,6 +16,10 @@ import (
 //
 // The state has an index of the messages that finished in a period. A message leaves that index if it is pinned,
 // that is, kept beyond its hold time because a resubmit request needs it. addPinned and addAged cover these cases.
+//
+// The hold time is how long the state keeps a delivered message (in the Safety Net), so that a resubmit request can
+// deliver it again. A position says how far the records have come: Created is the newest message that has a record,
+// and Seen is the time of the state at the last call of Follow.
 type writer struct {
 	tracker  *Tracker
 	view     *tables.View
@@ -108,6 +112,10 @@ func (w *writer) addPinned(at position, now mail.Time) {
 
 // addAged adds the messages that are kept for a resubmit request after their hold time, and whose last recipient was
 // relayed or has failed since the last call. No index has the times of such outcomes.
+//
+// So addAged remembers the "aged" messages: those that are older than the hold time and still undelivered. A message
+// that was aged at the last call and is no longer has finished in between. Without such a list, it checks all pinned
+// ones.
 func (w *writer) addAged(at position, expired mail.Time) {
 	t, v := w.tracker, w.view
 	if !v.Any(tables.Tab(tables.TabPinned)) {
@@ -153,6 +161,7 @@ func (w *writer) write(at position) {
 	t := w.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// The gap of missing records is not the writer's business, and may have been filled since at was read.
 	at.Missing = t.at.Missing
 	w.err = t.store(w.batch, at)
 	w.batch = w.batch[:0]
