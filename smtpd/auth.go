@@ -108,9 +108,12 @@ func (x *loginExchange) Next(response []byte) (challenge []byte, done bool, err 
 	return nil, true, x.login(*x.name, string(response))
 }
 
-// authenticate checks a name and a password. It returns nil or a *mail.Reply. Each
-// failure is counted, and its reply is delayed. The reply does not tell whether the name
-// exists.
+// authenticate checks a name and a password. It returns nil or a *mail.Reply:
+//
+//   - After too many failures from the client's address or network, the password is not checked.
+//   - If the password cannot be checked, the attempt does not count against the client.
+//   - A wrong name or password is counted, and the reply is delayed. The reply does not tell
+//     whether the name exists. After deniedMax such failures, it closes the connection.
 func (s *Server) authenticate(remote net.Addr, cl *client, name, password string) error {
 	addr, _ := ipAddress(remote)
 	network := customerNetwork(remote)

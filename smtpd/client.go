@@ -131,9 +131,10 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 
 // reportRejection calls Config.Rejected with the client and the known parts of its envelope,
 // so that an administrator can search for rejected mail.
+// It skips a rejection that a front end has only forwarded, because the member has reported it.
 func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	forwarded := cl.forwarded
-	cl.forwarded = false
+	cl.forwarded = false // the mark applies to one reply only
 	if s.cfg.Rejected == nil || forwarded {
 		return
 	}

@@ -38,7 +38,9 @@ func (s *Server) startFilters(c *wire.Conn, cl *client) *milter.Session {
 // filterMail passes an accepted MAIL command to the milters.
 func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 	helo := s.helo()
-	if s.client.frontEnd { // the client may be another one than at the last MAIL
+	// A front end sends the mail of many clients on one connection, and counts a handover for each
+	// change of client. The milters need a new session then, because a session describes one client.
+	if s.client.frontEnd {
 		helo = s.client.origin.Helo
 		if s.filteredClient != s.client.handovers {
 			s.filter.Close()
@@ -97,13 +99,15 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 // A milter redirects a message by removing its recipients and adding others. If none of
 // the new recipients is acceptable, changeRecipients returns an error, because the message
 // would otherwise be lost.
+// Apart from that case, a recipient that is refused permanently or exceeds the limit is only logged.
 func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes []milter.RecipientChange) error {
 	index := func(c milter.RecipientChange) int {
 		return slices.IndexFunc(env.Recipients, func(other string) bool {
 			return strings.EqualFold(other, c.Addr.String())
 		})
 	}
-	var removed, added bool
+	var removed bool  // the milter has removed a recipient
+	var added bool    // a recipient that the milter wants to add is in the envelope
 	var refused error // why the last new recipient was not added
 	for _, c := range changes {
 		if i := index(c); c.Remove && i >= 0 {

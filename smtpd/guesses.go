@@ -48,8 +48,9 @@ type attempt struct {
 	delays int      // delay of the reply if it fails, as a multiple of Config.GuessDelay
 }
 
-// startAttempt counts an attempt. It returns false if there were too many failures
-// before.
+// startAttempt counts an attempt as failed, in advance. It returns false if there were too many
+// failures before. address is that of the client (for IPv6 its /64), and network is the /24 or /48
+// around it.
 func (g *guesses) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
 	if len(name) > heloMax {
 		name = name[:heloMax] // no user has such a long name

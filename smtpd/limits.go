@@ -18,7 +18,8 @@ import (
 // probing for valid addresses. This file checks them in the order of a session: at the
 // connection, at MAIL and at RCPT.
 //
-// 0 means the default. A negative number means no limit, unless the field is required.
+// 0 means the default. A negative number means no limit, except for the fields that are marked
+// "required": these must have a limit.
 type Limits struct {
 	Sessions   int // open connections; default 4096; required
 	Commands   int // commands that do not advance a message; default 100
@@ -113,8 +114,9 @@ func clientNetwork(addr net.Addr) netip.Prefix {
 	return p
 }
 
-// isKnown reports whether a client can use the sessions that are reserved for our own
-// users and servers. This includes every client of a port that is not the public MX port,
+// isKnown reports whether a client is known, which means that it may use the share of
+// Limits.Sessions that is reserved for our own users and servers. All other clients are
+// strangers. Known are exempt and relay networks, and every client of a port other than the MX port,
 // even before it has authenticated. That is safe, because a client that sends no mail can
 // always be disconnected to make room for another client.
 func (s *Server) isKnown(addr net.Addr, listener *Listener) bool {

@@ -61,6 +61,8 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The content is stored as it was received. Changes of the header go into the Overlay, which is
+	// applied whenever the content is read.
 	sub := mail.Submission{
 		Envelope:   s.tx.copyEnvelope(),
 		Trace:      s.newTrace(),
@@ -77,7 +79,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
 		return s.discardMessage(s.tx.copyEnvelope(), head.fields, by, m.Size()), nil
 	}
-	if sub.Envelope.Relay {
+	if sub.Envelope.Relay { // the client is one of our own, which may send to any domain
 		s.addMissingFields(&sub)
 	}
 	header8Bit := head.has8Bit || overlayHas8Bit(sub.Overlay)

@@ -70,7 +70,7 @@ func (s *relaySession) beginTransaction(from string, opts *smtp.MailOptions) err
 // Rcpt implements smtp.Session.
 func (s *relaySession) Rcpt(to string, _ *smtp.RcptOptions) error {
 	if err := s.relayRecipient(to); err != nil {
-		s.client.forwarded = errors.As(err, new(Forwarded))
+		s.client.forwarded = errors.As(err, new(Forwarded)) // then the member has recorded the rejection already
 		err = s.srv.slowUnknown(s.conn, s.client, s.accepted, err)
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
@@ -80,6 +80,10 @@ func (s *relaySession) Rcpt(to string, _ *smtp.RcptOptions) error {
 
 // relayRecipient applies the limits of the front end to a RCPT command, and then asks the
 // member.
+//
+// A client may send several RCPT commands without waiting. The first of them takes the others along
+// to the member (pipelined), and counts them for the recipient rate. When such a command gets its
+// own turn here, rateChecked is above 0, so it is neither counted nor passed on a second time.
 func (s *relaySession) relayRecipient(to string) error {
 	limit := s.srv.cfg.Limits.Recipients
 	s.rcptCount++

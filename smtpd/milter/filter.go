@@ -167,6 +167,7 @@ func (f *Filter) dial(ctx context.Context) (*conn, error) {
 	}
 	f.mu.Lock()
 	f.connectFailed = time.Time{}
+	// If the caller has given up, the failure says nothing about the filter.
 	if err != nil && ctx.Err() == nil {
 		f.connectFailed = time.Now()
 	}

@@ -162,7 +162,9 @@ func (h *editedHeader) overlay() *mail.Overlay {
 	o := &mail.Overlay{}
 	signed := h.isSigned()
 	var text strings.Builder // fields to insert at the next received field
-	// add records the edit at a received field: insert text, and keep, shorten or drop the field.
+	// add records the edit at the received field with the index at: insert text before the field, and
+	// keep, shorten or drop the field. A field is replaced by dropping it and inserting its new text.
+	// cut is the number of bytes that remain of a shortened field, and 0 for any other field.
 	add := func(at int, drop bool) {
 		cut := 0
 		if signed && !drop && at < len(h.received) {

@@ -41,8 +41,9 @@ func (p *peer) startMessage() {
 	p.took = 0
 }
 
-// introduce connects to the filter if necessary, and sends it the client and its
-// greeting, unless the filter knows them.
+// introduce connects to the filter if necessary, and sends it the client's address and greeting
+// (EHLO or HELO), unless the filter knows them. If the filter has rejected the client earlier,
+// introduce returns that reply again.
 func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
 	if p.refusal != nil || p.done {
 		return p.refusal
@@ -174,6 +175,7 @@ func (p *peer) timeout(cmd byte) time.Duration {
 
 // handleAnswer handles the answer to a command. Depending on the command, the answer
 // applies to the client, to the message, or to one recipient.
+// The result is that of ask. An answer that is not allowed for the command is a protocol error.
 func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
 	aboutClient := cmd == cmdConnect || cmd == cmdHelo
 	p.answered = p.answered || !aboutClient
@@ -273,8 +275,9 @@ func (p *peer) skipLarge() {
 	p.done = true
 }
 
-// fail closes the connection after an error. It records that the filter does not work, unless
-// the error is from an attempt that has not even tried to reach the filter.
+// fail closes the connection after an error, and records that the filter does not work. The
+// exceptions are errBusy (all connections are in use) and errRecentFailure (another session has just
+// failed to connect), because this session has not even tried to reach the filter.
 func (p *peer) fail(err error) {
 	p.filter.countVerdict("failed")
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {

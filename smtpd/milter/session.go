@@ -150,9 +150,10 @@ func (s *Session) askAll(ask func(*peer) error) error {
 	return nil
 }
 
-// replyTo turns an error of a filter into the reply for the client. If the filter
-// has failed, its policy decides. The result is nil if the message can continue
-// without the filter.
+// replyTo turns an error of a filter into the reply for the client. A refusal is passed on. If the
+// filter has failed ("is away"), its policy Config.WhenAway decides: Accept and Quarantine continue
+// without the filter, and the result is nil. Tempfail defers the message, and the reply is kept in
+// s.away for the remaining commands of the message.
 func (s *Session) replyTo(p *peer, err error) error {
 	var refusal *mail.Reply
 	if errors.As(err, &refusal) {
@@ -164,8 +165,9 @@ func (s *Session) replyTo(p *peer, err error) error {
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("ask milter %s: %w", p.filter.Name(), err)
 	}
-	// The policy does not apply to a busy filter. Otherwise a client could bypass
-	// the filter by using all its connections.
+	// The policy does not apply to a busy filter: all its connections are in use (errBusy), or
+	// another session has taken ours (errRevoked). Otherwise a client could bypass the filter by
+	// using all its connections.
 	worksButBusy := errors.Is(err, errBusy) && p.filter.awayFor() == 0
 	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")

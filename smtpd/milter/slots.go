@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// slots limits the number of connections to a filter. A session keeps its slot
+// slots limits the number of connections to a mail filter. Each SMTP session needs a slot for its
+// connection, and to revoke a slot means to take it from its session. A session keeps its slot
 // until it ends, so a client could block the filter for all others by opening many
 // sessions. Therefore, when no slot is free, a new session takes the slot of the
 // session that has been idle for longest. Between two messages a slot can be taken

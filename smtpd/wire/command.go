@@ -126,7 +126,8 @@ func trimCRLF(line []byte) (string, bool) {
 	return string(bytes.TrimRight(text, " \t")), true
 }
 
-// dispatch handles a command. It returns true if go-smtp must reply to it.
+// dispatch handles a command. It returns true if it has passed the command to go-smtp, which must
+// then reply. Otherwise the client already has its reply.
 func (c *Conn) dispatch(text string) (passed bool, err error) {
 	verb, arg := splitVerb(text)
 	rules, known := verbs[verb]
@@ -135,6 +136,8 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 		c.changeClient(arg)
 		return false, nil
 	}
+	// A client that has sent AUTH may send its password next, even if AUTH was rejected or mistyped.
+	// The password would look like an unknown command. So maybeSecret stays set from here on.
 	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.maybeSecret && (!known || verb == "AUTH") {
 		text = "" // do not log the line, because it may contain a password

@@ -108,7 +108,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// prepareInput waits for the next input for go-smtp, and stores it in libraryInput.
+// prepareInput waits for the next input for go-smtp, and stores it in libraryInput. After go-smtp has
+// accepted DATA, this is the dot that ends the message. Otherwise it is the next command, which
+// may come after the unread chunk of a rejected BDAT command.
 func (c *Conn) prepareInput() error {
 	if c.readErr == net.ErrClosed { // go-smtp still reads after Close
 		return c.readErr

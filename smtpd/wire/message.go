@@ -11,6 +11,10 @@ import (
 // Message reads the content of a message that is sent by DATA or BDAT, in pieces, so that
 // memory does not depend on its size. It keeps two promises: a message that was cut off never
 // looks complete (see Next), and content is never run as commands (see endMessage).
+//
+// The library go-smtp, which parses the commands, never sees the content. It gets DATA in place of
+// the first BDAT, and later only the final dot. If the message ends in another way, go-smtp's reply
+// to that DATA must not reach the client, so Conn.dropReply is set.
 type Message struct {
 	c       *Conn
 	pace    pace
@@ -54,7 +58,7 @@ func (m *Message) SetChunkReply(r *mail.Reply) { m.chunkReply = r }
 // until the next call. The error is io.EOF only if the client has sent the complete
 // message. Any other error means that the message must not be accepted.
 func (m *Message) Next() ([]byte, error) {
-	if m.c.goAhead != nil {
+	if m.c.goAhead != nil { // the first call releases the reply 354
 		m.c.out = append(m.c.out, m.c.goAhead...)
 		m.c.goAhead = nil
 	}
@@ -185,8 +189,8 @@ func (m *Message) awaitChunk() error {
 			m.beginChunk(size, last)
 			return nil
 		case "RSET", "EHLO", "HELO", "QUIT":
-			c.pendingCommand = text
-			c.dropReply = true // of go-smtp, to the DATA that it got instead of BDAT
+			c.pendingCommand = text // is run as a normal command after the message has ended
+			c.dropReply = true
 			return ErrAborted
 		case "NOOP":
 			c.sendReply(reply.Noop.Reply())

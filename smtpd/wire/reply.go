@@ -68,6 +68,8 @@ func (c *Conn) handleReplyLine(line []byte) {
 	case !c.greeted:
 		c.sendGreeting(line)
 	case code == 354:
+		// After DATA, the reply is held back until the owner reads the message. After BDAT, for which
+		// go-smtp has got DATA, it is dropped, because the client does not wait for it.
 		c.inMessage = true
 		if c.verb == "DATA" {
 			c.goAhead = []byte(reply.GoAhead.Reply().String() + "\r\n")
@@ -113,7 +115,7 @@ func parseReplyCode(line []byte) (code int, final bool) {
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
 	c.setCommand(verbConnect, "")
-	if c.refusal != nil { // already counted by Config.Identify
+	if c.refusal != nil { // Config.Identify has rejected the client, and has already counted that
 		c.closing = true
 		c.out = append(c.out, c.refusal.String()+"\r\n"...)
 		return
@@ -200,8 +202,8 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	}
 }
 
-// countRejection reports a negative reply to the owner. It closes the connection if the
-// code is 421 or if there were too many errors.
+// countRejection reports a negative reply to the owner of the listener. It closes the connection if
+// the code is 421, if there were too many errors, or if input follows a rejected DATA.
 func (c *Conn) countRejection(code int, line []byte) {
 	if c.cfg.Refused != nil {
 		stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
