@@ -189,6 +189,7 @@ func (b *boundary) logReadiness(m *member, err error) {
 
 // updateMembers adds new members of the boundary and removes former ones, as reported
 // by the members that answer. If none answers, it tries the initial addresses again.
+// With cfg.Only, the configured list of members is final.
 func (b *boundary) updateMembers(ctx context.Context) {
 	if b.cfg.Only {
 		return
@@ -222,7 +223,7 @@ func (b *boundary) updateMembers(ctx context.Context) {
 	b.identity.saveMembers(addrs, b.log)
 }
 
-// closeIdleStreams closes streams that were not used for idleTimeout.
+// closeIdleStreams closes the streams (SMTP connections to members) that were not used for idleTimeout.
 func (b *boundary) closeIdleStreams() {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()
@@ -243,8 +244,8 @@ func (b *boundary) sortedMembers() []*member {
 // transactions: if all front ends took the least busy member, they would all take the
 // same one.
 //
-// If all these members are full, it returns one of them, because a full member still answers
-// requests. If there is no member, the error is the reply for the client.
+// A member that is full (its queue or disk is nearly full) is the last resort. It rejects new
+// messages, but still answers requests. If there is no member, the error is the reply for the client.
 func (b *boundary) chooseMember(exclude []*member) (*member, error) {
 	var sameSite, otherSite, full []*member
 	var reasons []string

@@ -32,8 +32,8 @@ type content struct {
 	unanswered  int            // chunks whose reply was not read yet
 }
 
-// setStartReply stores the member's reply to startMessage. A negative reply is also the final
-// answer to the message.
+// setStartReply stores the member's reply to startMessage, the empty chunk that asks whether the
+// member takes a message now. A negative reply is also the final answer to the message.
 func (t *transaction) setStartReply(r *mail.Reply) {
 	t.startReply = r
 	t.inMessage = r.Code == 250
@@ -41,7 +41,8 @@ func (t *transaction) setStartReply(r *mail.Reply) {
 }
 
 // Data implements smtpd.Transaction. It asks the member whether it takes a message now. A
-// positive reply contains the submission id (reply.SubmissionID).
+// positive reply contains the submission id (reply.SubmissionID). The question is not sent again
+// if it has already gone out together with the recipients, and its reply is known.
 func (t *transaction) Data(context.Context) (smtpd.Content, error) {
 	if t.refusal != nil {
 		return nil, t.refusal
@@ -181,7 +182,7 @@ func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.Co
 	exclude := []*member{receiver}
 	for ctx.Err() == nil {
 		m, err := b.chooseMember(exclude)
-		if err != nil && len(exclude) > 0 {
+		if err != nil && len(exclude) > 0 { // no other member is left, so allow the receiver, too
 			exclude = nil
 			continue
 		}
@@ -190,7 +191,7 @@ func (f *Frontend) findOutcome(ctx context.Context, receiver *member, id mail.Co
 			request := protocol.FateRequest{Submission: id}
 			fate, err = protocol.FateMethod.Call(ctx, withTimeout(b.link, outcomeTimeout), m.addr, request)
 			switch {
-			case err == nil && !fate.ID.IsZero():
+			case err == nil && !fate.ID.IsZero(): // the message has a queue id, so it was accepted
 				f.counters.foundAccepted.Add(1)
 				return reply.Queued.Reply(fate.ID), nil
 			case err == nil:

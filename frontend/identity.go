@@ -169,12 +169,12 @@ func (b *boundary) hasCurrentCAs() bool {
 }
 
 // confirmCAs tells a member which CAs the front end has saved, if the boundary waits for that.
-// The boundary does not finish the replacement of its CA without this report, because a renewal
-// that it has sent may not have arrived.
+// The boundary cannot know whether a renewed certificate has arrived here. So it does not finish
+// the replacement of its CA without this report.
 func (b *boundary) confirmCAs(ctx context.Context) error {
 	for _, m := range b.sortedMembers() {
 		m.mu.Lock()
-		waiting := m.state.Behind
+		waiting := m.state.Behind // the boundary is replacing its CA, and has no confirmation from us
 		m.mu.Unlock()
 		if !waiting || m.checkReady(time.Now()) != nil {
 			continue

@@ -28,6 +28,10 @@ const (
 // first RCPT. Until the client has the reply to that RCPT, the transaction can move to
 // another member without the client noticing. After that, a failure ends the transaction with
 // a temporary error, and the client sends the message again.
+//
+// Commands are sent ahead in batches (see pipeline.go). A batch may end with startMessage, an empty
+// BDAT chunk that asks whether the member takes a message now. A rejection by the member is returned
+// as smtpd.Forwarded, which says that the member has already recorded it.
 type transaction struct {
 	frontend *Frontend
 	client   handover.Client
@@ -87,14 +91,15 @@ func (t *transaction) Rcpt(ctx context.Context, to smtpd.Recipient) error {
 	switch {
 	case r.Code/100 == 2:
 		return nil
-	case t.stream == nil: // the member has not seen the recipient
+	case t.stream == nil: // the reply is our own, because the member has refused the front end
 		return r
 	}
 	return smtpd.Forwarded{Reply: r}
 }
 
 // sendRecipient sends a recipient to the member, and returns the reply. With the first
-// recipient it sends the sender, and changes the member if there is no answer.
+// recipient it also sends the sender. If that gets no answer, it tries again on another stream,
+// which may lead to another member.
 func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*mail.Reply, error) {
 	if t.hasSender {
 		r, err := t.exchange(replyTimeout, recipientCommands(to)...)
@@ -120,7 +125,7 @@ func (t *transaction) sendRecipient(ctx context.Context, to smtpd.Recipient) (*m
 		t.frontend.counters.retries.Add(1)
 		t.frontend.log.Info("a member did not answer, trying again",
 			"member", m.name(), "session", t.client.Session, "error", err)
-		// A reused stream does not count against the member, which may only have closed it as idle.
+		// Only the failure of a new stream excludes the member. It may have closed a reused one as idle.
 		if t.stream.unused {
 			t.failed = append(t.failed, m)
 		}
@@ -222,7 +227,7 @@ func (t *transaction) End() {
 	case t.stream == nil:
 	case t.inMessage && !t.answered: // closing the connection makes the member drop the incomplete message
 		t.discardStream()
-	case isOpenAtMember || len(t.unanswered) > 0:
+	case isOpenAtMember || len(t.unanswered) > 0: // the stream can be reused only after a successful RSET
 		t.stream.member.releaseStream(t.stream, t.reset())
 	default:
 		t.stream.member.releaseStream(t.stream, true)
