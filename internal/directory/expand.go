@@ -5,8 +5,16 @@ import (
 )
 
 // This file expands distribution groups: it replaces each group among the recipients of a message by its
-// members. A group can be too large for one log entry. So the expansion runs in steps of limited size, and
-// its progress is stored with the message as a list of GroupRef.
+// members. Here a member is always an address in a group, and not a server. A group can be too large for
+// one Raft log entry. So the expansion runs in steps of limited size, and its progress is stored with the
+// message as a list of GroupRef. The rules:
+//
+//  1. Each group is expanded once for a message, and each recipient is added once.
+//  2. Each recipient is attributed to its "original": the address in the envelope that has led to it first.
+//  3. An original is "reached" when it has led to a recipient, even to a failed or a repeated one. An
+//     original that is not reached at the end fails, so that its mail does not vanish silently.
+//  4. A group gets a new version when it is changed. The expansion stays with the version that it has found,
+//     unless that version is deleted.
 
 const (
 	viaMax    = 16     // groups in Resolved.Via
@@ -59,7 +67,7 @@ func newExpansion(l Lookup, rest []GroupRef, seen func(string) bool) *expansion 
 	x := &expansion{lookup: l, seen: seen, found: map[string]bool{}}
 	x.makeMaps(rest)
 	for _, g := range rest {
-		if g.Next != 0 {
+		if g.Next != 0 { // an earlier step has begun or finished this group
 			x.begun[g.Address] = g.Original
 		}
 		if g.Reached {
@@ -191,7 +199,8 @@ func (x *expansion) removeTop() {
 }
 
 // readMembers returns the members of a group. If its version was deleted, readMembers begins again
-// with the current one. Members that were already added are then ignored.
+// with the current one. Members that were already added are then ignored. It returns false if the
+// whole group was deleted.
 func (x *expansion) readMembers(ref *GroupRef) ([]string, bool) {
 	if list, ok := x.lists[ref.Address]; ok {
 		return list, true

@@ -11,6 +11,14 @@ import (
 // This file finds the destination of each recipient when a message is accepted: a mailbox database, the
 // next server of another mail system, or none. Start at Resolve. Every member runs this code when it applies
 // the log entry, so the result may depend only on the directory: the list of domains, mailboxes and groups.
+//
+// The domain of an address decides:
+//
+//  1. An accepted domain has its mailboxes and groups here. See resolveAccepted.
+//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system.
+//  3. Any other domain uses the default route, which is the relay domain named "*", if there is one.
+//
+// A domain or an address is "listed" if the directory has an entry for it.
 
 // Lookup finds the objects of the directory, as of one log index.
 type Lookup interface {
@@ -67,8 +75,9 @@ func (r Resolved) Key() string {
 }
 
 // Resolve finds the destinations of the recipients in an envelope. It expands groups up to limit
-// members. If rest is not empty, continue with Expand. relay means that recipients in the envelope
-// may be in other domains, which use the default route. Without relay, such recipients fail.
+// group members. If rest is not empty, continue with Expand. relay means that the client may send to
+// domains that are not listed. Without relay, such recipients of the envelope fail, but members of
+// groups can still use the default route.
 //
 // Each recipient is returned once. If it is in the envelope and in a group, it belongs to the
 // envelope. If it is in several groups, it belongs to the first group.
@@ -142,8 +151,9 @@ func resolveAccepted(l Lookup, a mail.Address, d Domain) (Resolved, *Group) {
 			return Resolved{}, &g
 		}
 	}
-	// Every domain must accept mail for postmaster (RFC 5321 §4.5.1). The state machine accepts all
-	// recipients of a verified domain, because their mailbox server was asked before.
+	// The address is not listed, but there are three reasons to deliver it to the domain's database anyway.
+	// With AnyMailbox, every address counts as a mailbox. With Verify, the mailbox server was asked at RCPT
+	// whether the address exists. And every domain must accept mail for postmaster (RFC 5321 §4.5.1).
 	if d.AnyMailbox || d.Verify || isPostmaster(a) {
 		return newMailboxResult(keys[0], d.Database), nil
 	}
@@ -176,9 +186,12 @@ func removeDetail(a mail.Address) (mail.Address, bool) {
 }
 
 // Detail returns the "detail" of an address user+detail@domain, so that a delivery can pass it on to the
-// mailbox server, which may choose a folder by it. It returns "" unless the address leads to the given
-// mailbox because user@domain does. It also returns "" if the address of the mailbox with this detail is
-// the address of a listed mailbox, which would then get the mail.
+// mailbox server, which may choose a folder by it. mailbox is the address to which the mail is delivered.
+// The result is "" unless all of these hold:
+//
+//   - user@domain is the address or an alias of that mailbox.
+//   - user+detail@domain is not itself the address or an alias of a mailbox.
+//   - Neither is the mailbox's address with the detail added, because that mailbox would get the mail.
 func Detail(l Lookup, address, mailbox string) string {
 	a, err := mail.ParseAddress(address)
 	to, err2 := mail.ParseAddress(mailbox)

@@ -6,6 +6,13 @@ import "slices"
 // addresses, for example from another mail system, which an administrator loads again whenever it has
 // changed. The import must then remove what is no longer in the list, but nothing that an administrator or
 // another import has added. Therefore each mailbox remembers its sources.
+//
+// The rules:
+//
+//  1. An alias that no source lists was added by an administrator ("by hand"). No import removes it.
+//  2. Any other alias stays as long as at least one source lists it.
+//  3. A mailbox that imports have created stays as long as one of them contains it. A mailbox that an
+//     administrator has created always stays. It has no sources at all, or a Source without a name.
 type Source struct {
 	// Name is the name of the import. A Source without a name stands for the administrator who has created
 	// the mailbox. It exists only if an import has added aliases to that mailbox.
@@ -47,7 +54,7 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 // if nothing else needs the mailbox.
 func (m Mailbox) DropImport(source string) (Mailbox, bool) {
 	sources := slices.DeleteFunc(slices.Clone(m.Sources), func(s Source) bool { return s.Name == source })
-	if len(sources) == 0 {
+	if len(sources) == 0 { // either this was the last import, or an administrator has created the mailbox
 		return m, len(m.Sources) == 0
 	}
 	m.Aliases = mergeAliases(m, sources)
@@ -117,7 +124,7 @@ func simplifySources(sources []Source) []Source {
 		return sources
 	}
 	sources = slices.DeleteFunc(sources, func(s Source) bool { return s.Name != "" && len(s.Aliases) == 0 })
-	if len(sources) == 1 {
+	if len(sources) == 1 { // only the administrator's source is left
 		return nil
 	}
 	return sources

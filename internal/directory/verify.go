@@ -12,7 +12,13 @@ import (
 //
 // Verify uses the same rules as Resolve, which finds the destination when the message is complete. So an
 // accepted address fails later only if the directory has changed, or if it is a group without valid
-// members. relay means that the client may send to other domains.
+// members. relay means that the client may send to other domains. The rules:
+//
+//  1. A domain that is not in the directory needs relay, and a default route (the next hop for all such domains).
+//  2. Without relay, a local part that hides another address is refused (see isRouted), unless it is
+//     exactly the address of one of our mailboxes or groups.
+//  3. All other addresses of a relay domain, whose mail goes to another mail system, are accepted.
+//  4. In our own domains, the address must lead to a mailbox or a group.
 func Verify(l Lookup, a mail.Address, relay bool) error {
 	d, ok := findDomain(l, a)
 	switch {
@@ -33,7 +39,8 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 
 // FindUnlisted returns the destination of a recipient whose mailbox server must be asked whether it
 // exists. It returns false if the directory knows the answer, because the recipient has a mailbox, an
-// alias or a group there, or if its domain does not have Domain.Verify set.
+// alias or a group there, or is postmaster. It also returns false unless the domain has the option
+// Domain.Verify, with which an administrator chooses to ask the server instead of listing all recipients.
 func FindUnlisted(l Lookup, a mail.Address) (r Resolved, ok bool) {
 	d, ok := findDomain(l, a)
 	if !ok || !d.Verify {

@@ -68,10 +68,14 @@ const (
 
 // waste returns the time that the connection has wasted, or protected if its place cannot be taken.
 //
-// The client of an unfinished request would have to send the request again. So its time counts less
-// if its network has few connections, and its place is never taken if the network has no other
-// connection. But if the network has many connections, the time counts more, so that a few clients
-// with slow requests cannot keep other clients out.
+// The basis is the time since Place.progress. The state of the connection decides how much of it counts:
+//
+//   - idle: all of it.
+//   - receiving: a share that grows with the connections from the same network, and is 1 at manyPlaces. The
+//     client would have to send its request again, so a lone slow client is spared. But a few networks with
+//     many slow requests cannot keep others out. The place is protected if it is the only one of its
+//     network, or has no network, which is the case for known clients.
+//   - serving: the place is protected.
 func (pl *Place) waste(now time.Time) time.Duration {
 	wasted := now.Sub(pl.progress)
 	switch {
@@ -126,6 +130,8 @@ func (p *Places) Enter(known bool, revoke func()) *Place {
 	return place
 }
 
+// enter is Enter under the lock. revoked is the revoke function of the connection that has lost its place,
+// or nil.
 func (p *Places) enter(known bool, revoke func()) (place *Place, revoked func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,7 +141,8 @@ func (p *Places) enter(known bool, revoke func()) (place *Place, revoked func())
 	case !known && strangers.Len() >= p.max-p.reserved:
 		revoked = p.revokeSlowest(strangers)
 	case strangers.Len()+knowns.Len() >= p.max:
-		// Strangers never use reserved places, so known clients have at least their share.
+		// Strangers never use reserved places, so known clients have at least their share here. Therefore a
+		// known client loses its place first.
 		revoked = p.revokeSlowest(knowns, strangers)
 	default:
 		place.element = place.list().PushBack(place)
@@ -265,7 +272,8 @@ func (pl *Place) RecordProgress() {
 	pl.progress = time.Now()
 }
 
-// RecordInput is called when a part of a request was received.
+// RecordInput is called when a part of a request was received. It reduces the wasted time by the time
+// that these bytes take at normalSpeed, but not below zero.
 func (pl *Place) RecordInput(bytes int) {
 	if pl == nil {
 		return

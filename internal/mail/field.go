@@ -60,6 +60,7 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 		s.inLine = !endsLine(line)
 		return s.more, line, p[len(line):]
 	}
+	// A new line begins. If this piece has too little of it to tell its kind, collect it in lineStart.
 	if len(s.lineStart) == 0 && (endsLine(line) || isDecided(line)) {
 		return s.beginLine(line), line, p[len(line):]
 	}
@@ -89,7 +90,7 @@ func (s *FieldScanner) InHeader() bool { return !s.inBody }
 func (s *FieldScanner) beginLine(line []byte) FieldPart {
 	name := line[:fieldNameLength(line)]
 	switch {
-	case s.more != PartNone && isBlank(line[0]):
+	case s.more != PartNone && isBlank(line[0]): // a further line of a folded field
 		s.inLine = !endsLine(line)
 		return s.more
 	case len(name) > 0:
@@ -101,10 +102,10 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 		s.more = PartMore
 		s.Fields++
 		return PartField
-	case s.more == PartNone && mboxLine.Match(line):
+	case s.more == PartNone && mboxLine.Match(line): // only above the first field
 		return PartOmitted
 	}
-	s.inBody = true
+	s.inBody = true // any other line ends the header
 	if string(line) == "\r\n" || string(line) == "\n" {
 		return PartSeparator
 	}

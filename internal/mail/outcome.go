@@ -1,7 +1,16 @@
 package mail
 
-// This file describes what a delivery attempt has achieved. The member that has made the attempt puts an
-// AttemptResult into the Raft log, so that all members know which recipients are done.
+// This file describes what a delivery attempt has achieved. The member (server of the cluster) that has made
+// the attempt puts an AttemptResult into the Raft log, so that all members know which recipients are done.
+//
+// Three fields of an Outcome sound alike, but answer different questions:
+//
+//   - Uncertain: did the message arrive? The reply to it was lost, so a retry may deliver it twice.
+//   - Doubt: is a refusal final? The server has refused, but the recipient is deferred instead of bounced.
+//   - Duplicate: was the delivery needed? It counts as done, but the mailbox had the message before.
+//
+// A mailbox database is a set of mailboxes with copies on several servers. One copy is active and gets the
+// mail. The activation is a number that rises whenever another copy becomes the active one.
 
 // Result is the result of an attempt to deliver to one recipient. The numbers are stored, so
 // they must not change.

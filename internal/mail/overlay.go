@@ -79,7 +79,7 @@ func (o *Overlay) Changes() (n int) {
 	}
 	for _, e := range o.Edits {
 		added, _ := countFields(e.Text)
-		if e.Drop && added == 0 || e.Cut > 0 {
+		if e.Drop && added == 0 || e.Cut > 0 { // removed or shortened; a replaced field was counted by its new text
 			added++
 		}
 		n += added
@@ -218,15 +218,15 @@ func (r *overlayReader) addPart(kind FieldPart, part []byte) {
 	case r.drop:
 	case r.cut > 0 && r.cut <= len(part):
 		r.out = append(append(r.out, part[:r.cut]...), '\r', '\n')
-		r.drop = true
+		r.drop = true // the field is cut here, so its remaining parts are left out
 	default:
 		r.out = append(r.out, part...)
 		r.cut = max(r.cut-len(part), 0)
 	}
 }
 
-// applyEdits adds the texts of the edits up to a field. It returns whether that field is dropped,
-// and where it is cut.
+// applyEdits adds the texts of the edits up to the field with the number at. It returns whether that field
+// is dropped, and where it is cut. math.MaxInt stands for the end of the header.
 func (r *overlayReader) applyEdits(at int) (drop bool, cut int) {
 	for len(r.edits) > 0 && r.edits[0].At <= at {
 		r.out = append(r.out, r.edits[0].Text...)

@@ -1,8 +1,14 @@
 package reply
 
 // This file defines the SMTP replies of a member that cannot take responsibility for a message, because of
-// its own condition or that of its boundary, the Raft cluster. A member without a lease has lost contact
-// with the leader. The shadow server is the member that takes over a message if this member fails.
+// its own condition or that of its boundary, the Raft cluster. The terms:
+//
+//   - A member is a server of the boundary. Voters are the members that count for a majority (quorum).
+//   - A message is accepted in two steps: a majority stores its content, and then a log entry is committed.
+//   - A member without a lease has lost contact with the leader. A drained one is out of service on purpose.
+//   - The primary is the member that has received a message. The shadow server takes the message over
+//     if the primary fails.
+//
 // When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
 
 // Replies of a member that accepts no mail now, to a new connection and to MAIL. The client

@@ -1,6 +1,7 @@
 package reply
 
 // This file defines the SMTP replies to the transfer of a message.
+// The boundary is our cluster, and a member is one of its servers.
 // When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
 
 // Replies to DATA and BDAT.

@@ -1,6 +1,8 @@
 package reply
 
 // This file defines the SMTP replies to the sender and the recipients of a message.
+// The boundary is our cluster, and a member is one of its servers. The directory lists our domains,
+// mailboxes and groups. In a verified domain, the mailbox server is asked about recipients that are not listed.
 // When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
 
 // Replies to MAIL.
