@@ -36,6 +36,12 @@ func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Act
 
 // planActivation returns the reply for an activation, and the command for it. The plan of the
 // resubmit request is included only for a dry run.
+//
+// Two times matter. DataThrough is the time up to which the new copy has all mail. It comes from the
+// administrator, or else from the reports of the replication. Start is the time from which mail is sent again.
+//
+// The command names the copy that is active now, and the number of its activation, which rises with each
+// failover. So the command is refused if another failover comes first.
 func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 	order *api.ActivateOrder) (reply api.Activation, activate command.Activate, err error) {
 	d, err := findDatabase(r, v)
@@ -76,7 +82,7 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
-	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through
+	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through // 0: ignore the claim
 	claimsMore := known != 0 && known < activate.DataThrough
 	if order.Copy != d.Active && claimsMore {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be complete up to %s; "+

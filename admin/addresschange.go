@@ -17,6 +17,9 @@ import (
 // This file is the part of a directoryPlan that deals with mailboxes and groups. Their changes depend on each
 // other, because an address can move from one object to another, and groups refer to addresses. So the plan
 // first collects all changes, then checks them together, and last divides them into log entries.
+//
+// A change that would do harm, such as the removal of an address that a group still contains, is carried out only
+// if the order has "force". An import is a named list of addresses that is loaded again and again.
 
 // addressChange adds, changes or removes a mailbox or a group. The key of an address is the normalized form
 // by which the directory finds it.
@@ -66,7 +69,7 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 
 // putGroup plans to add or change a group by hand.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
-	old, ok := d.v.Group(x.Key(), 0)
+	old, ok := d.v.Group(x.Key(), directory.CurrentVersion)
 	x.Sources = old.Sources
 	if d.writeGroup(old, ok, x) {
 		d.warnImported(old.Sources, ops.Group, x.Address)
@@ -76,7 +79,7 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 // writeGroup plans to replace a group by another one with the same address. It returns false if both
 // are the same.
 func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
-	next.Version = 0
+	next.Version = 0 // the state machine numbers the versions
 	c := addressChange{
 		key:   next.Key(),
 		after: []string{next.Key()},
@@ -101,7 +104,7 @@ func (d *directoryPlan) removeMailbox(name string) {
 }
 
 func (d *directoryPlan) removeGroup(name string) {
-	x, ok := d.v.Group(api.AddressGroup{Address: name}.Key(), 0)
+	x, ok := d.v.Group(api.AddressGroup{Address: name}.Key(), directory.CurrentVersion)
 	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
 	d.warnImported(x.Sources, ops.Group, name)
 }
@@ -177,6 +180,8 @@ func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
 
 // findMemberships finds groups that would still contain a removed address, because the senders of mail to such
 // a group would get a bounce. written are the groups that the plan writes.
+// A removed address does no harm if its domain also accepts addresses that the directory does not list: all of
+// them (AnyMailbox), or those that the mailbox server knows (Verify).
 func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
 	domains func(string) (api.Domain, bool)) {
 	rejected := map[string][]string{} // removed addresses, with the groups that contain them
@@ -228,7 +233,8 @@ func (d *directoryPlan) addEntries() {
 	endEntry := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force {
-				// The state machine refuses the entry if a group was written since findMemberships searched them.
+				// Each written group gets the next version number. With GroupsAsOf, the state machine can so tell
+				// whether somebody else has written a group since findMemberships, and then refuses the entry.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))

@@ -17,6 +17,8 @@ import (
 // authority (CA). A rotation replaces the CA without an outage, in three steps: all hosts begin to trust the
 // new CA, then the new CA signs their certificates, and last they stop trusting the old CA. A host that is
 // behind when the next step is taken gets locked out, so each step waits for all hosts.
+// The steps are ops.Rotate, ops.Use and ops.Finish. The order's Now takes a step without waiting. A CA is identified
+// by its pin, which is a fingerprint.
 
 // showCA returns the CA, and which members and front ends are ready for the next step of its
 // rotation.

@@ -75,9 +75,9 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 	if order.DryRun {
 		return change, s.tryPlan(p.steps)
 	}
-	recorded := 0 // number of items
+	recorded := 0 // number of items that the earlier steps have carried out
 	for n, st := range p.steps {
-		items := p.items[recorded:st.done]
+		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
 		answer, err := s.propose(r.Context(), st.kind, addRecord(order, st.body, items))
 		if err != nil {
 			if n > 0 {

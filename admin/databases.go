@@ -17,6 +17,10 @@ import (
 
 // This file answers the requests that show and set up mailbox databases. A database is a group of mailboxes
 // that is stored in one or more copies, usually on different mailbox servers. Only the active copy gets mail.
+//
+// To activate a copy means to make it the active one. This happens automatically if the active copy fails, unless
+// an administrator has suspended activation. The mail that the new copy may lack is then sent again from the Safety
+// Net, which keeps delivered mail. Copy.DataThrough is the time up to which a copy has all mail, or 0 if unknown.
 
 func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
 	d, ok := v.Database(r.PathValue("name"))
@@ -143,7 +147,7 @@ func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order 
 		} else {
 			next.Copies = append(next.Copies, c)
 		}
-		next.Active = cmp.Or(next.Active, c.Name)
+		next.Active = cmp.Or(next.Active, c.Name) // the first copy of a database becomes active
 		changed = append(changed, c)
 	}
 	p.warnings = warnRisks(v.Params(), []tables.Database{{Name: order.Name, Copies: changed}})
@@ -161,8 +165,8 @@ func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order 
 	return nil
 }
 
-// warnResends returns a warning for each of the given copies whose content is unknown. A failover to such a
-// copy would send all delivered mail in the Safety Net again, and users would get duplicates.
+// warnResends returns a warning for each of the given copies of which it is unknown which mail it has. A failover
+// to such a copy would send all delivered mail in the Safety Net again, and users would get duplicates.
 func (s *Server) warnResends(v *tables.View, d tables.Database, copies []api.Copy) (warnings []string) {
 	doc := view.Database(v, d)
 	for _, c := range copies {
@@ -221,8 +225,9 @@ func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeIte
 	return api.ChangeItem{}, api.Problemf(http.StatusConflict, "database %s already has a copy %s; change it with copy set", d.Name, c.Name)
 }
 
-// keepDataThrough returns the time up to which a changed copy is known to be complete. The known time
-// belongs to the server, so it is kept while the address stays the same, and dropped for another address.
+// keepDataThrough returns the time up to which a changed copy c is known to be complete. The known time belongs
+// to the server. So with the same address, it stays unless c gives a time. With another address, it is dropped if c
+// only repeats it. Any other time in c is the administrator's own statement, and counts.
 func keepDataThrough(old, c api.Copy) mail.Time {
 	switch {
 	case c.Addr == old.Addr && c.DataThrough == 0:

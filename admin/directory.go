@@ -25,7 +25,7 @@ func showMailbox(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Mail
 }
 
 func showGroup(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.AddressGroup], error) {
-	g, ok := v.Group(api.AddressGroup{Address: r.PathValue("name")}.Key(), 0)
+	g, ok := v.Group(api.AddressGroup{Address: r.PathValue("name")}.Key(), directory.CurrentVersion)
 	return showObject(r, as, "group", g, ok)
 }
 
@@ -90,7 +90,8 @@ func (s *Server) resolveAddresses(r *http.Request, v *tables.View, _ api.AsOf) (
 	}, nil
 }
 
-// resolveAddress calls yield for each recipient of an address. It returns false if yield did.
+// resolveAddress calls yield for each recipient of an address. It returns false if yield did. The recipients are
+// those for a client that may relay (send to any domain). RCPT adds the reply for a client that may not.
 func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
 	const mayRelay = false

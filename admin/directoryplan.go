@@ -52,6 +52,10 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 // directoryPlan is a plan that changes the directory. It leaves out objects that stay the same,
 // because writing a group again would create a new version of it. It finds all problems before
 // anything is changed.
+//
+// There are two kinds of objection. A problem (fail) always refuses the plan. A harmful effect (requireForce) refuses
+// it unless the order has "force", and is then only a warning. The log entries come in an order in which no object
+// refers to a missing one: next hops, new and changed domains, mailboxes and groups, and last the removed domains.
 type directoryPlan struct {
 	v            *tables.View
 	mode         ops.Op       // ops.Add refuses existing objects, ops.Set refuses new objects, and "" allows both
@@ -247,7 +251,8 @@ func joinProblems(list []*api.Problem) *api.Problem {
 	return all
 }
 
-// checkDomains finds removed domains that are in use.
+// checkDomains finds removed domains that are in use. This includes a domain with the option Verify, whose recipients
+// need not be in the directory, because the mailbox server is asked whether they exist.
 func (d *directoryPlan) checkDomains() {
 	all := d.domains
 	for _, c := range d.changes {

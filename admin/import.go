@@ -19,8 +19,8 @@ import (
 
 // importDirectory loads domains, mailboxes, groups and databases from a document. A document with a source,
 // such as an export from LDAP, is usually imported again and again by a timer, so no person sees an error. If
-// such an import needs the consent of an administrator, the refusal is therefore stored, and "check" reports
-// it until an import of that source succeeds.
+// such an import is refused because it needs "force", the consent of an administrator, the refusal is therefore
+// stored. The command "check" reports it until an import of that source succeeds.
 func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.Change, err error) {
 	v, as, err := s.openCurrentView(r.Context())
 	if err != nil {
@@ -44,7 +44,7 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 			refusal.Text += fmt.Sprintf(", and %d more reasons", more)
 		}
 	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
-	default:
+	default: // a success with nothing to remove, or an error that "force" would not overcome
 		return c, err
 	}
 	_, failed := s.propose(r.Context(), command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
@@ -66,7 +66,7 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 	}
 	d.addNextHops(doc.NextHops, nil)
 	d.addDomains(doc.Domains, nil)
-	if order.Source == "" {
+	if order.Source == "" { // a single import: its objects count as made by hand, and nothing is removed
 		for _, m := range d.keepAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
@@ -136,6 +136,8 @@ func usedAddresses(doc api.Document) map[string]bool {
 
 // importDatabase adds a database or the copies that it lacks, and changes copies that differ.
 // Other copies stay.
+// A copy is one of the servers that hold the mailboxes of the database. Its DataThrough is the time up to which it
+// has all mail, which the replication reports again and again.
 func (s *Server) importDatabase(d *directoryPlan, listed api.DocumentDatabase, order api.Order) error {
 	old, exists := d.v.Database(listed.Name)
 	wanted := withSettings(old, listed.Verify, listed.TestMailbox)

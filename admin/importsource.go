@@ -15,6 +15,14 @@ import (
 // importAddresses keeps the directory in step with a list in another system, such as LDAP. The name of that
 // list is its source, and each mailbox and group remembers which sources have added it. So an import can
 // remove what its own source no longer lists, and leave alone what an administrator or another source has set.
+//
+// The rules:
+//
+//  1. The objects in the document are added or changed.
+//  2. An object of this source that is no longer in the document is removed. If an administrator or another source
+//     has added it too, it stays, and only loses this source.
+//  3. The import needs consent ("force" in the order) to overwrite what others have set, or to remove more than
+//     removedMax percent of its addresses.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	known := d.countImported(source)
 	listed := map[api.ObjectName]bool{} // kinds and keys of the objects in the document
@@ -112,7 +120,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 // set is shared if its members are the same, and otherwise replaced only with "force".
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
 	d.checkMembers(group, used)
-	old, exists := d.v.Group(group.Key(), 0)
+	old, exists := d.v.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
 	switch isSame := slices.Equal(old.Members, group.Members); {
 	case isOurs || !isSame && d.force:
@@ -120,7 +128,7 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 	case !isSame:
 		d.addConflict(ops.Group, group.Address, old.Sources, "other members")
 		return
-	default:
+	default: // others have set the same members, so the group is shared
 		group.Sources = old.Sources // empty for a group of an administrator, which no import may remove
 		if len(group.Sources) > 0 && !slices.Contains(group.Sources, source) {
 			group.Sources = append(slices.Clone(group.Sources), source)
@@ -162,7 +170,7 @@ func hasOtherCreator(sources []directory.Source, source string) bool {
 
 // isForeignAliasOrGroup reports whether an address is an alias or a group that the source has not added.
 func (d *directoryPlan) isForeignAliasOrGroup(key, source string) bool {
-	if g, ok := d.v.Group(key, 0); ok {
+	if g, ok := d.v.Group(key, directory.CurrentVersion); ok {
 		return !slices.Equal(g.Sources, []string{source})
 	}
 	m, ok := d.v.Mailbox(key)

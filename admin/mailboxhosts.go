@@ -86,7 +86,8 @@ func isOnHost(c api.Copy, host string) bool {
 }
 
 // vacate suspends the automatic activation of a copy on the host. If that copy is active, vacate
-// activates the best copy on another host.
+// activates the best copy on another host. That copy must be healthy, must not be suspended, and must have no lag,
+// which is a delay with which it follows the active copy on purpose.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
 		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
@@ -122,14 +123,15 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 
 // hasLeft reports whether the database has moved away from a copy, and should return to it. That is so if
 // the present activation replaced the copy, or if vacating its host did, even if a failover has followed.
+// The history is in the order of time, so the last activation that involves the copy decides.
 func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
 	h, _ := p.v.History(d.Name)
 	for _, e := range h.Events {
 		switch {
-		case e.From == "": // no activation
-		case e.Copy == copy:
+		case e.From == "": // the event is not an activation
+		case e.Copy == copy: // the database has moved to the copy
 			left = false
-		case e.From == copy:
+		case e.From == copy: // the database has moved away from the copy
 			left = e.Activation == d.Activation || e.Vacated
 		}
 	}
@@ -148,6 +150,8 @@ func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op op
 	})
 }
 
+// activate plans to make c the active copy. The mail that c may lack is then sent again from the Safety Net, which
+// keeps delivered mail for a limited time.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
 	if missing.BeyondSafetyNet {

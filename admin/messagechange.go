@@ -20,6 +20,14 @@ import (
 // This file plans what an administrator does to queued messages: retry, suspend, resume, bounce, redirect and
 // remove. Some of these cannot be undone, so the plan never affects mail that the administrator has not
 // selected, and it says why it skips a message.
+//
+// A selected message is left unchanged for one of two reasons:
+//
+//  1. The operation would have no effect on it (explainSkip). This is reported only if the message was named by ID.
+//  2. The operation would affect more recipients than were asked for (explainRefusal). This is always reported.
+//
+// A message with a Hold is not delivered until it is resumed. An administrator or a mail filter has suspended it, or
+// it is poison, which means that it has caused internal errors.
 
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including
 // those that the filter does not select. Redirect affects only the selected recipients.
@@ -114,7 +122,7 @@ func (p *plan) addMessages(c *command.MessageChange, recipients []string) {
 }
 
 // selectForChange returns the messages that an order selects by IDs, by the filter in the query, or by
-// All.
+// All. In a redirect to an address (order.To), All has another meaning: all recipients of the selected messages.
 func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*view.Selection, error) {
 	filter, err := api.ParseFilter(r.URL.Query())
 	if err != nil {

@@ -99,8 +99,12 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 }
 
 // listEvents returns the history of messages in the order of time. Messages that are selected by ID
-// include their resubmissions. The history comes from the messages themselves while they exist, and from the
-// tracking records afterwards. silent names the members that did not reply to the search in these records.
+// include their resubmissions, which are the messages that have sent the same mail again.
+//
+// There are two sources: the messages in the queue and the Safety Net ("held"), and the tracking records, which
+// members keep for longer. The records are searched if no message is held, or if the query has a Message-ID and no
+// queue ID. If they have events, these replace the held ones. silent names the members that did not reply to this
+// search.
 func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter.Seq[api.Event], silent []string, err error) {
 	s.logAccess(r, "tracking records searched")
 	query := r.URL.Query()
@@ -118,7 +122,7 @@ func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter
 	}
 	var events []api.Event
 	// Several messages can have the same Message-ID, and some of them may have expired.
-	mayHaveMore := v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0
+	mayHaveMore := v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // a hold time of 0 switches tracking off
 	if len(held) == 0 || mayHaveMore {
 		if events, silent, err = s.findTrackedEvents(r, filter.IDs); err != nil {
 			return nil, nil, err

@@ -20,6 +20,9 @@ import (
 // This file shows and controls queues. A queue consists of the pending recipients that have the same
 // destination, such as a mailbox database or a next hop. Its numbers are counted from the messages for each
 // request, so that a filter can narrow them down.
+//
+// Three queues lead to no server. FailQueue has mail that is being returned to its sender, UnroutedQueue has mail
+// for which the directory has no destination, and NoticeQueue has messages whose sender is due a notice.
 
 // listQueues returns the queues that have selected mail, and those that are suspended even if they are empty.
 func (s *Server) listQueues(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[api.Queue], error) {
@@ -180,9 +183,9 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 	}
 	keys := order.Keys
 	switch {
-	case order.All && op == ops.Suspend:
+	case order.All && op == ops.Suspend: // one suspension for all queues, including those that do not exist yet
 		keys = []mail.QueueKey{mail.EveryQueue}
-	case order.All:
+	case order.All: // to resume all means to end each suspension
 		keys = slices.Sorted(maps.Keys(suspended))
 	}
 	for _, k := range keys {
@@ -215,7 +218,7 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 // An unreachable destination is still tried at most once a minute.
 func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 	waiting := map[mail.QueueKey][]mail.ID{}
-	for m := range v.Members() {
+	for m := range v.Members() { // each member has its own queues, for the messages that it delivers
 		for _, key := range v.Destinations(m.ID) {
 			for w := range v.Due(m.ID, key) {
 				if key != mail.NoticeQueue && w.Next > v.Tables.Applied().Time {
@@ -229,7 +232,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 		keys = slices.Sorted(maps.Keys(waiting))
 	}
 	for _, k := range keys {
-		if waiting[k] == nil {
+		if waiting[k] == nil { // k may be a short name, such as that of a database
 			if k, err = view.QueueName(v, string(k)); err != nil {
 				return p, err
 			}

@@ -16,6 +16,9 @@ import (
 
 // A domain can be verified: if the directory does not list a recipient, the members ask the mailbox server
 // whether it exists, and remember the answer. This file sets verification up, and shows and discards the answers.
+//
+// Verification is on if the domain or its mailbox database has the option Verify. For an accepted domain, whose
+// mailboxes are ours, the active copy of the database is asked. For a relay domain, its next hop is asked.
 
 // verifyCheck checks a change that switches verification on. It refuses the change if the mailbox server cannot
 // tell a real recipient from an invented address, because verification would then be useless.

@@ -14,6 +14,8 @@ import (
 // planCopyReport plans to record a report of the program that replicates mailboxes between the copies of a
 // database. The report says up to which time a passive copy is complete. After a failover to that copy, only
 // the mail since about that time must be sent again.
+// That time is called DataThrough. A report may also list mailboxes that could not be replicated, and needs no time
+// then. A report about the active copy, which gets the mail itself, changes nothing.
 //
 // Mailbox servers get the reply, and are less trusted than administrators. So the reply must say nothing
 // about the boundary except for the names and times of the copies.

@@ -130,7 +130,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 	}
 }
 
-// warnExpired warns if a request needs deliveries that have expired.
+// warnExpired warns if a request starts before the time since which the Safety Net still has all delivered mail.
 func warnExpired(v *tables.View, c command.RequestAdd, now mail.Time) []string {
 	b, _ := v.Boundary()
 	held := safetynet.HeldSince(v.Tables, now)
@@ -177,6 +177,8 @@ func explainSkippedRequest(x tables.Request, op ops.Op) string {
 		return "it is " + x.State.String()
 	case x.Parent != 0:
 		return "it is part of request " + view.RequestID(x.Parent)
+	// A request that back pressure (a member is short of resources) has suspended would continue by itself. So an
+	// administrator's suspension still changes it.
 	case op == ops.Suspend && x.State == tables.RequestSuspended && !x.ByBackPressure:
 		return "already suspended"
 	case op == ops.Resume && x.State != tables.RequestSuspended:

@@ -29,7 +29,7 @@ func measureDisk(ctx context.Context, v *tables.View, items []api.Coverage, now 
 		}
 		size := ownContentSize(v, row)
 		for _, r := range row.Recipients {
-			if !r.Held() {
+			if !r.Held() { // this delivery is not in the Safety Net
 				continue
 			}
 			if usage := usages[strings.ToLower(r.Database)]; usage != nil {
@@ -47,8 +47,8 @@ func measureDisk(ctx context.Context, v *tables.View, items []api.Coverage, now 
 	return nil
 }
 
-// ownContentSize returns the disk space that a message needs. A resubmission needs none while its origin
-// exists, because both have the same content.
+// ownContentSize returns the disk space that a message needs. A resubmission is a message that sends an earlier
+// one, its origin, again. It needs no space while the origin exists, because both have the same content.
 func ownContentSize(v *tables.View, row *tables.HeldRow) int64 {
 	if row.Request != 0 {
 		if _, exists := v.Message(row.Origin); exists {
@@ -63,7 +63,7 @@ func addDelivery(usage *api.DiskUsage, r tables.HeldRecipient, size int64, now m
 	if r.Done > now.Add(-growthTime) {
 		usage.HourBytes += size
 	}
-	if r.State == tables.Undelivered {
+	if r.State == tables.Undelivered { // a resubmission that has failed permanently
 		usage.Undelivered++
 	}
 	if usage.Oldest == 0 || r.Done < usage.Oldest {

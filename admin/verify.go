@@ -17,6 +17,9 @@ import (
 // This file answers "database verify", which checks that delivered mail has really arrived, for example after
 // a failover. It compares the deliveries that the Safety Net remembers with the messages that each mailbox of
 // a copy contains. It changes nothing.
+//
+// The Safety Net keeps delivered mail for a limited time. A copy is one of the servers that hold the mailboxes of
+// a database. Messages are recognized by their queue id, which each delivery writes into the header.
 
 // InventoryFunc lists the messages of a mailbox in a copy, and returns a folder of each message by queue id. It
 // includes all messages that were accepted at since or later. It returns an error unless it has read all folders.
@@ -100,6 +103,7 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 		if job.deliveries[rc.Address] == nil {
 			job.deliveries[rc.Address] = map[mail.ID]mail.Time{}
 		}
+		// Mail that was sent again has the queue id of the original message in its header.
 		job.deliveries[rc.Address][tables.OriginOf(m)] = x.At
 	}
 	return job, nil

@@ -14,6 +14,9 @@ import (
 
 // Administrators select messages and events with filters, such as "sender" or "older". This file defines and
 // parses them once for the server and its clients, so that a filter means the same in every command.
+//
+// A message is active while it is in the queue. It is finished when no recipient is pending, and is then kept in
+// the Safety Net, so that a resubmit request can send it again. By default, a filter selects only active messages.
 
 // FilterHelp describes the query parameters that narrow down a list. A name has the same meaning in all
 // requests. The flags of the command line and the OpenAPI document are made from these texts.
@@ -156,6 +159,7 @@ func (f *Filter) ActiveOnly() bool {
 		return !f.IncludesFinished()
 	}
 	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewer}
+	// Of the states of messages, only one is finished. Most other states, such as those of recipients, fit both kinds.
 	mayBeFinished := func(s State) bool {
 		if slices.Contains(messageStates, s) {
 			return s == StateSafetyNet

@@ -2,6 +2,15 @@ package api
 
 import "mailraft/internal/mail"
 
+// This file has the documents about resubmit requests. The Safety Net keeps delivered mail for a limited time, the
+// hold time. A delivery is one message that has reached one mailbox. A request counts in this order:
+//
+//  1. It searches the Safety Net. Matched counts the deliveries that fit its filter.
+//  2. It leaves some of them out (LeftOut), and creates new messages for the others. Sent counts their recipients.
+//  3. Each of these recipients ends as Delivered or Failed.
+//  4. Delivered includes the mailboxes that had the message already (Duplicates), those that were found to lack it
+//     (Missing), and those of which neither is known (Unchecked).
+
 // Request describes a resubmit request. It sends delivered mail again from the Safety Net, for example after a
 // failover of a mailbox database. Two members keep each delivered message: its primary server and its shadow
 // server. Mail that the primary server cannot send is sent by a shadow request, which has its own counts.

@@ -94,6 +94,7 @@ func isIncomplete(address string) bool {
 // ForRecipient narrows a message to the recipient that a search was for, so that a list shows the result of that
 // recipient, and not of the whole message. wanted is a pattern for CompileAddress. If the message has no such
 // recipient, it is returned unchanged.
+// If the recipient is no longer pending, the message is shown as finished, even if other recipients still wait.
 func (m Message) ForRecipient(wanted string) Message {
 	pattern, err := CompileAddress(wanted)
 	if m.Detail == nil || err != nil || !strings.ContainsAny(wanted, "@*") {
@@ -111,7 +112,7 @@ func (m Message) ForRecipient(wanted string) Message {
 	if r.State == StatePending {
 		return m
 	}
-	m.State = StateSafetyNet
+	m.State = StateSafetyNet // the state of every finished message
 	m.Finished = r.Done
 	m.Reason = ""
 	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {

@@ -16,6 +16,7 @@ import (
 // This file computes the geometry of two kinds of pictures, which the templates write as SVG: the line charts
 // of the last hour, and the bars that show which delivered mail could be sent again after a failover.
 // The server draws them, so that they also appear in a browser without scripts.
+// Most functions get a moment, which has the status and the time with which the page is rendered.
 
 // chart shows one value of the last hour. The browser gets the numbers too, so that it can show each minute.
 // In the coordinates of the paths, x is the minute, and y runs from 0 at the top to 100 at the bottom.
@@ -143,13 +144,15 @@ func limitNets(nets []netPicture) []netPicture {
 	return nets[:min(len(nets), netsMax)]
 }
 
+// drawNet draws the picture of one database. The bars are hatched from the time since which even the most complete
+// passive copy may lack mail.
 func drawNet(m moment, c *api.Coverage) netPicture {
 	p := netPicture{Coverage: *c}
 	database := m.Status.FindDatabase(c.Database)
 	if database != nil {
 		p.Active = database.Active
 	}
-	least := m.Now.Add(time.Hour) // start of the mail that the most complete copy lacks
+	least := m.Now.Add(time.Hour) // that time; without passive copies it is in the future, so nothing is hatched
 	for _, x := range c.Missing {
 		p.Lanes = append(p.Lanes, drawLane(m, c, x, database))
 		if len(p.Lanes) == 1 || x.Start > least {

@@ -13,6 +13,7 @@ import (
 // databasesPage helps an administrator to decide on a failover. A mailbox database has copies on several servers,
 // and only its active copy gets mail. The page shows the health of each copy, and how much delivered mail would
 // be sent to it again if it were activated now.
+// That mail comes from the Safety Net, which keeps delivered mail. api.Coverage sums it up for each database.
 type databasesPage struct {
 	moment
 	Databases []databaseLine
@@ -86,7 +87,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 			l.Warnings = append(l.Warnings, "Incomplete: "+r.DescribeFailures())
 		}
 		switch {
-		case m.Stopped || c.Health == nil:
+		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old
 			l.Mark, l.Word = markNone, "Not known"
 		case c.IsDead():
 			l.Mark, l.Word = markNo, "Down for "+m.Age(c.Health.Since).Text

@@ -97,7 +97,8 @@ var otherSteps = map[api.EventName]lifeStep{
 	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was not active any more"},
 }
 
-// describeFuture returns the next steps of a message.
+// describeFuture returns the next steps of a message. A finished message stays in the Safety Net for the hold time,
+// so that it can be sent again. If only its record is left (held is false), nothing more will happen.
 func describeFuture(m moment, x *api.Message, held bool) []lifeStep {
 	switch {
 	case !held:

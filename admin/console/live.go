@@ -53,7 +53,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		if err != nil || stream.Flush() != nil {
 			return // the browser connects again
 		}
-		if v.Final {
+		if v.Final { // the page will not change any more, so only the frame is updated from now on
 			load = loadNothing
 		}
 		tick.Reset(max(v.Every, liveEvery))

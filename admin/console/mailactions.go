@@ -17,6 +17,7 @@ import (
 // This file plans the dialogs that change what happens to mail: those for queues, for single messages, and for
 // resubmit requests, which send delivered mail again from the Safety Net. Each planner returns the texts of its
 // dialog and the API call that makes the change. action.go runs the dialogs.
+// An action that is marked harmless needs no reason, so a button can run it without a dialog.
 
 // planQueue suspends, resumes or retries a queue.
 func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
@@ -77,8 +78,8 @@ func (c *Console) describeWaiting(r *http.Request, key string) string {
 	return " No message waits there now."
 }
 
-// completeMessageAction adds to a what all actions on one message share: the command, the API call, and the page
-// to return to. It returns the ID of the message in the path.
+// completeMessageAction completes the action a with what all actions on one message share: the command, the API call,
+// and the page to return to. It returns the ID of the message in the path.
 func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, order api.MessageOrder, done string) (string, error) {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
@@ -197,7 +198,8 @@ func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
 	return a, c.completeResubmission(a, r, api.AddRequestOrder{Recipient: recipient, Start: from})
 }
 
-// completeResubmission makes a the action that adds a resubmit request. In a preview, it counts the deliveries.
+// completeResubmission completes the action a, so that it adds a resubmit request. In a preview, which only shows the
+// dialog, it counts the deliveries with a dry run.
 func (c *Console) completeResubmission(a *action, r *http.Request, order api.AddRequestOrder) error {
 	a.Button = "Send again"
 	a.Fields = append(a.Fields, field{

@@ -28,7 +28,7 @@ type overview struct {
 	Faults   []fault
 	Members  []memberLine
 	Voters   voters
-	Nets     []netPicture  // the Safety Net, by database
+	Nets     []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
 	Requests []requestLine // open resubmit requests
 }
 
@@ -201,7 +201,7 @@ func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 	return list
 }
 
-// describeStored describes how much of the mail a member stores.
+// describeStored describes how much of the mail a member stores. Refill is its progress in fetching what it lacks.
 func describeStored(m moment, x *api.MemberInfo) string {
 	switch {
 	case x.State == api.MemberDown && x.Contact != 0:
@@ -231,7 +231,7 @@ func dailyBytes(m moment, coverage []api.Coverage) (sum int64) {
 	return sum
 }
 
-// voters shows how many members may fail.
+// voters shows how many members may fail. Voters are the members that count for the majority that mail needs.
 type voters struct {
 	Pips          []string // a dot for each voter, as a class of the style sheet: on, off, or free if it has yet to join
 	Up, All, Need int
@@ -241,7 +241,7 @@ type voters struct {
 func countVoters(st *api.Status) voters {
 	b := &st.Boundary
 	v := voters{Up: b.VotersUp, All: b.Voters}
-	if !b.Opened {
+	if !b.Opened { // a new boundary accepts no mail until enough members have joined, usually three
 		v.All = max(3, b.Voters)
 	}
 	v.Need = v.All/2 + 1

@@ -102,7 +102,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Kind = ""
 			l.Link = "/messages?state=pending"
 		}
-		for _, u := range m.Status.Member.Unusable {
+		for _, u := range m.Status.Member.Unusable { // destinations that accept no mail from the member that replies
 			if u.Queue == queue && u.Queue != "" {
 				l.Since = m.Age(u.Since)
 			}
@@ -110,7 +110,7 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 		l.Next = describeNext(m, &l)
 		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
 		switch {
-		case m.Stopped:
+		case m.Stopped: // there is no leader, so nothing is delivered
 			l.Mark = markNone
 		case l.Since != nil:
 			l.Mark = markNo

@@ -12,6 +12,8 @@ import (
 
 // This file has the pages that show the progress of resubmit requests. Such a request sends delivered mail again
 // from the Safety Net: after a failover to a copy that is behind, or because an administrator has asked for it.
+// The Safety Net keeps delivered mail for a limited time. A request first finds deliveries there (Matched), then
+// queues them again (Sent), and last the mailboxes get them (Delivered).
 
 // requestLine is a resubmit request as the pages show it.
 type requestLine struct {

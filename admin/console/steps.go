@@ -22,7 +22,8 @@ type step struct {
 	Commands    []api.Action
 }
 
-// findSteps returns the first steps of a boundary, or nil if it is open and has seen mail.
+// findSteps returns the first steps of a boundary, or nil if it has seen mail and is open, which means that enough
+// members have joined to accept mail.
 func findSteps(st *api.Status, seenMail bool) []step {
 	if st.Boundary.Opened && seenMail {
 		return nil
@@ -69,8 +70,9 @@ func findSteps(st *api.Status, seenMail bool) []step {
 	return steps
 }
 
-// hasSeenMail reports whether the boundary has ever accepted mail. The Safety Net alone does not show it, because mail
-// for next hops is not kept there, and a member counts it again after its start.
+// hasSeenMail reports whether the boundary has ever accepted mail. coverage sums up the Safety Net, which keeps
+// delivered mail. It does not suffice, because mail for next hops is not kept there. After its start, a member is
+// still counting the Safety Net. The answer is then yes, so that an old boundary does not show the first steps.
 func (c *Console) hasSeenMail(ctx context.Context, m moment, coverage api.CoverageList) (bool, error) {
 	st := m.Status
 	if c.seenMail.Load() || coverage.Counting {

@@ -19,6 +19,10 @@ const waitingIsDelivered = "The waiting mail is delivered at once."
 // judgeDatabases reports the problems of mailbox databases. A database has copies on several mailbox servers,
 // and only its active copy gets mail. If the active copy dies, mail waits until the leader or an administrator
 // activates another copy (a failover). So everything that prevents a failover is a problem, too.
+//
+// A copy is dead if a majority of the members finds that it does not answer or stores nothing. The state of a
+// database is DatabaseDead if its active copy is dead but another copy is not, and DatabaseLost if all are dead.
+// Only the leader knows why it has not replaced a dead active copy. It reports such a database as stuck.
 func (j *judgement) judgeDatabases() {
 	for i := range j.st.Databases {
 		d := &j.st.Databases[i]
@@ -123,7 +127,9 @@ func (j *judgement) isSuspended(d *api.Database) bool {
 	return slices.ContainsFunc(j.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(queue) })
 }
 
-// judgeCopies reports dead copies, and copies to which a failover would send too much mail.
+// judgeCopies reports dead copies, and copies to which a failover would send too much mail. A failover sends the
+// mail that the new copy may lack again from the Safety Net, which keeps delivered mail. If nothing is known about
+// the copy, that is all of this mail, and Resends is set.
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
 		if c.Resends != nil {

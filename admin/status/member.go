@@ -22,7 +22,7 @@ const (
 
 // Members describes all members, each with the problems that its own report shows.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
-	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std())
+	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std()) // without a leader, the state stands still
 	members := view.Members(v, reports)
 	for i := range members {
 		m := &members[i]
@@ -169,6 +169,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 
 // judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
 // content from other members, but the disk may damage more. So the warning stays for damageTime.
+// Scrub is the member's regular check of its stored content, and Refill is the fetching of replacements.
 func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	left := m.Refill.Damaged - m.Refill.Repaired
 	isRecent := m.Scrub.LastDamageTime != 0 && j.now.Sub(m.Scrub.LastDamageTime) <= damageTime

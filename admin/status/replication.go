@@ -11,6 +11,12 @@ import (
 // they are. The further a copy is behind, the more mail must be sent again after a failover to it.
 //
 // A live copy is one that an administrator has declared complete whenever it is healthy.
+// For any other copy, the replication reports the time up to which it is complete (DataThrough; 0 if it never has).
+// The remedy for a stale copy depends on this:
+//
+//   - A live copy falls behind if a failover has activated a copy that is not live. Activate the live copy again.
+//   - A copy with reports needs a repair of its replication.
+//   - A copy without reports may need that too, or it was only never declared live.
 func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
 	if r == nil {
@@ -39,7 +45,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		text:     key + ": " + state,
 		headline: fmt.Sprintf("Copy %s of %s does not follow the active copy: %s.", c.Name, d.Name, state),
 	}
-	failedOverToNonLive := d.Request != "" && !d.ActiveCopy().Live
+	failedOverToNonLive := d.Request != "" && !d.ActiveCopy().Live // each activation creates a resubmit request
 	switch {
 	case c.Live && failedOverToNonLive:
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)

@@ -15,6 +15,9 @@ import (
 // The status and the metrics show totals of the queue, such as the number of deferred messages. A scan computes
 // them by reading every active message, which takes microseconds per message. Programs request the totals again
 // and again, so this file limits and reuses the scans. Otherwise monitoring would slow down a long queue further.
+//
+// A message is active while it has pending recipients. It is overdue if it has been due for a mailbox database for
+// overdueMax, and that database has got no mail in this time. This shows a delivery that is stuck without an error.
 
 // Numbers of messages.
 const (
@@ -188,7 +191,7 @@ func countLostMessages(v *tables.View, messagesMax int) (n int) {
 
 // hasDeliveries reports whether mail was delivered to a database since a time.
 func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
-	for range v.SafetyNet(database, since, 0) {
+	for range v.SafetyNet(database, since, 0) { // the index of recent deliveries; 0: without an end
 		return true
 	}
 	return false
@@ -212,7 +215,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	if m.Unrouted() {
 		q.total.Unrouted++
 	}
-	if m.Shadow == 0 {
+	if m.Shadow == 0 { // no second member stands by to deliver the message
 		q.total.NoShadow++
 	}
 	if m.Risks.FewerCopies {
@@ -226,7 +229,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 // findOverdue returns the database to which a delivery should have been attempted long ago, or "". Resubmissions
 // may wait longer, because their rate is limited.
 func (q *queueScan) findOverdue(m *tables.Message) string {
-	if m.Request != 0 {
+	if m.Request != 0 { // a resubmission, which sends delivered mail again
 		return ""
 	}
 	for i := range m.Recipients {

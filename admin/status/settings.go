@@ -8,6 +8,7 @@ import (
 
 // judgeSettings reports settings that differ between the members. The settings are in a file on each host,
 // so a change is easily forgotten on one host. Members without a report are ignored.
+// A setting is a single value, which must be equal everywhere, or a list, whose items each member must have.
 func (j *judgement) judgeSettings() {
 	const differ = "the members have different settings: "
 	values := map[string]map[string][]string{} // names of members, by setting and value

@@ -17,7 +17,14 @@ const suspicionMin = 30 * time.Second
 
 const faultStoresNothing = "answers, but stores nothing"
 
-// judgeSuspicion reports an active copy that defers all mail, but has not been declared dead.
+// judgeSuspicion reports an active copy (the server that gets the mail of a database) that defers all mail, but has
+// not been declared dead. The evidence has three grades:
+//
+//  1. It has refused the test message. It is about to count as dead, so a failover can follow by itself.
+//  2. It has deferred the mail of several mailboxes. An administrator must act.
+//  3. It has deferred the mail of one mailbox, which may be the only one with a problem.
+//
+// Grades 2 and 3 are reported only after suspicionMin, and while mail waits.
 func (j *judgement) judgeSuspicion(d *api.Database) {
 	s, isSuspected := j.st.LeaderView.Suspicions[d.Name]
 	active := d.ActiveCopy()

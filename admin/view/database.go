@@ -74,6 +74,11 @@ const (
 
 // describeReplication returns how well a passive copy follows the active one. Only times count, and not
 // deliveries, because users also change their mailboxes while no mail arrives.
+//
+//  1. The copy is behind by the time since it was last known to be complete (missing.Through).
+//  2. A failover would send the mail since missing.At, which is earlier by a margin. The Safety Net begins to release
+//     that mail one hold time later. This is LossFrom.
+//  3. The copy is stale, so that an administrator must act, when it has used up a part of that time: see staleShare.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {
 	now := v.Tables.Applied().Time
 	hold := v.Params().SafetyNetHoldTime
@@ -87,7 +92,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 		margin := missing.Through.Sub(missing.At) // a failover also sends the mail of this time before
 		limit = (hold - margin) / staleShare
 		r.LossFrom = max(missing.At, v.Settings().Boundary.Created).Add(hold)
-	} else if n := len(record.Progress); n > 0 {
+	} else if n := len(record.Progress); n > 0 { // it is not known which mail it has, so count from its last record
 		since = record.Progress[n-1].At
 	}
 	if missing.BeyondSafetyNet { // mail is gone already, perhaps because the hold time was shorter

@@ -13,6 +13,9 @@ import (
 // Members describes all members for administrators, in the order of their names. The replicated state alone is
 // too slow to show a failure, and knows nothing about disks or connections. So Members combines the state with
 // the reports that the members have just sent about themselves.
+//
+// A member is shown as down if the state says so, or if it has been unreachable for awayMin. A retired member was
+// removed or replaced, but messages still refer to it. A draining member hands its messages over to the others.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
 	leader, leaderReplied := reports.OfLeader()
@@ -22,9 +25,10 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		unreachable = leader.Unreachable
 	}
 	b, _ := v.Boundary()
-	now := v.Tables.Applied().Time.Add(self.StateAge.Std())
+	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // without a leader, the state stands still
 	list := []api.MemberInfo{}
-	gaps := map[mail.MemberID]*api.Gap{} // by the member that has replaced the lost data directory
+	// A gap is the time whose delivered mail was lost with a disk. It is shown at the member that has replaced the disk.
+	gaps := map[mail.MemberID]*api.Gap{}
 	for f := range v.Gaps() {
 		gap := describeGap(f)
 		gaps[f.Successor] = &gap

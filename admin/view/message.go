@@ -22,7 +22,10 @@ func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 	return m, nil
 }
 
-// StateOf returns the state of a message, such as api.StateReady.
+// StateOf returns the state of a message, such as api.StateReady. The first case that applies counts. A message is
+// active while it has pending recipients. After that it is in the Safety Net, which keeps it for the hold time, so that
+// it can be sent again. Message.Hold has nothing to do with that time: it stops the delivery of an active message,
+// because the message is suspended, is in quarantine, or has caused internal errors (poison).
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():

@@ -12,6 +12,9 @@ import (
 // Request describes a resubmit request for administrators, with its progress and an estimate of the remaining
 // time. Such a request searches the Safety Net for delivered mail, and sends that mail again. Its children, the
 // shadow requests, send the mail that must come from the second member that keeps it.
+//
+// The Safety Net is the store of delivered mail. Two members keep each message in it: the primary server, which has
+// delivered the message, and the shadow server, which stands in if the primary server cannot send it.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
 	doc := api.Request{
 		ID:            r.Name(),
@@ -126,7 +129,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
 	for _, l := range []api.LeftOut{
-		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway},
+		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
 		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
 		{Reason: api.LeftOutMoved, Count: r.Counts.Moved},
 		{Reason: api.LeftOutGone, Count: r.Counts.Removed},
@@ -152,7 +155,7 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 	}
 	root := r
 	if r.Parent != 0 {
-		root, _ = v.Request(r.Parent)
+		root, _ = v.Request(r.Parent) // a shadow request has no search of its own
 	}
 	share := scanProgress(v, root)
 	done, all := 0, 0

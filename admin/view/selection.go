@@ -14,12 +14,20 @@ import (
 // Selection finds the messages that an administrator's filter selects, in one snapshot of the replicated state.
 // Lists and changes both use it, so that a change affects the messages that a list with the same filter shows.
 // The state can have millions of delivered messages, so a Selection reads the smallest index that fits the filter.
+//
+// A message is active while it has pending recipients. Then it is finished, and is kept in the Safety Net, so that a
+// resubmit request can send it again. A message is selected if all of these hold:
+//
+//  1. It meets the conditions for the whole message, such as sender and size.
+//  2. It has one of the wanted states. Without states it must be active, unless Filter.IncludesFinished.
+//  3. One and the same recipient meets all conditions for recipients. The reason of a quarantine can stand in for
+//     that recipient's reply.
 type Selection struct {
 	api.Filter
 	Names    Names
 	view     *tables.View
 	now      mail.Time
-	requests []uint64 // the request of the filter, and its shadow requests
+	requests []uint64 // the resubmit request of the filter, and its parts that other members serve
 }
 
 // NewSelection returns a selection. If the filter names an object that does not exist, such as a
@@ -223,7 +231,7 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	case s.Recipient != nil && !s.Recipient.MatchString(r.Address) && !s.Recipient.MatchString(r.Original),
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
-		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)),
+		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)), // Held: in the Safety Net
 		s.Reason != nil && (r.Reply == nil || !s.Reason.MatchString(r.Reply.String())):
 		return false
 	}

@@ -19,7 +19,7 @@ var csvColumns = map[string][]string{
 }
 
 // readCSV reads a table whose first row has the names of the columns. A row with members is a
-// group. Without names, the first column has the addresses.
+// group. If the first row names no column for the address, it is data, and the first column has the addresses.
 func (r *reader) readCSV(content []byte) {
 	c := csv.NewReader(bytes.NewReader(content))
 	c.Comma = findSeparator(content)
@@ -74,7 +74,7 @@ func (r *reader) addRow(line int, columns map[string]int, row []string) {
 		r.addTargets(line, address, members)
 		return
 	}
-	var aliases []string
+	var aliases []string // nil keeps the present aliases, while an empty list removes them
 	if _, ok := columns["aliases"]; ok {
 		aliases = r.parseList(line, cell("aliases"))
 	}

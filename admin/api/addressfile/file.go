@@ -155,7 +155,8 @@ func (r *reader) fail(line int, format string, a ...any) {
 	r.Problems = append(r.Problems, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
 }
 
-// refuse reports something that mailraft cannot do.
+// refuse reports an entry that is valid, but asks for something that mailraft cannot do. Unlike a mistake in the
+// file (fail), such an entry is only left out if Options.Skip is set.
 func (r *reader) refuse(line int, format string, a ...any) {
 	if r.Skip {
 		r.Skipped = append(r.Skipped, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
