@@ -102,7 +102,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
 	})
-	r.memory.complete(&st.Answers, st.Now())
+	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values
 	return st
 }
 

@@ -32,7 +32,8 @@ func dovecotSetupCommand() *cli.Command {
 		Usage: "add the settings for a failover to the Dovecot of this host",
 		Description: "It opens a port for LMTP, keeps deleted mail in the folder Expunged, " +
 			"and discards repeated deliveries that a mailbox has. " +
-			"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: flags that you leave out keep their values.\n" +
+			"It keeps your settings, shows each change, and reloads Dovecot. You can run it again: the settings of Dovecot keep their values " +
+			"if you leave out their flags, but --peer needs all flags of the pair again.\n" +
 			"For a pair of servers, run it with --doveadm-port on the second one, and then with --peer on the first one. " +
 			"There it asks for the secret that the second server has printed, and for a token of the role mailbox.\n" +
 			example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),

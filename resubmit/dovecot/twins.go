@@ -109,7 +109,9 @@ func chooseWhileApart(older, newer copies) step {
 			return step{loser: onlyOld, keeper: onlyNew, folder: oldCopy.Folder}
 		case oldCopy.isInInbox():
 			return step{loser: onlyOld, keeper: onlyNew}
-		case len(shared) > 0: // both are additional copies
+		case len(shared) > 0:
+			// The twins also share a folder, so the user has made both of these copies. They stay, and the
+			// twins in the shared folder are paired below.
 		case oldCopy.isMoved() && !newCopy.isMoved():
 			return step{loser: onlyOld, keeper: onlyNew, folder: oldCopy.Folder}
 		default:
@@ -149,6 +151,8 @@ func chooseInSameFolder(losers, keepers copies) step {
 }
 
 // chooseByTime puts the newer twin away if the user had filed or deleted the older one before the newer one arrived.
+// Dovecot renews the date of saving when a message moves to another folder, also to the folder for deleted mail.
+// So if all copies of the older twin have an earlier date, the user has not touched them since both could be seen.
 func chooseByTime(older, newer copies) step {
 	isEarly := func(m message) bool {
 		// Dovecot's date of saving can be too late, but not too early, so one server's word is enough.
@@ -156,11 +160,12 @@ func chooseByTime(older, newer copies) step {
 			return o.sharesFolder(m) && o.UID == m.UID && o.Saved < newer[0].Received
 		})
 	}
+	hasLateCopy := len(older.without(isEarly)) > 0
 	hasUndatedChange := older.has(func(m message) bool {
 		return m.isPutAway() || m.hasFlag(`\Deleted`) && !m.isExpunged
 	})
 	isKnownEverywhere := len(newer.without(older.hasSideOf)) == 0
-	if len(older.without(isEarly)) > 0 || hasUndatedChange || !isKnownEverywhere {
+	if hasLateCopy || hasUndatedChange || !isKnownEverywhere {
 		return step{}
 	}
 	return step{loser: newer.with(message.isVisible).without(message.isClaimed), keeper: older.with(message.isVisible)}
@@ -173,8 +178,9 @@ func (m message) isVisible() bool             { return !m.isExpunged && !m.hasFl
 func (m message) isPutAway() bool             { return !m.isVisible() && m.hasFlag(mail.TwinKeyword) }
 func (m message) isDeleted() bool             { return !m.isVisible() && !m.hasFlag(mail.TwinKeyword) }
 
-// isMoved reports whether the user, and not the delivery, has put the message into its folder. In INBOX
-// it reports only twins that the user has fetched back, because Dovecot also renews the date when it changes a UID.
+// isMoved reports whether the user, and not the delivery, has put the message into its folder. The sign is
+// a date of saving after the delivery. In INBOX this is not enough, because the synchronization gives messages
+// new UIDs there, which also renews the date. So in INBOX only a twin counts that we had put away before.
 func (m message) isMoved() bool {
 	const deliveryTime = 1 // second
 	return m.Saved > m.Received+deliveryTime && (!m.isInInbox() || m.hasFlag(mail.TwinKeyword))

@@ -10,6 +10,8 @@
 //
 // The package does not interpret records. It finds them by time and by terms, which the caller
 // chooses, such as addresses.
+//
+// A record is one key with its body. Each term is a further key, which refers to the record. key.go has the layout.
 package tracking
 
 import (
@@ -34,8 +36,9 @@ type Record struct {
 	ID    mail.ID  // the records are sorted by the time in it
 	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
-	// IsFirst lets the record share the keys of its terms with other records, which is faster. Set it only for the
-	// first write of a record, because shared keys are not replaced, so each further write would need more space.
+	// IsFirst means that no record with this ID was written before. It makes writing faster, because one key
+	// then serves all records of a burst that have the same term. A wrong value costs only space or time:
+	// such shared keys are never replaced, so each repeated write would add new ones.
 	IsFirst bool
 }
 
@@ -150,7 +153,8 @@ func addRecords(b *pebble.Batch, records []Record) error {
 		// The value begins with the high bytes of the log index, which are not in the key.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
-		if err := b.Set(recordsOf(dayOf(r.ID)).ref(refOf(r.ID)), value, nil); err != nil {
+		recordKey := recordsOf(dayOf(r.ID)).ref(refOf(r.ID)) // the day, and the short form of the ID
+		if err := b.Set(recordKey, value, nil); err != nil {
 			return err
 		}
 	}
@@ -163,8 +167,8 @@ func addRecords(b *pebble.Batch, records []Record) error {
 }
 
 // makeTermKeys returns the keys by which Search finds the records: a term, followed by references to
-// records. New records of the same time slot share one key for a term (see key). The keys are sorted,
-// because Pebble inserts a key faster if it is near the previous key.
+// records. New records of the same slot, a period of 256 milliseconds, share one key for a term. The keys
+// are sorted, because Pebble inserts a key faster if it is near the previous key.
 func makeTermKeys(records []Record) (keys []key) {
 	type place struct {
 		term term
