@@ -196,7 +196,7 @@ func checkShadowServers(v *tables.View, removed tables.Member) error {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict,
-		"without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451; "+
+		"without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451 once it stops; "+
 			"start another member first, or use: mailraft boundary drain %s --force", removed.Name, n, removed.Name)
 }
 

@@ -74,8 +74,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
-	// The parameters demand a shadow server, and no holder qualifies. A draining holder is the last resort.
-	if a.shadow = findDrainingShadow(t, s); a.shadow == 0 {
+	if a.shadow = findDrainedShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
 	return a, nil
@@ -136,20 +135,12 @@ func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Re
 	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.NextVoters, holds), len(b.NextVoters))
 }
 
-// findDrainingShadow returns a holder that is still being drained, or zero. A draining member normally gets no new
-// mail, but the primary server may have sent it the content before it knew of the drain.
-//
-// The drain can only end after some other member has replaced the holder as shadow server. So the result is also
-// zero if no member in service could be the shadow server of this primary server.
-func findDrainingShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
+// findDrainedShadow returns a holder that is drained or being drained and can be the shadow server, or zero.
+// Such a member gets new mail only if no member in service has stored the content, usually because they are down.
+func findDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	settings := t.Settings()
-	if !slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return settings.CanShadow(&m, s.Primary) }) {
-		return 0
-	}
 	for _, m := range settings.Members {
-		isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
-		isHolder := m.ID != s.Primary && slices.Contains(s.Holders, m.ID)
-		if m.Up && isDraining && isHolder {
+		if settings.CanShadow(&m, s.Primary) && slices.Contains(s.Holders, m.ID) {
 			return m.ID
 		}
 	}
@@ -166,6 +157,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Origin = origin
 	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
 	NoteShadow(t, e.Message)
+	reopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
 	relay := s.Envelope.Relay || !origin.IsZero() // our own DSNs may go to any address
 	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.

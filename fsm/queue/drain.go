@@ -15,8 +15,11 @@ import (
 //     and delivered messages that the member keeps (its Safety Net). This happens in passes over all messages, a
 //     piece at a time. Messages that cannot be moved yet are tried again in the next pass.
 //
-// The drain ends after a pass that finds no message with the member. If a member was removed (retired) without a
-// drain, the same passes find other members for its Safety Net. Its Phase is PhaseHolders meanwhile.
+// The drain ends after a pass that finds no message with the member. After the removal of a
+// failed member, the same passes find other members for its Safety Net.
+//
+// If no member in service can store the second copy of a new message, a drained member becomes its
+// shadow server (accept.go). Then the drain continues until another member has replaced it.
 
 // Drain applies the command Drain. Stopping a drain also cancels a removal that waits for its
 // end.
@@ -61,6 +64,16 @@ func resetDrain(m *tables.Member) {
 	m.Drained = 0
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	m.HandOverNumber++
+}
+
+// reopenDrain continues the drain of a member that has become the shadow server of a new message, so that
+// operators do not take it for drained and stop it. A running pass finds the message, because its id is the highest.
+func reopenDrain(t *tables.Tx, id mail.MemberID) {
+	if cached := t.Settings().Member(id); cached != nil && cached.Drained != 0 {
+		m := *cached
+		m.Drained, m.Remaining = 0, 1
+		t.PutMember(m)
+	}
 }
 
 // HandOver applies the command HandOver. A message stays with the draining member if no

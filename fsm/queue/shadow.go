@@ -11,9 +11,9 @@ import (
 // default it prefers another site, so that the loss of one site does not hit both. All members must choose
 // alike, so the random ID of the content stands in for a random number.
 
-// ChooseShadow returns the shadow server for a message of the primary server, or zero if there is none. The member
-// must qualify, must be in service, and must be at a site that the parameter shadow-message-preference allows.
-// spread is the ID of the content, and distributes messages among equally good members.
+// ChooseShadow returns the shadow server for a message of the primary server: one of the members
+// in service that CanShadow allows and that qualify, or zero if there is none. The spread
+// distributes messages among equally good members.
 func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {

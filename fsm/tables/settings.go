@@ -52,10 +52,15 @@ func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
 func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 
 // CanShadow reports whether a member can be the shadow server, the standby, for messages that the primary
-// server delivers: it is another member, it is in service, and shadow-message-preference allows its site.
+// server delivers: it is another running member, and shadow-message-preference allows its site.
 // Uploads wait for such a member to store the content, because Accept is refused without one.
+//
+// A drained member counts as long as it votes, so that a working quorum can accept mail. It is only the
+// last resort: callers prefer members that are in service.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	if m.ID == primary || !m.InService() {
+	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID)
+	isAvailable := m.InService() || isDrainedVoter
+	if m.ID == primary || !isAvailable {
 		return false
 	}
 	switch s.Params.ShadowMessagePreference {

@@ -40,6 +40,10 @@ var controls = []struct {
 		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
 		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
+	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
+		[]string{"TestScripts"}, "all mail is refused while one member is drained and another one is down"},
+	{build.Edit{File: "fsm/queue/accept.go", Old: "reopenDrain(t, a.shadow)", New: ""},
+		[]string{"TestScripts"}, "a member is shown as drained although it has the only second copy of a message"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

@@ -56,7 +56,7 @@ func (h *Holders) Min(voters int) int {
 }
 
 // Preferred reports whether the holders of a content are as good as
-// possible: a majority even if the parameters allow fewer, a member that can be the
+// possible: a majority even if the parameters allow fewer, a member in service that can be the
 // shadow server, and one at another site if there is such a member. An upload waits
 // for this only briefly.
 func (h *Holders) Preferred(holders []mail.MemberID) bool {
@@ -64,7 +64,9 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
 	}
-	return isMajority(s, holders) && h.hasShadow(s, holders, anySite) && h.hasShadow(s, holders, otherSite)
+	inService := (*tables.Member).InService
+	atOtherSite := func(m *tables.Member) bool { return m.InService() && !s.SameSite(m, h.self) }
+	return isMajority(s, holders) && h.hasShadow(s, holders, inService) && h.hasShadow(s, holders, atOtherSite)
 }
 
 // Enough reports whether the state machine accepts a message that the
@@ -78,24 +80,22 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 	}
 	// Min has already required a majority of the present voters.
 	votersAreChanging := s.Boundary.NextVotersIndex != 0
-	return (!votersAreChanging || isMajority(s, holders)) && h.hasShadow(s, holders, anySite)
+	anyMember := func(*tables.Member) bool { return true }
+	return (!votersAreChanging || isMajority(s, holders)) && h.hasShadow(s, holders, anyMember)
 }
 
 func isMajority(s *tables.Settings, holders []mail.MemberID) bool {
 	return s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
 
-// Values for the argument remote of hasShadow.
-const anySite, otherSite = false, true
-
 // hasShadow reports whether a holder can be the shadow server of this member's
-// messages. With remote, only members at other sites count. It also returns true if
+// messages. Only members that qualify count. It also returns true if
 // the boundary has no such member, because waiting for one would be useless.
-func (h *Holders) hasShadow(s *tables.Settings, holders []mail.MemberID, remote bool) bool {
+func (h *Holders) hasShadow(s *tables.Settings, holders []mail.MemberID, qualifies func(*tables.Member) bool) bool {
 	exists := false
 	for i := range s.Members {
 		mb := &s.Members[i]
-		if !s.CanShadow(mb, h.self) || remote && s.SameSite(mb, h.self) {
+		if !s.CanShadow(mb, h.self) || !qualifies(mb) {
 			continue
 		}
 		if slices.Contains(holders, mb.ID) {

@@ -1,0 +1,35 @@
+package queue
+
+import (
+	"testing"
+
+	"mailraft/fsm/params"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+type fixedSettings struct{ settings tables.Settings }
+
+func (f *fixedSettings) Settings() *tables.Settings { return &f.settings }
+
+// Member 2 is drained. Its copy is enough, because member 3 may be dead without being declared down. But an
+// upload waits briefly for member 3, so that the drain stays finished while that member works.
+func TestDrainedHolderIsTheLastResort(t *testing.T) {
+	state := &fixedSettings{settings: tables.Settings{
+		Params:   params.Standard,
+		Boundary: tables.Boundary{Voters: []mail.MemberID{1, 2, 3}},
+		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true, Draining: true, Drained: 1}, {ID: 3, Up: true}},
+	}}
+	h := NewHolders(1, state)
+	withDrained := []mail.MemberID{1, 2}
+	if !h.Enough(withDrained) {
+		t.Error("the copy of the drained member is not enough")
+	}
+	if h.Preferred(withDrained) {
+		t.Error("an upload does not wait for the member in service")
+	}
+	state.settings.Members[2].Up = false
+	if !h.Preferred(withDrained) {
+		t.Error("an upload waits for a member that is down")
+	}
+}
