@@ -358,6 +358,23 @@ func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
 	return *best, nil
 }
 
+// Silent returns the other members that have not answered this leader within answerAge. On a busy machine
+// that includes healthy members, so callers may only avoid them, and must not take anything from them.
+func (n *Node) Silent() (ids []mail.MemberID) {
+	l := n.readyLeadership()
+	if l == nil {
+		return nil
+	}
+	since := n.clock.Boot() - answerAge
+	for _, s := range n.Configuration().Servers {
+		id, _ := mail.ParseMemberID(string(s.ID))
+		if id != n.cfg.ID && !n.transport.hasAnswered(s.ID, l.term, since) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // ErrNoSuccessor means that the requested member, or any other, cannot lead now.
 var ErrNoSuccessor = errors.New(
 	"no other voter can lead now: each is down, behind or drained, or did not become the leader when it was chosen before")

@@ -662,9 +662,13 @@ func (s *script) flap(a args) string {
 	return ""
 }
 
-// resubmit 7 rows=10: one Advance of request 7.
+// resubmit 7 rows=10 silent=m1,m2: one Advance of request 7.
 func (s *script) resubmit(a args) string {
-	return s.apply(command.KindAdvance, command.Advance{Request: uint64(s.int(a.word(0))), Rows: s.int(a.get("rows", "64"))})
+	return s.apply(command.KindAdvance, command.Advance{
+		Request: uint64(s.int(a.word(0))),
+		Rows:    s.int(a.get("rows", "64")),
+		Silent:  s.memberList(a.get("silent", "")),
+	})
 }
 
 func (s *script) queue(a args) string {

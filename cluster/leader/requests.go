@@ -57,7 +57,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int) {
 
 // Advance lets a request handle its next messages, and looks at no more than rows deliveries.
 func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Piece, error) {
-	a, err := t.propose(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows})
+	a, err := t.propose(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Silent: t.node.Silent()})
 	return resubmit.Piece{Messages: a.Count, More: a.More}, err
 }
 

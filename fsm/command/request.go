@@ -33,6 +33,8 @@ type RequestAdd struct {
 type Advance struct {
 	Request uint64 `cbor:"1,keyasint"`
 	Rows    int    `cbor:"2,keyasint"` // deliveries to look at, at most
+	// Silent lists the members that do not answer the leader. The state has a dead member as up for half a minute.
+	Silent []mail.MemberID `cbor:"3,keyasint,omitempty"`
 }
 
 // RequestChange suspends, resumes or cancels a request, including its parts (shadow requests).

@@ -5,42 +5,21 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
-	"mailraft/internal/mail"
 )
 
 // A resubmission is a message that sends delivered mail again, because a resubmit request asks for it.
-// Package safetynet creates resubmissions, and this package delivers them like other mail. Meanwhile, the
-// request must show for how many recipients each server sends mail, and which deliveries it still waits for.
-// The functions here update that. They are not in safetynet, because that package imports this one.
+// Package safetynet creates resubmissions, and this package expands and delivers them like other mail. The
+// functions here keep the recipients and waits of the request right meanwhile. They are not in safetynet,
+// because that package imports this one.
 
-// filterExpanded is called while a large group address of a resubmission is expanded piece by piece. It
-// returns the recipients in the next piece that the request asks for, and counts them in the request.
+// filterExpanded returns those of the next members of a resubmission's groups that the request asks for.
 // The expansion has already left out recipients that have the message.
 func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) []directory.Resolved {
 	r := t.EditRequest(m.Request)
 	if r == nil {
 		return nil // the request ended long ago and was removed
 	}
-	next = slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
-	if len(next) > 0 {
-		// The server that first delivered a message sends it again to the recipients that it has recorded.
-		// Groups are expanded again only if another server stands in, and that server owns m now.
-		const shadow = true
-		CountServed(r.Request, m.Primary, shadow, len(next))
-	}
-	return next
-}
-
-// CountServed records in a request that the server by sends mail to n more recipients. shadow means that
-// this server stands in for the server that delivered the mail first.
-func CountServed(r *tables.Request, by mail.MemberID, shadow bool, n int) {
-	for i := range r.ServedBy {
-		if s := &r.ServedBy[i]; s.Member == by && s.Shadow == shadow {
-			s.Count += n
-			return
-		}
-	}
-	r.ServedBy = append(r.ServedBy, tables.RequestServer{Member: by, Shadow: shadow, Count: n})
+	return slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(x) })
 }
 
 // stopWaiting is called when recipient i has got the message after all, so that no open request keeps waiting

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -130,9 +129,7 @@ func (p *Plan) add(d *decider, c choice) {
 	countPlanned(r, c, len(c.recipients))
 	d.planned.add(c.origin, c.recipients)
 
-	// Advance would leave large groups of recipients to later entries, so they are expanded here. Only a standby
-	// member sends to groups, when it resolves the original envelope again.
-	const byStandby = true
+	// Advance would leave large groups of recipients to later entries, so they are expanded here.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.wasSentKey(&c, addressKey) }
@@ -143,7 +140,6 @@ func (p *Plan) add(d *decider, c choice) {
 				recipients = append(recipients, resubmissionTo(x))
 			}
 		}
-		queue.CountServed(r, c.source.server, byStandby, len(recipients))
 		countPlanned(r, c, len(recipients))
 		d.planned.add(c.origin, recipients)
 	}
@@ -157,6 +153,7 @@ func countPlanned(r *tables.Request, c choice, n int) {
 	if n > 0 {
 		r.Counts.Messages++
 		r.Counts.Sent += n
+		r.CountServed(c.source.server, n)
 		r.Counts.Bytes += c.message.Content.Size
 	}
 }

@@ -55,6 +55,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Answer {
 		endRequest(t, r, tables.RequestFailed, refusal.String(), "")
 		return command.Answer{}
 	}
+	d.silent = c.Silent
 	// Deliveries that waited for a member go before the rest of the scan.
 	if w, ok := nextServable(t.Tables, r.Request, t.Now()); ok {
 		resumeWaiting(t, r, d, w, rows)

@@ -3,7 +3,6 @@ package safetynet
 import (
 	"slices"
 
-	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -36,10 +35,6 @@ func count(r *tables.Request, c choice) {
 		if c.source.lost && slices.Contains(c.selected, i) {
 			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the message
 		}
-	}
-	if n := len(c.recipients); n > 0 {
-		byStandby := c.source.onBehalf != 0 // the server stands in for the member that delivered the message
-		queue.CountServed(r, c.source.server, byStandby, n)
 	}
 }
 

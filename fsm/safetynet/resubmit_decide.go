@@ -28,6 +28,7 @@ type decider struct {
 	request    *tables.Request
 	now        mail.Time
 	resubmitTo directory.Resolved // mailbox of request.ResubmitTo; zero if it names none
+	silent     []mail.MemberID    // members that do not answer the leader; a dry run knows none
 
 	// resolveAgain is true if the parameter shadow-resubmit-recipients is
 	// "original". Then a Shadow Safety Net does not send a message to its previous
@@ -197,11 +198,13 @@ func (d *decider) shadowSource(m *tables.Message) source {
 }
 
 // findServer returns a running member that has the content of a message, or zero.
-// Preferred members come first, in their order. A member that is being drained, or
+// Preferred members come first, in their order. A member that is being drained, is silent, or
 // that the request calls unresponsive, is only chosen if there is no other.
 func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail.MemberID {
 	s := d.Settings()
-	unresponsive := func(mb *tables.Member) bool { return slices.Contains(d.request.Unresponsive, mb.ID) }
+	unresponsive := func(mb *tables.Member) bool {
+		return slices.Contains(d.request.Unresponsive, mb.ID) || slices.Contains(d.silent, mb.ID)
+	}
 	for _, id := range preferred {
 		if mb := s.Member(id); mb != nil && mb.InService() && mb.Has(m) && !unresponsive(mb) {
 			return id

@@ -1,5 +1,11 @@
 package tables
 
+import (
+	"slices"
+
+	"mailraft/internal/mail"
+)
+
 // A resubmit request sends delivered mail again by creating new messages, its resubmissions. Its counts
 // show the progress, and decide when it is complete. No command updates them: Save compares what a
 // resubmission contributes before and after each change, so the counts are right whichever command has
@@ -9,6 +15,7 @@ package tables
 type outcomes struct {
 	messages, expanding int // 0 or 1
 	bytes               int64
+	server              mail.MemberID // its primary server
 
 	sent, delivered, duplicates, missing, failed, deferred int // recipients
 }
@@ -18,6 +25,7 @@ func (m *Message) outcomes() (o outcomes) {
 	if m.Request == 0 {
 		return o
 	}
+	o.server = m.Primary
 	if m.Status == StatusExpanding {
 		o.expanding = 1
 	}
@@ -68,4 +76,26 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Missing += now.missing - before.missing
 	c.Failed += now.failed - before.failed
 	c.Deferred += now.deferred - before.deferred
+
+	// After a takeover, the new primary server sends to the recipients that were pending.
+	if now.server != before.server {
+		pending := before.sent - before.delivered - before.failed
+		r.CountServed(before.server, -pending)
+		r.CountServed(now.server, pending)
+	}
+	r.CountServed(now.server, now.sent-before.sent)
+}
+
+// CountServed adds n to the recipients to which a member sends mail for the request. A member
+// without recipients is not listed.
+func (r *Request) CountServed(by mail.MemberID, n int) {
+	i := slices.IndexFunc(r.ServedBy, func(s RequestServer) bool { return s.Member == by })
+	if i < 0 {
+		i = len(r.ServedBy)
+		r.ServedBy = append(r.ServedBy, RequestServer{Member: by, Shadow: r.OnBehalfOf != 0})
+	}
+	r.ServedBy[i].Count += n
+	if r.ServedBy[i].Count == 0 {
+		r.ServedBy = slices.Delete(r.ServedBy, i, i+1)
+	}
 }

@@ -44,6 +44,10 @@ var controls = []struct {
 		[]string{"TestScripts"}, "all mail is refused while one member is drained and another one is down"},
 	{build.Edit{File: "fsm/queue/accept.go", Old: "reopenDrain(t, a.shadow)", New: ""},
 		[]string{"TestScripts"}, "a member is shown as drained although it has the only second copy of a message"},
+	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "d.silent = c.Silent", New: ""},
+		[]string{"TestScripts"}, "a resubmit request gives work to a dead member"},
+	{build.Edit{File: "fsm/tables/request_counts.go", Old: "if now.server != before.server {", New: "if false {"},
+		[]string{"TestScripts"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
