@@ -41,13 +41,13 @@ var controls = []struct {
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
 		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
-		[]string{"TestScripts"}, "all mail is refused while one member is drained and another one is down"},
+		[]string{"TestScripts/drain-mail"}, "all mail is refused while one member is drained and another one is down"},
 	{build.Edit{File: "fsm/queue/accept.go", Old: "reopenDrain(t, a.shadow)", New: ""},
-		[]string{"TestScripts"}, "a member is shown as drained although it has the only second copy of a message"},
+		[]string{"TestScripts/drain-mail"}, "a member is shown as drained although it has the only second copy of a message"},
 	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "d.silent = c.Silent", New: ""},
-		[]string{"TestScripts"}, "a resubmit request gives work to a dead member"},
+		[]string{"TestScripts/resubmit-silent"}, "a resubmit request gives work to a dead member"},
 	{build.Edit{File: "fsm/tables/request_counts.go", Old: "if now.server != before.server {", New: "if false {"},
-		[]string{"TestScripts"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
+		[]string{"TestScripts/resubmit-silent"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
