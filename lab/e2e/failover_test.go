@@ -126,7 +126,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 		Params: map[string]string{"resubmit-rate": "20/s", "unresponsive-primary-timeout": "3s",
 			"failover-after": "1m"}, // prevents an automatic failover
 	})
-	const count = 600
+	const count = 800 // at this rate, the request outlasts the failures
 	s := b.newSender(count, 6, 0)
 	s.Size = func(n int) int { return 500 + n%2000 }
 	s.Run(b.ctx)
