@@ -14,6 +14,7 @@ import (
 
 	"mailraft/admin"
 	"mailraft/internal/files"
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
@@ -158,9 +159,9 @@ func (f *Frontend) openSMTP() error {
 	return nil
 }
 
-// findFaults opens the listeners that are closed, and describes those that do not work.
+// findFaults opens the listeners that are closed, and describes what does not work.
 func (f *Frontend) findFaults() []string {
-	return append(f.ports.Check(), f.listeners.Open()...)
+	return slices.Concat(f.ports.Check(), f.listeners.Open(), logbuffer.Stderr.Faults())
 }
 
 // ClosedPorts returns why an SMTP listener is closed, and how many are.

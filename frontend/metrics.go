@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/metric"
 	"mailraft/smtpd/ingress"
 )
@@ -26,6 +27,8 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 		float64(n.uncertain.Load()))
 	w.Gauge("frontend_certificate_end_seconds", "Expiry of the front end's certificate for the boundary, as a Unix time.",
 		float64(f.boundary.identity.current().Cert.Leaf.NotAfter.Unix()))
+	w.Counter("frontend_log_dropped_lines_total", "Log lines that were dropped because the reader of the log had stalled.",
+		float64(logbuffer.Stderr.Dropped()))
 	for _, m := range f.boundary.sortedMembers() {
 		s := m.status()
 		w.Gauge("frontend_member_ready", "1 if a member accepts transactions.", metric.Bool(s.Ready), "member", s.Name)

@@ -3,6 +3,7 @@ package member
 import (
 	"net"
 
+	"mailraft/internal/logbuffer"
 	"mailraft/member/datadir"
 	"mailraft/smtpd"
 )
@@ -35,6 +36,7 @@ func (m *Member) findFaults() []string {
 	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault != "" {
 		faults = append(faults, fault)
 	}
+	faults = append(faults, logbuffer.Stderr.Faults()...)
 	return append(faults, m.inventories.FindIMAPFaults()...)
 }
 

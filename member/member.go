@@ -20,6 +20,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/files"
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 	"mailraft/member/alert"
 	"mailraft/member/boundary"
@@ -79,6 +80,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 	if fatal == nil {
 		fatal = func(err error) {
 			log.Error("fatal error, this member stops", "error", datadir.AddRemedy(&c, err))
+			logbuffer.Stderr.Close()
 			os.Exit(datadir.ExitCode(err))
 		}
 	}

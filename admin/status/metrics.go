@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/tables"
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 	"mailraft/internal/metric"
 )
@@ -48,6 +49,8 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	w.Gauge("time_trusted", "1 if the clocks of a majority agree.", metric.Bool(st.LeaderView.TimeTrusted))
 	w.Gauge("time_ahead_seconds", "How far the time of the boundary is ahead of the members' clocks.",
 		st.LeaderView.TimeAhead.Std().Seconds())
+	w.Counter("log_dropped_lines_total", "Log lines that were dropped because the reader of the log had stalled.",
+		float64(logbuffer.Stderr.Dropped()))
 	writeMembers(w, st.Members)
 	writeMember(w, &st.Member)
 	writePressure(w, &st.Member.Pressure)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 	"mailraft/resubmit/dovecot"
 
@@ -101,6 +102,7 @@ func syncDovecot(c *cli.Context) error {
 		r := pair.Synchronize(c.Context)
 		return errors.Join(printRound(c, "synchronized", r), reportRound(c, r))
 	}
+	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
 	pair.Patience = 30 * time.Second
 	defer pair.Wait()
 	for next := time.Tick(c.Duration("every")); ; {

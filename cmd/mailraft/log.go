@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 
+	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -21,14 +22,14 @@ const (
 	priorityDebug   = "<7>"
 )
 
-// newLogger returns the logger of a member or a front end. It writes to standard error.
+// newLogger returns the logger of a command that keeps running. It writes to standard error, and never waits for the reader.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
-	var out io.Writer = mail.EscapingWriter{Writer: os.Stderr}
+	var out io.Writer = mail.EscapingWriter{Writer: logbuffer.Stderr}
 	isJournal := writesToJournal(os.Stderr)
 	if isJournal {
 		out = newJournalWriter(out)
 	}
-	return hclog.New(&hclog.LoggerOptions{
+	log := hclog.New(&hclog.LoggerOptions{
 		Name:               name,
 		Level:              hclog.LevelFromString(level),
 		Output:             out,
@@ -36,12 +37,20 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 		JSONEscapeDisabled: true,
 		DisableTime:        isJournal && !asJSON, // the journal records the time itself
 	})
+	logbuffer.Stderr.Use(func(lines int) {
+		log.Error("log lines were dropped, because the reader of the log had stalled", "lines", lines)
+	})
+	return log
 }
 
 // errorWriter returns a writer for the error that ends a command. If out is connected with the
 // journal, the error gets its priority there.
 func errorWriter(out io.Writer) io.Writer {
-	if f, ok := out.(*os.File); ok && writesToJournal(f) {
+	f, isFile := out.(*os.File)
+	if f == os.Stderr && logbuffer.Stderr.IsUsed() {
+		out = logbuffer.Stderr // the error must follow the log, and must not block the exit
+	}
+	if isFile && writesToJournal(f) {
 		return priorityWriter{out, priorityError}
 	}
 	return out

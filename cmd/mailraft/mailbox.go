@@ -8,9 +8,7 @@ import (
 	"time"
 
 	"mailraft/deliver/mailbox"
-	"mailraft/internal/mail"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/urfave/cli/v2"
 )
 
@@ -48,7 +46,7 @@ func serveMailbox(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	log := hclog.New(&hclog.LoggerOptions{Name: "mailbox", Output: mail.EscapingWriter{Writer: os.Stderr}})
+	log := newLogger("mailbox", "info", false)
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Create: true, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"syscall"
 
+	"mailraft/internal/logbuffer"
 	"mailraft/member"
 
 	"github.com/urfave/cli/v2"
@@ -25,6 +26,7 @@ func main() {
 	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
 	code := run(ctx, os.Args, os.Stdin, os.Stdout, os.Stderr)
 	stop()
+	logbuffer.Stderr.Close()
 	os.Exit(code)
 }
 

@@ -48,6 +48,8 @@ var controls = []struct {
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request gives work to a dead member"},
 	{build.Edit{File: "fsm/tables/request_counts.go", Old: "if now.server != before.server {", New: "if false {"},
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
+	{build.Edit{File: "internal/logbuffer/logbuffer.go", Old: "case <-time.After(flushTime):", New: ""},
+		[]string{"TestCloseDoesNotWaitForAStalledReader"}, "a process does not exit while the reader of its log stalls"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

@@ -51,10 +51,13 @@ func (b *boundary) checkClientRights() (tokens []string) {
 	want("looks", 77, "neither changes nor reading mail", "boundary", "token")
 	want("looks", 77, "neither changes nor reading mail", "snapshot", "save", filepath.Join(dir, "all"))
 	want("changes", 0, "", "config", "set", "failover-after=31s", "--reason", "from afar")
-	text, err := os.ReadFile(filepath.Join(b.Members[0].Dir, "mailraft.log"))
-	if err != nil || !strings.Contains(string(text), `"by":"changes"`) {
-		b.t.Errorf("the log does not name the client that made the change: %v", err)
-	}
+	b.eventually("the log names the client that made the change", func() error {
+		text, err := os.ReadFile(filepath.Join(b.Members[0].Dir, "mailraft.log"))
+		if err == nil && !strings.Contains(string(text), `"by":"changes"`) {
+			err = errNotYet
+		}
+		return err
+	})
 	if out := b.cli("boundary", "client", "list"); !strings.Contains(out, "looks") || !strings.Contains(out, "changes") {
 		b.t.Errorf("clients: %s", out)
 	}
