@@ -252,7 +252,7 @@ func (n *Node) Boot() time.Duration { return n.clock.Boot() }
 // Lease returns the lease of this member.
 func (n *Node) Lease() *Lease { return n.lease }
 
-// Leader returns the leader that this member knows, or zero values if it knows none.
+// Leader returns the leader that this member knows and its contact for Config.Link, or zero values if it knows none.
 func (n *Node) Leader() (id mail.MemberID, addr string) {
 	e := n.epoch.Load()
 	return e.leader, e.addr

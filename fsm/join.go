@@ -153,7 +153,7 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
 }
 
 // checkAddr refuses a new member if its address belongs to a member that it does not
-// replace, because Raft requires unique addresses.
+// replace, because only one of them could be reached there.
 func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Answer {
 	for other := range t.Members() {
 		stays := other.ID != replaces && other.Retired == 0 && !other.Leaving

@@ -13,8 +13,8 @@ import (
 // the quorum. So a running member is drained first, which moves its mail to other members. Then it is
 // retired: it is shut out, but its row stays until no message refers to it.
 
-// updateMember applies MemberSet. It refuses the address of another member, because Raft requires unique
-// addresses.
+// updateMember applies MemberSet. It accepts the address of another member, because two members that swap
+// their addresses record them one after the other.
 func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
@@ -30,11 +30,6 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	}
 	if m.Addr == addr && m.Settings() == settings {
 		return command.Answer{}
-	}
-	for o := range t.Members() {
-		if o.ID != m.ID && addr != m.Addr && o.Addr == addr {
-			return command.Refuse(550, "5.5.0", "%s is the address of %s", c.Addr, o.Name)
-		}
 	}
 	m.Addr = addr
 	m.SMTP, m.Host, m.Site = settings.SMTP, settings.Host, settings.Site

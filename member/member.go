@@ -173,7 +173,7 @@ func (m *Member) openCluster() (err error) {
 	close(opened)
 	m.onClose(func() { m.logCloseError("cluster port", m.port.Close()) })
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
-	raftTransport, err := transport.New(m.port, m.id.Addr, raftLogger,
+	raftTransport, err := transport.New(m.port, m.id.ID.Contact(m.id.Addr), raftLogger,
 		transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ func (m *Member) openTracker() (err error) {
 		Caller:  m.caller,
 		State:   m.fsm,
 		SizeMax: m.trackingSpace,
-		Peers:   m.peerAddresses,
+		Peers:   m.peerContacts,
 		MayCopy: func() bool {
 			refill := m.repair.Progress()
 			return refill.Missing == 0 && !refill.Counting

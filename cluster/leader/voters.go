@@ -64,7 +64,7 @@ func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
 		servers[s.ID] = s
 	}
 	members := d.members()
-	// Removals come first, because a successor may have the same address.
+	// Removals come first, so that a replaced member leaves before its successor joins.
 	for _, m := range members {
 		if s, ok := servers[raft.ServerID(m.ID.String())]; ok && mustLeave(m) {
 			return d.removeServer(ctx, term, b, m, s)
@@ -74,8 +74,7 @@ func (d *Duties) reconcileVoters(ctx context.Context, term uint64) error {
 		s, configured := servers[raft.ServerID(m.ID.String())]
 		changed, err := d.reconcileMember(ctx, term, b, m, s, configured)
 		if err != nil && ctx.Err() == nil && !errors.Is(err, cluster.ErrNotLeader) {
-			// For example, Raft refuses two members with the same address. An operator
-			// has to correct that; other members and duties continue.
+			// Other members and duties continue.
 			d.change.pauseUntil = d.node.Boot() + errorPause
 			d.log.Warn("cannot change Raft membership, will retry", "member", m.Name, "address", m.Addr, "error", err)
 			continue
@@ -106,18 +105,18 @@ func (d *Duties) reconcileMember(
 	case mustLeave(m):
 		return false, nil
 	case !configured:
-		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Addr, b.ConfigIndex); err == nil {
+		if _, err = d.node.AddNonvoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
 	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID, votersWithMember):
 		announcement := command.VotersChange{Voters: votersWithMember, ConfigIndex: b.ConfigIndex}
 		err = d.proposeChange(ctx, term, command.KindVotersChange, announcement)
-	case string(s.Address) != m.Addr:
+	case string(s.Address) != m.Contact():
 		setAddress := d.node.AddVoter
 		if s.Suffrage == raft.Nonvoter {
 			setAddress = d.node.AddNonvoter
 		}
-		if _, err = setAddress(ctx, m.ID, m.Addr, b.ConfigIndex); err == nil {
+		if _, err = setAddress(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member has a new address", "member", m.Name, "address", m.Addr)
 		}
 	default:
@@ -228,7 +227,7 @@ func (d *Duties) proposeVoters(ctx context.Context, b tables.Boundary) error {
 		if m.ID != id {
 			continue
 		}
-		if _, err := d.node.AddVoter(ctx, m.ID, m.Addr, b.NextVotersBase); err != nil {
+		if _, err := d.node.AddVoter(ctx, m.ID, m.Contact(), b.NextVotersBase); err != nil {
 			return err
 		}
 		d.log.Info("member is a voter", "member", m.Name)

@@ -18,7 +18,7 @@ import (
 type Peer struct {
 	ID    mail.MemberID
 	Name  string
-	Addr  string
+	Addr  string // passed to Config.Dial
 	Voter bool
 }
 

@@ -46,7 +46,7 @@ type Transport struct {
 }
 
 // New returns a transport that uses the port's listener for Raft. advertise is the
-// address at which other members reach this one.
+// text by which other members dial this one.
 func New(p *port.Port, advertise string, logger hclog.Logger, options ...Option) (raft.Transport, error) {
 	if advertise == "" {
 		return nil, errors.New("raft transport: the advertised address is empty")

@@ -97,6 +97,9 @@ type MemberSettings struct {
 	Site string `cbor:"3,keyasint,omitempty"`
 }
 
+// Contact returns the text by which other members call this member.
+func (m *Member) Contact() string { return m.ID.Contact(m.Addr) }
+
 // Settings returns what the member has reported last.
 func (m *Member) Settings() MemberSettings {
 	return MemberSettings{SMTP: m.SMTP, Host: m.Host, Site: m.Site}

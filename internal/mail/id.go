@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 )
 
 // This file defines the ids of messages, of their stored bytes, and of members.
@@ -165,6 +166,21 @@ func ParseMemberID(s string) (MemberID, error) {
 
 // String returns the id as 16 hexadecimal digits.
 func (m MemberID) String() string { return fmt.Sprintf("%016x", uint64(m)) }
+
+// Contact returns ID@ADDRESS, the text by which members call each other. The id says which member
+// must answer, and the address only where to look first. So a call never reaches another member
+// that has taken over the address.
+func (m MemberID) Contact(addr string) string { return m.String() + "@" + addr }
+
+// SplitContact returns the parts of a contact. For a plain address, the id is zero.
+func SplitContact(contact string) (id MemberID, addr string) {
+	text, addr, _ := strings.Cut(contact, "@")
+	id, err := ParseMemberID(text)
+	if err != nil {
+		return 0, contact
+	}
+	return id, addr
+}
 
 // MarshalText implements encoding.TextMarshaler. Zero becomes an empty text.
 func (m MemberID) MarshalText() ([]byte, error) {

@@ -50,6 +50,10 @@ var controls = []struct {
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
 	{build.Edit{File: "internal/logbuffer/logbuffer.go", Old: "case <-time.After(flushTime):", New: ""},
 		[]string{"TestCloseDoesNotWaitForAStalledReader"}, "a process does not exit while the reader of its log stalls"},
+	{build.Edit{File: "member/peering/addresses.go", Old: "a.claims[id], ownFormer}", New: "a.claims[id], ownFormer[:0]}"},
+		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "two members that swap their addresses do not find each other"},
+	{build.Edit{File: "member/peering/addresses.go", Old: "who.Member != 0 && who.Member != id", New: "false"},
+		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "a call reaches the member that has taken over an address"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

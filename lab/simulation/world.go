@@ -100,7 +100,8 @@ func newWorld(o Options) *world {
 // outside returns the network position of the mailbox server and the clients.
 func (w *world) outside() int { return len(w.machines) }
 
-func (w *world) machineAt(addr string) *machine {
+func (w *world) machineAt(contact string) *machine {
+	_, addr := mail.SplitContact(contact)
 	for _, m := range w.machines {
 		if m.name == addr {
 			return m
@@ -220,7 +221,7 @@ func (w *world) createBoundary() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	server := raft.Server{ID: raft.ServerID(first.id.String()), Address: raft.ServerAddress(first.name)}
+	server := raft.Server{ID: raft.ServerID(first.id.String()), Address: raft.ServerAddress(first.id.Contact(first.name))}
 	err := first.process().engine.Node().Bootstrap(ctx, []raft.Server{server})
 	if err != nil {
 		return err

@@ -158,7 +158,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 		return err
 	}
 	if c := node.Configuration(); len(c.Servers) == 0 {
-		self := raft.Server{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.Addr)}
+		self := raft.Server{ID: raft.ServerID(id.ID.String()), Address: raft.ServerAddress(id.ID.Contact(id.Addr))}
 		if err := node.Bootstrap(ctx, []raft.Server{self}); err != nil {
 			return err
 		}

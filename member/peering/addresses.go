@@ -18,14 +18,13 @@ import (
 	"mailraft/member/datadir"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 )
 
 // Addresses finds the other members. The address in the replicated state comes first. If the
 // member does not answer there, it may have moved while there was no quorum that could change
 // the state. Then other addresses are tried: the one at which the member was reached last, the
-// one that it has named itself, and those in the configuration file. The certificate shows
-// which member answers.
+// one that it has named itself, the one that this member has left, and those in the configuration
+// file. The certificate shows which member answers.
 type Addresses struct {
 	id    *datadir.Identity
 	state Settings
@@ -74,10 +73,10 @@ func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []s
 // attemptTime limits the attempt at one address if there are other addresses to try.
 const attemptTime = 2 * time.Second
 
-// Dial connects to the member that has addr in Raft's configuration or in the replicated state,
-// wherever it is now. It connects to addr itself if no member has this address.
-func (a *Addresses) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
-	id := a.memberAt(addr)
+// Dial connects to the member that a contact names, wherever it is now; see mail.MemberID.Contact.
+// If contact is a plain address, any member may answer.
+func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Conn, error) {
+	id, addr := mail.SplitContact(contact)
 	if id == 0 {
 		return a.dial(ctx, addr, protocol)
 	}
@@ -124,26 +123,6 @@ func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id ma
 	return c, nil
 }
 
-// memberAt returns the member with an address, or zero. Raft's configuration and the state
-// differ for a moment after an address has changed.
-func (a *Addresses) memberAt(addr string) mail.MemberID {
-	s := a.state.Settings()
-	if s.Boundary.Config != nil {
-		for _, server := range raft.DecodeConfiguration(s.Boundary.Config).Servers {
-			if string(server.Address) == addr {
-				id, _ := mail.ParseMemberID(string(server.ID))
-				return id
-			}
-		}
-	}
-	for _, m := range s.Members {
-		if m.Addr == addr && m.Retired == 0 {
-			return m.ID
-		}
-	}
-	return 0
-}
-
 // recorded returns the address of a member in the replicated state, or "".
 func (a *Addresses) recorded(id mail.MemberID) string {
 	if m := a.state.Settings().Member(id); m != nil {
@@ -154,9 +133,10 @@ func (a *Addresses) recorded(id mail.MemberID) string {
 
 // others returns the addresses to try if a member does not answer at addr.
 func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
+	ownFormer := a.recorded(a.id.ID) // the two members may have swapped their addresses
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, other := range append([]string{a.proven[id], a.claims[id]}, a.peers...) {
+	for _, other := range append([]string{a.proven[id], a.claims[id], ownFormer}, a.peers...) {
 		isCandidate := other != "" && other != addr && other != a.id.Addr
 		if isCandidate && !slices.Contains(list, other) {
 			list = append(list, other)
@@ -170,6 +150,21 @@ func (a *Addresses) learn(id mail.MemberID, addr string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.claims[id] = addr
+}
+
+// isTaken reports whether the state gives addr to another member that has not named a new address.
+// The configuration of this member is probably wrong then.
+func (a *Addresses) isTaken(addr string) bool {
+	members := a.state.Settings().Members
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, m := range members {
+		hasLeft := m.Retired != 0 || a.claims[m.ID] != "" && a.claims[m.ID] != addr
+		if m.ID != a.id.ID && m.Addr == addr && !hasLeft {
+			return true
+		}
+	}
+	return false
 }
 
 // prove records that a member was reached at addr. It stores remote, the IP address and port of the

@@ -256,7 +256,7 @@ func (g *Greeter) survey(ctx context.Context) {
 	var calls sync.WaitGroup
 	for _, s := range voters {
 		if id, err := mail.ParseMemberID(string(s.ID)); err == nil && id != g.Identity.ID {
-			calls.Go(func() { g.greet(ctx, id, string(s.Address)) })
+			calls.Go(func() { g.greet(ctx, string(s.Address)) })
 		}
 	}
 	calls.Wait()
@@ -325,10 +325,10 @@ func (g *Greeter) MayMove() bool {
 }
 
 // greet opens a connection only to exchange greetings.
-func (g *Greeter) greet(ctx context.Context, id mail.MemberID, addr string) {
-	c, err := g.Addresses.Dial(ctx, addr, port.Raft)
+func (g *Greeter) greet(ctx context.Context, contact string) {
+	c, err := g.Addresses.Dial(ctx, contact, port.Raft)
 	if err != nil {
-		g.Logger.Debug("cannot greet a member", "member", id, "address", addr, "error", err)
+		g.Logger.Debug("cannot greet a member", "member", contact, "error", err)
 		return
 	}
 	defer c.Close()
@@ -336,7 +336,7 @@ func (g *Greeter) greet(ctx context.Context, id mail.MemberID, addr string) {
 		_ = c.SetDeadline(end) // the conversation fails if the connection is closed
 	}
 	if err := g.Dialled(c); err != nil {
-		g.Logger.Debug("greeting failed", "member", id, "address", addr, "error", err)
+		g.Logger.Debug("greeting failed", "member", contact, "error", err)
 	}
 }
 
@@ -349,13 +349,16 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	if g.State.Settings().Boundary.Boundary == "" {
 		return nil // a new member, which has nothing to compare
 	}
+	if id == g.Identity.ID {
+		return errors.New("this member has reached itself, or a copy of itself, at the address of another member")
+	}
 	if err := g.checkPeer(id); err == nil {
 		return nil
 	}
 	// The two members have not greeted each other yet, or the last answer came from a copy.
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
 	defer cancel()
-	g.greet(ctx, id, g.Addresses.recorded(id))
+	g.greet(ctx, id.Contact(g.Addresses.recorded(id)))
 	return g.checkPeer(id)
 }
 

@@ -1,6 +1,7 @@
 package peering
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -54,16 +55,16 @@ func TestFindNewest(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		answers []greeting
-		addrs   string
+		ids     []mail.MemberID
 		term    uint64
 	}{
-		{"longer log", []greeting{{Address: "a", LastTerm: 2, Last: 5, Term: 2}, {Address: "b", LastTerm: 2, Last: 6, Term: 3}}, "b", 3},
-		{"later term", []greeting{{Address: "a", LastTerm: 3, Last: 5, Term: 3}, {Address: "b", LastTerm: 2, Last: 9, Term: 7}}, "a", 7},
-		{"equal logs", []greeting{{Address: "a", LastTerm: 2, Last: 5}, {Address: "b", LastTerm: 2, Last: 5}, {Address: "c", LastTerm: 1, Last: 9}}, "a b", 0},
+		{"longer log", []greeting{{sender: 1, LastTerm: 2, Last: 5, Term: 2}, {sender: 2, LastTerm: 2, Last: 6, Term: 3}}, []mail.MemberID{2}, 3},
+		{"later term", []greeting{{sender: 1, LastTerm: 3, Last: 5, Term: 3}, {sender: 2, LastTerm: 2, Last: 9, Term: 7}}, []mail.MemberID{1}, 7},
+		{"equal logs", []greeting{{sender: 1, LastTerm: 2, Last: 5}, {sender: 2, LastTerm: 2, Last: 5}, {sender: 3, LastTerm: 1, Last: 9}}, []mail.MemberID{1, 2}, 0},
 	} {
-		addrs, term := findNewest(c.answers)
-		if strings.Join(addrs, " ") != c.addrs || term != c.term {
-			t.Errorf("%s: %v, term %d", c.name, addrs, term)
+		ids, term := findNewest(c.answers)
+		if !slices.Equal(ids, c.ids) || term != c.term {
+			t.Errorf("%s: %v, term %d", c.name, ids, term)
 		}
 	}
 }

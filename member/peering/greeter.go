@@ -153,7 +153,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 // newGreeting describes this member. It reads the end of the log before the state, because an
 // installed snapshot is in the state before the log is emptied.
 func (g *Greeter) newGreeting() greeting {
-	own := greeting{Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
+	own := greeting{sender: g.Identity.ID, Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
 	if err != nil && err.Error() != "not found" { // package raft recognizes a missing key by this text too
 		g.Logger.Error("cannot read the current term", "error", err)
@@ -268,6 +268,7 @@ func (g *Greeter) ask(ctx context.Context, addr string, id mail.MemberID) (greet
 // conclude remembers the result of a conversation. It returns an error if the two members
 // must not exchange messages.
 func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict) error {
+	theirs.sender = who.Member
 	p := peer{
 		greeting: theirs,
 		at:       time.Now(),

@@ -14,6 +14,8 @@ import (
 // greeting is what a member tells another member about itself before each Raft connection. From the greetings,
 // the members find out whether one of them runs on a disk that was copied, or restored from an old image.
 type greeting struct {
+	sender mail.MemberID // not sent; the receiver takes it from the certificate
+
 	Process    [16]byte        `cbor:"1,keyasint"`  // random, different for each process
 	Address    string          `cbor:"2,keyasint"`  // at which other members reach the sender
 	Generation uint64          `cbor:"3,keyasint"`  // rises with each recovery of the boundary; zero if the sender has no state yet

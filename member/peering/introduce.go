@@ -27,7 +27,7 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	self, ok := v.Member(g.Identity.ID)
 	v.Close()
 	addr := g.Identity.Addr
-	if !g.MayMove() {
+	if !g.MayMove() || g.Addresses.isTaken(addr) {
 		addr = self.Addr
 	}
 	isRecorded := self.Settings() == settings && self.Addr == addr
@@ -48,5 +48,5 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	}
 	g.Logger.Info("recorded this member's configuration",
 		"address", addr, "smtp", settings.SMTP, "hostname", settings.Host, "site", settings.Site)
-	return true
+	return addr == g.Identity.Addr
 }

@@ -20,9 +20,9 @@ import (
 type voteRule struct {
 	// The exception: if so many members were set back that the rest is no majority, no leader can be elected
 	// without them. They may vote if all voters have answered, and only for a member with the newest log.
-	candidates []string  // addresses of the members with the newest log
-	after      uint64    // the highest term that any voter knows; the vote must be in a later term
-	until      time.Time // when the answers are too old
+	candidates []mail.MemberID // the members with the newest log
+	after      uint64          // the highest term that any voter knows; the vote must be in a later term
+	until      time.Time       // when the answers are too old
 
 	// The member has caught up when it has applied the entry catchUp, which was the last entry of the
 	// leader of this term.
@@ -51,7 +51,8 @@ func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 
 // allows reports whether a member whose disk was set back may give this vote, although it has not caught up.
 func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
-	return time.Now().Before(r.until) && term > r.after && slices.Contains(r.candidates, string(candidate))
+	id, _ := mail.SplitContact(string(candidate))
+	return time.Now().Before(r.until) && term > r.after && slices.Contains(r.candidates, id)
 }
 
 // reviewVotes updates the rule after all voters were greeted, and ends it when this member has
@@ -131,15 +132,15 @@ func newestOf(answers []greeting) greeting {
 	return newest
 }
 
-// findNewest returns the addresses of the members with the newest log, and the highest term
+// findNewest returns the members with the newest log, and the highest term
 // that any member knows.
-func findNewest(answers []greeting) (addrs []string, term uint64) {
+func findNewest(answers []greeting) (ids []mail.MemberID, term uint64) {
 	newest := newestOf(answers)
 	for _, a := range answers {
 		term = max(term, a.Term)
 		if !a.isOlder(&newest) {
-			addrs = append(addrs, a.Address)
+			ids = append(ids, a.sender)
 		}
 	}
-	return addrs, term
+	return ids, term
 }

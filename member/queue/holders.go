@@ -38,7 +38,7 @@ func (h *Holders) Peers() []replica.Peer {
 	for _, p := range s.Members {
 		if p.ID != h.self && p.Retired == 0 {
 			voter := s.Voter(p.ID) || slices.Contains(s.Boundary.NextVoters, p.ID)
-			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Addr, Voter: voter})
+			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: voter})
 		}
 	}
 	return ps

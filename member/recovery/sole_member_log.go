@@ -19,7 +19,7 @@ type soleMemberLog struct {
 }
 
 func newSoleMemberLog(member tables.Member, at mail.Time) *soleMemberLog {
-	servers := []raft.Server{{ID: raft.ServerID(member.ID.String()), Address: raft.ServerAddress(member.Addr)}}
+	servers := []raft.Server{{ID: raft.ServerID(member.ID.String()), Address: raft.ServerAddress(member.ID.Contact(member.Addr))}}
 	config := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
 	return &soleMemberLog{at: at, logs: []*raft.Log{{Type: raft.LogConfiguration, Data: config}}}
 }

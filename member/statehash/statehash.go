@@ -61,7 +61,7 @@ func (c *Collector) hashOf(ctx context.Context, m tables.Member, index uint64) (
 	if m.ID == c.Self {
 		return c.ownHash(ctx, index)
 	}
-	return hashMethod.Call(ctx, c.Caller, m.Addr, index)
+	return hashMethod.Call(ctx, c.Caller, m.Contact(), index)
 }
 
 // ownHash returns the hash of this member's state at a mark, as soon as this member has applied the mark.
