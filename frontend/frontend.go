@@ -161,7 +161,11 @@ func (f *Frontend) openSMTP() error {
 
 // findFaults opens the listeners that are closed, and describes what does not work.
 func (f *Frontend) findFaults() []string {
-	return slices.Concat(f.ports.Check(), f.listeners.Open(), logbuffer.Stderr.Faults())
+	faults := slices.Concat(f.ports.Check(), f.listeners.Open(), logbuffer.Stderr.Faults())
+	if err := f.boundary.identity.checkExpiry(); err != nil {
+		faults = append(faults, err.Error())
+	}
+	return faults
 }
 
 // ClosedPorts returns why an SMTP listener is closed, and how many are.

@@ -64,6 +64,18 @@ func readIdentity(dir string) (*identity, error) {
 // current returns the current certificate with its key and the trusted CAs.
 func (id *identity) current() port.Credentials { return id.credentials.Current() }
 
+// checkExpiry returns an error with the remedy if the certificate has expired. The members do not
+// renew such a certificate, because the disk of a forgotten front end must lose its access.
+func (id *identity) checkExpiry() error {
+	end := id.current().Cert.Leaf.NotAfter
+	if time.Now().Before(end) {
+		return nil
+	}
+	return fmt.Errorf("the certificate of this front end expired on %s, so it must join again; on a member, run: "+
+		"mailraft boundary frontend remove %s; mailraft boundary token --role frontend; then run here: "+
+		"mailraft frontend join --config FILE HOST:PORT; and restart the front end", end.Format(time.DateOnly), id.Name)
+}
+
 func (id *identity) write() error {
 	b, err := json.MarshalIndent(id, "", "  ")
 	if err != nil {
@@ -93,7 +105,7 @@ func Join(ctx context.Context, c Config, addr, tokenText string) (boundaryID str
 	if err != nil {
 		return "", err
 	}
-	if _, err := os.Stat(filepath.Join(c.Dir, identityFile)); err == nil {
+	if old, err := readIdentity(c.Dir); err == nil && old.checkExpiry() == nil {
 		return "", fmt.Errorf("%s already has a certificate; empty the directory to join again", c.Dir)
 	}
 	if err := files.MakeDir(c.Dir); err != nil {
@@ -113,6 +125,9 @@ const renewTimeout = 30 * time.Second
 // updateCertificate renews the certificate after two thirds of its lifetime, and when
 // the boundary replaces its CA.
 func (b *boundary) updateCertificate(ctx context.Context) error {
+	if err := b.identity.checkExpiry(); err != nil {
+		return err
+	}
 	if time.Now().Before(pki.RenewAt(b.identity.current().Cert.Leaf)) && b.hasCurrentCAs() {
 		return b.confirmCAs(ctx)
 	}

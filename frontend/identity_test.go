@@ -3,6 +3,7 @@ package frontend
 import (
 	"crypto/rand"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,6 +70,15 @@ func (c *testCAs) readIdentity(dir string) *identity {
 		c.t.Fatal(err)
 	}
 	return id
+}
+
+func TestExpiredCertificateNamesTheRemedy(t *testing.T) {
+	cas, dir := newTestCAs(t), t.TempDir()
+	cas.writeIdentity(dir, pki.CertLife+time.Hour)
+	b := &boundary{identity: cas.readIdentity(dir)}
+	if err := b.updateCertificate(t.Context()); err == nil || !strings.Contains(err.Error(), "boundary frontend remove fe1") {
+		t.Errorf("got %v, want the commands that help", err)
+	}
 }
 
 func TestUpdateCertificate(t *testing.T) {

@@ -41,6 +41,9 @@ func newClient(c *cli.Context) (*api.Client, error) {
 		err = fmt.Errorf("there is no certificate in %s; get one with: mailraft boundary enroll %s", dir, addrs[0])
 		return nil, exit{exitNotAllowed, err}
 	}
+	if errors.Is(err, boundary.ErrExpired) {
+		return nil, exit{exitNotAllowed, err}
+	}
 	if err != nil {
 		return nil, err
 	}

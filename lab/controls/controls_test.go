@@ -54,6 +54,8 @@ var controls = []struct {
 		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "two members that swap their addresses do not find each other"},
 	{build.Edit{File: "member/peering/addresses.go", Old: "who.Member != 0 && who.Member != id", New: "false"},
 		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "a call reaches the member that has taken over an address"},
+	{build.Edit{File: "frontend/identity.go", Old: "boundary frontend remove %s;", New: "%s;"},
+		[]string{"TestExpiredCertificateNamesTheRemedy"}, "a front end with an expired certificate does not say what to do"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

@@ -37,12 +37,22 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 	return err
 }
 
+// ErrExpired reports an expired certificate of a client. The members do not renew it, because a
+// forgotten key must lose its access.
+var ErrExpired = errors.New("has expired")
+
 // DialAPI returns a function that connects to the API of a member, with the
 // certificate in dir.
 func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, error), error) {
 	creds, err := enroll.Open(dir)
 	if err != nil {
 		return nil, err
+	}
+	if leaf := creds.Current().Cert.Leaf; time.Now().After(leaf.NotAfter) {
+		self, _ := pki.IdentityOf(leaf) // only for the text
+		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: mailraft boundary client remove %s; "+
+			"mailraft boundary token --role ROLE, with the role that it had; then run here: "+
+			"mailraft boundary enroll --identity %[1]s --name %[3]s HOST:PORT", dir, ErrExpired, self.Name)
 	}
 	p, err := port.Dialer(port.Config{Credentials: creds.Current})
 	if err != nil {
