@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -23,6 +25,8 @@ type asyncLog struct {
 	leads    func() bool // called only in Raft's main goroutine
 	mayVote  voteCheck   // nil allows every vote
 	voteTerm uint64      // of the vote that Raft is storing; used only in its main goroutine
+
+	writeTime atomic.Int64 // how long the last write took that Raft has waited for, as a time.Duration
 
 	mu    sync.Mutex
 	moved sync.Cond   // signalled when queue, err or ended changes
@@ -113,7 +117,10 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 		if err := a.waitAll(); err != nil {
 			return err
 		}
-		return a.LogStore.StoreLogs(logs)
+		began := time.Now()
+		err := a.LogStore.StoreLogs(logs)
+		a.writeTime.Store(int64(time.Since(began)))
+		return err
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

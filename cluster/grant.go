@@ -114,7 +114,21 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 			up = append(up, id)
 		}
 	}
+	if !n.isAskedByMajority(span / 2) {
+		span = max(span, 3*patience) // the fault is probably here, so give the majority time to replace this leader
+	}
 	return l.leases.findOverdue(up, down, n.clock.Boot(), span)
+}
+
+// isAskedByMajority reports whether a majority of the voters has asked for a lease within the given time.
+func (n *Node) isAskedByMajority(within time.Duration) bool {
+	voters, asking := n.Voters(), 0
+	for _, beat := range n.Heartbeats() {
+		if slices.Contains(voters, beat.Member) && n.clock.Boot()-beat.At <= within {
+			asking++
+		}
+	}
+	return asking > len(voters)/2
 }
 
 // BlockLeases stops granting leases to a member until AllowLeases is called or the term

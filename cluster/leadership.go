@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -32,6 +33,8 @@ type epoch struct {
 	addr   string
 	ctx    context.Context // ends when the known leader changes
 	end    context.CancelFunc
+
+	complains atomic.Bool // the leader fails this member; see judgeLeader
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {

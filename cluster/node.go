@@ -112,15 +112,18 @@ type Node struct {
 	transport *guardedTransport
 	lease     *Lease
 
-	ctx           context.Context // ends when Shutdown begins
-	cancel        context.CancelFunc
-	work          sync.WaitGroup // goroutines of the node
-	futures       pendingFutures // requests that Raft has not answered yet
-	proposals     chan *proposal
-	lead          atomic.Pointer[leadership] // nil unless Raft says that this member leads
-	epoch         atomic.Pointer[epoch]      // the known leader
-	confirmations confirmations
-	transfer      transferGuard
+	ctx             context.Context // ends when Shutdown begins
+	cancel          context.CancelFunc
+	raftCtx         context.Context // ends when Raft has stopped
+	noteRaftStopped context.CancelFunc
+	work            sync.WaitGroup // goroutines of the node
+	futures         pendingFutures // requests that Raft has not answered yet
+	proposals       chan *proposal
+	lead            atomic.Pointer[leadership] // nil unless Raft says that this member leads
+	epoch           atomic.Pointer[epoch]      // the known leader
+	confirmations   confirmations
+	transfer        transferGuard
+	shunned         atomic.Pointer[shunning]
 
 	mu       sync.Mutex
 	lastLead *leadership                  // for OnLeader
@@ -172,8 +175,11 @@ func Start(cfg Config) (*Node, error) {
 	}
 	n.raft = r
 	running.Store(r)
+	n.raftCtx, n.noteRaftStopped = context.WithCancel(context.Background())
 	n.work.Go(n.raftLog.writeQueue)
+	n.work.Go(n.passRequests)
 	n.work.Go(n.watchLeader)
+	n.work.Go(n.judgeLeaders)
 	n.work.Go(n.submitProposals)
 	n.work.Go(n.runConfirmations)
 	n.work.Go(n.keepLease)
@@ -280,6 +286,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	stopped := make(chan error, 1)
 	go func() {
 		err := n.raft.Shutdown().Error()
+		n.noteRaftStopped()
 		n.raftLog.stop()
 		n.work.Wait()
 		stopped <- err

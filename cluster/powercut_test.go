@@ -3,6 +3,7 @@ package cluster
 import (
 	"maps"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,6 +13,8 @@ import (
 // heldDisk is a log in memory whose writes can be delayed.
 type heldDisk struct {
 	*raft.InmemStore
+	delay atomic.Int64 // of each write, as a time.Duration
+
 	mu   sync.Mutex
 	held chan struct{} // closed to continue; nil if writes are not delayed
 }
@@ -33,6 +36,7 @@ func (d *heldDisk) StoreLogs(logs []*raft.Log) error {
 	if held != nil {
 		<-held
 	}
+	time.Sleep(time.Duration(d.delay.Load()))
 	return d.InmemStore.StoreLogs(logs)
 }
 

@@ -22,6 +22,10 @@ var (
 func (n *Node) HandleRequests(mux link.Mux) {
 	mux.Add(KindPropose, n.HandlePropose)
 	mux.Add(KindLease, n.HandleLease)
+	probeMethod.Handle(mux, n.answerProbe)
+	pollMethod.Handle(mux, func(_ context.Context, _ pki.Identity, term uint64) (opinion, error) {
+		return n.opinionOf(term), nil
+	})
 	commitIndexMethod.Handle(mux, func(ctx context.Context, _ pki.Identity, _ link.None) (uint64, error) {
 		return n.Linearize(ctx)
 	})

@@ -27,6 +27,7 @@ import (
 type guardedTransport struct {
 	raft.Transport
 	prevote    raft.WithPreVote
+	requests   chan raft.RPC // for Raft; see Node.passRequests
 	clock      Clock
 	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
 	written    func(index uint64) uint64 // limits an index to what this disk has
@@ -45,12 +46,16 @@ func newGuardedTransport(
 		Transport:  t,
 		isFollower: isFollower,
 		prevote:    t.(raft.WithPreVote),
+		requests:   make(chan raft.RPC),
 		clock:      clock,
 		written:    written,
 		sent:       map[raft.ServerID]time.Duration{},
 		moved:      make(chan struct{}),
 	}
 }
+
+// Consumer implements raft.Transport.
+func (g *guardedTransport) Consumer() <-chan raft.RPC { return g.requests }
 
 // AppendEntries implements raft.Transport. It corrects or refuses requests whose fields do not
 // belong together. That can happen because Raft reads the fields one after the other, while a

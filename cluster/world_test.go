@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -36,21 +37,23 @@ type world struct {
 
 // host is the host of one member. It keeps disk and state when its node is stopped.
 type host struct {
-	w       *world
-	i       int
-	id      mail.MemberID
-	addr    string
-	clock   *hostClock
-	machine *testMachine
-	disk    *heldDisk
-	snaps   *raft.InmemSnapshotStore
-	node    *Node // nil while stopped; guarded by world.mu
-	trans   *raft.InmemTransport
-	fatal   []error
-	stuck   time.Duration // how long a transfer of leadership hangs
-	mute    atomic.Bool   // the host cannot connect to others; requests on its open link continue
-	chosen  atomic.Int32  // how often the host was asked to become the leader
-	started func()        // called after each start
+	w        *world
+	i        int
+	id       mail.MemberID
+	addr     string
+	clock    *hostClock
+	machine  *testMachine
+	disk     *heldDisk
+	snaps    *raft.InmemSnapshotStore
+	node     *Node // nil while stopped; guarded by world.mu
+	trans    *raft.InmemTransport
+	fatal    []error
+	stuck    time.Duration // how long a transfer of leadership hangs
+	mute     atomic.Bool   // the host cannot connect to others; requests on its open link continue
+	deaf     atomic.Bool   // the host accepts no connections, but opens them
+	abstains atomic.Bool   // the host must not vote
+	chosen   atomic.Int32  // how often the host was asked to become the leader
+	started  func()        // called after each start
 }
 
 // hostClock has a boot time that can be too fast or too slow, and a wall clock that can be
@@ -142,6 +145,7 @@ func (h *host) start() {
 		Complete:    func() (uint64, uint64) { index, _ := h.machine.Applied(); return index, index },
 		Fatal:       func(err error) { h.fatal = append(h.fatal, err) },
 		Clock:       h.clock,
+		MayVote:     h.mayVote,
 	})
 	if err != nil {
 		h.w.t.Fatal(err)
@@ -158,6 +162,13 @@ func (h *host) start() {
 	if h.started != nil {
 		h.started()
 	}
+}
+
+func (h *host) mayVote(uint64, raft.ServerAddress) error {
+	if h.abstains.Load() {
+		return errors.New("this host must not vote")
+	}
+	return nil
 }
 
 // stop stops the node.
@@ -265,18 +276,15 @@ func (h *host) Call(ctx context.Context, addr string, kind byte, body []byte) ([
 			return
 		}
 		n := h.w.node(to.i)
-		if n == nil {
+		if n == nil || to.deaf.Load() {
 			home <- answer{nil, link.ErrUnreachable}
 			return
 		}
 		peer := pki.Identity{Role: pki.RoleMember, Member: h.id}
 		var a answer
-		switch kind {
-		case KindPropose:
-			a.body, a.err = n.HandlePropose(context.Background(), peer, body)
-		case KindLease:
-			a.body, a.err = n.HandleLease(context.Background(), peer, body)
-		}
+		mux := link.Mux{}
+		n.HandleRequests(mux)
+		a.body, a.err = mux.Serve(context.Background(), peer, kind, body)
 		if !h.w.travel(to.i, h.i) {
 			a = answer{nil, link.ErrUnknownOutcome}
 		}
@@ -298,7 +306,7 @@ type slowTransport struct {
 
 func (s *slowTransport) through(target raft.ServerAddress, rpc func() error) error {
 	to := s.h.w.at(string(target))
-	if !s.h.w.travel(s.h.i, to.i) {
+	if !s.h.w.travel(s.h.i, to.i) || to.deaf.Load() {
 		return link.ErrUnreachable
 	}
 	err := rpc()

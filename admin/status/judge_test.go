@@ -112,6 +112,11 @@ func TestAnswers(t *testing.T) {
 			b.Member.Leader, b.Member.StateAge = 0, 80_000
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
 		}, "critical", "No", "No", "Yes, but"},
+		{"the others have a leader that cannot connect to this member", func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			leader := api.MemberStatus{ID: admintest.M2, Name: "m2", Leader: admintest.M2, LeaseLeft: 8_000}
+			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {MemberStatus: leader}}
+		}, "critical", "Yes, but not on m1", "Yes, but not on m1", "Yes"},
 		{"a message is overdue", func(b *admintest.Boundary) {
 			b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 			b.Pass(overdueMax)

@@ -203,6 +203,12 @@ func (j *judgement) reportMajorityLost(majority int) {
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within
 // seconds, unless some of them may not vote.
 func (j *judgement) reportNoLeader() {
+	for _, m := range j.st.Members {
+		if r := j.reports[m.ID]; r.Leader == m.ID && r.LeaseLeft > 0 {
+			j.reportUnreached(m.Name)
+			return
+		}
+	}
 	j.add(problem{
 		key:      "no quorum",
 		critical: true,
@@ -213,6 +219,19 @@ func (j *judgement) reportNoLeader() {
 			Delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
 		},
 		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: recentWarnings}},
+	})
+}
+
+// reportUnreached reports that this member reaches a working leader, which cannot connect to this member.
+func (j *judgement) reportUnreached(leader string) {
+	self := j.st.Member.Name
+	elsewhere := yesBut("not on "+self, unknownSince, "The other members have a leader, and work without "+self+".")
+	j.add(problem{
+		critical: true,
+		text:     self + ": the leader does not reach its cluster port",
+		headline: fmt.Sprintf("%s accepts no mail, because the leader %s cannot connect to it. The others still work.", self, leader),
+		answers:  api.Answers{Accepted: elsewhere, Delivered: elsewhere},
+		remedies: []api.Action{{Label: "Open its cluster port", Host: j.hostOf(j.st.Member.ID), Command: "nft list ruleset"}},
 	})
 }
 

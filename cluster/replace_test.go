@@ -1,0 +1,171 @@
+package cluster
+
+import (
+	"context"
+	"testing"
+	"time"
+)
+
+// followersOf returns all hosts except the leader.
+func (w *world) followersOf(lead *host) (followers []*host) {
+	for _, h := range w.hosts {
+		if h != lead {
+			followers = append(followers, h)
+		}
+	}
+	return followers
+}
+
+// proposeFor lets each host propose one entry after the other for a virtual time. It returns how many were applied.
+func (w *world) proposeFor(d time.Duration, hosts ...*host) (applied int) {
+	ctx := w.timeout(d)
+	counts := make(chan int)
+	for _, h := range hosts {
+		go func() {
+			count := 0
+			for Sleep(ctx, 200*time.Millisecond) {
+				if _, err := h.node.Propose(ctx, testEntry(kindAdd, 1)); err == nil {
+					count++
+				}
+			}
+			counts <- count
+		}()
+	}
+	for range hosts {
+		applied += <-counts
+	}
+	return applied
+}
+
+func TestLimpingLeaderIsReplacedOnce(t *testing.T) {
+	faults := map[string]func(lead *host) (repair func()){
+		"blocked port": func(lead *host) func() { lead.deaf.Store(true); return func() {} },
+		"slow log":     func(lead *host) func() { lead.disk.delay.Store(int64(4 * time.Second)); return func() {} },
+		"frozen state": func(lead *host) func() { return lead.machine.pause() },
+	}
+	for name, begin := range faults {
+		for _, voters := range []int{3, 5} {
+			inWorld(t, voters, 1, func(w *world) {
+				lead := w.leader()
+				followers := w.followersOf(lead)
+				defer begin(lead)()
+				w.proposeFor(25*time.Second, followers...)
+				term := followers[0].node.raft.CurrentTerm()
+				if n := w.proposeFor(30*time.Second, followers[0]); n < 100 {
+					w.t.Errorf("%s, %d voters: only %d entries were applied", name, voters, n)
+				}
+				if followers[0].node.raft.CurrentTerm() != term {
+					w.t.Errorf("%s, %d voters: there was another election", name, voters)
+				}
+			})
+		}
+	}
+}
+
+func TestCrashedLeaderIsReplacedAtOnce(t *testing.T) {
+	for _, voters := range []int{3, 5} {
+		inWorld(t, voters, 1, func(w *world) {
+			for range 5 {
+				lead := w.leader()
+				followers := w.followersOf(lead)
+				w.proposeFor(time.Second, followers...)
+				term := lead.node.raft.CurrentTerm()
+				lead.stop()
+				if w.proposeFor(time.Second, followers[0]) == 0 {
+					w.t.Error("no entry was applied in the second after the crash")
+				}
+				if elections := w.leader().node.raft.CurrentTerm() - term; elections != 1 {
+					w.t.Errorf("%d elections", elections)
+				}
+				lead.start()
+				time.Sleep(3 * time.Second)
+			}
+		})
+	}
+}
+
+func TestLeaderStaysIfItIsNotToBlame(t *testing.T) {
+	faults := map[string]func(w *world, lead *host){
+		"one follower has lost the leader": func(w *world, lead *host) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.cuts[[2]int{w.followersOf(lead)[0].i, lead.i}] = true
+		},
+		"all disks are slow, and the leader's a little more": func(w *world, lead *host) {
+			for _, h := range w.hosts {
+				h.disk.delay.Store(int64(500 * time.Millisecond))
+			}
+			lead.disk.delay.Store(int64(1800 * time.Millisecond))
+		},
+		"a follower must not vote": func(w *world, lead *host) {
+			w.followersOf(lead)[0].abstains.Store(true)
+			lead.deaf.Store(true)
+		},
+	}
+	for name, begin := range faults {
+		inWorld(t, 3, 1, func(w *world) {
+			lead := w.leader()
+			w.proposeFor(time.Second, lead)
+			term := lead.node.raft.CurrentTerm()
+			begin(w, lead)
+			w.proposeFor(time.Minute, w.hosts...)
+			for _, h := range w.hosts {
+				if h.node.raft.CurrentTerm() != term {
+					w.t.Errorf("%s: host %d has begun another term", name, h.i)
+				}
+			}
+		})
+	}
+}
+
+// The first election fails here, because the requests for votes are lost. The old leader is then
+// the only member that can ask for votes.
+func TestLimpingLeaderDoesNotWinItsRoleBack(t *testing.T) {
+	inWorld(t, 3, 1, func(w *world) {
+		lead := w.leader()
+		w.proposeFor(time.Second, lead)
+		term := lead.node.raft.CurrentTerm()
+		lead.deaf.Store(true)
+		for _, h := range w.followersOf(lead) {
+			h.mute.Store(true)
+		}
+		for ctx := w.timeout(time.Minute); lead.node.IsLeader() && Sleep(ctx, 100*time.Millisecond); {
+		}
+		time.Sleep(patience - time.Second)
+		if got := lead.node.raft.CurrentTerm(); got > term+1 || lead.node.IsLeader() {
+			w.t.Errorf("the old leader of term %d has campaigned, and is in term %d", term, got)
+		}
+	})
+}
+
+func TestRoleIsNotHandedBackToALimpingLeader(t *testing.T) {
+	inWorld(t, 3, 1, func(w *world) {
+		lead := w.leader()
+		lead.disk.delay.Store(int64(4 * time.Second))
+		w.proposeFor(25*time.Second, w.followersOf(lead)...)
+		time.Sleep(time.Minute) // an idle member seems healthy
+		next := w.leader(lead)
+		for _, h := range w.followersOf(lead) {
+			if h != next {
+				w.drained.Store(uint64(h.id))
+			}
+		}
+		if err := next.node.HandOver(context.Background()); err == nil || lead.chosen.Load() > 0 {
+			w.t.Error("the member with the slow disk was asked to lead")
+		}
+	})
+}
+
+func TestUnreachableLeaderDoesNotBlameTheMajority(t *testing.T) {
+	const span = 3 * time.Second
+	inWorldOf(t, 3, 1, span, func(w *world) {
+		lead := w.leader()
+		w.proposeFor(time.Second, lead)
+		lead.deaf.Store(true)
+		for ctx := w.timeout(2 * patience); Sleep(ctx, 100*time.Millisecond); {
+			if overdue := lead.node.Overdue(span); len(overdue) > 0 {
+				w.t.Fatalf("members %v would be declared down", overdue)
+			}
+		}
+	})
+}
