@@ -452,12 +452,15 @@ func (s *script) drain(a args) string {
 	return s.apply(command.KindDrain, command.Drain{Member: s.member(a.word(0)), Stop: a.word(1) == "stop"})
 }
 
-// handOver m2 A B after=3: after is taken from the state if it is not given.
+// handOver m2 A B to=m1,m3 queue=db/DB1 after=3: after is taken from the state if it is not given.
 func (s *script) handOver(a args) string {
 	v := s.f.View()
 	m, _ := v.Member(s.member(a.word(0)))
 	v.Close()
 	h := command.HandOver{Member: s.member(a.word(0)), IDs: s.idList(a.words[1:]), Number: m.HandOverNumber}
+	if a.has("to") {
+		h.To, h.Queue = s.memberList(a.get("to", "")), mail.QueueKey(a.get("queue", ""))
+	}
 	if a.has("after") {
 		h.Number = uint64(s.int(a.get("after", "")))
 	}

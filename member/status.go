@@ -85,7 +85,7 @@ const reportTime = time.Second
 // report describes this member to the member that builds the status of the boundary.
 func (m *Member) report() api.MemberReport {
 	values, lists := m.cfg.SMTP.Shared(m.users)
-	destinations := m.deliverer.Status().Destinations
+	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Status().Destinations)
 	r := api.MemberReport{
 		MemberStatus:   m.describeSelf(destinations),
 		Settings:       api.Settings{Values: values, Lists: lists},
@@ -95,6 +95,9 @@ func (m *Member) report() api.MemberReport {
 		Shortages:      report.Shortages(m.smtp, m.port, m.deliverer),
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.awayPeers(),
+	}
+	for _, text := range notices {
+		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
 	r.Refusal = report.FindRefusal(host{m}.Ready(), r.Milters, m.ports, m.queue)
 	if r.Leader == r.ID {

@@ -60,8 +60,8 @@ type Drain struct {
 	Reason string        `cbor:"4,keyasint,omitempty"`
 }
 
-// HandOver gives queued messages of a draining member to other members. Only that member itself proposes it, and it
-// does not deliver these messages meanwhile.
+// HandOver gives messages of a running member to other members. Only the owner of
+// the messages proposes it, and it does not deliver them meanwhile.
 type HandOver struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint,omitempty"`
@@ -70,6 +70,10 @@ type HandOver struct {
 	// command may still be applied later. So the member may deliver those messages again only after it has seen a
 	// later HandOver applied, which makes the earlier one invalid.
 	Number uint64 `cbor:"3,keyasint,omitempty"`
+	// To lists the members that may get the messages. Only a draining member may leave it empty, to allow all.
+	To []mail.MemberID `cbor:"4,keyasint,omitempty"`
+	// Queue is set if the owner cannot reach this destination. Then only its recipients become due.
+	Queue mail.QueueKey `cbor:"5,keyasint,omitempty"`
 }
 
 // MemberRemove removes a member from the boundary. A running member is drained first,

@@ -76,15 +76,14 @@ func reopenDrain(t *tables.Tx, id mail.MemberID) {
 	}
 }
 
-// HandOver applies the command HandOver. A message stays with the draining member if no
-// other running member has its content. Then the draining member delivers it.
-//
-// Each HandOver must name the present HandOverNumber, and increases it. So a member that did not learn the result of
-// a HandOver can make that one invalid with a later one, and can then deliver the messages again.
+// HandOver applies the command HandOver. A message stays with its member if none of the
+// allowed members is running and has its content. Then its member delivers it.
 func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {
-	case !ok || !m.Up || !m.Draining:
+	case !ok || !m.Up:
+		return command.Refuse(450, "4.3.2", "%s is not up", c.Member)
+	case !m.Draining && len(c.To) == 0 && len(c.IDs) > 0:
 		return command.Refuse(450, "4.3.2", "%s is not being drained", c.Member)
 	case c.Number != m.HandOverNumber:
 		return command.Refuse(450, "4.3.2", "outdated: this follows hand-over %d, and the last one was %d",
@@ -93,9 +92,10 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	m.HandOverNumber++
 	t.PutMember(m)
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		canMove := e.Active() && e.Primary == m.ID && findPrimary(t, e.Message, m.ID) != 0
+		next := findPrimary(t, e.Message, m.ID, c.To)
+		canMove := e.Active() && e.Primary == m.ID && next != 0
 		if canMove {
-			replacePrimary(t, e.Message, m.ID)
+			setPrimary(t, e.Message, next, c.Queue)
 		}
 		return canMove
 	})

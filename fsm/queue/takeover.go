@@ -128,20 +128,26 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 // replacePrimary moves an active message from its primary server to another member, and makes
 // its pending recipients due. If no running member has the content, the message waits.
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
-	next := findPrimary(t, m, from)
+	next := findPrimary(t, m, from, nil)
 	if next == 0 {
 		m.Risks.NoOwner = true // the periodic command Protect tries again
 		return
 	}
+	setPrimary(t, m, next, "")
+}
+
+// setPrimary gives an active message to the member next. Its pending recipients in a queue become
+// due, or all of them if queue is empty.
+func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.QueueKey) {
 	m.Risks.NoOwner = false
+	m.Note(tables.Event{Kind: tables.EventTakeover, At: t.Now(), Member: next, Text: "from " + m.Primary.String()})
 	m.Primary = next
-	m.Note(tables.Event{Kind: tables.EventTakeover, At: t.Now(), Member: next, Text: "from " + from.String()})
 	if m.Shadow == next || m.Shadow == 0 {
 		m.Shadow = 0
 		replaceShadow(t, m)
 	}
 	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending {
+		if r := &m.Recipients[i]; r.State == tables.Pending && (queue == "" || r.Destination() == queue) {
 			r.Next = t.Now()
 		}
 	}
@@ -150,14 +156,17 @@ func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 // findPrimary returns the member that takes over an active message: its shadow server if
 // possible, otherwise any running member that has the content, or zero if there is none. A
 // shadow server that is being drained is the last choice, and only if the primary server is
-// down.
+// down. If allowed is not empty, only these members qualify.
 //
 // If the content is lost, a member that is drained or removed gives the message to any other
 // member, where it waits for its content.
-func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) mail.MemberID {
+func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
 	owner, _ := t.Member(from)
 	needsNoContent := (owner.Draining || owner.Retired != 0) && t.IsContentMissing(m)
-	qualifies := func(mb tables.Member) bool { return needsNoContent || mb.Has(m) }
+	qualifies := func(mb tables.Member) bool {
+		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
+		return isAllowed && (needsNoContent || mb.Has(m))
+	}
 	shadow, ok := t.Member(m.Shadow)
 	shadowQualifies := ok && qualifies(shadow)
 	if shadowQualifies && shadow.InService() {

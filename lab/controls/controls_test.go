@@ -17,7 +17,7 @@ var runControls = flag.Bool("controls", false, "run the tests that must fail wit
 // controls lists safety checks in the source, and tests that must fail without them.
 var controls = []struct {
 	edit  build.Edit // removes the safety check
-	tests []string   // in the same package, or in fsm for packages below it
+	tests []string   // in the same package, or in that of packageOfTests
 	harm  string     // consequence that the tests must notice
 }{
 	{build.Edit{File: "store/content/segment.go", Old: "err := f.f.SyncData()", New: "err := error(nil)"},
@@ -70,6 +70,14 @@ var controls = []struct {
 		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "a call reaches the member that has taken over an address"},
 	{build.Edit{File: "frontend/identity.go", Old: "boundary frontend remove %s;", New: "%s;"},
 		[]string{"TestExpiredCertificateNamesTheRemedy"}, "a front end with an expired certificate does not say what to do"},
+	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = now.Add(probeMax)", New: "_ = probeMax"},
+		[]string{"TestMailIsNotReturnedWhileOthersReachItsDestination"}, "mail is returned although another member can deliver it"},
+	{build.Edit{File: "member/queue/detour.go", Old: "return helpers, q.probe(q.ctx, addr)", New: "return helpers, context.Canceled"},
+		[]string{"TestOthersDeliverWhatOneMemberCannot"}, "mail moves although its member reaches the destination"},
+	{build.Edit{File: "member/queue/drain.go", Old: "if held && q.voidHandOvers(lease) {", New: "if held {"},
+		[]string{"TestOthersDeliverWhatOneMemberCannot"}, "a late HandOver gives away a message that is being delivered"},
+	{build.Edit{File: "member/datadir/restarts.go", Old: "before[r.ID] + 1", New: "1"},
+		[]string{"TestRestartLoop"}, "a member that is killed again and again keeps its mail"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
@@ -112,6 +120,9 @@ func TestControls(t *testing.T) {
 func packageOfTests(file string) string {
 	if strings.HasPrefix(file, "fsm/") {
 		return "./fsm"
+	}
+	if strings.HasPrefix(file, "member/queue/") {
+		return "./member"
 	}
 	return "./" + path.Dir(file)
 }

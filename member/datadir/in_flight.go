@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"mailraft/internal/mail"
 )
@@ -25,6 +26,8 @@ type InFlight struct {
 	f    *os.File
 	last []mail.AttemptResult // about the messages that the last process was delivering when it crashed
 	fail func(error)
+
+	isLoop atomic.Bool // see restarts.go
 
 	mu  sync.Mutex
 	ids []mail.ID // in the records
@@ -44,8 +47,9 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 		return nil, fmt.Errorf("open file of deliveries in flight: %w", err)
 	}
 	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1)}
+	interrupted, err := readReports(f)
 	if crashed {
-		fl.last, err = readReports(f)
+		fl.last = interrupted
 	} else {
 		err = f.Truncate(0)
 	}
@@ -53,6 +57,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 		f.Close()
 		return nil, fmt.Errorf("read file of deliveries in flight: %w", err)
 	}
+	fl.watchRestarts(filepath.Join(dir, interruptedName), interrupted)
 	return fl, nil
 }
 

@@ -28,44 +28,48 @@ type Deliverer interface {
 	InFlight(mail.ID) bool
 }
 
-// DrainSelf hands this member's messages over to other members while an operator drains it, for example before
-// maintenance. New deliveries are held meanwhile, because a message must not be delivered here after another
-// member has taken it over. DrainSelf runs until the member stops.
+// DrainSelf hands this member's messages over to other members: all of them while an operator drains it or
+// while it keeps restarting, and those that take a detour (detour.go). New deliveries are held meanwhile, because
+// a message must not be delivered here after another member has taken it over. DrainSelf runs until the member stops.
 //
-// The caller must have called d.Hold(true). DrainSelf allows deliveries as soon as the
-// lease is valid and the state shows that the member is not being drained.
-//
-// The lease proves recent contact with a majority, and so that the state is fresh. Each round does one of these:
-//
-//  1. Deliveries are held and the state is not fresh: they stay held, because a drain may have begun.
-//  2. The member is not being drained: deliveries are allowed.
-//  3. It is being drained: deliveries are held, and the messages are offered to other members. If some find no taker,
-//     deliveries are allowed for finishTime, so that these messages are not stuck.
+// The caller must have called d.Hold(true), because a HandOver of the last process may still be committed.
 func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 	held := true
 	for {
 		changed := q.State.Changed() // before the state is read, so that no change is missed
+		var helpers []mail.MemberID
+		if q.KeepsRestarting() {
+			helpers = q.findHelpers("")
+		}
 		switch self, fresh := q.ownRow(lease); {
 		case !fresh && held:
 			if !cluster.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
-		case !self.Draining:
-			if held {
+		case !self.Draining && len(helpers) == 0:
+			if held && q.voidHandOvers(lease) {
 				d.Hold(false)
 				held = false
 			}
-			q.waitForChange(changed)
-			if q.ctx.Err() != nil {
+			select {
+			case detour := <-q.detours:
+				d.Hold(true)
+				held = true
+				_, _ = q.handOver(d, detour) // if it fails, the next look at the destination repeats it
+				continue
+			case <-changed:
+			case <-q.ctx.Done():
+			}
+			if !cluster.Sleep(q.ctx, checkInterval) { // so that the state is not read after each change
 				return
 			}
 			continue
 		default:
 			d.Hold(true)
 			held = true
-			q.acknowledgeDiscards() // gives up the spare copies of messages that other members have delivered
-			if left, err := q.handOver(d); err != nil {
+			q.acknowledgeDiscards()
+			if left, err := q.handOver(d, command.HandOver{IDs: q.listActive(), To: helpers}); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {
 				held = false
@@ -92,38 +96,32 @@ func (q *Queue) ownRow(lease Lease) (tables.Member, bool) {
 	return mb, ok && fresh
 }
 
-// waitForChange waits until the state changes, and a little longer, so that it is not
-// read after each change.
-func (q *Queue) waitForChange(changed <-chan struct{}) {
-	select {
-	case <-changed:
-	case <-q.ctx.Done():
+// listActive returns the messages that this member has to deliver.
+func (q *Queue) listActive() (ids []mail.ID) {
+	v := q.State.View()
+	defer v.Close()
+	for msg := range v.Active(q.Self) {
+		ids = append(ids, msg.ID)
 	}
-	cluster.Sleep(q.ctx, checkInterval)
+	return ids
 }
 
-// handOver offers all messages that are not in flight to other members. It returns
+// handOver offers the messages of h that are not in flight to other members. It returns
 // how many of them no member could take over.
-func (q *Queue) handOver(d Deliverer) (left int, err error) {
-	v := q.State.View()
-	self, _ := v.Member(q.Self)
-	var ids []mail.ID
-	for msg := range v.Active(q.Self) {
-		if !d.InFlight(msg.ID) {
-			ids = append(ids, msg.ID)
-		}
-	}
-	v.Close()
-	number := self.HandOverNumber // the state machine accepts each number once
+func (q *Queue) handOver(d Deliverer, h command.HandOver) (left int, err error) {
+	self, _ := q.ownRow(q.Lease)
+	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number once
+	ids := slices.DeleteFunc(h.IDs, d.InFlight)
 	for some := range slices.Chunk(ids, handOverMax) {
 		if q.ctx.Err() != nil {
 			break
 		}
-		n, err := q.proposeHandOver(command.HandOver{Member: q.Self, IDs: some, Number: number})
+		h.IDs = some
+		n, err := q.proposeHandOver(h)
 		if err != nil {
 			return 0, err
 		}
-		number++
+		h.Number++
 		left += len(some) - n
 	}
 	return left, nil

@@ -11,9 +11,11 @@ package queue
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"mailraft/cluster/link"
 	"mailraft/cluster/replica"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
@@ -36,12 +38,16 @@ type Config struct {
 	Lease    Lease
 	Replica  *replica.Replica
 	Content  *content.Store
+	Caller   link.Caller
+
+	Probe           func(ctx context.Context, addr string) error // returns nil if this member can deliver to the address
+	KeepsRestarting func() bool                                  // reports whether this member is ended before its deliveries are, again and again
 
 	// CatchUp returns when this member has applied everything that was committed
 	// before the call.
 	CatchUp  func(context.Context) error
 	Pressure func() resubmit.Pressure // on this member
-	Refetch  func(error)              // replaces a damaged content; the error must contain a content.Damage that names it
+	Refetch  func(error)              // replaces the damaged content that a content.Damage in the error names
 	Go       func(func())             // starts background work; the member waits for it when it stops
 	Logger   hclog.Logger
 }
@@ -63,11 +69,14 @@ type Queue struct {
 	results     results        // of Commit
 	withdrawals atomic.Int64   // submissions answered 4xx because the result was not known in time
 	tooLate     atomic.Int64   // withdrawals that came after the message had been accepted
+
+	detours      chan command.HandOver // for DrainSelf
+	detourCauses sync.Map              // by mail.QueueKey; see DetourCause
 }
 
 // New returns the queue of a member. ctx ends when the member stops.
 func New(ctx context.Context, c Config) *Queue {
-	return &Queue{Config: c, ctx: ctx, moved: make(chan []mail.ID, 1)}
+	return &Queue{Config: c, ctx: ctx, moved: make(chan []mail.ID, 1), detours: make(chan command.HandOver)}
 }
 
 // Start starts the background work. It releases this member's spare copies of delivered messages, finds

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/member/queue"
 )
 
 // Outflows returns the destinations to which this member delivers at present, and those that accept no
@@ -52,6 +53,24 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		list = append(list, flows[queue])
 	}
 	return list
+}
+
+// SplitDetours returns the destinations to which this member delivers by itself, and a notice for each reason why
+// other members deliver its mail. That mail flows, so its destinations must not be shown as down.
+func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
+	if q.KeepsRestarting() {
+		notices = append(notices, "keeps restarting during deliveries, so other members deliver its mail if they can; "+
+			`see what ends it with "journalctl -u mailraft" on its host`)
+	}
+	for _, d := range all {
+		if cause := q.DetourCause(d.Key); cause != nil {
+			const text = "cannot connect to %s, so other members deliver this mail; check firewall, routes and DNS of its host (%v)"
+			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), cause))
+		} else {
+			own = append(own, d)
+		}
+	}
+	return own, notices
 }
 
 // failingDomainsMin is the number of domains without reachable DNS records from which status

@@ -1,0 +1,60 @@
+package datadir
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// A member that is killed again and again, for example by a memory limit, gets a lease after each start. So
+// no other member takes over, and it begins the same deliveries for ever. This file notices such a loop: the
+// same message was in flight at the end of several processes in a row. An orderly stop leaves none in flight.
+
+const (
+	interruptedName = "interrupted" // has the number of such processes for each message
+	interruptedMax  = 3             // more than a message needs to be set aside as poison, so that poison does not spread
+	steadyTime      = time.Minute   // a process that runs for so long ends the count
+)
+
+// countInterruptions adds the messages that the last process left in flight to the counts in a file, and
+// reports whether the member is in a loop. In a loop the file stays as it is, because nothing is delivered.
+func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool, err error) {
+	var before map[mail.ID]int
+	if b, err := os.ReadFile(path); err == nil {
+		_ = json.Unmarshal(b, &before) // the file is not synced; if it is damaged, the count begins again
+	}
+	for _, n := range before {
+		if n >= interruptedMax {
+			return true, nil
+		}
+	}
+	if len(inFlight) == 0 {
+		return false, os.RemoveAll(path)
+	}
+	counts := map[mail.ID]int{}
+	for _, r := range inFlight {
+		counts[r.ID] = before[r.ID] + 1
+		isLoop = isLoop || counts[r.ID] >= interruptedMax
+	}
+	b, err := json.Marshal(counts)
+	return isLoop, errors.Join(err, os.WriteFile(path, b, 0o600))
+}
+
+// watchRestarts finds out whether the member is in a loop, and ends the loop after steadyTime.
+func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
+	isLoop, err := countInterruptions(path, inFlight)
+	if err != nil {
+		fl.fail(err)
+	}
+	fl.isLoop.Store(isLoop)
+	time.AfterFunc(steadyTime, func() {
+		_ = os.Remove(path) // if the file stays, the next process tries again
+		fl.isLoop.Store(false)
+	})
+}
+
+// KeepsRestarting reports whether other members should deliver this member's mail. It is false for nil.
+func (fl *InFlight) KeepsRestarting() bool { return fl != nil && fl.isLoop.Load() }

@@ -1,0 +1,50 @@
+package datadir
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestRestartLoop(t *testing.T) {
+	for name, c := range map[string]struct {
+		inFlight []uint64 // the message that each process delivers when it ends
+		isKilled bool
+		runTime  time.Duration
+		want     bool
+	}{
+		"killed three times":        {inFlight: []uint64{1, 1, 1}, isKilled: true, want: true},
+		"killed twice":              {inFlight: []uint64{1, 1}, isKilled: true},
+		"killed, but makes headway": {inFlight: []uint64{1, 2, 3, 4}, isKilled: true},
+		"killed after long runs":    {inFlight: []uint64{1, 1, 1}, isKilled: true, runTime: time.Hour},
+		"stopped in order":          {inFlight: []uint64{1, 1, 1, 1}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			start := func() *InFlight {
+				fl, err := OpenInFlight(dir, false, func(err error) { t.Error(err) })
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { fl.f.Close() })
+				return fl
+			}
+			for _, n := range c.inFlight {
+				fl := start()
+				fl.Track(messageID(n), 1)
+				time.Sleep(c.runTime)
+				if !c.isKilled {
+					_ = fl.Close()
+				}
+			}
+			fl, next := start(), start() // a process that delivers nothing does not end the loop
+			if fl.KeepsRestarting() != c.want || next.KeepsRestarting() != c.want {
+				t.Errorf("%s: keeps restarting is not %v", name, c.want)
+			}
+			time.Sleep(2 * steadyTime)
+			if fl.KeepsRestarting() || start().KeepsRestarting() {
+				t.Errorf("%s: the loop does not end", name)
+			}
+		})
+	}
+}

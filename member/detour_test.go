@@ -1,0 +1,91 @@
+package member
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+
+	"mailraft/admin/api"
+	"mailraft/deliver/mailbox"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/member/config"
+)
+
+// awaitDelivery waits until a message is finished, and returns its row.
+func (h *testBoundary) awaitDelivery(m *tables.Message) *tables.Message {
+	h.t.Helper()
+	id := m.ID
+	h.until("the message is finished", func() (ok bool) {
+		m, ok = h.row(0, id)
+		return ok && !m.Active()
+	})
+	if state := m.Recipients[0].State; state != tables.Delivered {
+		h.t.Fatalf("the recipient has the state %v", state)
+	}
+	return m
+}
+
+func hasNotice(m *Member, text string) bool {
+	return slices.ContainsFunc(m.report().Notices, func(n api.Notice) bool { return strings.Contains(n.Text, text) })
+}
+
+func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
+	h := newTestBoundary(t, 2, func(c *config.Config) {
+		if c.Name == "m2" {
+			c.Deliver.SourceAddresses = []string{"192.0.2.99"} // not on this host, so m2 connects to no server
+		}
+	})
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := mailbox.New(mailbox.Options{Dir: t.TempDir(), Host: "mbx.example.test", Create: true, Logger: hclog.NewNullLogger()})
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { listener.Close() })
+	addr := "lmtp://" + listener.Addr().String()
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
+	domain := directory.Domain{Name: "two.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB2"}
+	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
+	first, second := h.members[0], h.members[1]
+	body := []byte("Subject: test\r\n\r\nbody\r\n")
+
+	if m := h.awaitDelivery(h.submit(1, body, "u@two.test")); m.Primary != first.id.ID {
+		t.Error("m1 has not delivered the mail for DB2")
+	}
+	if first.fsm.Settings().Member(first.id.ID).HandOverNumber == 0 {
+		t.Error("m1 has delivered although a HandOver of an earlier process could still be committed")
+	}
+	h.until("m2 names the destination", func() bool { return hasNotice(second, "cannot connect to DB2") })
+	if slices.ContainsFunc(second.report().Out, func(f api.Outflow) bool { return f.Queue == "db/DB2" }) {
+		t.Error("m2 reports DB2 as down, although its mail flows")
+	}
+	if second.queue.HasDetour("lmtp://127.0.0.1:1") {
+		t.Error("mail moves although no member reaches its destination")
+	}
+	if second.queue.HasDetour("maildir:" + h.mail()) {
+		t.Error("mail moves although its member reaches the destination")
+	}
+
+	// m2 finds that it was killed three times during the same delivery.
+	h.stop(1)
+	counts := []byte(`{"` + mail.NewID(1, 1, 0).String() + `":3}`)
+	if err := os.WriteFile(filepath.Join(h.configs[1].Dir, "interrupted"), counts, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	h.start(1)
+	h.ready()
+	if !hasNotice(h.members[1], "keeps restarting") {
+		t.Error("m2 does not report that it keeps restarting")
+	}
+	h.until("m1 delivers the mail that m2 accepts", func() bool {
+		return h.awaitDelivery(h.submit(1, body)).Primary == first.id.ID
+	})
+}
