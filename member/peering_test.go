@@ -6,9 +6,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/internal/ledger"
 	"mailraft/member/config"
@@ -185,4 +188,42 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h.start(2)
 	h.ready()
 	h.send(5)
+}
+
+// An image was recovered in a drill, and has got a second voter. Alone it cannot stop the old majority. When both
+// run, two boundaries would deliver, so the old members wait.
+func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	for i := range h.configs {
+		h.stop(i)
+	}
+	if r, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil || !r.Done {
+		t.Fatalf("recover: %v, %+v", err, r)
+	}
+	h.start(0)
+	h.until("the recovered member leads", func() bool { return h.members[0].node.Lease().Valid() })
+	second := h.configure()
+	h.join(second)
+	h.until("both know that they are voters", func() bool {
+		return len(h.members[0].fsm.Settings().Boundary.Voters) == 2 && len(h.members[second].fsm.Settings().Boundary.Voters) == 2
+	})
+	h.stop(0)
+	h.stop(second)
+	h.start(1)
+	h.start(2)
+	h.ready()
+	h.start(0)
+	isRefusal := func(n api.Notice) bool { return strings.Contains(n.Text, "refused") }
+	h.until("an old member has met the image", func() bool {
+		return slices.ContainsFunc(append(h.members[1].greeter.Notices(), h.members[2].greeter.Notices()...), isRefusal)
+	})
+	for _, m := range h.members[1:3] {
+		if reason, _ := m.greeter.Limits(); reason != "" {
+			t.Fatalf("the image has stopped %s: %s", m.cfg.Name, reason)
+		}
+	}
+	h.start(second)
+	for _, m := range h.members[1:3] {
+		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Limits(); return waits })
+	}
 }

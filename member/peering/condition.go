@@ -70,9 +70,9 @@ type member struct {
 
 // decide returns the condition that follows from what other members have said recently.
 //
-// The word of one peer is enough to stop the votes of this member, because these votes could undo committed
-// entries. But a peer may itself be the copy. So this data directory becomes unusable only if a majority of
-// the voters denies it, and each of these voters has a quorum at this moment.
+// Any peer may be a copy, or may lie. So while this member is part of a working majority, the word of one peer
+// changes nothing. Otherwise one peer is enough to stop its votes, because these votes could undo committed entries.
+// This data directory becomes unusable only if a majority of the voters denies it, and each of them has a quorum.
 func decide(self member, peers map[mail.MemberID]peer) condition {
 	var denials, witnesses []string
 	for _, id := range self.voters {
@@ -84,18 +84,20 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		reason := "the other members continue without this data directory (" + strings.Join(denials, "; ") + ")"
 		return condition{kind: unusable, reason: reason}
 	}
-	// If the majority was at work while one member was recovered alone, the recovery was a mistake.
 	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
 		return p.Served && p.Generation == self.generation && p.agrees()
 	})
+	rivals := 0
 	for _, p := range peers {
-		wasRecovered := p.denies != "" && p.Generation > self.generation
-		wasMistake := majorityWorks && p.Voters == 1
-		if wasRecovered && !wasMistake {
+		if p.isRival(self.generation) {
+			rivals++
+		}
+		if p.wasRecovered(self.generation) && (!majorityWorks || rivals > 1) {
 			return condition{kind: waiting, reason: "the boundary was recovered on " + p.name + " without this member"}
 		}
-		if p.knowsMore {
+		// A member gets a lease only after it has applied all that the leader has, so it has forgotten nothing.
+		if p.knowsMore && !self.served {
 			witnesses = append(witnesses, p.name)
 		}
 	}
@@ -213,6 +215,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		if leader == 0 || g.needsAnswers() {
 			g.survey(ctx)
 		}
+		g.greetRivals(ctx)
 		if leader != 0 {
 			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
 		}
@@ -256,7 +259,7 @@ func (g *Greeter) survey(ctx context.Context) {
 	var calls sync.WaitGroup
 	for _, s := range voters {
 		if id, err := mail.ParseMemberID(string(s.ID)); err == nil && id != g.Identity.ID {
-			calls.Go(func() { g.greet(ctx, string(s.Address)) })
+			calls.Go(func() { g.greet(ctx, g.Addresses.Dial, string(s.Address)) })
 		}
 	}
 	calls.Wait()
@@ -268,6 +271,27 @@ func (g *Greeter) survey(ctx context.Context) {
 	if g.condition.kind == setBack {
 		g.reviewVotes(voters, began, own)
 	}
+}
+
+// greetRivals greets the voters that a rival has named, so that a second one can confirm that its boundary
+// works. This member may not know these voters, because they have joined after the recovery.
+func (g *Greeter) greetRivals(ctx context.Context) {
+	generation := g.State.Settings().Boundary.Generation
+	var addrs []string
+	g.mu.Lock()
+	for _, p := range g.peers {
+		if p.isRival(generation) && time.Since(p.at) < greetingLife && g.condition.kind < waiting {
+			addrs = append(addrs, p.OtherVoters...)
+		}
+	}
+	g.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	defer cancel()
+	var calls sync.WaitGroup
+	for _, addr := range addrs {
+		calls.Go(func() { g.greet(ctx, g.Addresses.dial, addr) })
+	}
+	calls.Wait()
 }
 
 const (
@@ -306,7 +330,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 		remembering--
 	}
 	for _, p := range g.peers {
-		if p.SetBack && time.Since(p.at) < greetingLife {
+		if p.SetBack && p.agrees() && time.Since(p.at) < greetingLife {
 			remembering--
 		}
 	}
@@ -325,8 +349,8 @@ func (g *Greeter) MayMove() bool {
 }
 
 // greet opens a connection only to exchange greetings.
-func (g *Greeter) greet(ctx context.Context, contact string) {
-	c, err := g.Addresses.Dial(ctx, contact, port.Raft)
+func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
+	c, err := dial(ctx, contact, port.Raft)
 	if err != nil {
 		g.Logger.Debug("cannot greet a member", "member", contact, "error", err)
 		return
@@ -358,7 +382,7 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	// The two members have not greeted each other yet, or the last answer came from a copy.
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
 	defer cancel()
-	g.greet(ctx, id.Contact(g.Addresses.recorded(id)))
+	g.greet(ctx, g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))
 	return g.checkPeer(id)
 }
 

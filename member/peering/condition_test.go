@@ -1,6 +1,7 @@
 package peering
 
 import (
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -12,16 +13,19 @@ func TestDecide(t *testing.T) {
 	const m1, m2, m3, m4, m5 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3), mail.MemberID(4), mail.MemberID(5)
 	three, five := []mail.MemberID{m1, m2, m3}, []mail.MemberID{m1, m2, m3, m4, m5}
 	type peers = map[mail.MemberID]peer
-	accepts := peer{greeting: greeting{Generation: 1, Voters: 3, Serving: true}}
-	atWork := peer{greeting: greeting{Generation: 1, Voters: 3, Served: true}}
+	accepts := peer{greeting: greeting{Generation: 1, Serving: true}}
+	atWork := peer{greeting: greeting{Generation: 1, Served: true}}
 	denies := peer{greeting: accepts.greeting, denies: "it has another history"}
 	powerless := denies
 	powerless.Serving = false
 	knows := accepts
 	knows.knowsMore, knows.name = true, "m2"
 	recovered := func(voters int) peer {
-		return peer{greeting: greeting{Generation: 2, Voters: voters, Serving: true}, denies: "m1 was lost", name: "m2"}
+		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), Serving: true}, denies: "m1 was lost", name: "m2"}
 	}
+	drill, removed := recovered(2), recovered(2)
+	drill.Serving, removed.isFormer = false, true
+	working := member{id: m1, served: true, voters: five}
 	for _, c := range []struct {
 		name   string
 		self   member
@@ -40,12 +44,33 @@ func TestDecide(t *testing.T) {
 		{"the boundary was recovered without it", member{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
 		{"its majority works beside a recovered member", member{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
 		{"it was restarted while its majority works", member{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
-		{"its majority works beside a recovered boundary", member{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(2)}, waiting, "recovered on m2"},
+		{"one member of a recovered boundary", working, peers{m2: recovered(2)}, normal, ""},
+		{"two members of a recovered boundary", working, peers{m2: recovered(2), m4: recovered(2)}, waiting, "recovered on m2"},
+		{"two members that were each recovered alone", working, peers{m2: recovered(1), m3: recovered(1)}, normal, ""},
+		{"two members of a drill without a quorum", working, peers{m2: drill, m4: drill}, normal, ""},
+		{"a removed member claims a recovery", member{id: m1, voters: three}, peers{m4: removed}, normal, ""},
 		{"recovered, but the majority continues", member{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continue without"},
 	} {
 		c.self.generation = max(c.self.generation, 1)
 		if got := decide(c.self, c.peers); got.kind != c.kind || !strings.Contains(got.reason, c.reason) {
 			t.Errorf("%s: %+v", c.name, got)
+		}
+	}
+}
+
+// One peer makes random claims, like a copy, the image of a drill, a recovered member or a thief.
+// A member of a working majority must not believe any of them.
+func TestOnePeerCannotStopAMajority(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	maybe := func() bool { return rng.IntN(2) == 0 }
+	maybeText := func() string { return []string{"", "no"}[rng.IntN(2)] }
+	for range 20_000 {
+		self := member{id: 1, generation: 2, served: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
+		claims := greeting{Generation: rng.Uint64N(4), OtherVoters: make([]string, rng.IntN(3)), Serving: maybe(), Served: maybe()}
+		p := peer{greeting: claims, denies: maybeText(), refused: maybeText(), waits: maybeText(), knowsMore: maybe(), isFormer: maybe()}
+		id := mail.MemberID(1 + rng.IntN(6))
+		if got := decide(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
+			t.Fatalf("%+v believes member %v: %s\n%+v", self, id, got.reason, p)
 		}
 	}
 }

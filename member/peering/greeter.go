@@ -79,6 +79,18 @@ type peer struct {
 	// knowsMore means that the peer has the same history, and knows that this member once had more
 	// log entries than it has now. So the disk of this member was set back.
 	knowsMore bool
+	isFormer  bool // the peer was removed or replaced, according to the state of this member
+}
+
+// wasRecovered reports whether the peer says that the boundary was recovered without this member, whose
+// generation is given. A former member is not believed, because its disk may be stolen.
+func (p peer) wasRecovered(generation uint64) bool {
+	return p.denies != "" && p.Generation > generation && !p.isFormer
+}
+
+// isRival reports whether the peer says that it belongs to a recovered boundary with several voters and a quorum.
+func (p peer) isRival(generation uint64) bool {
+	return p.wasRecovered(generation) && p.Serving && len(p.OtherVoters) > 0
 }
 
 // agrees reports whether the peer and this member accept each other.
@@ -166,7 +178,11 @@ func (g *Greeter) newGreeting() greeting {
 	b, _ := v.Boundary()
 	at := v.Tables.Applied()
 	own.Generation = b.Generation
-	own.Voters = len(b.Voters)
+	for _, id := range b.Voters {
+		if id != g.Identity.ID {
+			own.OtherVoters = append(own.OtherVoters, g.Addresses.recorded(id))
+		}
+	}
 	own.History = v.Position()
 	own.Time = at.Time
 	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
@@ -280,6 +296,9 @@ func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict
 	if mine.Behind && back.Behind { // neither history contains the other
 		p.denies, p.refused = "this member has another history", "it has another history"
 	}
+	v := g.State.View()
+	_, p.isFormer = v.Former(who.Member)
+	v.Close()
 	own := g.newGreeting()
 	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {

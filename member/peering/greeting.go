@@ -19,7 +19,6 @@ type greeting struct {
 	Process    [16]byte        `cbor:"1,keyasint"`  // random, different for each process
 	Address    string          `cbor:"2,keyasint"`  // at which other members reach the sender
 	Generation uint64          `cbor:"3,keyasint"`  // rises with each recovery of the boundary; zero if the sender has no state yet
-	Voters     int             `cbor:"4,keyasint"`  // number of voters in its configuration
 	History    tables.Position `cbor:"5,keyasint"`  // identifies the entries that it has applied
 	Time       mail.Time       `cbor:"6,keyasint"`  // state machine time
 	Term       uint64          `cbor:"7,keyasint"`  // highest term in which it may have voted
@@ -30,6 +29,8 @@ type greeting struct {
 	Leads      bool            `cbor:"11,keyasint"`
 	SetBack    bool            `cbor:"12,keyasint"` // it has forgotten entries or votes, and does not vote
 	Question   bool            `cbor:"13,keyasint"` // it only wants an answer, and no connection
+
+	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
 }
 
 // isOlder reports whether the log ends before that of another member, as in section 5.4.1 of
