@@ -50,6 +50,14 @@ type Contents interface {
 	Unheld(ctx context.Context, removed mail.MemberID) ([]api.Unheld, error)
 }
 
+// Repair takes content from a data directory that is out of use.
+type Repair interface {
+	// ListAbsent returns, by queue ID, each content that this member lacks.
+	ListAbsent() map[mail.ID]mail.ContentID
+	// Supply stores the content of a message on this member.
+	Supply(id mail.ID, content io.Reader) error
+}
+
 // Boundary has operations that need more than one command. Without a quorum they fail after
 // commit-timeout at the latest.
 type Boundary interface {

@@ -137,6 +137,12 @@ func (s *Server) boundaryRoutes() []route {
 			handler: s.acceptSalvaged,
 		},
 		{
+			pattern: "POST " + api.PathSupplied + "{id}",
+			summary: "Store the content of a message, if this member lacks it; the body is the content",
+			reply:   api.Salvaged{},
+			handler: s.supplyContent,
+		},
+		{
 			pattern: "POST /v1/snapshot",
 			summary: "Save a backup with all mail",
 			query:   []string{"stale", "administrator"},

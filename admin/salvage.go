@@ -11,6 +11,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -32,6 +33,7 @@ func (s *Server) findStranded(r *http.Request, order api.SalvageOrder) (reply ap
 	if reply.CommonIndex, err = findCommonIndex(v, &b, order); err != nil {
 		return reply, err
 	}
+	reply.Absent = s.Repair.ListAbsent()
 	commands := listStranded(order, reply.CommonIndex)
 	if !order.DryRun {
 		count := fmt.Sprintf("%d undelivered messages", len(order.Messages))
@@ -128,4 +130,14 @@ func (s *Server) acceptSalvaged(w http.ResponseWriter, r *http.Request) {
 		s.Logger.Info("message accepted from a data directory that is out of use", "id", id.String(), "was", c.Salvages.ID.String())
 	}
 	writeReply(w, api.Salvaged{ID: id}, err)
+}
+
+// supplyContent stores a content that this member lacks.
+func (s *Server) supplyContent(w http.ResponseWriter, r *http.Request) {
+	id, err := mail.ParseID(r.PathValue("id"))
+	if err != nil {
+		writeProblem(w, api.BadRequestf("%v", err))
+		return
+	}
+	writeReply(w, api.Salvaged{ID: id}, s.Repair.Supply(id, r.Body))
 }

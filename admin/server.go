@@ -27,6 +27,7 @@ type Config struct {
 	Boundary Boundary
 	CA       CA
 	Backup   Backup
+	Repair   Repair
 	// CatchUp returns when the state of this member includes everything that was committed before
 	// the call. Without a quorum it fails after commit-timeout. If it is nil, changes are planned
 	// from the state as it is.

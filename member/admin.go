@@ -36,6 +36,7 @@ func (m *Member) openAdmin() error {
 		Boundary:   m,
 		CA:         m.authority,
 		Backup:     m.newSaver(),
+		Repair:     m.repair,
 		Recipients: m.verifier,
 		CatchUp:    m.catchUp,
 		FindMember: m.addresses.Find,

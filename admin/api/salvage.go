@@ -8,7 +8,8 @@ import (
 // Salvage rescues mail from a data directory that is out of use, for example after the boundary was recovered
 // without that member. The directory may have accepted messages that the running boundary has never received.
 // These messages are called stranded. A client first sends a SalvageOrder to learn which messages are stranded,
-// and then uploads each of them to PathSalvaged.
+// and then uploads each of them to PathSalvaged. The directory may also have the only content of a message that the
+// boundary knows. The client uploads such a content to PathSupplied.
 
 // SalvageOrder describes a data directory that is out of use, and its undelivered messages.
 type SalvageOrder struct {
@@ -25,11 +26,13 @@ type StrandedEntry struct {
 	Root uint64 `json:"root"` // log index of the message that it was created from, or its own
 }
 
-// Salvage lists the messages that the boundary has never received.
+// Salvage lists the messages that the boundary has never received, and the contents that the member lacks.
 type Salvage struct {
 	Name        string            `json:"name"`         // name of the boundary
 	CommonIndex uint64            `json:"common_index"` // last log index that the directory and the boundary have in common
 	Messages    []StrandedMessage `json:"messages"`
+
+	Absent map[mail.ID]mail.ContentID `json:"absent"` // by queue ID, each content that the member lacks
 }
 
 // StrandedMessage is a message that the boundary has never received.
@@ -46,3 +49,6 @@ type Salvaged struct {
 // PathSalvaged is where a client sends a stranded message. The body is an Accept
 // command in CBOR, followed by the content.
 const PathSalvaged = "/v1/salvage/message"
+
+// PathSupplied, followed by a queue ID, is where a client sends a content that the member lacks.
+const PathSupplied = "/v1/salvage/content/"

@@ -39,6 +39,9 @@ func listMessages(state api.State) api.Action {
 	return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
 }
 
+// salvageContent is the remedy for missing content.
+var salvageContent = api.Action{Label: "If an old disk can be read, send the content from there", Command: "mailraft salvage DIR"}
+
 // judgeMail reports the problems that delay accepted mail, or that may lose it.
 func (j *judgement) judgeMail() {
 	j.judgeDatabases()
@@ -88,7 +91,7 @@ func (j *judgement) judgeBoundary() {
 			key:      "the content of messages is lost",
 			text:     text,
 			headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []api.Action{listMessages(api.StateLost)},
+			remedies: []api.Action{salvageContent, listMessages(api.StateLost)},
 		})
 	}
 	if !b.Protected {
@@ -215,7 +218,7 @@ func (j *judgement) judgeQueue() {
 	if q.Waiting > 0 {
 		j.warnAs("messages wait for their content",
 			fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting),
-			listMessages(api.StateWaiting))
+			listMessages(api.StateWaiting), salvageContent)
 	}
 	if q.Unrouted > 0 {
 		j.warnAs("messages have no destination",

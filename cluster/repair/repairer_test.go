@@ -19,6 +19,7 @@ import (
 	"mailraft/store/content"
 	"mailraft/store/state"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -42,7 +43,8 @@ func newDisk(t *testing.T, messages int) disk {
 	tx.PutMember(tables.Member{ID: self, Name: "m1", Up: true})
 	for n := range messages {
 		tx.At, tx.MessagesCreated = tables.Applied{Index: uint64(n + 1), Term: 1, Time: mail.Time(n + 1)}, 0
-		m := tx.Create(mail.Content{ID: contentID(n), Size: int64(len(body(contentID(n))))})
+		text := body(contentID(n))
+		m := tx.Create(mail.Content{ID: contentID(n), Size: int64(len(text)), Sum: xxhash.Sum64(text)})
 		m.Primary, m.Finished, m.Status = self, tx.At.Time, tables.StatusFinished
 		tx.Save(m)
 	}

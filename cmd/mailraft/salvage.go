@@ -21,7 +21,8 @@ func salvageCommand() *cli.Command {
 		Name:      "salvage",
 		ArgsUsage: "DIR",
 		Usage:     "send the undelivered mail of a data directory that is out of use",
-		Description: `The command shows the messages that the boundary has never received, and sends them only with --consent.
+		Description: `The command shows the messages that the boundary has never received, or whose content it lacks.
+It sends them only with --consent.
 The member of DIR must not be running. DIR is not changed, and can also be a copy or an old disk image.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
@@ -108,7 +109,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	}
 	what := "undelivered in this directory"
 	if r.Boundary != "" {
-		what = "that boundary " + r.Boundary + " has never received"
+		what = "that boundary " + r.Boundary + " lacks"
 	}
 	fmt.Fprintf(s.out, "%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
 	if missing > 0 {
@@ -134,6 +135,8 @@ func printStranded(w io.Writer, list []recovery.SalvagedMessage) {
 			note = m.Refused
 		case !m.NewID.IsZero():
 			note = "sent as " + m.NewID.String()
+		case m.ContentOnly:
+			note = "only its content is needed"
 		}
 		const recipientsShown = 3
 		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), recipientsShown)], ", ")

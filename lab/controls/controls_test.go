@@ -78,6 +78,14 @@ var controls = []struct {
 		[]string{"TestOthersDeliverWhatOneMemberCannot"}, "a late HandOver gives away a message that is being delivered"},
 	{build.Edit{File: "member/datadir/restarts.go", Old: "before[r.ID] + 1", New: "1"},
 		[]string{"TestRestartLoop"}, "a member that is killed again and again keeps its mail"},
+	{build.Edit{File: "member/peering/condition.go", Old: "rivals > 1", New: "rivals > 0"},
+		[]string{"TestOnePeerCannotStopAMajority"}, "the image of a drill stops a working majority"},
+	{build.Edit{File: "member/peering/condition.go", Old: "p.knowsMore && !self.served", New: "p.knowsMore"},
+		[]string{"TestOnePeerCannotStopAMajority"}, "one peer ends the votes of a working majority"},
+	{build.Edit{File: "member/peering/greeter.go", Old: " && !p.isFormer", New: ""},
+		[]string{"TestDecide"}, "a removed member makes the others wait for an operator"},
+	{build.Edit{File: "cluster/repair/supply.go", Old: "absent[id] = c.ID", New: "_ = id"},
+		[]string{"TestSupply"}, "salvage skips the only copy of a message"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

@@ -129,7 +129,7 @@ func rejoinHelp(c *config.Config) string {
 		" To replace this member, run \"mailraft boundary token --replace %[1]s\" on another member."+
 		" Then move %[2]s to %[2]s.old on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
 		" and start the member."+
-		" Finally, run \"mailraft salvage %[2]s.old --socket %[3]s\" to send the messages that the other members have never received.",
+		" Finally, run \"mailraft salvage %[2]s.old --socket %[3]s\" to send the messages that the other members lack.",
 		c.Name, c.Dir, c.Socket)
 }
 

@@ -21,12 +21,8 @@ import (
 
 // Salvage rescues mail that exists only in a data directory that is out of use, for example because the
 // boundary was recovered without this member. It sends the undelivered messages to the boundary, if the boundary
-// has never received them. The directory is only read. The boundary decides which messages are
-// accepted, and accepts each message once. So a salvage can be interrupted and repeated.
-//
-// The boundary is the cluster, and a message that it has never received is called "stranded". Find sends the Raft
-// terms of the directory, from which the boundary sees where their two histories have split. Send then sends one
-// message.
+// has never received them, and each content that the boundary lacks. The directory is only read. The boundary
+// decides which messages are accepted, and accepts each message once. So a salvage can be interrupted and repeated.
 type Salvage struct {
 	archive  *datadir.Archive
 	boundary tables.Boundary
@@ -34,7 +30,7 @@ type Salvage struct {
 	messages map[mail.ID]*tables.Message // undelivered ones
 }
 
-// SalvagedMessage describes an undelivered message.
+// SalvagedMessage describes a message in the directory.
 type SalvagedMessage struct {
 	ID         mail.ID   `json:"id"` // in the data directory
 	Accepted   mail.Time `json:"accepted"`
@@ -45,7 +41,11 @@ type SalvagedMessage struct {
 	NewID      mail.ID   `json:"new_id,omitzero"`   // its new queue ID, when it was sent
 	Refused    string    `json:"refused,omitempty"` // why the boundary did not accept it
 
+	// ContentOnly means that the boundary knows the message, and lacks only its content.
+	ContentOnly bool `json:"content_only,omitempty"`
+
 	stranded api.StrandedMessage
+	content  mail.ContentID
 }
 
 // OpenSalvage opens the data directory of a member that is not running.
@@ -105,12 +105,12 @@ func (sv *Salvage) All() (list []SalvagedMessage) {
 		stranded := tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}
 		list = append(list, sv.describe(m, api.StrandedMessage{Stranded: stranded}))
 	}
-	slices.SortFunc(list, func(a, b SalvagedMessage) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	slices.SortFunc(list, compareIDs)
 	return list
 }
 
-// Find returns the messages that the boundary of a running member has never received, and the
-// name of this boundary. Unless it is a dry run, they can be sent afterwards.
+// Find returns the messages that the boundary of a running member has never received or whose content
+// it lacks, and the name of this boundary. Unless it is a dry run, they can be sent afterwards.
 func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []SalvagedMessage, err error) {
 	order := api.SalvageOrder{
 		Order:    o,
@@ -140,8 +140,32 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 	for _, s := range reply.Messages {
 		list = append(list, sv.describe(sv.messages[s.ID], s))
 	}
-	return reply.Name, list, nil
+	return reply.Name, append(list, sv.findContents(reply.Absent)...), nil
 }
+
+// findContents returns the messages whose absent content is in the directory, the oldest first.
+func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []SalvagedMessage) {
+	if sv.archive.Content == nil {
+		return nil
+	}
+	for id, contentID := range absent {
+		c, isHere := sv.archive.Content.Stat(contentID)
+		if !isHere {
+			continue
+		}
+		m, ok := sv.archive.State.Message(id)
+		if !ok || m.Content.ID != contentID { // content arrives before the log entry, and outlasts the message
+			m = &tables.Message{ID: id, Content: c}
+		}
+		found := sv.describe(m, api.StrandedMessage{})
+		found.ContentOnly = true
+		list = append(list, found)
+	}
+	slices.SortFunc(list, compareIDs)
+	return list
+}
+
+func compareIDs(a, b SalvagedMessage) int { return bytes.Compare(a.ID[:], b.ID[:]) }
 
 func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := sv.archive.Content == nil
@@ -157,6 +181,7 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 		Size:       m.Content.Size,
 		Missing:    missing,
 		stranded:   s,
+		content:    m.Content.ID,
 	}
 }
 
@@ -178,15 +203,22 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	return e
 }
 
-// Send sends a message to a running member. If the boundary refuses it for good, Refused is
-// set. After an error, the command can be repeated.
+// Send sends a message, or only its content, to a running member. If the content is damaged, or if the boundary
+// refuses the message for good, Refused is set. After an error, the command can be repeated.
 func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
-	old := sv.messages[m.ID]
-	r, err := sv.archive.Content.Open(old.Content.ID)
+	if err := sv.archive.Content.Verify(m.content); err != nil {
+		m.Refused = err.Error()
+		return nil
+	}
+	r, err := sv.archive.Content.Open(m.content)
 	if err != nil {
 		return fmt.Errorf("read content of %s: %w", m.ID, err)
 	}
 	defer r.Close()
+	if m.ContentOnly {
+		return m.upload(ctx, c, api.PathSupplied+m.ID.String(), r)
+	}
+	old := sv.messages[m.ID]
 	s := mail.Submission{
 		Content:  old.Content,
 		Envelope: newEnvelope(old, m.stranded.Recipients),
@@ -202,8 +234,13 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", m.ID, err)
 	}
+	return m.upload(ctx, c, api.PathSalvaged, io.MultiReader(bytes.NewReader(head), r))
+}
+
+// upload sends a request, and records the reply in m.
+func (m *SalvagedMessage) upload(ctx context.Context, c *api.Client, path string, body io.Reader) error {
 	var reply api.Salvaged
-	err = c.Upload(ctx, api.PathSalvaged, io.MultiReader(bytes.NewReader(head), r), &reply)
+	err := c.Upload(ctx, path, body, &reply)
 	var problem *api.Problem
 	if errors.As(err, &problem) && problem.Code/100 == 5 {
 		m.Refused = problem.Text

@@ -1,0 +1,55 @@
+package repair
+
+import (
+	"fmt"
+	"io"
+
+	"mailraft/internal/mail"
+)
+
+// The only copy of a content may be on a disk that no member uses any more. "mailraft salvage" reads such a disk,
+// and gives this member each content that it lacks. From there the content takes the usual way: findLost reports
+// it if it was marked as lost, and the other members fetch it.
+
+// ListAbsent returns the content of each message whose content is not on this member's disk. It does not rely on
+// the marks of lost content, because they come late, and not at all while a member is down.
+func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
+	v := r.State.View()
+	defer v.Close()
+	absent := map[mail.ID]mail.ContentID{}
+	contents := r.Content.Lookup()
+	for id, c := range v.MessageContents(mail.ID{}) {
+		if _, ok := contents.Stat(c.ID); !ok {
+			absent[id] = c.ID
+		}
+	}
+	return absent
+}
+
+// Supply stores the content of a message, and returns when it is on disk. It returns an error if the bytes are
+// not those that were accepted. It does nothing if the content is here, or if the message does not exist any more.
+func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
+	v := r.State.View()
+	m, isWanted := v.Message(id)
+	v.Close()
+	if !isWanted {
+		return nil
+	}
+	if _, isHere := r.Content.Stat(m.Content.ID); isHere {
+		return nil
+	}
+	w, err := r.Content.Create(m.Content.ID)
+	if err != nil {
+		return err
+	}
+	defer w.Abort()
+	if _, err := io.Copy(w, io.LimitReader(from, m.Content.Size+1)); err != nil {
+		return fmt.Errorf("store the content of %s: %w", id, err)
+	}
+	if w.Size() != m.Content.Size || w.Sum() != m.Content.Sum {
+		return mail.Replyf(554, "5.6.0", "this is not the content of %s", id)
+	}
+	done := make(chan error, 1)
+	w.Commit(m.Content.NotAfter, func(err error) { done <- err })
+	return <-done
+}
