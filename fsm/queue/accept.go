@@ -74,6 +74,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 	if a.shadow != 0 || !p.RejectMessageOnShadowFailure {
 		return a, nil
 	}
+	// The parameters demand a shadow server, and no holder in service qualifies. A drained holder is the last resort.
 	if a.shadow = findDrainedShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}

@@ -78,6 +78,9 @@ func reopenDrain(t *tables.Tx, id mail.MemberID) {
 
 // HandOver applies the command HandOver. A message stays with its member if none of the
 // allowed members is running and has its content. Then its member delivers it.
+//
+// Each HandOver must name the present HandOverNumber, and increases it. So a member that did not learn the result of
+// a HandOver can make that one invalid with a later one, and can then deliver the messages again.
 func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	m, ok := t.Member(c.Member)
 	switch {

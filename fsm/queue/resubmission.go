@@ -12,7 +12,8 @@ import (
 // functions here keep the recipients and waits of the request right meanwhile. They are not in safetynet,
 // because that package imports this one.
 
-// filterExpanded returns those of the next members of a resubmission's groups that the request asks for.
+// filterExpanded is called while a large group address of a resubmission is expanded piece by piece. It
+// returns the recipients in the next piece that the request asks for.
 // The expansion has already left out recipients that have the message.
 func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) []directory.Resolved {
 	r := t.EditRequest(m.Request)

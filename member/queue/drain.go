@@ -33,6 +33,13 @@ type Deliverer interface {
 // a message must not be delivered here after another member has taken it over. DrainSelf runs until the member stops.
 //
 // The caller must have called d.Hold(true), because a HandOver of the last process may still be committed.
+//
+// The lease proves recent contact with a majority, and so that the state is fresh. Each round does one of these:
+//
+//  1. Deliveries are held and the state is not fresh: they stay held, because a drain may have begun.
+//  2. The member works normally: deliveries are allowed, except while the messages of a detour are handed over.
+//  3. It is being drained or keeps restarting: deliveries are held, and all messages are offered to other members.
+//     If some find no taker, deliveries are allowed for finishTime, so that these messages are not stuck.
 func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 	held := true
 	for {
@@ -68,7 +75,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 		default:
 			d.Hold(true)
 			held = true
-			q.acknowledgeDiscards()
+			q.acknowledgeDiscards() // gives up the spare copies of messages that other members have delivered
 			if left, err := q.handOver(d, command.HandOver{IDs: q.listActive(), To: helpers}); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {
