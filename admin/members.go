@@ -317,3 +317,14 @@ func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan,
 	p.addStep(command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
 	return p, nil
 }
+
+// planTimeConfirmation lets the common time follow clocks that have jumped ahead.
+func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
+	b, _ := v.Boundary()
+	if b.FollowJumpAt == 0 {
+		return p, api.Problemf(http.StatusConflict, "there is nothing to confirm: the clocks have not jumped ahead")
+	}
+	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.ConfirmTime})
+	p.addStep(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
+	return p, nil
+}

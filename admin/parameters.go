@@ -52,7 +52,7 @@ func findParameter(name string) (params.Parameter, error) {
 }
 
 // planParameters plans to set parameters, and warns if the new values put mail at risk.
-func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (p plan, err error) {
+func (s *Server) planParameters(r *http.Request, v *tables.View, order api.ParameterOrder) (p plan, err error) {
 	set, err := params.AllFromExchange(order.Set)
 	if err != nil {
 		return p, api.BadRequestf("%v", err)
@@ -79,6 +79,11 @@ func planParameters(_ *http.Request, v *tables.View, order api.ParameterOrder) (
 		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
 	p.warnings = append(warnRisks(next, slices.Collect(v.Databases())), warnRefusals(v.Settings(), next)...)
+	losses, err := s.checkLosses(r.Context(), v, next, order)
+	if err != nil {
+		return p, err
+	}
+	p.warnings = append(p.warnings, losses...)
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: order.Reason})
 	return p, nil
 }

@@ -47,7 +47,7 @@ func (s *Server) mailRoutes() []route {
 func (s *Server) directoryRoutes() []route {
 	return []route{
 		listRoute(s, "GET /v1/parameters", "List the parameters of the boundary", listParameters).withQuery("name"),
-		changeRoute(s, "POST /v1/parameters", "Set parameters of the boundary", nil, planParameters),
+		changeRoute(s, "POST /v1/parameters", "Set parameters of the boundary", nil, s.planParameters),
 		listRoute(s, "GET /v1/domains", "List domains", listObjects((*tables.View).Domains)),
 		showRoute(s, "GET /v1/domains/{name}", "Show a domain", showDomain),
 		listRoute(s, "GET /v1/mailboxes", "List mailboxes", listObjects(uniqueMailboxes)),
@@ -119,6 +119,7 @@ func (s *Server) boundaryRoutes() []route {
 		changeRoute(s, "POST /v1/members/{name}/{op}", "Drain or remove a member",
 			[]ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
 		orderRoute(s, "POST /v1/members/{name}/set", "Tell this member where another one is", s.findMovedMember),
+		changeRoute(s, "POST /v1/time/confirm", "Confirm that the clocks are right after a jump", nil, planTimeConfirmation),
 		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back",
 			nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),

@@ -22,10 +22,12 @@ const readingTime = LeaseMax
 // timekeeper keeps the common time of one term. It starts with the time of the last applied
 // entry and advances with the leader's boot time. If the clocks of a majority agree, the
 // common time follows them. It never goes back: if it is ahead of these clocks, it advances
-// at half speed until they have caught up.
+// at half speed until they have caught up. If they jump far ahead, it waits; see jump.go.
 type timekeeper struct {
-	clock Clock
-	self  mail.MemberID
+	clock        Clock
+	wall         *jumpDetector
+	followJumpAt func() mail.Time // see Config
+	self         mail.MemberID
 
 	mu       sync.Mutex
 	base     mail.Time     // the common time at the last adjustment
@@ -36,12 +38,21 @@ type timekeeper struct {
 
 // reading is the clock of a member, as sent with a lease request.
 type reading struct {
-	wall mail.Time
-	at   time.Duration // boot time when it arrived
+	wall   mail.Time
+	at     time.Duration // boot time when it arrived
+	jumped bool          // see jumpDetector
 }
 
-func newTimekeeper(clock Clock, self mail.MemberID, base mail.Time) *timekeeper {
-	return &timekeeper{clock: clock, self: self, base: base, at: clock.Boot(), readings: map[mail.MemberID]reading{}}
+func newTimekeeper(wall *jumpDetector, followJumpAt func() mail.Time, self mail.MemberID, base mail.Time) *timekeeper {
+	return &timekeeper{
+		clock:        wall.clock,
+		wall:         wall,
+		followJumpAt: followJumpAt,
+		self:         self,
+		base:         base,
+		at:           wall.clock.Boot(),
+		readings:     map[mail.MemberID]reading{},
+	}
 }
 
 // now returns the current common time.
@@ -74,19 +85,37 @@ func (k *timekeeper) raiseTo(t mail.Time) {
 
 // addReading records the clock of a member and adjusts the time to the clocks of a
 // majority, if they agree.
-func (k *timekeeper) addReading(id mail.MemberID, wall mail.Time, voters []mail.MemberID) {
+func (k *timekeeper) addReading(id mail.MemberID, r reading, voters []mail.MemberID) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	boot := k.clock.Boot()
-	k.readings[id] = reading{wall: wall, at: boot}
+	r.at = boot
+	k.readings[id] = r
 	now := k.timeAt(boot)
 	median, ok := k.findAgreement(boot, voters)
 	switch {
-	case ok:
+	case ok && k.mayFollow(now, median):
 		k.set(max(now, median), boot, max(now.Sub(median), 0))
 	case k.ahead > 0: // the difference is no longer known
 		k.set(now, boot, 0)
 	}
+}
+
+// mayFollow reports whether the common time may advance from now to the time of the majority's clocks.
+func (k *timekeeper) mayFollow(now, clocks mail.Time) bool {
+	if clocks.Sub(now) <= jumpMax {
+		return true
+	}
+	if at := k.followJumpAt(); at != 0 {
+		return now >= at
+	}
+	for _, r := range k.readings {
+		showsThisTime := r.wall.Add(k.clock.Boot()-r.at).Sub(clocks).Abs() <= agreement
+		if r.jumped && showsThisTime {
+			return false
+		}
+	}
+	return true // no clock has jumped, so the time has passed without a quorum
 }
 
 // compareClocks reports whether the clocks of a majority agree, and how far the common time
@@ -109,7 +138,8 @@ func (k *timekeeper) findAgreement(boot time.Duration, voters []mail.MemberID) (
 	if !slices.Contains(voters, k.self) {
 		return 0, false
 	}
-	own := k.clock.Wall() // read now, because it may have changed since the last heartbeat
+	k.readings[k.self] = k.wall.read() // read now, because it may have changed since the last heartbeat
+	own := k.readings[k.self].wall
 	clocks := []mail.Time{own}
 	for _, id := range voters {
 		r, ok := k.readings[id]

@@ -16,6 +16,12 @@ type handClock struct {
 func (c *handClock) Boot() time.Duration { return c.boot }
 func (c *handClock) Wall() mail.Time     { return c.wall }
 
+// newHandTimekeeper returns the timekeeper of member 1, whose state has the time base and knows of no jump.
+func newHandTimekeeper(clock Clock, base mail.Time) *timekeeper {
+	wall := newJumpDetector(clock, func() (uint64, mail.Time) { return 0, base })
+	return newTimekeeper(wall, func() mail.Time { return 0 }, 1, base)
+}
+
 func TestTimekeeper(t *testing.T) {
 	const day = 24 * time.Hour
 	noon := mail.At(time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC))
@@ -74,8 +80,15 @@ func TestTimekeeper(t *testing.T) {
 			{time.Second, []time.Duration{0, 0, 0}, 0, true},
 			{time.Minute, []time.Duration{-3 * day, 0, 0}, 0, false},
 		}},
-		{"all clocks jump ahead and back, and the common time waits for them", 0, []step{
+		{"all clocks jump far ahead and back", 0, []step{
 			{time.Second, []time.Duration{0, 0, 0}, 0, true},
+			{time.Second, []time.Duration{3 * day, 3 * day, 3 * day}, 0, true},
+			{time.Minute, []time.Duration{0, 0, 0}, 0, true},
+		}},
+		{"all clocks jump a little", 0, []step{
+			{time.Second, []time.Duration{jumpMax, jumpMax, jumpMax}, jumpMax, true},
+		}},
+		{"all start with clocks that are ahead, and the common time waits after they are corrected", 0, []step{
 			{time.Second, []time.Duration{3 * day, 3 * day, 3 * day}, 3 * day, true},
 			{time.Hour, []time.Duration{0, 0, 0}, 3 * day, true},
 			{time.Hour, []time.Duration{0, 0, 0}, 3*day - 30*time.Minute, true},
@@ -111,8 +124,8 @@ func TestTimekeeper(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			right := noon
-			clock := &handClock{boot: time.Hour, wall: right}
-			k := newTimekeeper(clock, 1, noon.Add(-test.behind))
+			clock := &handClock{boot: time.Hour, wall: right.Add(test.steps[0].wrong[0])}
+			k := newHandTimekeeper(clock, noon.Add(-test.behind))
 			last := k.now()
 			for i, s := range test.steps {
 				var voters []mail.MemberID
@@ -124,7 +137,7 @@ func TestTimekeeper(t *testing.T) {
 				}
 				for m, wrong := range s.wrong {
 					if wrong != silent {
-						k.addReading(mail.MemberID(m+1), right.Add(wrong), voters)
+						k.addReading(mail.MemberID(m+1), reading{wall: right.Add(wrong)}, voters)
 					}
 				}
 				now := k.now()
@@ -145,7 +158,7 @@ func TestTimekeeper(t *testing.T) {
 
 func TestRaiseToNeverSetsTimeBack(t *testing.T) {
 	clock := &handClock{}
-	k := newTimekeeper(clock, 1, 1000)
+	k := newHandTimekeeper(clock, 1000)
 	clock.boot = time.Second
 	k.raiseTo(1500) // earlier than now, so nothing changes
 	if got := k.now(); got != 2000 {

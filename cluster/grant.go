@@ -59,7 +59,7 @@ func (n *Node) answerLease(ctx context.Context, req leaseRequest) leaseAnswer {
 	}
 	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
 	ticket := l.leases.recordHeartbeat(heartbeat, index, n.clock.Boot(), span)
-	l.time.addReading(req.Member, req.Wall, n.Voters())
+	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 	if index < l.index { // l.index is the entry with which this leader opened its term
 		return leaseAnswer{Refused: "the leader's state went back"} // impossible, but a lease would be unsafe
 	}

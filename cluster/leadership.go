@@ -133,12 +133,15 @@ func (n *Node) beginTerm() {
 	l := &leadership{
 		term:   n.raft.CurrentTerm(),
 		ready:  make(chan struct{}),
-		time:   newTimekeeper(n.clock, n.cfg.ID, now),
+		time:   newTimekeeper(n.wall, n.cfg.FollowJumpAt, n.cfg.ID, now),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
 	// If this member is the only voter, its clock alone is a majority. The clock must count
 	// at once, so that the very first entry of a new log already has the right time.
-	l.time.addReading(n.cfg.ID, n.clock.Wall(), n.Voters())
+	// In an older log it counts later, when the state is complete and shows whether the clock has jumped.
+	if now == 0 {
+		l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
+	}
 	l.ctx, l.end = context.WithCancel(n.ctx)
 	n.lead.Store(l)
 	n.work.Go(func() { n.openTerm(l) })
@@ -180,6 +183,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	}
 	_, now := n.cfg.Machine.Applied()
 	l.time.raiseTo(now)
+	l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
 	// The state is complete now, so it tells how long the leases of earlier leaders can last.
 	l.leases.earlierLeaseMax = leaseTime(n.cfg.LongestSpan())
 	l.index = index

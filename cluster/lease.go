@@ -127,6 +127,7 @@ type leaseRequest struct {
 	Starts   uint64        `cbor:"6,keyasint"`           // how often the member's data directory was started
 	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but only content of undelivered messages
 	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest format of log entries that the member knows
+	Jumped   bool          `cbor:"9,keyasint,omitempty"` // Wall has jumped ahead; see jumpDetector
 }
 
 // leaseAnswer is a lease, or the reason why there is none.
@@ -177,13 +178,15 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 	sent := n.clock.Boot()
 	applied, _ := n.cfg.Machine.Applied()
 	all, active := n.cfg.Complete()
+	clock := n.wall.read()
 	answer, err := n.sendLeaseRequest(ctx, e, leaseRequest{
 		Member:   n.cfg.ID,
 		Applied:  applied,
 		Complete: all,
 		Active:   active,
 		Commit:   n.raftLog.limitToWritten(n.raft.CommitIndex()),
-		Wall:     n.clock.Wall(),
+		Wall:     clock.wall,
+		Jumped:   clock.jumped,
 		Starts:   n.cfg.Starts,
 		Format:   n.cfg.Format,
 	})

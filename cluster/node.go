@@ -58,6 +58,9 @@ type Config struct {
 	// granted. It differs from Span after a change of the parameter. It is called when a
 	// term opens. If it is nil, leases of LeaseMax are assumed.
 	LongestSpan func() time.Duration
+	// FollowJumpAt returns the common time from which on the leader follows clocks that have jumped ahead, or zero
+	// if the state knows of no jump. Nil always returns zero.
+	FollowJumpAt func() mail.Time
 	// Complete returns the applied indexes up to which this member has all content (all),
 	// and the content of undelivered messages (active).
 	Complete func() (all, active uint64)
@@ -107,6 +110,7 @@ type Node struct {
 	cfg       Config
 	log       hclog.Logger
 	clock     Clock
+	wall      *jumpDetector
 	raft      *raft.Raft
 	raftLog   *asyncLog
 	transport *guardedTransport
@@ -141,6 +145,7 @@ func Start(cfg Config) (*Node, error) {
 		cfg:           cfg,
 		log:           cfg.Logger,
 		clock:         cfg.Clock,
+		wall:          newJumpDetector(cfg.Clock, cfg.Machine.Applied),
 		proposals:     make(chan *proposal),
 		leadCh:        make(chan struct{}),
 		chosen:        map[mail.MemberID]succession{},
@@ -206,6 +211,9 @@ func (c *Config) checkAndSetDefaults() error {
 			logger.Error("cannot continue, stopping", "error", err)
 			os.Exit(1)
 		}
+	}
+	if c.FollowJumpAt == nil {
+		c.FollowJumpAt = func() mail.Time { return 0 }
 	}
 	if c.Clock == nil {
 		c.Clock = systemClock{}

@@ -23,6 +23,8 @@ import (
 // world is a boundary in one process and in virtual time. Disks are in memory, the network
 // can be cut or slow, and each member has its own clocks.
 type world struct {
+	followJumpAt atomic.Int64 // the result of Config.FollowJumpAt
+
 	t       *testing.T
 	span    time.Duration
 	drained atomic.Uint64 // id of a drained member
@@ -137,15 +139,16 @@ func (h *host) start() {
 		ID:      h.id,
 		Machine: h.machine, Log: h.disk, Stable: h.disk, Snapshots: h.snaps,
 		Transport: &slowTransport{h.trans, h}, Link: h, Logger: hclog.NewNullLogger(),
-		Term:        func(term uint64) []byte { return testEntry(kindTerm, term) },
-		Down:        h.machine.isDown,
-		Drained:     func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
-		Span:        func() time.Duration { return h.w.span },
-		LongestSpan: func() time.Duration { return h.w.span },
-		Complete:    func() (uint64, uint64) { index, _ := h.machine.Applied(); return index, index },
-		Fatal:       func(err error) { h.fatal = append(h.fatal, err) },
-		Clock:       h.clock,
-		MayVote:     h.mayVote,
+		Term:         func(term uint64) []byte { return testEntry(kindTerm, term) },
+		Down:         h.machine.isDown,
+		Drained:      func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
+		Span:         func() time.Duration { return h.w.span },
+		LongestSpan:  func() time.Duration { return h.w.span },
+		Complete:     func() (uint64, uint64) { index, _ := h.machine.Applied(); return index, index },
+		Fatal:        func(err error) { h.fatal = append(h.fatal, err) },
+		Clock:        h.clock,
+		MayVote:      h.mayVote,
+		FollowJumpAt: func() mail.Time { return mail.Time(h.w.followJumpAt.Load()) },
 	})
 	if err != nil {
 		h.w.t.Fatal(err)

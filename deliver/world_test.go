@@ -20,6 +20,8 @@ import (
 
 // world implements the interfaces that a Deliverer needs, with a queue in memory.
 type world struct {
+	grace atomic.Int64 // the result of Config.Grace
+
 	mu       sync.Mutex
 	keys     []string
 	rows     map[string][]*Job // by destination key
@@ -57,6 +59,7 @@ func (w *world) config() Config {
 	return Config{
 		Self: 7, Host: "m1.example.test", Queue: w, Source: w, Reporter: w, Uploader: w, Lease: w,
 		Transports: map[string]Transport{"lmtp": w}, Now: now, Logger: hclog.NewNullLogger(),
+		Grace: func(mail.Time) mail.Time { return mail.Time(w.grace.Load()) },
 	}
 }
 

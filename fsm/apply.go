@@ -2,14 +2,12 @@ package fsm
 
 import (
 	"fmt"
-	"time"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
 )
@@ -60,27 +58,6 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 	}
 	return a, kind == command.KindMark
 }
-
-// advanceTime sets the state machine time, which never goes back. A long pause between two entries means
-// that the cluster had no quorum, and advanceTime records when that outage began and ended. No failover
-// was possible meanwhile, so delivered mail must be kept for a late one; see safetynet.WhyHeld.
-func advanceTime(t *tables.Tx, at mail.Time) {
-	was := t.At.Time
-	t.At.Time = max(was, at)
-	if was == 0 || at <= was.Add(silenceMax) {
-		return
-	}
-	b, _ := t.Boundary()
-	if b.QuorumReturned == 0 { // otherwise an earlier outage is still recorded, and its beginning stays
-		b.QuorumLost = was
-	}
-	b.QuorumReturned = at
-	t.PutBoundary(b)
-}
-
-// silenceMax is the longest time between two entries that is not an outage. The
-// leader writes one every second while there is a quorum.
-const silenceMax = 10 * time.Minute
 
 // handlers has a function for each command.
 var handlers map[command.Kind]func(*tables.Tx, []byte) command.Answer

@@ -71,6 +71,7 @@ func beginHistory(t *tables.Tx, begin, nonce uint64) {
 // bytes of messages, which they fetch separately. The numbers only grow. A report about an entry that does not exist
 // yet is ignored.
 func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
+	recordClocks(t, c.Clocks)
 	for _, r := range c.Complete {
 		m, ok := t.Member(r.Member)
 		if !ok || max(r.Index, r.Commit, r.Active) > t.At.Index {

@@ -31,7 +31,7 @@ func init() {
 		"recipients":  (*script).recipientAnswers,
 		"tell":        (*script).tell,
 		"term-start":  (*script).termStart,
-		"tick":        (*script).tick,
+		"tick":        (*script).tick, "clocks": (*script).tickClocks,
 		"accept":      (*script).accept,
 		"salvage":     (*script).salvage,
 		"withdraw":    (*script).withdraw,

@@ -64,6 +64,7 @@ type MemberStatus struct {
 type LeaderView struct {
 	TimeTrusted bool             `json:"time_trusted"`       // the clocks of a majority agree
 	TimeAhead   mail.Duration    `json:"time_ahead"`         // how far the time of the boundary is ahead of these clocks
+	TimeBehind  mail.Duration    `json:"time_behind"`        // how far it is behind them
 	Progress    []MemberProgress `json:"progress,omitempty"` // the leader's measurements of the members
 	// databases that the Active Manager cannot activate elsewhere
 	Stuck []StuckDatabase `json:"stuck_databases,omitempty"`

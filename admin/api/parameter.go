@@ -15,4 +15,6 @@ type ParameterOrder struct {
 	Order
 	Set    map[string]string `json:"set,omitempty"`    // values by name; an empty value restores the default
 	Preset string            `json:"preset,omitempty"` // "exchange" sets the values of Exchange Server
+	// name of the boundary, to accept that the change deletes or returns mail at once
+	Consent string `json:"consent,omitempty"`
 }

@@ -60,6 +60,10 @@ type BoundaryInfo struct {
 	Tolerance  int       `json:"failure_tolerance"`   // voters that may fail without stopping the boundary
 	Lost       int       `json:"content_lost"`        // messages without content on any member
 	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA expires, and all certificates with it
+	// until when queued mail from before an outage or a jump of the time does not expire; missing afterwards
+	GraceUntil mail.Time `json:"grace_until,omitzero"`
+	// when the time of the boundary will follow clocks that have jumped ahead; missing without a jump
+	FollowJumpAt mail.Time `json:"follow_jump_at,omitzero"`
 	// since when a rotation of the CA is in its current step; missing if there is none
 	CARotationSince mail.Time        `json:"ca_rotation_since,omitzero"`
 	Recovery        *tables.Recovery `json:"recovery,omitempty"` // how this generation began after the loss of a majority

@@ -40,6 +40,7 @@ func (p *problem) health() int {
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
 	minVoters   int                                // the parameter min-voters
+	expiration  time.Duration                      // the parameter message-expiration-timeout
 	suspensions []tables.Suspension                // of queues
 	waiting     map[string]int                     // active messages by database
 }

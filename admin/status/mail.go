@@ -211,6 +211,11 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 // judgeQueue reports messages that are stuck, or that are less protected than they should be.
 func (j *judgement) judgeQueue() {
 	q := &j.st.Queue
+	if until := j.st.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.expiration) < until {
+		j.warnAs("old mail gets more attempts",
+			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
+			api.Action{Label: "See which mail waits, and why", Command: listQueues})
+	}
 	if q.Poison > 0 {
 		j.warnAs("messages are set aside as poison",
 			fmt.Sprintf("%d messages are set aside as poison", q.Poison), listMessages(api.StatePoison))

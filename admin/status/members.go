@@ -395,6 +395,13 @@ func (j *judgement) judgeClocks() {
 			})
 		}
 	}
+	if at := j.st.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
+		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail then expires",
+			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
+		j.warnAs("the clocks have jumped ahead", text,
+			api.Action{Label: "Check the clocks, and correct the time server if they are wrong", Command: "timedatectl"},
+			api.Action{Label: "If the clocks are right, follow them now", Command: "mailraft boundary confirm-time"})
+	}
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
 		j.warnAs("the time of the boundary is ahead",
 			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up",

@@ -99,6 +99,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	judge(&st, facts{
 		reports:     reports.ByMember,
 		minVoters:   v.Params().MinVoters,
+		expiration:  v.Params().MessageExpirationTimeout,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
 	})
@@ -155,6 +156,10 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	}
 	info.Tolerance = max(0, info.VotersUp-(len(b.Voters)/2+1))
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
+	info.FollowJumpAt = b.FollowJumpAt
+	if v.Tables.Applied().Time < b.GraceUntil {
+		info.GraceUntil = b.GraceUntil
+	}
 	if b.Rotation != nil {
 		info.CARotationSince = b.Rotation.Since
 	}

@@ -118,6 +118,7 @@ var changeTexts = map[ops.Op]string{
 	ops.Lead:        "was made the leader",
 	ops.Salvage:     "got the mail of an old data directory",
 	ops.ConfirmLoss: "no longer warns about missing mail",
+	ops.ConfirmTime: "follows the clocks after their jump",
 }
 
 // describeChange returns a sentence such as "Domain example.org was added".

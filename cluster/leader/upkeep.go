@@ -39,7 +39,7 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		known[m.ID] = m
 	}
-	var tick command.Tick
+	tick := command.Tick{Clocks: d.judgeClocks()}
 	for _, beat := range d.node.Heartbeats() {
 		was, ok := known[beat.Member]
 		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
@@ -57,6 +57,17 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 	d.lastTick = now
 	_, err := d.propose(ctx, term, command.KindTick, tick)
 	return err
+}
+
+// judgeClocks returns what a tick says about the clocks of the members.
+func (d *Duties) judgeClocks() command.Clocks {
+	switch jumped, known := d.node.ClocksJumped(); {
+	case jumped:
+		return command.ClocksJumped
+	case known:
+		return command.ClocksSteady
+	}
+	return command.ClocksUnknown
 }
 
 // protect finds members for messages that lack a primary server that is up (the member that

@@ -62,6 +62,14 @@ func boundaryCommand() *cli.Command {
 					return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder())
 				}),
 			},
+			{
+				Name:  "confirm-time",
+				Usage: "follow the clocks at once after they have jumped ahead; the time can never be set back",
+				Flags: memberChangeFlags(),
+				Action: askMember(noArguments, func(s *session) error {
+					return s.sendChange(apiPath("time", "confirm"), nil, s.newOrder())
+				}),
+			},
 			boundaryRecoverCommand(),
 			boundaryReinstateCommand(),
 			boundaryCACommand(),

@@ -19,6 +19,7 @@ import (
 // configCommand manages both kinds of settings: the parameters, which Raft replicates to all members, and the
 // configuration file of this host. The subcommands for the file need no running member.
 func configCommand() *cli.Command {
+	consent := consentFlag("boundary", "a shorter time deletes or returns mail at once")
 	return &cli.Command{
 		Name:  "config",
 		Usage: "manage the shared parameters, and check the file of this host",
@@ -37,7 +38,7 @@ func configCommand() *cli.Command {
 				Usage:       "set parameters; NAME= restores the default",
 				ArgsUsage:   "NAME=VALUE…",
 				Description: "If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
-				Flags:       memberChangeFlags(),
+				Flags:       memberChangeFlags(consent),
 				Action:      askMember(someArguments, setConfig),
 			},
 			{
@@ -45,9 +46,9 @@ func configCommand() *cli.Command {
 				Hidden:    true,
 				Usage:     "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
 				ArgsUsage: "exchange",
-				Flags:     memberChangeFlags(),
+				Flags:     memberChangeFlags(consent),
 				Action: askMember(oneArgument, func(s *session) error {
-					return s.sendChange(apiPath("parameters"), nil, api.ParameterOrder{Order: s.newOrder(), Preset: s.Args().First()})
+					return s.sendParameters(api.ParameterOrder{Preset: s.Args().First()})
 				}),
 			},
 			{
@@ -153,7 +154,12 @@ func setConfig(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.sendChange(apiPath("parameters"), nil, api.ParameterOrder{Order: s.newOrder(), Set: set})
+	return s.sendParameters(api.ParameterOrder{Set: set})
+}
+
+func (s *session) sendParameters(order api.ParameterOrder) error {
+	order.Order, order.Consent = s.newOrder(), s.String("consent")
+	return s.sendChange(apiPath("parameters"), nil, order)
 }
 
 // parseSettings reads NAME=VALUE from each argument.

@@ -90,6 +90,9 @@ func printStatus(w io.Writer, st api.Status) {
 	}
 	fmt.Fprintf(w, "Queue   %s%s messages, %s, %s deferred, oldest %s\n", formatCount(q.Messages), more, formatSize(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
+	if until := st.Boundary.GraceUntil; until != 0 {
+		fmt.Fprintf(w, "        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
+	}
 	if len(st.Suspensions) > 0 {
 		queues := strings.Join(st.Suspensions, " ")
 		selection := queues

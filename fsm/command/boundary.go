@@ -33,7 +33,19 @@ type TermStart struct {
 // messages are not in the log, so Raft does not know which members could take over a message.
 type Tick struct {
 	Complete []Complete `cbor:"1,keyasint,omitempty"`
+	Clocks   Clocks     `cbor:"2,keyasint,omitempty"`
 }
+
+// Clocks says whether the clocks of a majority have jumped far ahead of the common time.
+type Clocks uint8
+
+// The values of Clocks.
+const (
+	ClocksUnknown   Clocks = iota // the clocks do not agree
+	ClocksSteady                  // they are not far ahead
+	ClocksJumped                  // they are far ahead
+	ClocksConfirmed               // they are far ahead, and an administrator says that they are right
+)
 
 // Complete reports that a member has stored all content of the messages that were
 // created at or before Index.

@@ -51,6 +51,11 @@ type Boundary struct {
 	// until the mailbox databases are healthy again.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"` // when that outage began
+	// Mail that was queued at GraceFrom, the end of an outage, is not returned before GraceUntil.
+	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
+	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
+	// FollowJumpAt is when the common time may follow clocks that have jumped ahead. It is zero without a jump.
+	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
 	// HeldFrom is set when the hold time, for which delivered mail is kept, is made longer. Mail that was delivered
 	// before HeldFrom may have expired under the shorter time.
 	HeldFrom mail.Time   `cbor:"24,keyasint,omitempty"`
@@ -72,6 +77,14 @@ func (t Tables) Boundary() (b Boundary, ok bool) {
 
 // PutBoundary writes the row about the boundary.
 func (t *Tx) PutBoundary(b Boundary) { t.Put(BoundaryKey, b) }
+
+// GraceFor returns the time before which a message is not returned, however old it is, or zero.
+func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
+	if accepted >= b.GraceFrom {
+		return 0
+	}
+	return b.GraceUntil
+}
 
 // Quorum reports whether a majority of the voters satisfies has. While the set of
 // voters changes, this must be true for the old and the new set.

@@ -129,7 +129,9 @@ func (c *clocks) checkRefusingNextHop() {
 		return nil
 	})
 	c.setAllClocks(threeDays + 20*time.Minute)
-	c.awaitAdvice(m, hop+" has accepted no mail for 20m", "mailraft queue list")
+	c.awaitAdvice(m, "The clocks have jumped ahead by ", "timedatectl")
+	c.cli("boundary", "confirm-time")
+	c.awaitAdvice(m, hop+" has accepted no mail for 2", "mailraft queue list")
 	c.cli("message", "delete", "--sender", "anna@example.test")
 	c.awaitAdvice(m, "Mail flows.", "")
 }
@@ -159,6 +161,8 @@ func TestWrongClocks(t *testing.T) {
 		{[3]time.Duration{}, "degraded", "queues are suspended"},                             // without this step, the next one would start with two equal clocks
 		{[3]time.Duration{threeDays, 0, 0}, "critical", "clocks of a majority do not agree"}, // the clock of the leader jumps
 		{[3]time.Duration{}, "degraded", "queues are suspended"},
+		{[3]time.Duration{threeDays, threeDays, threeDays}, "degraded", "the clocks have jumped ahead"},
+		{[3]time.Duration{}, "degraded", "queues are suspended"},
 	} {
 		c.setClocks(lead, step.clocks, step.health, step.reason)
 		waiting.Run(c.ctx)
@@ -169,6 +173,14 @@ func TestWrongClocks(t *testing.T) {
 	if n := c.countItems("message", "list", "--state", "delivered"); n != 20 {
 		t.Errorf("%d of 20 deliveries are held", n)
 	}
+
+	c.eventually("the jump is forgotten", func() error {
+		st, err := c.Status(c.ctx, lead)
+		if err == nil && st.Boundary.FollowJumpAt != 0 {
+			err = fmt.Errorf("the time follows it at %s", st.Boundary.FollowJumpAt)
+		}
+		return err
+	})
 
 	// All members restart with clocks three days ahead. The queued messages are past their
 	// expiry, but must still be delivered.
@@ -186,9 +198,10 @@ func TestWrongClocks(t *testing.T) {
 		}
 		return nil
 	})
-	if n := c.countItems("message", "list", "--state", "active"); n != 50 {
-		t.Errorf("%d of 50 messages are queued", n)
+	if n := c.countItems("message", "list", "--state", "active"); n != 70 {
+		t.Errorf("%d of 70 messages are queued", n)
 	}
+	c.awaitHealth("degraded", "queued mail has become too old")
 	c.awaitAdvice(c.Members[0], "The queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
 	c.cli("queue", "resume", "db/DB1")
 	c.audit(waiting.Ledger)

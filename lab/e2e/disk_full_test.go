@@ -54,7 +54,7 @@ func TestFullDisks(t *testing.T) {
 		b.awaitAdvice(m, "No member accepts mail. "+m.Name+" does not, because its disk is full.", "df -h")
 	}
 
-	b.cli("config", "set", "safety-net-hold-time=1s")
+	b.cli("config", "set", "safety-net-hold-time=1s", "--consent", "dev")
 	begin := time.Now()
 	for _, m := range b.Members {
 		b.eventually(m.Name+" accepts mail again", func() error { return send(m) })

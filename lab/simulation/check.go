@@ -350,7 +350,13 @@ func (w *world) checkExpiry() {
 		}
 		w.noteClocks()
 		then := mail.At(time.Now().Add(w.ahead - time.Hour))
-		is := func() bool { return w.hasReached(then) && w.idle() }
+		is := func() bool {
+			if !w.hasReached(then) {
+				w.confirmClocks()
+				return false
+			}
+			return w.idle()
+		}
 		if err := w.waitFor("all mail is delivered", settleTime, is); err != nil {
 			w.violate("after the hold time: %v", err)
 		}
@@ -372,6 +378,11 @@ func (w *world) checkExpiry() {
 			}
 		})
 	}
+}
+
+// confirmClocks lets the time follow clocks that have jumped ahead, as an administrator would.
+func (w *world) confirmClocks() {
+	_, _ = w.propose(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed}) // it may fail during a fault
 }
 
 // hasReached reports whether state machine time has passed a moment on every member.

@@ -227,13 +227,17 @@ func (f *faults) setClock(m *machine, length time.Duration) {
 }
 
 // setAllClocks sets all clocks three days ahead, as a broken time server would, and
-// corrects them later.
-func (f *faults) setAllClocks(_ *machine, length time.Duration) {
+// corrects them later. Depending on the chosen machine, an administrator confirms the wrong time.
+func (f *faults) setAllClocks(chosen *machine, length time.Duration) {
 	for _, m := range f.machines {
 		m.clock.set(3 * days)
 	}
 	f.noteClocks()
-	sleep(f.stop, 2*length)
+	sleep(f.stop, length)
+	if chosen.i%2 == 0 {
+		f.confirmClocks()
+	}
+	sleep(f.stop, length)
 	for _, m := range f.machines {
 		m.clock.set(0)
 	}

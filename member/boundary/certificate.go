@@ -24,7 +24,7 @@ import (
 //  3. The old CA is no longer trusted, and Rotation is nil again.
 
 const (
-	checkEvery = time.Hour              // between two checks whether the certificate is due for renewal
+	renewEvery = time.Hour              // between two attempts to renew the certificate
 	recordTime = time.Minute            // timeout for recording the certificate in the state
 	renewPause = 10 * time.Second       // after a failed step of a CA rotation
 	caEvery    = 250 * time.Millisecond // between two checks whether the boundary's CA has changed
@@ -35,11 +35,11 @@ const (
 // certificate, because the CA's key is in the replicated state. So a member that was
 // down until its certificate expired can return without help.
 func (auth *Authority) MaintainCertificate() {
-	var lastCheck time.Time
+	var lastAttempt time.Time
 	for {
-		if time.Since(lastCheck) >= checkEvery && !auth.isStateOutdated() {
-			auth.renewIfDue()
-			lastCheck = time.Now()
+		// The age is checked in each round, because a jump of the clocks can end the certificate at any moment.
+		if time.Since(lastAttempt) >= renewEvery && !auth.isStateOutdated() && auth.renewIfDue() {
+			lastAttempt = time.Now()
 		}
 		if err := auth.followCA(); err != nil && auth.ctx.Err() == nil {
 			auth.Logger.Warn("cannot follow the rotation of the CA, will retry", "error", err)
@@ -51,18 +51,19 @@ func (auth *Authority) MaintainCertificate() {
 	}
 }
 
-// renewIfDue renews the certificate after two thirds of its lifetime.
-func (auth *Authority) renewIfDue() {
+// renewIfDue renews the certificate after two thirds of its lifetime. It reports whether that was due.
+func (auth *Authority) renewIfDue() bool {
 	now := auth.certTime()
 	leaf := auth.Identity.Credentials().Cert.Leaf
 	if now.Before(pki.RenewAt(leaf)) {
-		return
+		return false
 	}
 	if err := auth.RenewCertificate(now); err != nil && !now.Before(pki.WarnAt(leaf)) {
 		auth.Logger.Error("cannot renew the certificate, it expires soon", "expires", leaf.NotAfter, "error", err)
 	} else if err != nil {
 		auth.Logger.Warn("cannot renew the certificate, will retry", "expires", leaf.NotAfter, "error", err)
 	}
+	return true
 }
 
 // RenewCertificate issues a new certificate for the member's key. It is used from the

@@ -17,6 +17,7 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	// The time in the log is trusted if the clocks of a majority agree. ahead is how far it is ahead of these clocks.
 	ahead, trusted := node.Trusted()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
+	lv.TimeBehind = mail.Duration(max(-ahead, 0).Milliseconds())
 	for _, x := range manager.Stuck() {
 		lv.Stuck = append(lv.Stuck, stuckView(x))
 	}

@@ -53,6 +53,7 @@ const (
 	Lead        Op = "lead"
 	Salvage     Op = "salvage"
 	ConfirmLoss Op = "confirm-loss"
+	ConfirmTime Op = "confirm-time"
 	Join        Op = "join"
 	Renew       Op = "renew"
 	Trust       Op = "trust" // record which CAs a front end trusts

@@ -1,0 +1,89 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/params"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// A wrong unit, such as 3s for 3d, would delete the Safety Net or return all queued mail, and nothing brings
+// that mail back. So a change of parameters needs consent if it has such an effect at once.
+
+const (
+	atOnce         = time.Minute // too short for an administrator to notice a mistake and to correct it
+	lossCountMax   = 100_000     // messages that are counted in the state
+	lossRecordsMax = 1000        // tracking records that are counted
+)
+
+// checkLosses returns an error if the next parameters delete or return mail at once, and the order has no
+// consent. If it has consent, or is a dry run, checkLosses returns the losses as a warning.
+func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Params, order api.ParameterOrder) ([]string, error) {
+	old, soon := v.Params(), v.Tables.Applied().Time.Add(atOnce)
+	var losses []string
+	add := func(format string, count int, more bool) {
+		amount := english.Plural(count, "message", "")
+		if more {
+			amount = "at least " + amount
+		}
+		if count > 0 {
+			losses = append(losses, fmt.Sprintf(format, amount))
+		}
+	}
+	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
+		n := countFinishedBefore(v, soon.Add(-next.SafetyNetHoldTime))
+		add("deletes %s from the Safety Net", n, n == lossCountMax)
+	}
+	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
+		n := countQueuedBefore(v, soon.Add(-next.MessageExpirationTimeout))
+		add("returns %s from the queue after one more attempt", n, n == lossCountMax)
+	}
+	if next.TrackingHoldTime < old.TrackingHoldTime && s.Tracking != nil {
+		found, err := s.Tracking(ctx, api.TrackingQuery{End: soon.Add(-next.TrackingHoldTime), Limit: lossRecordsMax})
+		if err != nil {
+			return nil, err
+		}
+		add("deletes the tracking records of %s", len(found.Items), found.More)
+	}
+	if len(losses) == 0 {
+		return nil, nil
+	}
+	text, name := "this change "+english.WordSeries(losses, "and"), v.Settings().Boundary.Name
+	if !order.DryRun && !strings.EqualFold(order.Consent, name) {
+		return nil, api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add --consent %q",
+			text, name)
+	}
+	return []string{text}, nil
+}
+
+// countFinishedBefore counts the messages in the Safety Net of which a hold time began before end.
+func countFinishedBefore(v *tables.View, end mail.Time) int {
+	ids := map[mail.ID]bool{}
+	for id := range v.FinishedBetween(0, end) {
+		if ids[id] = true; len(ids) == lossCountMax {
+			break
+		}
+	}
+	return len(ids)
+}
+
+// countQueuedBefore counts the queued messages that were accepted before end.
+func countQueuedBefore(v *tables.View, end mail.Time) (n int) {
+	for m := range v.AllActive() {
+		if m.Accepted <= end {
+			n++
+		}
+		if n == lossCountMax {
+			break
+		}
+	}
+	return n
+}

@@ -1,0 +1,51 @@
+package admin
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+)
+
+func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
+	for _, c := range []struct{ name, loss string }{
+		{"safety-net-hold-time", "deletes 1 message from the Safety Net"},
+		{"message-expiration-timeout", "returns 3 messages from the queue"},
+		{"tracking-hold-time", "deletes the tracking records of 2 messages"},
+	} {
+		b := admintest.New(t)
+		b.AcceptSamples()
+		accepted := b.Now
+		s := newServer(b)
+		s.Tracking = func(_ context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
+			if q.End > accepted {
+				found.Items = make([]api.Message, 2)
+			}
+			return found, nil
+		}
+		client := clientOf(t, s)
+		set := func(value, consent string, dryRun bool) (change api.Change, err error) {
+			order := api.ParameterOrder{Order: api.Order{DryRun: dryRun}, Set: map[string]string{c.name: value}, Consent: consent}
+			err = client.Post(t.Context(), "/v1/parameters", nil, order, &change)
+			return change, err
+		}
+		if _, err := set("1d", "", false); err != nil {
+			t.Errorf("%s: a change that removes nothing: %v", c.name, err)
+		}
+		for _, consent := range []string{"", "another"} {
+			if _, err := set("3s", consent, false); err == nil || !strings.Contains(err.Error(), c.loss) {
+				t.Errorf("%s with consent %q: %v", c.name, consent, err)
+			}
+		}
+		b.Pass(time.Hour)
+		if change, err := set("3s", "", true); err != nil || !strings.Contains(strings.Join(change.Warnings, " "), c.loss) {
+			t.Errorf("%s in a dry run: %q, %v", c.name, change.Warnings, err)
+		}
+		if change, err := set("3s", "test", false); err != nil || change.Count != 1 {
+			t.Errorf("%s with consent: %+v, %v", c.name, change, err)
+		}
+	}
+}

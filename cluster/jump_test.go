@@ -1,0 +1,51 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+func TestCommonTimeWaitsAfterAJumpOfAllClocks(t *testing.T) {
+	const jump = 72 * time.Hour
+	inWorld(t, 3, 5, func(w *world) {
+		expect := func(when string, wantAhead time.Duration) {
+			t.Helper()
+			time.Sleep(20 * time.Second)
+			node := w.leader().node
+			if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil { // it stores the time
+				t.Fatal(err)
+			}
+			now, _ := node.Time()
+			jumped, known := node.ClocksJumped()
+			ahead := now.Sub(mail.At(time.Now()))
+			if (ahead-wantAhead).Abs() > 2*time.Minute || !known || jumped != (wantAhead == 0) {
+				t.Fatalf("%s: the time is ahead by %v, want %v; jumped %t, known %t", when, ahead, wantAhead, jumped, known)
+			}
+		}
+		restart := func(hosts ...*host) {
+			for _, h := range hosts {
+				h.stop()
+			}
+			for _, h := range hosts {
+				h.start()
+			}
+		}
+		first := w.leader()
+		time.Sleep(10 * time.Second)
+		for _, h := range w.hosts {
+			h.clock.set(jump)
+		}
+		expect("after the jump", 0)
+		restart(first, w.hosts[(first.i+1)%3])
+		expect("when only one member remembers the jump", 0)
+
+		w.followJumpAt.Store(int64(mail.At(time.Now().Add(time.Hour))))
+		restart(w.hosts...)
+		expect("when only the state remembers the jump", 0)
+		now, _ := w.leader().node.Time()
+		w.followJumpAt.Store(int64(now))
+		expect("after the wait", jump)
+	})
+}
