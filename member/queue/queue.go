@@ -40,8 +40,10 @@ type Config struct {
 	Content  *content.Store
 	Caller   link.Caller
 
-	Probe           func(ctx context.Context, addr string) error // returns nil if this member can deliver to the address
-	KeepsRestarting func() bool                                  // reports whether this member is ended before its deliveries are, again and again
+	// Probe returns nil if this member can deliver to the address.
+	Probe func(ctx context.Context, addr string) error
+	// KeepsRestarting reports whether this member is killed during its deliveries again and again.
+	KeepsRestarting func() bool
 
 	// CatchUp returns when this member has applied everything that was committed
 	// before the call.
