@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls ci
+.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -140,7 +140,11 @@ powercut-ci: lab
 
 # Removes safety checks from the source, one at a time. Their tests must fail.
 controls:
-	go -C lab test -count=1 -timeout 15m ./controls -controls
+	go -C lab test -count=1 -timeout 45m ./controls -controls
+
+# Leaves out the rules for partial outages, which would take ten more minutes.
+controls-ci:
+	go -C lab test -count=1 -timeout 15m -run 'TestControls$$' ./controls -controls
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:

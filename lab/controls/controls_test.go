@@ -14,18 +14,53 @@ import (
 
 var runControls = flag.Bool("controls", false, "run the tests that must fail without their guard, which takes minutes")
 
-// controls lists safety checks in the source, and tests that must fail without them.
-var controls = []struct {
+// control names a safety check in the source, and tests that must fail without it.
+type control struct {
 	edit  build.Edit // removes the safety check
 	tests []string   // in the same package, or in that of packageOfTests
 	harm  string     // consequence that the tests must notice
-}{
+}
+
+// controls has the checks that keep accepted mail and Raft's log safe.
+var controls = []control{
 	{build.Edit{File: "store/content/segment.go", Old: "err := f.f.SyncData()", New: "err := error(nil)"},
 		[]string{"TestCrashEverywhere"}, "acknowledged content is lost in a power failure"},
 	{build.Edit{File: "store/raftlog/journal.go", Old: "return j.file.SyncData()", New: "return nil"},
 		[]string{"TestJournalAtEveryCrash"}, "acknowledged entries are lost in a power failure"},
 	{build.Edit{File: "cluster/lease.go", Old: "sent + length", New: "sent + 1000*time.Hour"},
 		[]string{"TestNoLeaseWhileDown", "TestLease"}, "a member delivers while the log has it as down, because its lease never ends"},
+	{build.Edit{File: "cluster/asynclog.go", Old: "return len(a.queue) > 0 && a.queue[0].Index <= index", New: "return false"},
+		[]string{"TestEntryThatTheLeaderHasNotWritten"}, "an entry counts as committed that the leader can lose in a power failure"},
+	{build.Edit{File: "fsm/fsm.go", Old: "if l.Index <= t.At.Index {", New: "if false {"},
+		[]string{"TestScripts"}, "entries are applied twice after a crash"},
+	{build.Edit{File: "fsm/queue/accept.go", Old: "case t.Now() >= s.Content.NotAfter:", New: "case false:"},
+		[]string{"TestScripts"}, "a message is accepted although its content may be deleted"},
+	{build.Edit{File: "store/raftlog/frame.go", Old: "off < journalHalf; {", New: "off < journalHalf-framePage; {"},
+		[]string{"TestLastPageOfTheJournalSurvivesACrash"}, "an acknowledged entry in the last page of the journal is lost in a power failure"},
+	{build.Edit{File: "store/raftlog/store.go", Old: "syncDir(o.FS, filepath.Dir(o.Path)); err != nil", New: "syncDir(o.FS, filepath.Dir(o.Path)); false && err != nil"},
+		[]string{"TestReplacedLogIsNotUsedUntilTheDirectoryIsSynced"}, "a power failure brings back an old log"},
+	{build.Edit{File: "store/content/recover.go", Old: "off += int64(k - len(marker) + 1)", New: "off += int64(k)"},
+		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},
+	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
+		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
+
+	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
+	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
+		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
+		[]string{"TestHeartbeatsTakeNoFastPath"}, "hashicorp/raft #695"},
+	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*n.cfg.Timeouts.Election {", New: "if false {"},
+		[]string{"TestTransferThatDoesNotEndStopsTheProcess"}, "hashicorp/raft #696"},
+	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
+		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},
+	{build.Edit{File: "store/raftlog/vote.go", Old: "s.voteTerm, s.voteHeld = val, true\n",
+		New: "s.voteTerm, s.voteHeld = val, true\n_, cand, _ := s.readVote()\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
+		[]string{"TestCrashBetweenTermAndCandidateKeepsTheOldVote"}, "hashicorp/raft #661"},
+	{build.Edit{File: "store/raftlog/match.go", Old: "return true, last >= index, nil", New: "return false, false, nil"},
+		[]string{"TestMatchState"}, "hashicorp/raft #697"},
+}
+
+// outageControls has the rules for members that are half alive, for steps of the time, and for recovery.
+var outageControls = []control{
 	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(crashed)"},
 		[]string{"TestLimpingLeaderIsReplacedOnce"}, "a leader with a blocked port or a slow disk stops all mail"},
 	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(limps || crashed && false)"},
@@ -40,8 +75,6 @@ var controls = []struct {
 		[]string{"TestLimpingLeaderDoesNotWinItsRoleBack", "TestRoleIsNotHandedBackToALimpingLeader"}, "a faulty leader gets its role back"},
 	{build.Edit{File: "cluster/grant.go", Old: "max(span, 3*patience)", New: "max(span, 0)"},
 		[]string{"TestUnreachableLeaderDoesNotBlameTheMajority"}, "a leader with a blocked port declares the healthy majority down"},
-	{build.Edit{File: "cluster/asynclog.go", Old: "return len(a.queue) > 0 && a.queue[0].Index <= index", New: "return false"},
-		[]string{"TestEntryThatTheLeaderHasNotWritten"}, "an entry counts as committed that the leader can lose in a power failure"},
 	{build.Edit{File: "cluster/jump.go", Old: "r.jumped = bootAt.Sub(d.bootAt) > jumpMax", New: ""},
 		[]string{"TestCommonTimeWaitsAfterAJumpOfAllClocks"}, "a wrong time server deletes the Safety Net"},
 	{build.Edit{File: "cluster/clock.go", Old: "return now >= at", New: "return true"},
@@ -52,18 +85,6 @@ var controls = []struct {
 		[]string{"TestOldMessageIsTriedUntilTheGraceEnds"}, "queued mail is returned in the first seconds after an outage"},
 	{build.Edit{File: "admin/parameterloss.go", Old: "if len(losses) == 0 {", New: "if true {"},
 		[]string{"TestParametersThatRemoveMailAtOnceNeedConsent"}, "a wrong unit deletes the Safety Net"},
-	{build.Edit{File: "fsm/fsm.go", Old: "if l.Index <= t.At.Index {", New: "if false {"},
-		[]string{"TestScripts"}, "entries are applied twice after a crash"},
-	{build.Edit{File: "fsm/queue/accept.go", Old: "case t.Now() >= s.Content.NotAfter:", New: "case false:"},
-		[]string{"TestScripts"}, "a message is accepted although its content may be deleted"},
-	{build.Edit{File: "store/raftlog/frame.go", Old: "off < journalHalf; {", New: "off < journalHalf-framePage; {"},
-		[]string{"TestLastPageOfTheJournalSurvivesACrash"}, "an acknowledged entry in the last page of the journal is lost in a power failure"},
-	{build.Edit{File: "store/raftlog/store.go", Old: "syncDir(o.FS, filepath.Dir(o.Path)); err != nil", New: "syncDir(o.FS, filepath.Dir(o.Path)); false && err != nil"},
-		[]string{"TestReplacedLogIsNotUsedUntilTheDirectoryIsSynced"}, "a power failure brings back an old log"},
-	{build.Edit{File: "store/content/recover.go", Old: "off += int64(k - len(marker) + 1)", New: "off += int64(k)"},
-		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},
-	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
-		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
 		[]string{"TestScripts/drain-mail"}, "all mail is refused while one member is drained and another one is down"},
 	{build.Edit{File: "fsm/queue/accept.go", Old: "reopenDrain(t, a.shadow)", New: ""},
@@ -96,25 +117,15 @@ var controls = []struct {
 		[]string{"TestDecide"}, "a removed member makes the others wait for an operator"},
 	{build.Edit{File: "cluster/repair/supply.go", Old: "absent[id] = c.ID", New: "_ = id"},
 		[]string{"TestSupply"}, "salvage skips the only copy of a message"},
-
-	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
-	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
-		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
-		[]string{"TestHeartbeatsTakeNoFastPath"}, "hashicorp/raft #695"},
-	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*n.cfg.Timeouts.Election {", New: "if false {"},
-		[]string{"TestTransferThatDoesNotEndStopsTheProcess"}, "hashicorp/raft #696"},
-	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
-		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},
-	{build.Edit{File: "store/raftlog/vote.go", Old: "s.voteTerm, s.voteHeld = val, true\n",
-		New: "s.voteTerm, s.voteHeld = val, true\n_, cand, _ := s.readVote()\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
-		[]string{"TestCrashBetweenTermAndCandidateKeepsTheOldVote"}, "hashicorp/raft #661"},
-	{build.Edit{File: "store/raftlog/match.go", Old: "return true, last >= index, nil", New: "return false, false, nil"},
-		[]string{"TestMatchState"}, "hashicorp/raft #697"},
 }
 
-// Without -controls the test checks only that each edit still matches the source.
-func TestControls(t *testing.T) {
-	for _, c := range controls {
+func TestControls(t *testing.T)       { removeChecks(t, controls) }
+func TestOutageControls(t *testing.T) { removeChecks(t, outageControls) }
+
+// removeChecks removes each check in turn, and expects its tests to fail. Without -controls it checks only
+// that each edit still matches the source.
+func removeChecks(t *testing.T, list []control) {
+	for _, c := range list {
 		t.Run(c.edit.File, func(t *testing.T) {
 			overlay, err := build.Overlay(t.TempDir(), c.edit)
 			if err != nil {
