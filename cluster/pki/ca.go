@@ -113,6 +113,10 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	if id.Boundary != c.id {
 		return nil, fmt.Errorf("issue certificate: %w: boundary %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.id)
 	}
+	// Such a certificate would never be valid, not even after a wrong clock is corrected.
+	if !now.Before(c.cert.NotAfter) {
+		return nil, fmt.Errorf("issue certificate: the CA expired on %s; check the clock", c.cert.NotAfter.Format(time.DateOnly))
+	}
 	serial, err := newSerial(rand.Reader)
 	if err != nil {
 		return nil, err

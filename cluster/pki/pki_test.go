@@ -195,6 +195,16 @@ func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 	}
 }
 
+// A clock that jumps past the end of the CA must not make a member replace its certificate with a useless one.
+func TestExpiredCAIssuesNoCertificate(t *testing.T) {
+	ca := newTestCA(t, "b")
+	_, csr, _ := NewRequest(rand.Reader)
+	_, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now.Add(2*CALife), CertLife)
+	if err == nil {
+		t.Error("the CA has issued a certificate after its end")
+	}
+}
+
 func TestCertificateFitsTheKeyOfTheRequest(t *testing.T) {
 	ca := newTestCA(t, "b")
 	key, csr, err := NewRequest(rand.Reader)
