@@ -25,6 +25,7 @@ func TestFullDisks(t *testing.T) {
 	runCommand(t, "ip", "link", "set", "lo", "up")
 	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
 		dir := regexp.MustCompile(`(?m)^dir = "(.*)"`).FindStringSubmatch(text)[1]
+		runCommand(t, "mkdir", "-p", dir)
 		runCommand(t, "mount", "-t", "tmpfs", "-o", "size=500m", "tmpfs", dir)
 		t.Cleanup(func() { runCommand(t, "umount", dir) })
 		return strings.Replace(text, `"256MiB"`, `"100MiB"`, 1)

@@ -123,7 +123,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{
 		Host: hostAddr,
 		Wrap: func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)} },
-		Params: map[string]string{"resubmit-rate": "20/s", "unresponsive-primary-timeout": "3s",
+		Params: map[string]string{"resubmit-rate": "12/s", "unresponsive-primary-timeout": "3s",
 			"failover-after": "1m"}, // prevents an automatic failover
 	})
 	const count = 800 // at this rate, the request outlasts the failures
