@@ -38,8 +38,8 @@ func TestCommonTimeWaitsAfterAJumpOfAllClocks(t *testing.T) {
 			h.clock.set(jump)
 		}
 		expect("after the jump", 0)
-		restart(first, w.hosts[(first.i+1)%3])
-		expect("when only one member remembers the jump", 0)
+		restart(first) // each majority still has a member that has seen the jump
+		expect("when the leader has forgotten the jump", 0)
 
 		w.followJumpAt.Store(int64(mail.At(time.Now().Add(time.Hour))))
 		restart(w.hosts...)

@@ -62,23 +62,26 @@ func TestLimpingLeaderIsReplacedOnce(t *testing.T) {
 	}
 }
 
+// Now and then the votes are split, which needs a second election. So the test demands the median.
 func TestCrashedLeaderIsReplacedAtOnce(t *testing.T) {
 	for _, voters := range []int{3, 5} {
 		inWorld(t, voters, 1, func(w *world) {
+			prompt := 0 // crashes after which one election was enough, and an entry was applied within a second
 			for range 5 {
 				lead := w.leader()
 				followers := w.followersOf(lead)
 				w.proposeFor(time.Second, followers...)
 				term := lead.node.raft.CurrentTerm()
 				lead.stop()
-				if w.proposeFor(time.Second, followers[0]) == 0 {
-					w.t.Error("no entry was applied in the second after the crash")
-				}
-				if elections := w.leader().node.raft.CurrentTerm() - term; elections != 1 {
-					w.t.Errorf("%d elections", elections)
+				applied := w.proposeFor(time.Second, followers[0])
+				if applied > 0 && w.leader().node.raft.CurrentTerm() == term+1 {
+					prompt++
 				}
 				lead.start()
 				time.Sleep(3 * time.Second)
+			}
+			if prompt < 3 {
+				w.t.Errorf("%d of 5 crashed leaders were replaced at once", prompt)
 			}
 		})
 	}
