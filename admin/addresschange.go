@@ -233,8 +233,8 @@ func (d *directoryPlan) addEntries() {
 	endEntry := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force {
-				// Each written group gets the next version number. With GroupsAsOf, the state machine can so tell
-				// whether somebody else has written a group since findMemberships, and then refuses the entry.
+				// Each written group gets the next version number. With GroupsAsOf, the state machine can tell
+				// whether another command has written a group since findMemberships, and then refuses the entry.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))

@@ -14,7 +14,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// action is a change that an administrator is about to make. So that nobody makes a change blindly, a GET request
+// action is a change that an administrator is about to make. To prevent mistakes, a GET request
 // shows a dialog with what will happen and the equivalent command, and asks for a reason. The POST request of that
 // dialog makes the change. Both requests get their action from the same planner.
 type action struct {

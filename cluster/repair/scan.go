@@ -14,7 +14,7 @@ import (
 )
 
 // This file finds the content (the bytes of messages) that this member lacks, by comparing the
-// messages in the state with the disk. What it finds is queued for fetching. It also yields the
+// messages in the state with the disk. Missing content is queued for fetching. The scan also yields the
 // log index up to which nothing is missing. The leader relies on that index before it gives this
 // member messages or a vote, so the index must never pass a message that was not checked.
 //

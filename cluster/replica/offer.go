@@ -86,7 +86,7 @@ const (
 )
 
 // queueForAll queues a frame for every peer that has room and does not have the
-// frame yet. It returns whether the upload can go on, or what it must wait for.
+// frame yet. It returns the next step of the upload: to continue, or to wait.
 func (u *Upload) queueForAll(b *buffer) nextStep {
 	voters := 1    // including this member
 	reachable := 1 // voters that got the frame or can get the content again, including this member
