@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -26,7 +25,8 @@ func directoryImportCommand() *cli.Command {
 			"/etc/aliases, LDIF, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
 			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. " +
 			"An import that would remove more than 5 % of its addresses changes nothing without --force.\n" +
-			"The output of \"directory export\" removes nothing, unless you set --source.\n" +
+			"The output of \"directory export\" can also change routes, so it needs a name that ends in .json, or --format json. " +
+			"It removes nothing, unless you set --source.\n" +
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
 		ArgsUsage: "FILE|-",
 		Flags: memberChangeFlags(
@@ -58,10 +58,12 @@ func importFile(s *session) error {
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
 	}
+	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
+	// makes a file an export; only the command line does. A list on standard input always needs --source.
 	format := s.String("format")
-	switch trimmed := bytes.TrimSpace(content); {
+	switch {
 	case format != "":
-	case strings.EqualFold(filepath.Ext(name), ".json") || bytes.HasPrefix(trimmed, []byte("{")):
+	case strings.EqualFold(filepath.Ext(name), ".json") || name == "-" && order.Source == "":
 		format = "json"
 	default:
 		format = addressfile.Detect(name, content)
