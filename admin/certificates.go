@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"fmt"
 	"iter"
 	"net/http"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -93,17 +93,15 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 		return nil, err
 	}
 	for i, m := range slices.Concat(info.Members, info.Frontends) {
-		flags := "--replace " + m.Name
+		command := mail.ShellCommand("mailraft boundary token --replace", m.Name)
 		if isFrontend := i >= len(info.Members); isFrontend {
 			m.Name = "front end " + m.Name
-			flags = "--role frontend"
+			command = "mailraft boundary token --role frontend"
 		}
 		switch {
 		case !m.Behind:
 		case now:
-			warnings = append(warnings, fmt.Sprintf(
-				"%s will be rejected, and must join again with a new token: mailraft boundary token %s",
-				m.Name, flags))
+			warnings = append(warnings, m.Name+" will be rejected, and must join again with a new token: "+command)
 		default:
 			return nil, api.Problemf(http.StatusConflict, "%s is not ready; start it, or use --now, after which it must join again", m.Name)
 		}

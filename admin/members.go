@@ -170,7 +170,8 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 		"only %s has the content of %d messages (%d bytes), such as %s; "+
 			"without it they stay in the queue, and are neither delivered nor bounced", dead.Name, len(list), bytes, list[0].ID)
 	if !order.DryRun && !strings.EqualFold(order.Consent, dead.Name) {
-		return api.Problemf(http.StatusForbidden, "%s. To list them, use --dry-run. To give them up, use --consent %s", text, dead.Name)
+		return api.Problemf(http.StatusForbidden, "%s. To list them, use --dry-run. To give them up, use %s",
+			text, mail.ShellCommand("--consent", dead.Name))
 	}
 	p.warnings = append(p.warnings, text)
 	return nil
@@ -197,7 +198,8 @@ func checkShadowServers(v *tables.View, removed tables.Member) error {
 	}
 	return api.Problemf(http.StatusConflict,
 		"without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451 once it stops; "+
-			"start another member first, or use: mailraft boundary drain %s --force", removed.Name, n, removed.Name)
+			"start another member first, or use: %s",
+		removed.Name, n, mail.ShellCommand("mailraft boundary drain", removed.Name, "--force"))
 }
 
 // countAccepting counts the members that accept mail, except for the given member.

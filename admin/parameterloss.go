@@ -58,8 +58,8 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 	}
 	text, name := "this change "+english.WordSeries(losses, "and"), v.Settings().Boundary.Name
 	if !order.DryRun && !strings.EqualFold(order.Consent, name) {
-		return nil, api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add --consent %q",
-			text, name)
+		return nil, api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add %s",
+			text, mail.ShellCommand("--consent", name))
 	}
 	return []string{text}, nil
 }

@@ -156,7 +156,8 @@ func planForgetting(_ *http.Request, v *tables.View, order api.RecipientsOrder) 
 			return p, api.BadRequestf("%q is not an address", text)
 		}
 		if _, asked := directory.FindUnlisted(v, a); !asked {
-			return p, api.Problemf(http.StatusConflict, "no mailbox server is asked for %s; see: mailraft directory resolve %s", text, text)
+			return p, api.Problemf(http.StatusConflict, "no mailbox server is asked for %s; see: %s",
+				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
 		p.add(api.ChangeItem{Kind: ops.Recipient, Name: text, Action: ops.Forget})
 	}

@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -79,8 +80,8 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 		return api.Problemf(http.StatusConflict, "database %s has no copy besides the active one", d.Name)
 	case len(d.Copies) > 2 && (order.Copy == "" || order.From == ""):
 		return api.Problemf(http.StatusConflict,
-			"database %s has %d copies, so a report must name the copy that was filled and its source: "+
-				"mailraft database report %s --copy NAME --from NAME --data-through TIME", d.Name, len(d.Copies), d.Name)
+			"database %s has %d copies, so a report must name the copy that was filled and its source: %s", d.Name, len(d.Copies),
+			mail.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
 	case order.Copy == "" && order.From == "":
 		order.Copy, order.From = findOther(d.Active), d.Active
 	case order.Copy == "":

@@ -80,8 +80,8 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 	}
 	if c.IMAP == "" && !strings.HasPrefix(c.Addr, "maildir:") {
 		return job, api.Problemf(http.StatusConflict,
-			"copy %s of %s cannot be asked which mail it has; allow it with: mailraft database copy set %s %s --imap ADDRESS",
-			name, d.Name, d.Name, name)
+			"copy %s of %s cannot be asked which mail it has; allow it with: %s",
+			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
 	query := r.URL.Query()
 	filter, err := api.ParseFilter(query)

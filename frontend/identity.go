@@ -16,6 +16,7 @@ import (
 	"mailraft/cluster/port"
 	"mailraft/frontend/protocol"
 	"mailraft/internal/files"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -72,8 +73,9 @@ func (id *identity) checkExpiry() error {
 		return nil
 	}
 	return fmt.Errorf("the certificate of this front end expired on %s, so it must join again; on a member, run: "+
-		"mailraft boundary frontend remove %s; mailraft boundary token --role frontend; then run here: "+
-		"mailraft frontend join --config FILE HOST:PORT; and restart the front end", end.Format(time.DateOnly), id.Name)
+		"%s; mailraft boundary token --role frontend; then run here: "+
+		"mailraft frontend join --config FILE HOST:PORT; and restart the front end",
+		end.Format(time.DateOnly), mail.ShellCommand("mailraft boundary frontend remove", id.Name))
 }
 
 func (id *identity) write() error {

@@ -3,6 +3,7 @@ package fsm
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -65,8 +66,8 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, peer tables.Peer, know
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a %s", token.Role, c.What())
 	case known:
 		return command.Refuse(550, "5.5.0",
-			"%s already exists; choose another name, or remove it first: mailraft boundary %s remove %s",
-			peer.Name, commandNoun(peer.IsClient()), peer.Name)
+			"%s already exists; choose another name, or remove it first: %s",
+			peer.Name, mail.ShellCommand("mailraft boundary", commandNoun(peer.IsClient()), "remove", peer.Name))
 	case t.CountPeers() >= frontendsMax:
 		return command.Refuse(452, "4.3.1", "there are %d front ends already, which is the maximum", frontendsMax)
 	}

@@ -174,8 +174,8 @@ func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answe
 	switch {
 	case !ok || old.Retired != 0:
 		return command.Refuse(535, "5.7.8",
-			"the member that the token is for was replaced or removed already; create another with: mailraft boundary token --replace %s",
-			m.Name)
+			"the member that the token is for was replaced or removed already; create another with: %s",
+			mail.ShellCommand("mailraft boundary token --replace", m.Name))
 	case !tables.SameName(old.Name, m.Name):
 		return command.Refuse(535, "5.7.8", "the token is only for replacing %s, not for %s", old.Name, m.Name)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
 // A mailbox server can answer every probe and still store no mail, for example when its disk is
@@ -154,6 +156,6 @@ func (w *Watch) addTestResult(f *Finding, t Target, refusal *storeTest) {
 		f.Healthy = false
 		f.StoresNothing = true
 		f.For = durationSince(test.since)
-		f.Text = shorten("test message not stored: " + test.text)
+		f.Text = mail.CleanText("test message not stored: "+test.text, textMax)
 	}
 }

@@ -131,7 +131,7 @@ func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefu
 			latest = sign
 		}
 	}
-	inq.Text = shorten(latest.Text)
+	inq.Text = mail.CleanText(latest.Text, textMax)
 	inq.SeveralMailboxes = len(deferred) > 1
 	if len(deferred) == 0 && !inq.TestRefused {
 		inq.Since = 0

@@ -60,7 +60,7 @@ func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressur
 			healthy:       f.Healthy,
 			since:         later(m.began, claimedSince),
 			received:      now,
-			text:          shorten(f.Text),
+			text:          mail.CleanText(f.Text, textMax),
 			storesNothing: f.StoresNothing,
 			test:          f.Test,
 			signs:         f.Signs,

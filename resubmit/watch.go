@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -235,7 +234,7 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 	p.lastTime = now
 	p.text = ""
 	if err != nil {
-		p.text = shorten(err.Error())
+		p.text = mail.CleanText(err.Error(), textMax)
 	}
 }
 
@@ -253,15 +252,6 @@ func (w *Watch) requestSend() {
 	case w.sendNow <- struct{}{}:
 	default:
 	}
-}
-
-// shorten returns the text of an error on one line, with at most textMax bytes.
-func shorten(s string) string {
-	s = strings.Join(strings.Fields(s), " ")
-	if len(s) > textMax {
-		s = s[:textMax]
-	}
-	return strings.ToValidUTF8(s, "")
 }
 
 // Findings returns the current findings of this member, sorted by database and copy.

@@ -145,7 +145,7 @@ func (s *Server) authenticate(remote net.Addr, cl *client, name, password string
 		return reply.AuthUnavailable.Reply()
 	}
 	s.stats.countAuth(authDenied)
-	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", sanitize(name, heloMax))
+	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, heloMax))
 	s.waitFor(time.Duration(attempt.delays) * s.cfg.GuessDelay)
 	cl.denied++
 	if cl.denied >= deniedMax {

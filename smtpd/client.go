@@ -121,7 +121,7 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	if e, ok := reply.Find(line); ok && e.Limit != "" {
 		s.stats.countLimit(e.Limit)
 	}
-	args := []any{"stage", stage, "reply", line, "command", sanitize(c.Command(), commandMax)}
+	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), commandMax)}
 	if cl := clientOf(c); cl != nil {
 		args = append(args, "session", cl.session, "remote", cl.address, "sender", cl.sender())
 		s.reportRejection(cl, stage, c.Command(), line)
@@ -143,7 +143,7 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 		env.ReversePath, env.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients
 	}
 	path, _, ok := wire.SplitCommand(command)
-	path = sanitize(path, pathMax) // the path may have been rejected because it is not an address
+	path = mail.CleanText(path, pathMax) // the path may have been rejected because it is not an address
 	if ok && stage == wire.StageMail {
 		env.ReversePath = path
 	} else if ok && stage == wire.StageRcpt {

@@ -52,7 +52,7 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 		return nil
 	}
 	return s.filter.Mail(milter.Sender{
-		Helo:   sanitize(helo, heloMax),
+		Helo:   mail.CleanText(helo, heloMax),
 		TLS:    s.conn.TLS(),
 		Path:   tx.env.ReversePath,
 		Params: esmtpParameters(s.conn.Command()),

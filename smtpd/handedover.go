@@ -91,7 +91,7 @@ func (s *Server) changeClient(c *wire.Conn, attributes string, filters func(Role
 	origin.Address = origin.Address.Unmap()
 	cl.origin = origin
 	cl.listener = listener
-	cl.session = sanitize(origin.Session, sessionMax)
+	cl.session = mail.CleanText(origin.Session, sessionMax)
 	cl.address = traceIP(origin.Address)
 	cl.method = origin.Method
 	cl.certificate = origin.Certificate
@@ -111,7 +111,7 @@ const (
 func (cl *client) describe(c *wire.Conn, helo string) handover.Client {
 	h := handover.Client{
 		Session: cl.session,
-		Helo:    sanitize(helo, heloMax),
+		Helo:    mail.CleanText(helo, heloMax),
 		Proto:   plainSMTP,
 		TLS:     c.TLS() != nil,
 		Role:    cl.listener.Role.String(),
@@ -126,7 +126,7 @@ func (cl *client) describe(c *wire.Conn, helo string) handover.Client {
 		h.Login, h.Method = cl.user.Name, cl.method
 	}
 	if len(h.Line()) > xclientMax { // the HELO name is too long to be valid
-		h.Helo = sanitize(helo, heloMax/4)
+		h.Helo = mail.CleanText(helo, heloMax/4)
 	}
 	return h
 }

@@ -111,7 +111,7 @@ func omittedFields(env *mail.Envelope) []string {
 func (h *header) endField() {
 	keep := func(s *string) {
 		if *s == "" { // if a field is repeated, the first one is used
-			*s = sanitize(string(h.text), fieldMax)
+			*s = mail.CleanText(string(h.text), fieldMax)
 		}
 	}
 	switch h.name {
@@ -140,17 +140,6 @@ func receivedBy(value string) string {
 		}
 	}
 	return ""
-}
-
-// sanitize makes text from a client safe for log entries, logs and replies. The result is
-// valid UTF-8 without control characters, and has at most max bytes.
-func sanitize(s string, max int) string {
-	s = strings.ToValidUTF8(s, "?")
-	s = strings.TrimSpace(mail.ReplaceControls(s))
-	if len(s) > max {
-		s = strings.ToValidUTF8(s[:max], "") // removes an incomplete rune
-	}
-	return s
 }
 
 // toASCII replaces other characters by "?". Replies must be ASCII unless the client uses

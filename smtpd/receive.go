@@ -211,7 +211,7 @@ func smtpError(r *mail.Reply) error {
 	return &smtp.SMTPError{
 		Code:         r.Code,
 		EnhancedCode: parseEnhancedCode(r),
-		Message:      sanitize(toASCII(r.Text), replyMax),
+		Message:      mail.CleanText(toASCII(r.Text), replyMax),
 	}
 }
 

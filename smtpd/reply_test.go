@@ -28,7 +28,7 @@ func TestEveryErrorIsAReply(t *testing.T) {
 		{mail.Replyf(450, "", "later"), "450 4.0.0 later"},
 		{mail.Replyf(450, "5.1.1", "class of another code"), "450 4.0.0 class of another code"},
 		{mail.Replyf(450, "4.1.x", "odd"), "450 4.0.0 odd"},
-		{mail.Replyf(451, "4.3.0", "two\r\nlines é"), "451 4.3.0 two  lines ?"},
+		{mail.Replyf(451, "4.3.0", "two\r\nlines é"), "451 4.3.0 two lines ?"},
 		{mail.Replyf(250, "2.0.0", "success is no error"), "451 4.3.0 Temporary"},
 		{mail.Replyf(0, "", ""), "451 4.3.0 Temporary"},
 		{wire.ErrTooLarge, "552 5.3.4"},

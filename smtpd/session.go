@@ -216,7 +216,7 @@ func (s *session) newTrace() mail.Trace {
 		used.tls = s.client.origin.TLS
 	}
 	return mail.Trace{
-		Helo:     sanitize(helo, heloMax),
+		Helo:     mail.CleanText(helo, heloMax),
 		Address:  s.client.address,
 		By:       s.srv.cfg.Hostname,
 		Protocol: used.name(),

@@ -86,16 +86,7 @@ func (d *dialog) FullCommand() string {
 	if d.Reason == "" {
 		return d.Command
 	}
-	return d.Command + " --reason " + quoteShell(d.Reason)
-}
-
-// quoteShell quotes a word for a shell if that is necessary.
-func quoteShell(word string) string {
-	const safe = "abcdefghijklmnopqrstuvwxyz0123456789@%+=:,./_-"
-	if word != "" && strings.Trim(strings.ToLower(word), safe) == "" {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	return mail.ShellCommand(d.Command, "--reason", d.Reason)
 }
 
 // loadDialog returns the loader of the page that shows an action.

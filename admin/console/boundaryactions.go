@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -59,8 +60,7 @@ func (c *Console) planActivation(r *http.Request, m moment) (*action, error) {
 		Text:    "Active now: copy " + d.Active,
 		Button:  "Activate copy " + copy,
 		Example: "the mailbox server gets a new disk",
-		Command: fmt.Sprintf("mailraft database activate %s --copy %s", quoteShell(name), quoteShell(copy)) +
-			prefix(" --data-through ", through),
+		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
 			{Name: "through", Label: "Copy " + copy + " has all mail until", Value: through, Options: throughOptions},
 			{Name: "copy", Value: copy},
@@ -68,6 +68,9 @@ func (c *Console) planActivation(r *http.Request, m moment) (*action, error) {
 			{Name: "from_activation", Value: strconv.FormatUint(d.Activation, 10)},
 		},
 		back: "/databases",
+	}
+	if through != "" {
+		a.Command = mail.ShellCommand(a.Command, "--data-through", through)
 	}
 	if replication := target.Replication; replication != nil && replication.Stale {
 		a.Note = fmt.Sprintf("Copy %s is stale: %s.", copy, replication.Describe(m.Now))
@@ -127,7 +130,7 @@ func describeResending(m moment, planned *api.Activation) []string {
 func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
 	name := r.PathValue("name")
 	op := pathOp(r)
-	a := &action{back: "/", Command: "mailraft boundary " + string(op) + " " + quoteShell(name)}
+	a := &action{back: "/", Command: mail.ShellCommand("mailraft boundary", string(op), name)}
 	done := ""
 	switch op {
 	case ops.Drain:

@@ -164,8 +164,8 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"percent": percent,
 		"about":   formatAbout,
 		"words":   strings.Fields,
-		"commandLine": func(label, on, command string) api.Action {
-			return api.Action{Label: label, Host: on, Command: command}
+		"commandLine": func(label, on, start string, words ...string) api.Action {
+			return api.Action{Label: label, Host: on, Command: mail.ShellCommand(start, words...)}
 		},
 		"address": func(a string) template.HTML { // breaks before the @, if it must
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))

@@ -25,13 +25,13 @@ func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
 	op := pathOp(r)
 	name, _ := destination(mail.QueueKey(key))
 	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
-	arguments := quoteShell(key)
+	selection := key
 	if key == api.AllQueues {
 		name = "all destinations"
 		order = api.QueueOrder{All: true}
-		arguments = "--all"
+		selection = "--all"
 	}
-	a := &action{back: "/queues", Command: "mailraft queue " + string(op) + " " + arguments}
+	a := &action{back: "/queues", Command: mail.ShellCommand("mailraft queue", string(op), selection)}
 	done := ""
 	switch op {
 	case ops.Suspend:
@@ -86,7 +86,7 @@ func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, o
 		return "", api.BadRequestf("%v", err)
 	}
 	a.back = "/messages/" + id.String()
-	a.Command = "mailraft message " + string(op) + " " + id.String()
+	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		order.Order = o
 		order.IDs = []mail.ID{id}
@@ -119,7 +119,7 @@ func (c *Console) planRedirect(r *http.Request, _ moment) (*action, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.Command += " --to " + quoteShell(cmp.Or(to, "ADDRESS"))
+	a.Command = mail.ShellCommand(a.Command, "--to", cmp.Or(to, "ADDRESS"))
 	old := doc.FirstRecipient
 	if doc.RecipientsTotal > 1 {
 		old = "the recipients who have not got it yet"
@@ -169,7 +169,7 @@ func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 	a := &action{
 		Title:   "Send this message again",
 		Example: "the user has deleted it by mistake",
-		Command: "mailraft resubmit add --message-id " + quoteShell(doc.MessageID),
+		Command: mail.ShellCommand("mailraft resubmit add --message-id", doc.MessageID),
 		back:    "/messages/" + doc.ID.String(),
 	}
 	return a, c.completeResubmission(a, r, api.AddRequestOrder{MessageID: doc.MessageID})
@@ -188,7 +188,7 @@ func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
 		Title:   "Send mail again",
 		Text:    "Mail that was delivered, and that the Safety Net still has.",
 		Example: "the user has emptied the mailbox by mistake",
-		Command: "mailraft resubmit add --recipient " + quoteShell(cmp.Or(recipient, "ADDRESS")) + " --start " + quoteShell(start),
+		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS"), "--start", start),
 		Fields: []field{
 			{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
 			{Name: "start", Label: "Delivered since", Value: start, Options: starts},
@@ -246,7 +246,7 @@ func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) 
 	if err != nil {
 		return nil, err
 	}
-	a := &action{harmless: op != ops.Cancel, Command: "mailraft resubmit " + string(op) + " " + id, back: "/requests/" + id}
+	a := &action{harmless: op != ops.Cancel, Command: mail.ShellCommand("mailraft resubmit", string(op), id), back: "/requests/" + id}
 	done := "Request " + id
 	switch op {
 	case ops.Suspend:

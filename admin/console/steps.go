@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // step is one of the first steps of a new boundary. Until the boundary has accepted mail, the overview has no mail
@@ -45,7 +46,7 @@ func findSteps(st *api.Status, seenMail bool) []step {
 			"It works twice, for one hour.",
 		Commands: []api.Action{
 			{Host: st.Member.Name, Command: "mailraft boundary token --uses 2"},
-			{Host: "each other host", Command: "mailraft boundary join " + cmp.Or(self.Address, "HOST:PORT")},
+			{Host: "each other host", Command: mail.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
 		},
 	}, {
 		Title: "Define where mail goes",
@@ -56,10 +57,12 @@ func findSteps(st *api.Status, seenMail bool) []step {
 			{Host: "any member", Command: "mailraft directory domain add example.test --database DB1 --any-mailbox"},
 		},
 	}, {
-		Title:    "Send a test message",
-		Done:     seenMail,
-		Text:     "It appears here a second later, with the members that have stored it.",
-		Commands: []api.Action{{Host: "your computer", Command: "swaks --server " + smtpAddress(&self) + " --to anna@example.test"}},
+		Title: "Send a test message",
+		Done:  seenMail,
+		Text:  "It appears here a second later, with the members that have stored it.",
+		Commands: []api.Action{
+			{Host: "your computer", Command: mail.ShellCommand("swaks --server", smtpAddress(&self), "--to", "anna@example.test")},
+		},
 	}}
 	for i := range steps {
 		if !steps[i].Done {

@@ -100,7 +100,7 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 	if !j.isSuspended(d) {
 		p.remedies = append(p.remedies, api.Action{
 			Label:   "If it takes longer than a day, keep the mail",
-			Command: "mailraft queue suspend db/" + d.Name,
+			Command: mail.ShellCommand("mailraft queue suspend", "db/"+d.Name),
 			Effect:  "Suspended mail is not returned to its senders.",
 		})
 	}
@@ -113,7 +113,7 @@ func useOtherCopy(d *api.Database) []api.Action {
 		if c.Name != d.Active && c.Health != nil && c.Health.Healthy {
 			return []api.Action{{
 				Label:   "Or use copy " + c.Name,
-				Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
+				Command: mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name),
 				Effect:  "Mail that this copy lacks is sent again.",
 			}}
 		}
@@ -175,14 +175,15 @@ func (j *judgement) judgeActivation(d *api.Database) {
 	}
 	// copyName is empty if the activation of all copies is suspended.
 	reportSuspension := func(s *api.Stop, copyName string) {
+		resume := mail.ShellCommand("mailraft database resume-activation", d.Name)
+		if copyName != "" {
+			resume = mail.ShellCommand(resume, "--copy", copyName)
+		}
 		fault := "automatic activation" + prefix(" of copy ", copyName) + " is suspended" + prefix(": ", s.Reason)
 		j.add(problem{
 			text:     "database " + d.Name + ": " + fault,
 			headline: d.Name + " would not fail over by itself, because " + fault + ".",
-			remedies: []api.Action{{
-				Label:   "Allow automatic failover again",
-				Command: "mailraft database resume-activation " + d.Name + prefix(" --copy ", copyName),
-			}},
+			remedies: []api.Action{{Label: "Allow automatic failover again", Command: resume}},
 		})
 	}
 	if d.Suspended != nil {
@@ -217,7 +218,7 @@ func restartServer(c api.DatabaseCopy, effect string) []api.Action {
 	case strings.HasPrefix(c.Addr, maildirScheme):
 		return []api.Action{{
 			Label:   "See whether the disk of copy " + c.Name + " is mounted",
-			Command: "df -h " + serverOf(c),
+			Command: mail.ShellCommand("df -h", serverOf(c)),
 			Effect:  effect,
 		}}
 	}

@@ -58,6 +58,11 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true, By: "anna", Reason: "storage upgrade"})
 			b.Pass(3 * day)
 		}, api.ValueNo, "The queue db/DB1 has been suspended for 3d by anna, and mail waits: storage upgrade.", "", "mailraft queue resume db/DB1"},
+		{"a stranger has chosen the name of a suspended queue", func(b *admintest.Boundary) {
+			b.Must(command.KindQueue, command.QueueChange{Key: "relay/mx:[$(true)]", Suspend: true, By: "anna", Reason: "spam"})
+			b.Pass(3 * day)
+		}, api.ValueWarn, "The queue relay/mx:[$(true)] has been suspended for 3d by anna, and mail waits: spam.",
+			"", "mailraft queue resume 'relay/mx:[$(true)]'"},
 		{"a next hop refuses mail", func(b *admintest.Boundary) {
 			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Queue: "relay/smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
 		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},

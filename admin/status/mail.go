@@ -36,7 +36,7 @@ const (
 
 // listMessages returns the command that shows the messages in a state.
 func listMessages(state api.State) api.Action {
-	return api.Action{Label: "See which messages they are", Command: "mailraft message list --state " + string(state)}
+	return api.Action{Label: "See which messages they are", Command: mail.ShellCommand("mailraft message list --state", string(state))}
 }
 
 // salvageContent is the remedy for missing content.
@@ -149,8 +149,10 @@ func (j *judgement) judgeDestinations() {
 				p.remedies = append(restartServer(active, waitingIsDelivered), p.remedies...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
-			p.remedies = append(p.remedies,
-				api.Action{Label: "When it accepts mail again, deliver at once", Command: "mailraft queue retry " + u.Name})
+			p.remedies = append(p.remedies, api.Action{
+				Label:   "When it accepts mail again, deliver at once",
+				Command: mail.ShellCommand("mailraft queue retry", u.Name),
+			})
 		}
 		j.add(p)
 	}
@@ -277,9 +279,10 @@ func (j *judgement) judgeSuspensions() {
 		}
 	}
 	names := strings.Join(queues, " ")
+	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
 		text:     "queues are suspended, and their mail waits: " + names,
-		remedies: []api.Action{{Label: "Deliver this mail again", Command: "mailraft queue resume " + names, Effect: waitingIsDelivered}},
+		remedies: []api.Action{{Label: "Deliver this mail again", Command: resume, Effect: waitingIsDelivered}},
 	}
 	subject := "The queue " + names + " has"
 	if len(queues) > 1 {

@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems
@@ -118,7 +119,7 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 			}, {
 				Label:   "Or see which certificate it is",
 				Host:    host,
-				Command: "openssl x509 -noout -subject -issuer -enddate -in " + c.File,
+				Command: mail.ShellCommand("openssl x509 -noout -subject -issuer -enddate -in", c.File),
 			}},
 		}
 		if left <= 0 {

@@ -31,7 +31,7 @@ func addMember(label string) api.Action {
 func replaceMember(label, member string) api.Action {
 	return api.Action{
 		Label:   label,
-		Command: "mailraft boundary token --replace " + member,
+		Command: mail.ShellCommand("mailraft boundary token --replace", member),
 		Effect:  "Prints a token with which the new host joins.",
 	}
 }
@@ -283,7 +283,10 @@ func (j *judgement) judgeMembers() {
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter
 		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters {
 			j.warn(m.Name+" is down, but still counts for the quorum",
-				api.Action{Label: "If " + m.Name + " will not return, remove it", Command: "mailraft boundary remove " + m.Name})
+				api.Action{
+					Label:   "If " + m.Name + " will not return, remove it",
+					Command: mail.ShellCommand("mailraft boundary remove", m.Name),
+				})
 		}
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			j.warnAs(m.Name+": no answer",

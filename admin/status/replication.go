@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // judgeReplication reports a passive copy of a database that has stopped following the active copy, as a whole
@@ -22,7 +23,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r == nil {
 		return
 	}
-	history := api.Action{Label: "See the reports about copy " + c.Name, Command: "mailraft database history " + d.Name}
+	history := api.Action{Label: "See the reports about copy " + c.Name, Command: mail.ShellCommand("mailraft database history", d.Name)}
 	repair := api.Action{
 		Label:   "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
 		Command: "journalctl -u mailraft-dovecot",
@@ -51,7 +52,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
 		activate := api.Action{
 			Label:   "Activate copy " + c.Name + ", and send it the mail that it lacks",
-			Command: fmt.Sprintf("mailraft database activate %s --copy %s", d.Name, c.Name),
+			Command: mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name),
 		}
 		p.remedies = append([]api.Action{activate}, adviseLive(d, d.ActiveCopy())...)
 	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
@@ -69,6 +70,6 @@ func adviseLive(d *api.Database, c api.DatabaseCopy) []api.Action {
 	}
 	return []api.Action{{
 		Label:   "If copy " + c.Name + " is replicated all the time",
-		Command: fmt.Sprintf("mailraft database copy set %s %s --replication live", d.Name, c.Name),
+		Command: mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live"),
 	}}
 }

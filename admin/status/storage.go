@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // This file reports a mailbox server that answers, but stores no mail, for example because its disk is full.
@@ -54,12 +55,15 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 		p.answers.Delivered = yesBut("", s.Since, p.headline)
 	}
 	p.remedies = append(p.remedies,
-		api.Action{Label: "When the server is repaired, deliver at once", Command: "mailraft queue retry db/" + d.Name})
+		api.Action{
+			Label:   "When the server is repaired, deliver at once",
+			Command: mail.ShellCommand("mailraft queue retry", "db/"+d.Name),
+		})
 	switch {
 	case d.TestMailbox == "":
 		p.remedies = append(p.remedies, api.Action{
 			Label:   "Name a mailbox for test messages, which no person uses",
-			Command: fmt.Sprintf("mailraft database set %s --test-mailbox ADDRESS", d.Name),
+			Command: mail.ShellCommand("mailraft database set", d.Name, "--test-mailbox", "ADDRESS"),
 			Effect:  "Such a server then counts as failed.",
 		})
 	case !s.TestRefused:
@@ -92,7 +96,7 @@ func inspectStorage(c api.DatabaseCopy) api.Action {
 	if strings.HasPrefix(c.Addr, maildirScheme) {
 		a.Label = "See whether the members may write to copy " + c.Name
 		a.Host = ""
-		a.Command = "ls -l " + serverOf(c)
+		a.Command = mail.ShellCommand("ls -l", serverOf(c))
 	}
 	return a
 }

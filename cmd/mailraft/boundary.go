@@ -127,12 +127,12 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 		return
 	}
 	life := mail.FormatDuration(token.Lifetime.Std())
-	command := "boundary join"
+	command := "mailraft boundary join"
 	switch {
 	case token.Role == api.TokenFrontend:
-		command = "frontend join --config FILE"
+		command = "mailraft frontend join --config FILE"
 	case token.Role.IsClient():
-		command = "boundary enroll"
+		command = "mailraft boundary enroll"
 	}
 	if replaced != "" {
 		fmt.Fprintf(w, "%s\n\nWith this token, %s can join again within %s, with an empty data directory. From then on, its old data directory is rejected.\n",
@@ -140,8 +140,8 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 	} else {
 		fmt.Fprintf(w, "%s\n\nThe token can be used %s within %s.\n", token.Token, countTimes(token.Uses), life)
 	}
-	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  mailraft %s %s\n",
-		command, cmp.Or(token.Address, "HOST:PORT"))
+	fmt.Fprintf(w, "It is shown only once. Run this on the other host, and paste the token:\n\n  %s\n",
+		mail.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
 	if token.Role == api.TokenMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}

@@ -38,7 +38,7 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	}
 	dial, err := boundary.DialAPI(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("there is no certificate in %s; get one with: mailraft boundary enroll %s", dir, addrs[0])
+		err = fmt.Errorf("there is no certificate in %s; get one with: %s", dir, mail.ShellCommand("mailraft boundary enroll", addrs[0]))
 		return nil, exit{exitNotAllowed, err}
 	}
 	if errors.Is(err, boundary.ErrExpired) {

@@ -75,7 +75,7 @@ func (s *setup) inviteMembers() error {
 		return fmt.Errorf("the boundary was created, but not the token for the other members; run \"mailraft boundary token --uses 2\": %w", err)
 	}
 	s.printMembership(st)
-	fmt.Fprintf(s.App.Writer, "Run this command on the two other hosts. It asks for the token, which is valid for %s:\n\n  mailraft boundary join %s\n\n%s\n",
-		mail.FormatDuration(t.Lifetime.Std()), t.Address, t.Token)
+	fmt.Fprintf(s.App.Writer, "Run this command on the two other hosts. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n",
+		mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	return nil
 }

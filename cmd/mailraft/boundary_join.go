@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 
 	"github.com/urfave/cli/v2"
@@ -73,8 +74,8 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 	if !s.isMember || len(st.Members) > 1 {
 		return nil
 	}
-	return fmt.Errorf("this host has not joined the boundary of %s, because it is the only member of another one, which \"mailraft boundary init\" has created. To join, run these commands, and repeat this one:\n\n  systemctl stop %s\n  mv %s %s.old",
-		peer, serviceName, s.cfg.Dir, s.cfg.Dir)
+	return fmt.Errorf("this host has not joined the boundary of %s, because it is the only member of another one, which \"mailraft boundary init\" has created. To join, run these commands, and repeat this one:\n\n  systemctl stop %s\n  %s",
+		peer, serviceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
 }
 
 // tokenFlag accepts only "-", for standard input. It exists so that a user who passes a token learns why that is unsafe.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 
@@ -110,7 +111,7 @@ func (s *setup) explainMailServer(addr string) error {
 	name, isUnit := findListener(addr)
 	stop := "stop it"
 	if isUnit {
-		stop = "systemctl disable --now " + name
+		stop = mail.ShellCommand("systemctl disable --now", name)
 	}
 	return fmt.Errorf(`%s already listens on %s. Nothing was changed. Do one of these, and repeat the command:
 - To let mailraft receive the mail instead: %s
@@ -213,8 +214,8 @@ func (s *setup) printMembership(st api.Status) {
 func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := findCheck(st, api.CheckVoters); !check.OK {
 		fmt.Fprintf(s.App.Writer,
-			"The boundary accepts no mail yet: %s. Run this on the next host:\n\n  mailraft boundary join %s\n",
-			check.Reason, peer)
+			"The boundary accepts no mail yet: %s. Run this on the next host:\n\n  %s\n",
+			check.Reason, mail.ShellCommand("mailraft boundary join", peer))
 	} else if len(st.Databases) == 0 {
 		fmt.Fprintf(s.App.Writer, "The boundary is complete. Tell it where your mailboxes are:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
 	}

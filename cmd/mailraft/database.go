@@ -321,10 +321,10 @@ func showDatabase(s *session) error {
 			fmt.Fprintf(s.out, "automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
 		if r := c.Replication; r != nil && r.Stale {
-			fmt.Fprintf(terminalFilter{s.out}, "copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
+			fmt.Fprintf(s.out, "copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			fmt.Fprintf(terminalFilter{s.out}, "copy %s: %s\n", c.Name, r.DescribeFailures())
+			fmt.Fprintf(s.out, "copy %s: %s\n", c.Name, r.DescribeFailures())
 		}
 	}
 	fmt.Fprintln(s.out)

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/resubmit/dovecot"
 
@@ -236,12 +237,11 @@ func enrollSyncService(c *cli.Context) error {
 
 // startSyncService starts "dovecot sync" as a service of systemd. If it cannot use the unit of the package, it prints the command.
 func startSyncService(c *cli.Context, flags []string) error {
-	options := strings.Join(flags, " ")
 	if c.IsSet("dovecot-config") || !hasUnit(syncService) {
-		fmt.Fprintf(c.App.Writer, "Keep this command running as root:\n\n  mailraft dovecot sync %s\n", options)
+		fmt.Fprintf(c.App.Writer, "Keep this command running as root:\n\n  %s\n", mail.ShellCommand("mailraft dovecot sync", flags...))
 		return nil
 	}
-	if err := os.WriteFile(syncOptionsFile, []byte("OPTIONS="+options+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(syncOptionsFile, []byte("OPTIONS="+strings.Join(flags, " ")+"\n"), 0o644); err != nil {
 		return err
 	}
 	for _, verb := range []string{"enable", "restart"} {

@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/frontend"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )
@@ -115,7 +116,7 @@ func joinFrontend(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	start := "mailraft frontend --config " + c.String("config")
+	start := mail.ShellCommand("mailraft frontend --config", c.String("config"))
 	if c.String("config") == frontendConfig && hasUnit(frontendService) {
 		start = "systemctl enable --now " + frontendService
 	}

@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"mailraft/internal/logbuffer"
+	"mailraft/internal/mail"
 	"mailraft/member"
 
 	"github.com/urfave/cli/v2"
@@ -59,7 +60,8 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		err = app.RunContext(ctx, args)
 	}
 	if text := explainError(err); text != "" {
-		fmt.Fprintln(errorWriter(errs), "mailraft: "+localizeSentence(text))
+		// An error can quote the output of other programs, or the names in a foreign certificate.
+		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeSentence(text))
 	}
 	return exitCode(err)
 }

@@ -8,6 +8,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io"
 	"io/fs"
 	"os"
@@ -315,6 +316,14 @@ func stringLiterals(t *testing.T, source []byte) (all []string) {
 			}
 		case *ast.BinaryExpr:
 			return text(e.X) + text(e.Y)
+		case *ast.CallExpr:
+			if isShellCommand(e) {
+				var words []string
+				for _, arg := range e.Args {
+					words = append(words, text(arg))
+				}
+				return strings.Join(words, " ")
+			}
 		}
 		return "%s"
 	}
@@ -324,11 +333,17 @@ func stringLiterals(t *testing.T, source []byte) (all []string) {
 			return true
 		}
 		b, isSum := n.(*ast.BinaryExpr)
-		if _, isLiteral := n.(*ast.BasicLit); !isLiteral && (!isSum || b.Op != token.ADD) {
+		isSum = isSum && b.Op == token.ADD
+		if _, isLiteral := n.(*ast.BasicLit); !isLiteral && !isSum && !isShellCommand(e) {
 			return true
 		}
 		all = append(all, text(e))
 		return false
 	})
 	return all
+}
+
+func isShellCommand(e ast.Expr) bool {
+	call, isCall := e.(*ast.CallExpr)
+	return isCall && types.ExprString(call.Fun) == "mail.ShellCommand"
 }

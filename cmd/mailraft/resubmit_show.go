@@ -76,7 +76,7 @@ func (watch *watcher) update(request api.OneRequest) error {
 	case watch.bar:
 		fmt.Fprintf(watch.s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
 	case watch.s.output == outputTable && line != watch.last:
-		fmt.Fprintf(terminalFilter{watch.s.out}, "%s %s\n", formatTime(request.Time), line)
+		fmt.Fprintf(watch.s.out, "%s %s\n", formatTime(request.Time), line)
 	}
 	watch.last = line
 	if request.Ended == 0 {

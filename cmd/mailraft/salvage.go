@@ -61,7 +61,7 @@ func salvageMessages(s *session) error {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
 			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. "+
-				"Read the list, then add --consent %q, the name of the boundary", report.Boundary)}
+				"Read the list, then add %s, the name of the boundary", mail.ShellCommand("--consent", report.Boundary))}
 		}
 		return err
 	}

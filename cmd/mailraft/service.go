@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 
@@ -122,7 +123,7 @@ func startCommand(configFile string) string {
 	if hasService(configFile) {
 		return "systemctl enable --now " + serviceName
 	}
-	return "mailraft serve --config " + configFile
+	return mail.ShellCommand("mailraft serve --config", configFile)
 }
 
 // isServiceRunning reports whether systemd has started the service, or tries to.

@@ -95,11 +95,11 @@ func printStatus(w io.Writer, st api.Status) {
 	}
 	if len(st.Suspensions) > 0 {
 		queues := strings.Join(st.Suspensions, " ")
-		selection := queues
+		resume := mail.ShellCommand("mailraft queue resume", st.Suspensions...)
 		if slices.Contains(st.Suspensions, api.AllQueues) {
-			selection = "--all"
+			resume = "mailraft queue resume --all"
 		}
-		fmt.Fprintf(w, "        suspended: %s; resume with: mailraft queue resume %s\n", queues, selection)
+		fmt.Fprintf(w, "        suspended: %s; resume with: %s\n", queues, resume)
 	}
 	printDatabases(w, st)
 	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",

@@ -48,7 +48,7 @@ type conn struct {
 // checkUnasked returns an error if the server has sent more than the reply to the last command.
 func (c *conn) checkUnasked() error {
 	if len(c.reply)+len(c.received) > 0 {
-		return fmt.Errorf("%w: %s", errUnasked, quoteReceived(c.received))
+		return fmt.Errorf("%w: %s", errUnasked, mail.CleanText(string(c.received), replyLineMax))
 	}
 	return nil
 }
@@ -118,16 +118,11 @@ func (c *conn) receiveReply() error {
 		c.received = append(c.received, b[:n]...)
 		if n == 0 && err != nil {
 			if len(c.received) > 0 {
-				err = fmt.Errorf("%w after the incomplete reply: %s", err, quoteReceived(c.received))
+				err = fmt.Errorf("%w after the incomplete reply: %s", err, mail.CleanText(string(c.received), replyLineMax))
 			}
 			return err
 		}
 	}
-}
-
-// quoteReceived returns the beginning of what a server has sent, on one line.
-func quoteReceived(b []byte) string {
-	return strings.TrimSpace(mail.ReplaceControls(strings.ToValidUTF8(string(b[:min(len(b), replyLineMax)]), "")))
 }
 
 // hasCode reports whether a line begins with a reply code.
@@ -172,7 +167,7 @@ func (c *conn) correctReply(lines []string) []byte {
 	switch {
 	case c.command == "EHLO" && code[0] == '5':
 		code = "502"
-		c.refusal = mail.ReplaceControls(strings.Join(lines, " "))
+		c.refusal = mail.CleanText(strings.Join(lines, " "), replyTextMax)
 	case c.command == "MAIL" && code[:2] == "25":
 		code = "250"
 	}

@@ -234,7 +234,7 @@ func TestReplyBeforeEndOfMessage(t *testing.T) {
 		"552 5.3.4 too large":                   {"552 552", "552 5.3.4 too large"},
 		"451 4.3.0 our disk is gone":            {"451 451", "451 4.3.0 our disk is gone"},
 		"421 4.3.2 going down":                  {"421d 421d", "421 4.3.2 going down"},
-		"550-5.7.1 this looks\r\n550 5.7.1 bad": {"550 550", "550 5.7.1 this looks\n5.7.1 bad"},
+		"550-5.7.1 this looks\r\n550 5.7.1 bad": {"550 550", "550 5.7.1 this looks 5.7.1 bad"},
 		"554 5.7.1 try again later":             {"451 451", "451 4.7.0 554 5.7.1 try again later"},
 		"250 2.0.0 taken":                       {"451 451", "451 4.4.2"},
 		hangUp:                                  {"451 451", "451 4.4.2"},

@@ -16,6 +16,9 @@ import (
 // greylisting or a full disk. Such refusals are recognized here and made temporary. Their codes
 // do not tell them apart, so some rules must look at the text of the server.
 
+// replyTextMax limits the text of all lines of a reply. It is generous, because some rules of this file search the text.
+const replyTextMax = 4000
+
 // serverReply returns the reply that an error of go-smtp contains. It returns false if the
 // error is not a reply of the server.
 func serverReply(err error) (mail.Reply, bool) {
@@ -23,7 +26,7 @@ func serverReply(err error) (mail.Reply, bool) {
 	if !errors.As(err, &e) {
 		return mail.Reply{}, false
 	}
-	r := mail.Reply{Code: e.Code, Text: mail.ReplaceControls(e.Message)}
+	r := mail.Reply{Code: e.Code, Text: mail.CleanText(e.Message, replyTextMax)}
 	if e.EnhancedCode[0] == e.Code/100 {
 		r.Enhanced = fmt.Sprintf("%d.%d.%d", e.EnhancedCode[0], e.EnhancedCode[1], e.EnhancedCode[2])
 	}
@@ -33,8 +36,8 @@ func serverReply(err error) (mail.Reply, bool) {
 // parseReply splits the text of a reply into the enhanced status code, if it has one, and
 // the rest.
 func parseReply(code int, text string) mail.Reply {
-	r := mail.Reply{Code: code, Text: mail.ReplaceControls(text)}
-	if enhanced, rest, found := mail.CutEnhanced(code, text); found && rest != "" {
+	r := mail.Reply{Code: code, Text: mail.CleanText(text, replyTextMax)}
+	if enhanced, rest, found := mail.CutEnhanced(code, r.Text); found && rest != "" {
 		r.Enhanced, r.Text = enhanced, rest
 	}
 	return r

@@ -33,3 +33,11 @@ func TestPermanentRefusalsThatAreNotMeant(t *testing.T) {
 		}
 	}
 }
+
+func TestReplyLosesItsControlCharacters(t *testing.T) {
+	for _, text := range []string{"saved\x1b[2K", "2.0.0 saved\x1b[2K"} {
+		if got := parseReply(250, text).Text; got != "saved [2K" {
+			t.Errorf("%q becomes %q", text, got)
+		}
+	}
+}

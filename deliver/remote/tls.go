@@ -67,7 +67,7 @@ const clearReasonMax = 120
 
 // describeClear describes a connection that is not encrypted.
 func describeClear(reason string) string {
-	return "no TLS: " + strings.ToValidUTF8(mail.ReplaceControls(reason[:min(len(reason), clearReasonMax)]), "")
+	return "no TLS: " + mail.CleanText(reason, clearReasonMax)
 }
 
 // greetedConn returns a greeting before everything else that is read. After STARTTLS the

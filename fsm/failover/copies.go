@@ -75,8 +75,8 @@ func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 		}
 		if n.Addr != old.Addr && n.Name == e.Active {
 			e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
-				"if that is another store, run: mailraft database activate %s --copy %s --data-through TIME",
-				n.Name, e.Name, old.Addr, n.Addr, e.Name, n.Name))
+				"if that is another store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
+				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME")))
 		}
 		*old = n
 		e.addEvent(tables.HistoryCopySet, n.Name, n.Text())
@@ -117,8 +117,8 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 	}
 	if c.DataThrough < given {
 		e.addWarning(fmt.Sprintf("copy %s of %s only counts as complete up to %s, because it may have been filled from a passive copy; "+
-			"name its source: mailraft database report %s --copy %s --from NAME --data-through %s",
-			c.Name, e.Name, c.DataThrough, e.Name, c.Name, given))
+			"name its source: %s", c.Name, e.Name, c.DataThrough,
+			mail.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String())))
 	}
 }
 

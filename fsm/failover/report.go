@@ -3,7 +3,6 @@ package failover
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
@@ -49,8 +48,9 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			return r
 		}
 		if n.Name == e.Active {
-			e.addWarning(fmt.Sprintf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: "+
-				"mailraft database activate %s --copy %s --data-through %s", n.Name, e.Name, e.Name, n.Name, n.DataThrough))
+			e.addWarning(fmt.Sprintf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
+				n.Name, e.Name,
+				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String())))
 			continue
 		}
 		text := "filled from " + source.Name
@@ -94,7 +94,8 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 	live := t.HealthOf(e.Database, x.Name).DataThrough
 	if x.Live && began < live {
 		e.addWarning(fmt.Sprintf("copy %s of %s is declared live, and counts as complete up to %s, when it was last healthy; "+
-			"to change this, run: mailraft database copy set %s %s --replication none", x.Name, e.Name, live, e.Name, x.Name))
+			"to change this, run: %s",
+			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none")))
 	}
 	switch {
 	case x.DataThrough == 0:
@@ -129,13 +130,8 @@ func recordReport(t *tables.Tx, d *tables.Database, name string, c command.Datab
 	r.Reported = t.Now()
 	r.Failures, r.Failed = c.Failures, nil
 	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
-		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: cleanText(f.Mailbox), Error: cleanText(f.Error)})
+		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
 	}
-}
-
-// cleanText makes a text from a mailbox server safe for terminals and for the lines of the status.
-func cleanText(text string) string {
-	return strings.Join(strings.FieldsFunc(tables.Short(text), mail.IsControl), " ")
 }
 
 // progressMax limits how many earlier values of DataThrough are kept for a copy. A run that

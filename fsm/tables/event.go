@@ -1,8 +1,6 @@
 package tables
 
 import (
-	"strings"
-
 	"mailraft/internal/mail"
 )
 
@@ -114,11 +112,5 @@ func (m *Message) Note(e Event) {
 	m.Events = append(m.Events, e)
 }
 
-// Short shortens text from outside before it is stored, so that rows stay small. It does not split a
-// character.
-func Short(s string) string {
-	if len(s) > eventTextMax {
-		return strings.ToValidUTF8(s[:eventTextMax], "")
-	}
-	return s
-}
+// Short turns text from outside into one short line before it is stored, so that rows stay small and are safe to print.
+func Short(s string) string { return mail.CleanText(s, eventTextMax) }

@@ -188,8 +188,8 @@ func CheckHome(find func(key string) (Domain, bool), address string) error {
 	}
 	switch d, ok := find(DomainKey(a.Domain)); {
 	case !ok || a.Domain == DefaultRoute:
-		return fmt.Errorf("%s is not a domain of this boundary; add it first: mailraft directory domain add %s --database NAME",
-			DomainKey(a.Domain), DomainKey(a.Domain))
+		return fmt.Errorf("%s is not a domain of this boundary; add it first: %s",
+			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
 	case d.Kind == Relay:
 		return fmt.Errorf("mail for domain %s is relayed to %s, so it has no mailboxes and groups here", d.Name, d.NextHop)
 	}

@@ -19,15 +19,29 @@ func IsPrintable(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// ReplaceControls replaces control characters by spaces, so that a foreign text stays on one line and
-// cannot change the terminal of an administrator who reads it.
-func ReplaceControls(s string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
+// CleanText turns a foreign text into one line of valid UTF-8 with at most size bytes, which can neither forge other
+// lines nor control a terminal. Call it where the text enters: a reply, a report of another host, or a file.
+func CleanText(s string, size int) string {
+	isSeparator := func(r rune) bool { return r == ' ' || r == '\u2028' || r == '\u2029' || IsControl(r) }
+	s = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(s, "?"), isSeparator), " ")
+	if len(s) > size {
+		s = strings.ToValidUTF8(s[:size], "") // removes an incomplete character
+	}
+	return s
+}
+
+// ShellCommand returns a command that an administrator can paste into a shell. start is a fixed text, such as
+// "mailraft queue resume". Each of words stays one argument, even if a stranger has chosen it.
+func ShellCommand(start string, words ...string) string {
+	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789@%+=:,./_-"
+	command := []string{start}
+	for _, word := range words {
+		if word == "" || strings.Trim(word, plain) != "" {
+			word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		}
-		return r
-	}, s)
+		command = append(command, word)
+	}
+	return strings.Join(command, " ")
 }
 
 // Truncate shortens s to at most limit characters. A shortened text ends with an ellipsis.

@@ -1,6 +1,9 @@
 package mail
 
-import "testing"
+import (
+	"os/exec"
+	"testing"
+)
 
 func TestDecodeXtext(t *testing.T) {
 	for _, c := range []struct {
@@ -37,6 +40,31 @@ func TestCutEnhanced(t *testing.T) {
 		enhanced, rest, found := CutEnhanced(550, c.text)
 		if enhanced != c.enhanced || rest != c.rest || found != (c.enhanced != "") {
 			t.Errorf("%q: got %q, %q and %t", c.text, enhanced, rest, found)
+		}
+	}
+}
+
+func TestCleanTextMakesOneShortLine(t *testing.T) {
+	for text, want := range map[string]string{
+		" a\r\n\tb ":            "a b",
+		"a\x00b\x1b[2K":         "a b [2K",
+		"a\u009bb\u202ec\u2028": "a b c",
+		"a\xffb":                "a?b",
+		"a\u00a0ü":              "a\u00a0ü",
+		"123456789ü":            "123456789",
+	} {
+		if got := CleanText(text, 10); got != want {
+			t.Errorf("%q becomes %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestShellCommandKeepsEachWordOneArgument(t *testing.T) {
+	for _, word := range []string{"db/DB1", "", "a b", "mx/[$(true)]", "a`true`b", "a';true;'b", `a\"$HOME`, "*", "~", "#a", "a\nb"} {
+		command := ShellCommand("printf '<%s>'", word, "end")
+		out, err := exec.Command("sh", "-c", command).Output()
+		if want := "<" + word + "><end>"; string(out) != want {
+			t.Errorf("%s prints %q, want %q: %v", command, out, want, err)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func TestRecover(t *testing.T) {
 	if r.Active != 120 || len(r.Unheld) != 0 || len(r.Lost) != 2 || r.Lost[0].Active+r.Lost[1].Active == 0 || r.LastIndex < r.AppliedIndex || r.CertainIndex == 0 {
 		t.Errorf("unexpected result of the dry run: %s", out)
 	}
-	if out, errs, code := b.runMailraft(append(recover, "--consent", "another")...); code != 77 || !strings.Contains(errs, `--consent "dev"`) {
+	if out, errs, code := b.runMailraft(append(recover, "--consent", "another")...); code != 77 || !strings.Contains(errs, "--consent dev,") {
 		t.Errorf("without consent: %d\n%s%s", code, out, errs)
 	}
 	began := time.Now()

@@ -13,6 +13,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/mail"
 )
 
 // The command line can manage a boundary from a host that is no member. It then needs a client certificate,
@@ -50,9 +51,10 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 	}
 	if leaf := creds.Current().Cert.Leaf; time.Now().After(leaf.NotAfter) {
 		self, _ := pki.IdentityOf(leaf) // only for the text
-		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: mailraft boundary client remove %s; "+
+		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: %s; "+
 			"mailraft boundary token --role ROLE, with the role that it had; then run here: "+
-			"mailraft boundary enroll --identity %[1]s --name %[3]s HOST:PORT", dir, ErrExpired, self.Name)
+			"%s", dir, ErrExpired, mail.ShellCommand("mailraft boundary client remove", self.Name),
+			mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT"))
 	}
 	p, err := port.Dialer(port.Config{Credentials: creds.Current})
 	if err != nil {

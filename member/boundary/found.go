@@ -110,7 +110,7 @@ func checkParameters(set map[string]string) error {
 			return fmt.Errorf("there is no parameter %q", name)
 		}
 		if d.SinceFormat > 1 { // a new boundary begins with the first format
-			return fmt.Errorf("%s: set it when the boundary is running: mailraft config set %s=%s", name, name, text)
+			return fmt.Errorf("%s: set it when the boundary is running: %s", name, mail.ShellCommand("mailraft config set", name+"="+text))
 		}
 		if err := d.Set(&p, text); err != nil {
 			return err

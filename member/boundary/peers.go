@@ -77,7 +77,7 @@ func replaceFlag(f tables.FormerMember) string {
 	if f.Cause == tables.CauseRemoved {
 		return ""
 	}
-	return " --replace " + f.Name
+	return mail.ShellCommand(" --replace", f.Name)
 }
 
 // DropRemoved closes the connections of members, front ends and clients that

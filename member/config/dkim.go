@@ -89,7 +89,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		return nil, err
 	}
 	if info.Mode().Perm()&0o004 != 0 {
-		return nil, fmt.Errorf("other users can read it; run: chmod o= %s", file)
+		return nil, fmt.Errorf("other users can read it; run: %s", mail.ShellCommand("chmod o=", file))
 	}
 	text, err := os.ReadFile(file)
 	if err != nil {

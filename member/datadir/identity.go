@@ -105,7 +105,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%w: %s is missing."+
 			" If this member has run before, its disk is not mounted, or dir is wrong in the configuration."+
-			" See \"findmnt --target %s\". To set up a new member, see \"mailraft boundary --help\"", ErrNoIdentity, path, dir)
+			" See \"%s\". To set up a new member, see \"mailraft boundary --help\"",
+			ErrNoIdentity, path, mail.ShellCommand("findmnt --target", dir))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"mailraft/internal/files"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
@@ -125,12 +126,13 @@ func ExitCode(err error) int {
 // to send the messages that only this directory has. The first command works without other
 // members.
 func rejoinHelp(c *config.Config) string {
-	return fmt.Sprintf("To list its undelivered messages, run \"mailraft salvage %[2]s\"."+
-		" To replace this member, run \"mailraft boundary token --replace %[1]s\" on another member."+
+	return fmt.Sprintf("To list its undelivered messages, run \"%[3]s\"."+
+		" To replace this member, run \"%[1]s\" on another member."+
 		" Then move %[2]s to %[2]s.old on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
 		" and start the member."+
-		" Finally, run \"mailraft salvage %[2]s.old --socket %[3]s\" to send the messages that the other members lack.",
-		c.Name, c.Dir, c.Socket)
+		" Finally, run \"%[4]s\" to send the messages that the other members lack.",
+		mail.ShellCommand("mailraft boundary token --replace", c.Name), c.Dir, mail.ShellCommand("mailraft salvage", c.Dir),
+		mail.ShellCommand("mailraft salvage", c.Dir+".old", "--socket", c.Socket))
 }
 
 // AddRemedy adds to an error what to do about a data directory that cannot be used
@@ -144,7 +146,7 @@ func AddRemedy(c *config.Config, err error) error {
 	for _, e := range []error{state.ErrDamaged, raftlog.ErrDamaged, raftlog.ErrMismatch} {
 		if errors.Is(err, e) {
 			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. "+
-				"%s \"mailraft disk check --dir %s\" shows what is damaged", err, rejoinHelp(c), c.Dir)
+				"%s \"%s\" shows what is damaged", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
 		}
 	}
 	return err

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
 // Problems has the problems that the front ends have reported last. Only members report to "mailraft status",
@@ -22,7 +24,17 @@ type report struct {
 // reportLife is how long a report counts. Front ends send one every second.
 const reportLife = 10 * time.Second
 
-func (p *Problems) record(name string, problems []string) {
+// A front end faces the Internet, so it may add only a few short lines to the status.
+const (
+	problemsMax    = 10
+	problemTextMax = 500
+)
+
+func (p *Problems) record(name string, texts []string) {
+	var problems []string
+	for _, text := range texts[:min(len(texts), problemsMax)] {
+		problems = append(problems, mail.CleanText(text, problemTextMax))
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.reports == nil {

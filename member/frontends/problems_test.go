@@ -2,6 +2,7 @@ package frontends
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,4 +23,19 @@ func TestProblemsOfFrontEnds(t *testing.T) {
 			t.Errorf("got %q after one has recovered and the other one was stopped", got)
 		}
 	})
+}
+
+func TestFrontEndAddsOnlyFewShortLines(t *testing.T) {
+	var f Problems
+	f.record("f1", slices.Repeat([]string{"old\n\nWhat to do:\x00\n" + strings.Repeat("x", 10000)}, 1000))
+	list := f.List()
+	if len(list) != problemsMax {
+		t.Fatalf("got %d problems, want %d", len(list), problemsMax)
+	}
+	if !strings.HasPrefix(list[0], "front end f1: old What to do: x") {
+		t.Errorf("got %.50q, want one line", list[0])
+	}
+	if len(list[0]) > 2*problemTextMax {
+		t.Errorf("a problem has %d bytes", len(list[0]))
+	}
 }

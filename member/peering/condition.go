@@ -154,7 +154,8 @@ func (g *Greeter) enter(next condition) {
 		return
 	case waiting:
 		g.Logger.Error("this member waits for an operator", "reason", next.reason,
-			"help", "stop this member, then list its undelivered messages with: mailraft salvage "+g.Identity.DataDir())
+			"help", "stop this member, then list its undelivered messages with: "+
+				mail.ShellCommand("mailraft salvage", g.Identity.DataDir()))
 		err = g.Identity.SetMark(datadir.MarkWaiting, next.reason)
 	case setBack:
 		g.wasSetBack = true

@@ -74,7 +74,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		switch {
 		case recorded != "" && p.refused != "":
 			add(id, p.name, "is refused: "+p.refused+
-				"; replace it, and salvage the mail on its disk: mailraft boundary token --replace "+p.name)
+				"; replace it, and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
 		case p.refused != "" && isRecent:
 			add(id, p.name, "is refused: "+p.refused)
 		case isRecent && p.denies != "":

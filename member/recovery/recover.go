@@ -196,8 +196,8 @@ func (r *Recovery) checkConsent(o RecoverOrder) error {
 	case o.DryRun:
 		return fmt.Errorf("dry run: %w", ErrConsent)
 	case o.Consent != r.Name:
-		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add --consent %q, the name of the boundary",
-			ErrConsent, r.Name)
+		return fmt.Errorf("recovering needs your consent: %w. Read what may be lost, then add %s, the name of the boundary",
+			ErrConsent, mail.ShellCommand("--consent", r.Name))
 	}
 	return nil
 }

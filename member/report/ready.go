@@ -39,7 +39,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Name:    api.CheckDisk,
 			OK:      free == api.DiskUnknown || free >= cfg.Disk.Min(),
 			Reason:  fmt.Sprintf("%d bytes are free in %s, space-min is %s", free, cfg.Dir, cfg.Disk.SpaceMin),
-			Command: "df -h " + cfg.Dir,
+			Command: mail.ShellCommand("df -h", cfg.Dir),
 		},
 		{
 			Name:     api.CheckPressure,

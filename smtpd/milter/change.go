@@ -63,7 +63,7 @@ func (s *Session) applyChanges(p *peer, changes []change) error {
 			applied = append(applied, "sender changed to "+text)
 		case rspQuarantine:
 			if quarantine == "" {
-				quarantine = cleanText(p.filter.Name()+": "+text, textMax)
+				quarantine = mail.CleanText(p.filter.Name()+": "+text, textMax)
 			}
 			applied = append(applied, "quarantine")
 		case rspAddHeader, rspInsertHeader, rspChangeHeader:
@@ -83,7 +83,7 @@ func (s *Session) applyChanges(p *peer, changes []change) error {
 		s.edited = edited
 		applied = append(applied, fmt.Sprintf("header changes: %d", headerChanges))
 	}
-	summary := cleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
+	summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
 	result.Filtered = append(result.Filtered, summary)
 	s.result = result
 	if s.quarantine != quarantine {

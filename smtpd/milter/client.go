@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"mailraft/internal/mail"
 )
 
 // A mail filter does not see the SMTP connection, but needs facts about it: a spam filter needs
@@ -82,8 +84,8 @@ func (s *Sender) helloMacros() []string {
 	if len(s.TLS.PeerCertificates) > 0 {
 		c := s.TLS.PeerCertificates[0]
 		macros = append(macros,
-			"{cert_subject}", cleanText(c.Subject.String(), 255),
-			"{cert_issuer}", cleanText(c.Issuer.String(), 255))
+			"{cert_subject}", mail.CleanText(c.Subject.String(), 255),
+			"{cert_issuer}", mail.CleanText(c.Issuer.String(), 255))
 	}
 	return macros
 }

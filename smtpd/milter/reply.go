@@ -39,7 +39,7 @@ func parseReply(data []byte) *mail.Reply {
 		}
 		lines = append(lines, rest)
 	}
-	words := cleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), replyMax)
+	words := mail.CleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), replyMax)
 	switch {
 	case words != "":
 		return reply.FromFilter(code, enhanced, words)
@@ -47,15 +47,4 @@ func parseReply(data []byte) *mail.Reply {
 		return reply.FilterTempfail.Reply()
 	}
 	return reply.FilterReject.Reply()
-}
-
-// cleanText makes a foreign text safe for replies, logs and the queue: valid UTF-8
-// on one line, without control characters, of at most size bytes.
-func cleanText(s string, size int) string {
-	s = mail.ReplaceControls(strings.ToValidUTF8(s, "?"))
-	s = strings.Join(strings.Fields(s), " ")
-	if len(s) > size {
-		s = strings.ToValidUTF8(s[:size], "")
-	}
-	return s
 }

@@ -185,7 +185,7 @@ func (s *Session) replyTo(p *peer, err error) error {
 	case Quarantine:
 		p.done = true
 		reason := fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err)
-		s.quarantine = cmp.Or(s.quarantine, cleanText(reason, textMax))
+		s.quarantine = cmp.Or(s.quarantine, mail.CleanText(reason, textMax))
 		return nil
 	}
 	p.filter.log.Info("message deferred because a milter failed",

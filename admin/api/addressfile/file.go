@@ -65,6 +65,13 @@ type Problem struct {
 	Text string
 }
 
+// problemTextMax limits the text of a problem, which quotes the file.
+const problemTextMax = 500
+
+func newProblem(line int, format string, a ...any) Problem {
+	return Problem{Line: line, Text: mail.CleanText(fmt.Sprintf(format, a...), problemTextMax)}
+}
+
 // String returns the line and the text.
 func (p Problem) String() string {
 	if p.Line == wholeFile {
@@ -152,14 +159,14 @@ type reader struct {
 }
 
 func (r *reader) fail(line int, format string, a ...any) {
-	r.Problems = append(r.Problems, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
+	r.Problems = append(r.Problems, newProblem(line, format, a...))
 }
 
 // refuse reports an entry that is valid, but asks for something that mailraft cannot do. Unlike a mistake in the
 // file (fail), such an entry is only left out if Options.Skip is set.
 func (r *reader) refuse(line int, format string, a ...any) {
 	if r.Skip {
-		r.Skipped = append(r.Skipped, Problem{Line: line, Text: fmt.Sprintf(format, a...)})
+		r.Skipped = append(r.Skipped, newProblem(line, format, a...))
 	} else {
 		r.fail(line, format+"; to leave out such entries, use --skip-unsupported", a...)
 	}

@@ -2,6 +2,8 @@ package addressfile
 
 import (
 	"strings"
+
+	"mailraft/internal/mail"
 )
 
 // This file reads the tables in which Postfix keeps its recipients and aliases, so that a site can move to
@@ -63,7 +65,8 @@ func (r *reader) readTable(content []byte, add func(line int, key, value string)
 func (r *reader) readRecipients(content []byte) {
 	r.readTable(content, func(line int, key, _ string) {
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
-			r.refuse(line, "%s accepts all addresses; for this, run: mailraft directory domain set %s --any-mailbox", key, domain)
+			r.refuse(line, "%s accepts all addresses; for this, run: %s", key,
+				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
 			return
 		}
 		if address, ok := r.parseAddress(line, key); ok {
