@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // The functions below describe objects of the directory as the old and new values that an administrator sees
@@ -45,7 +47,7 @@ func formatMailbox(m api.Mailbox) string {
 }
 
 func formatGroup(g api.AddressGroup) string {
-	s := fmt.Sprintf("%d members: %s", len(g.Members), strings.Join(g.Members, ","))
+	s := fmt.Sprintf("%s: %s", english.Plural(len(g.Members), "member", ""), strings.Join(g.Members, ","))
 	if len(g.Sources) > 0 {
 		s += " source=" + strings.Join(g.Sources, ",")
 	}

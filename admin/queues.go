@@ -15,6 +15,8 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // This file shows and controls queues. A queue consists of the pending recipients that have the same
@@ -241,7 +243,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 			Kind:   ops.Queue,
 			Name:   string(k),
 			Action: ops.Retry,
-			To:     fmt.Sprintf("%d messages", len(waiting[k])),
+			To:     english.Plural(len(waiting[k]), "message", ""),
 		}
 		if len(waiting[k]) == 0 {
 			skipItem(&item, "no message waits for a later attempt")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"mailraft/admin"
@@ -44,6 +45,8 @@ type Member struct {
 	*Engine
 	started time.Time
 	ready   chan struct{} // see Ready
+
+	unanswered sync.Map // by mail.MemberID: the time.Time since which a member has not sent its report
 
 	port        *port.Port
 	peers       *boundary.Peers

@@ -96,10 +96,11 @@ func (m *Member) report() api.MemberReport {
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.awayPeers(),
 	}
-	for _, text := range notices {
+	diskDelay := m.stores.ContentWrites.Delay()
+	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
-	r.Refusal = report.FindRefusal(host{m}.Ready(), r.Milters, m.ports, m.queue)
+	r.Refusal = report.FindRefusal(host{m}.Ready(), r.Milters, m.ports, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.manager)
 		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
@@ -126,12 +127,22 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 	defer cancel()
 	own := m.report()
 	peers := m.connectedPeers()
+	if own.LeaseLeft == 0 { // any member that replies can tell whether mail flows without this one
+		peers = m.peerContacts()
+	}
 	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {
 		peers[leader] = addr // it may reply although the connection for content is interrupted
 	}
 	all, failures := reportMethod.CallAll(ctx, m.caller, peers, link.None{})
-	for id, err := range failures {
-		m.log.Debug("cannot ask a member for its report", "member", id, "error", err)
+	own.Unanswered = map[mail.MemberID]mail.Duration{}
+	for id := range m.peerContacts() {
+		if failures[id] == nil {
+			m.unanswered.Delete(id)
+			continue
+		}
+		m.log.Debug("cannot ask a member for its report", "member", id, "error", failures[id])
+		since, _ := m.unanswered.LoadOrStore(id, time.Now())
+		own.Unanswered[id] = mail.Duration(time.Since(since.(time.Time)).Milliseconds())
 	}
 	all[m.id.ID] = own
 	return all

@@ -102,7 +102,12 @@ type MemberReport struct {
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 	// how long the member has not heard from other members; connected members are missing
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
+	// how long other members have not answered its requests for their reports; set only in the asked member's own report
+	Unanswered map[mail.MemberID]mail.Duration `json:"-"`
 }
+
+// AcceptsMail reports whether the member has a leader and a lease, and nothing keeps it from accepting mail.
+func (r MemberReport) AcceptsMail() bool { return r.Leader != 0 && r.LeaseLeft > 0 && r.Refusal == nil }
 
 // Reports has the reports that one member has collected. The status of the boundary is a function of
 // these reports and the replicated state.

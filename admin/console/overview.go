@@ -259,7 +259,7 @@ func countVoters(st *api.Status) voters {
 	case !b.Opened:
 		v.May = fmt.Sprintf("%d more to join", v.All-b.Voters)
 	case b.VotersUp < v.Need:
-		v.May = "mail has stopped"
+		v.May = "no quorum"
 	case b.Tolerance == 0:
 		v.May = "none may fail"
 	default:

@@ -63,19 +63,18 @@ func (j *judgement) describeAccepted() string {
 
 // findAccepting returns the names of the voters that accept mail, and the running voters that refuse mail.
 //
-// A member that has sent no report may only be slow, so it counts as accepting. But if another member has
-// no quorum at the same time, the silent member has probably failed, and is in neither list.
+// A member that has sent no report may only be slow, so it counts as accepting. But if it stays silent, or if
+// another member has no quorum at the same time, the silent member has probably failed, and is in neither list.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
 	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
 	noQuorum := slices.ContainsFunc(j.st.Checks, lacksQuorum) ||
 		slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
 	for i := range j.st.Members {
 		m := &j.st.Members[i]
-		_, replied := j.reports[m.ID]
 		isSelf := m.ID == j.st.Member.ID
-		isSilent := !replied && !isSelf
+		staysSilent := j.reports[j.st.Member.ID].Unanswered[m.ID].Std() >= contactMax
 		switch {
-		case m.Role == api.RoleNonVoter, m.State != api.MemberUp, noQuorum && isSilent:
+		case m.Role == api.RoleNonVoter, m.State != api.MemberUp, noQuorum && !j.hasReplied(m), staysSilent:
 			// in neither list
 		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.st.Checks, isFailed):
 			refusing = append(refusing, m)

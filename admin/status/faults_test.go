@@ -51,7 +51,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 		{"a majority is lost", func(b *admintest.Boundary) {
 			b.Member.Leader, b.LeaderView.Progress, b.Member.StateAge, b.Checks[0] = 0, nil, 80_000, api.Check{Name: "quorum", Reason: "no lease"}
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
-		}, api.ValueNo, "Mail has stopped: m1 cannot reach m2 or m3, and needs one of them.", "mx2.test", "systemctl restart mailraft"},
+		}, api.ValueNo, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "mx2.test", "systemctl restart mailraft"},
 		{"a clock is wrong", func(b *admintest.Boundary) { b.LeaderView.Progress[1].ClockOffset = 3 * 24 * 3600 * 1000 },
 			api.ValueWarn, "The clock of m3 is wrong by 3d. Mail flows, because the other clocks agree.", "mx3.test", "timedatectl"},
 		{"a queue was suspended and forgotten", func(b *admintest.Boundary) {

@@ -60,6 +60,7 @@ func judge(st *api.Status, f facts) {
 	if st.Boundary.Opened {
 		j.judgeQuorum()
 		j.judgeAcceptance()
+		j.limitToOwnView()
 	} else {
 		base = j.judgeSetup()
 	}
@@ -67,6 +68,7 @@ func judge(st *api.Status, f facts) {
 	j.judgeReports()
 	j.judgeSettings()
 	if st.Member.Leader != 0 { // otherwise the rest of the state may be old, and cannot be changed
+		j.judgeContacts()
 		j.judgeClocks()
 		j.judgeBoundary()
 		j.judgeMail()

@@ -94,7 +94,7 @@ func TestAnswers(t *testing.T) {
 		{"the leader has failed, but is not known to be down", func(b *admintest.Boundary) {
 			b.Member.Leader, b.LeaderView.Progress, b.Checks[0] = admintest.M2, nil, api.Check{Name: "quorum", Reason: "no lease"}
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
-		}, "critical", "No", "Yes", "Yes, but"},
+		}, "critical", "Not on m1", "Yes", "Yes, but"},
 		{"the leader has failed, and another member reports it", func(b *admintest.Boundary) {
 			noQuorum := api.MemberReport{Refusal: &api.Check{Name: api.CheckQuorum, Reason: "no lease"}}
 			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
@@ -111,7 +111,7 @@ func TestAnswers(t *testing.T) {
 		{"two members are silent, and there is no leader", func(b *admintest.Boundary) {
 			b.Member.Leader, b.Member.StateAge = 0, 80_000
 			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
-		}, "critical", "No", "No", "Yes, but"},
+		}, "critical", "Not on m1", "Not on m1", "Yes, but"},
 		{"the others have a leader that cannot connect to this member", func(b *admintest.Boundary) {
 			b.Member.Leader = 0
 			leader := api.MemberStatus{ID: admintest.M2, Name: "m2", Leader: admintest.M2, LeaseLeft: 8_000}

@@ -24,6 +24,7 @@ const (
 	caWarnTime     = 365 * 24 * time.Hour // before the CA expires; certificates issued later expire with it
 	rotationMax    = time.Hour            // for one step of a rotation of the CA
 	unusableMax    = 15 * time.Minute     // for a destination without deliveries, such as a server that restarts
+	waitingMax     = 45 * time.Second     // for mail of one member that waits for a database, see judgeWaiting
 	refusalMax     = 8 * 24 * time.Hour   // for a refused import that was not repeated; most are repeated every day or week
 	overdueMax     = 15 * time.Minute     // until a message that is due for a database is attempted
 )
@@ -39,6 +40,9 @@ func listMessages(state api.State) api.Action {
 	return api.Action{Label: "See which messages they are", Command: mail.ShellCommand("mailraft message list --state", string(state))}
 }
 
+// seeWaiting is the first step for a destination that accepts no mail.
+var seeWaiting = api.Action{Label: "See how much mail waits, and the last reply", Command: listQueues}
+
 // salvageContent is the remedy for missing content.
 var salvageContent = api.Action{Label: "If an old disk can be read, send the content from there", Command: "mailraft salvage DIR"}
 
@@ -47,12 +51,13 @@ func (j *judgement) judgeMail() {
 	j.judgeDatabases()
 	j.judgeDestinations()
 	j.judgeSuspensions()
+	j.judgeWaiting()
 	j.judgeQueue()
 	j.judgeImports()
 	for _, r := range j.st.Requests.Items {
 		for _, w := range r.Waiting {
-			j.warnAs("resubmissions wait for "+w.Member,
-				fmt.Sprintf("request %s: %d deliveries wait for %s, which is down", r.ID, w.Count, w.Member))
+			waiting := english.Plural(int(w.Count), "delivery waits", "deliveries wait")
+			j.warnAs("resubmissions wait for "+w.Member, fmt.Sprintf("request %s: %s for %s, which is down", r.ID, waiting, w.Member))
 		}
 	}
 	if h := j.st.SafetyNet.Held; h != nil {
@@ -86,7 +91,7 @@ func (j *judgement) judgeBoundary() {
 			api.Action{Label: "Otherwise end this warning", Command: "mailraft boundary confirm-loss"})
 	}
 	if b.Lost > 0 {
-		text := fmt.Sprintf("no member has the content of %d messages", b.Lost)
+		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
 		j.add(problem{
 			key:      "the content of messages is lost",
 			text:     text,
@@ -128,7 +133,7 @@ func (j *judgement) judgeImports() {
 // other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
 	for _, u := range j.st.Member.Unusable {
-		if j.st.Time.Sub(u.Since) < unusableMax {
+		if j.st.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) {
 			continue
 		}
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
@@ -140,7 +145,7 @@ func (j *judgement) judgeDestinations() {
 		if u.Error != "" {
 			p.headline = text + ": " + u.Error
 		}
-		p.remedies = []api.Action{{Label: "See how much mail waits, and the last reply", Command: listQueues}}
+		p.remedies = []api.Action{seeWaiting}
 		if d := j.st.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
 			p.critical = true
 			p.stopped = []string{d.Name}
@@ -155,6 +160,29 @@ func (j *judgement) judgeDestinations() {
 			})
 		}
 		j.add(p)
+	}
+}
+
+// getsMail reports whether any member delivers to a destination at present.
+func (j *judgement) getsMail(queue mail.QueueKey) bool {
+	return slices.ContainsFunc(j.st.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
+}
+
+// judgeWaiting reports each member whose mail waits for a destination, unless another problem says that no
+// member delivers there. It does not wait for unusableMax if the destination is a database, or if others deliver there.
+func (j *judgement) judgeWaiting() {
+	for _, m := range j.st.Members {
+		for _, u := range j.reports[m.ID].Unusable {
+			key := m.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains")
+			isExplained := func(p problem) bool { return p.key == key || slices.Contains(p.stopped, u.Queue.Database()) }
+			limit := unusableMax
+			if u.Queue.Kind() == mail.QueueDatabase || j.getsMail(u.Queue) {
+				limit = waitingMax
+			}
+			if j.st.Time.Sub(u.Since) >= limit && !slices.ContainsFunc(j.problems, isExplained) {
+				j.warnAs(key, fmt.Sprintf("%s: %s has accepted no mail from it for %s", m.Name, u.Name, j.formatAge(u.Since)), seeWaiting)
+			}
+		}
 	}
 }
 
@@ -220,21 +248,21 @@ func (j *judgement) judgeQueue() {
 	}
 	if q.Poison > 0 {
 		j.warnAs("messages are set aside as poison",
-			fmt.Sprintf("%d messages are set aside as poison", q.Poison), listMessages(api.StatePoison))
+			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
 	}
 	if q.Waiting > 0 {
 		j.warnAs("messages wait for their content",
-			fmt.Sprintf("%d messages cannot be delivered: no running member has their content", q.Waiting),
+			english.Plural(q.Waiting, "message", "")+" cannot be delivered: no running member has the content",
 			listMessages(api.StateWaiting), salvageContent)
 	}
 	if q.Unrouted > 0 {
 		j.warnAs("messages have no destination",
-			fmt.Sprintf("%d messages wait because their mailbox or domain is not in the directory any more", q.Unrouted),
+			countMessages(q.Unrouted, "waits", "wait")+" because a mailbox or domain is not in the directory any more",
 			listMessages(api.StateUnrouted))
 	}
-	reportUnprotected := func(n int, state api.State, format string) {
+	reportUnprotected := func(n int, state api.State, predicate string) {
 		if n > 0 && j.st.Boundary.Protected {
-			text := fmt.Sprintf(format, n)
+			text := english.Plural(n, "message", "") + " " + predicate
 			j.add(problem{
 				key:      "messages have the state " + string(state),
 				text:     text,
@@ -244,14 +272,14 @@ func (j *judgement) judgeQueue() {
 		}
 	}
 	// The shadow server of a message is the member that takes over its delivery after a failure.
-	reportUnprotected(q.NoShadow, api.StateNoShadow, "%d messages have no shadow server")
-	reportUnprotected(q.FewerCopies, api.StateFewer, "%d messages may be on fewer members than a majority")
+	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
+	reportUnprotected(q.FewerCopies, api.StateFewer, "may be on fewer members than a majority")
 
 	// Overdue mail is a problem of its own only if no other problem explains it.
 	explainsDelay := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }
 	if q.Overdue > 0 && !slices.ContainsFunc(j.problems, explainsDelay) {
-		text := fmt.Sprintf("%d messages for mailbox databases have been due for more than %s, and no member delivers them",
-			q.Overdue, mail.FormatDuration(overdueMax))
+		text := fmt.Sprintf("no member delivers %s for mailbox databases, due for more than %s",
+			english.Plural(q.Overdue, "message", ""), mail.FormatDuration(overdueMax))
 		j.add(problem{
 			key:      "messages are overdue",
 			critical: true,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -74,10 +75,15 @@ func (j *judgement) judgeSetup() api.Answers {
 func (j *judgement) judgeQuorum() {
 	b := &j.st.Boundary
 	addAnother := addMember("Add another member")
-	switch majority := b.Voters/2 + 1; {
-	case b.VotersUp < majority:
-		j.reportMajorityLost(majority)
-	case j.st.Member.Leader == 0:
+	majority := b.Voters/2 + 1
+	lacksQuorum := b.VotersUp < majority || j.st.Member.Leader == 0
+	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
+	switch working := j.findWorking(); {
+	case lacksQuorum && len(working) > 0:
+		j.reportLeftOut(working)
+	case b.Voters-len(unreached) < majority:
+		j.reportMajorityLost(unreached, majority)
+	case lacksQuorum:
 		j.reportNoLeader()
 	case b.VotersUp < b.Voters:
 		j.reportVotersDown()
@@ -103,15 +109,59 @@ func (j *judgement) judgeQuorum() {
 	}
 }
 
-// findDown returns the voters that are down, and their names.
-func (j *judgement) findDown() (down []*api.MemberInfo, names []string) {
+// findDown returns the voters that are down.
+func (j *judgement) findDown() (down []*api.MemberInfo) {
 	for i := range j.st.Members {
 		if m := &j.st.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
 			down = append(down, m)
+		}
+	}
+	return down
+}
+
+func namesOf(members []*api.MemberInfo) (names []string) {
+	for _, m := range members {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// hasReplied reports whether a member has sent its report for this status.
+func (j *judgement) hasReplied(m *api.MemberInfo) bool {
+	_, replied := j.reports[m.ID]
+	return replied || m.ID == j.st.Member.ID
+}
+
+// findWorking returns the names of the other members that report that they accept mail.
+func (j *judgement) findWorking() (names []string) {
+	for _, m := range j.st.Members {
+		if m.ID != j.st.Member.ID && j.reports[m.ID].AcceptsMail() {
 			names = append(names, m.Name)
 		}
 	}
-	return down, names
+	return names
+}
+
+// limitToOwnView corrects the problems that deny all acceptance of mail, if a majority of the voters has not
+// replied. This member cannot tell whether these voters have failed, or work without it.
+func (j *judgement) limitToOwnView() {
+	var silent []string
+	for _, m := range j.st.Members {
+		if m.Role != api.RoleNonVoter && !j.hasReplied(&m) {
+			silent = append(silent, m.Name)
+		}
+	}
+	self := j.st.Member.Name
+	for i := range j.problems {
+		p := &j.problems[i]
+		if p.answers.Accepted.Value != api.ValueNo || len(silent) <= j.st.Boundary.Voters/2 {
+			continue
+		}
+		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",
+			self, english.WordSeries(silent, "or"))
+		p.answers.Accepted.Short = "Not on " + self
+		p.answers.Delivered.Short = "Not on " + self // counts only if the problem gives this answer a value
+	}
 }
 
 // majorityLostSince returns when one voter more had failed than the boundary can spare, or unknownSince.
@@ -153,11 +203,11 @@ func (j *judgement) describeNoQuorum() string {
 }
 
 // reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return.
-func (j *judgement) reportMajorityLost(majority int) {
+func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	b := &j.st.Boundary
-	down, names := j.findDown()
+	names := namesOf(down)
 	since := j.majorityLostSince(down, majority)
-	missing := majority - b.VotersUp
+	missing := majority - (b.Voters - len(down))
 	needed := fmt.Sprintf("%d of them", missing)
 	switch {
 	case missing == len(down) && missing == 1:
@@ -175,7 +225,7 @@ func (j *judgement) reportMajorityLost(majority int) {
 		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.st.Member.Name, anyDown, needed),
 		answers: api.Answers{
 			Accepted:  no(since, sendersRetry),
-			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself, seconds after enough members are up."),
+			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
 			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
 				majority, b.Voters, anyDown)),
 		},
@@ -190,7 +240,7 @@ func (j *judgement) reportMajorityLost(majority int) {
 	for i, m := range down[:min(len(down), restartsShown)] {
 		a := j.restartMember(m)
 		a.Label += ", or connect it again"
-		a.Effect = "Mail flows again a few seconds later."
+		a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
 		if i >= missing {
 			a.Label = "Or restart " + m.Name
 			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
@@ -203,17 +253,12 @@ func (j *judgement) reportMajorityLost(majority int) {
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within
 // seconds, unless some of them may not vote.
 func (j *judgement) reportNoLeader() {
-	for _, m := range j.st.Members {
-		if r := j.reports[m.ID]; r.Leader == m.ID && r.LeaseLeft > 0 {
-			j.reportUnreached(m.Name)
-			return
-		}
-	}
 	j.add(problem{
 		key:      "no quorum",
 		critical: true,
 		text:     j.describeNoQuorum(),
-		headline: "Mail has stopped, because the members have no leader. They usually elect one within seconds.",
+		headline: "Mail has stopped, because the members have no leader. " +
+			"An election takes seconds, or a minute if one of them was down for long.",
 		answers: api.Answers{
 			Accepted:  no(unknownSince, sendersRetry),
 			Delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
@@ -222,23 +267,25 @@ func (j *judgement) reportNoLeader() {
 	})
 }
 
-// reportUnreached reports that this member reaches a working leader, which cannot connect to this member.
-func (j *judgement) reportUnreached(leader string) {
+// reportLeftOut reports that this member has no quorum, while the working members accept mail.
+func (j *judgement) reportLeftOut(working []string) {
 	self := j.st.Member.Name
 	elsewhere := yesBut("not on "+self, unknownSince, "The other members have a leader, and work without "+self+".")
 	j.add(problem{
 		critical: true,
-		text:     self + ": the leader does not reach its cluster port",
-		headline: fmt.Sprintf("%s accepts no mail, because the leader %s cannot connect to it. The others still work.", self, leader),
+		text:     self + ": it has no contact to the leader",
+		headline: fmt.Sprintf("%s accepts no mail, because it has no contact to the leader. Mail flows on %s.",
+			self, english.WordSeries(working, "and")),
 		answers:  api.Answers{Accepted: elsewhere, Delivered: elsewhere},
-		remedies: []api.Action{{Label: "Open its cluster port", Host: j.hostOf(j.st.Member.ID), Command: "nft list ruleset"}},
+		remedies: []api.Action{{Label: "Check its firewall", Host: j.hostOf(j.st.Member.ID), Command: "nft list ruleset"}},
 	})
 }
 
 // reportVotersDown reports that the boundary works with fewer members.
 func (j *judgement) reportVotersDown() {
 	b := &j.st.Boundary
-	down, names := j.findDown()
+	down := j.findDown()
+	names := namesOf(down)
 	if len(down) == 0 {
 		return
 	}
@@ -291,6 +338,29 @@ func (j *judgement) judgeMembers() {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			j.warnAs(m.Name+": no answer",
 				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
+		}
+	}
+}
+
+// contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
+const contactMax = 30 * time.Second
+
+// judgeContacts reports running members that cannot reach each other. Such a fault takes away a copy of new mail,
+// or hides the results of a member from this status.
+func (j *judgement) judgeContacts() {
+	for _, to := range j.st.Members {
+		if to.State != api.MemberUp {
+			continue
+		}
+		for _, from := range j.st.Members {
+			r := j.reports[from.ID]
+			away := max(r.Unreachable[to.ID], r.Unanswered[to.ID])
+			if target, replied := j.reports[to.ID]; replied {
+				away = min(away, target.Uptime) // it was not reachable before its start
+			}
+			if away.Std() >= contactMax {
+				j.warn(from.Name + ": its connections to " + to.Name + " fail")
+			}
 		}
 	}
 }
@@ -376,6 +446,8 @@ func (j *judgement) judgeClocks() {
 	switch {
 	case len(leader.Progress) == 0:
 		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
+		return
+	case j.st.Boundary.VotersUp <= j.st.Boundary.Voters/2: // the leader cannot compare the clocks of a majority
 		return
 	case !leader.TimeTrusted:
 		j.add(problem{

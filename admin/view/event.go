@@ -10,6 +10,7 @@ import (
 	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 )
 
 // BoundaryEvents describes the events of one log entry for the audit trail that administrators read. The state
@@ -72,7 +73,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryClientJoined:
 		return fmt.Sprintf("%s %s got access", clientNoun(tables.Role(e.To)), e.Name)
 	case tables.BoundaryTakeover:
-		return fmt.Sprintf("Other members took over the %s messages that %s had in its queue", humanize.Comma(int64(e.Count)), e.Name)
+		return fmt.Sprintf("Other members took over the %s that %s had in its queue", english.Plural(int(e.Count), "message", ""), e.Name)
 	case tables.BoundaryActivate:
 		return fmt.Sprintf("%s was activated on copy %s; request %d sends the missing mail again", e.Name, e.To, e.Count)
 	case tables.BoundaryCA:

@@ -14,8 +14,9 @@ import (
 // too slow to show a failure, and knows nothing about disks or connections. So Members combines the state with
 // the reports that the members have just sent about themselves.
 //
-// A member is shown as down if the state says so, or if it has been unreachable for awayMin. A retired member was
-// removed or replaced, but messages still refer to it. A draining member hands its messages over to the others.
+// A member is shown as down if the state says so, or if it has been unreachable for awayMin and does not report that it
+// accepts mail. A retired member was removed or replaced, but messages still refer to it. A draining member hands its
+// messages over to the others.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
 	leader, leaderReplied := reports.OfLeader()
@@ -35,7 +36,8 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	}
 	for m := range v.Members() {
 		away := unreachable[m.ID]
-		if away.Std() < awayMin {
+		works := reports.ByMember[m.ID].AcceptsMail()
+		if away.Std() < awayMin || works {
 			away = 0
 		}
 		if self.Leader == 0 {

@@ -12,6 +12,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -87,7 +88,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown operator")))
 	}
 	if m.RemainingMessages > 0 {
-		notes = append(notes, fmt.Sprintf("%d messages left", m.RemainingMessages))
+		notes = append(notes, english.Plural(m.RemainingMessages, "message", "")+" left")
 	}
 	if m.Gap != nil {
 		notes = append(notes, "lost its Safety Net from before "+formatTime(m.Gap.Until))

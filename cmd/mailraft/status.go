@@ -12,6 +12,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/member"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/urfave/cli/v2"
 )
 
@@ -176,8 +177,8 @@ func printCheck(w io.Writer, st api.Status) {
 	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 	reasons := strings.Join(st.Reasons, "; ")
 	if reasons == "" {
-		reasons = fmt.Sprintf("%d of %d voters up, %d messages queued",
-			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages)
+		reasons = fmt.Sprintf("%d of %d voters up, %d %s queued",
+			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages, english.PluralWord(st.Queue.Messages, "message", ""))
 	}
 	text := strings.ReplaceAll(st.Headline.Text+" "+reasons, "|", "/") // the bar separates the performance data
 	fmt.Fprintf(w, "MAILRAFT %s - %s | %s\n", word, localizeSentence(text), performanceData(st))

@@ -60,7 +60,7 @@ var importTable = []struct {
 	{pkg: "admin/console", only: []string{"admin/api", "internal/mail"}, why: "a client of the API, which can run without a member"},
 	{pkg: "admin", but: []string{"admin/admintest"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP, Module + "/store", Module + "/cluster", Module + "/smtpd", Module + "/deliver", Module + "/resubmit", Module + "/member"}, why: "uses only the interfaces that member provides"},
 	{pkg: "member/alert", only: []string{"deliver", "fsm/tables", "member/queue", "internal/directory", "admin/api", "internal/files", "internal/mail"}, why: "decides when to send alerts, and sends them without the queue"},
-	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/files", "internal/mail"}, why: "works on a data directory, also without a running member"},
+	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/files", "internal/limit", "internal/mail"}, why: "works on a data directory, also without a running member"},
 	{pkg: "member/pressure", only: []string{"member/config", "cluster", "resubmit", "internal/mail"}, why: "measures resources; other packages react"},
 	{pkg: "member/proposal", only: []string{"fsm/command", "fsm/tables", "internal/mail"}, why: "uses the log through an interface"},
 	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/mail"}, why: "reads the configuration and starts nothing"},

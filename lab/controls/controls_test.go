@@ -117,6 +117,22 @@ var outageControls = []control{
 		[]string{"TestDecide"}, "a removed member makes the others wait for an operator"},
 	{build.Edit{File: "cluster/repair/supply.go", Old: "absent[id] = c.ID", New: "_ = id"},
 		[]string{"TestSupply"}, "salvage skips the only copy of a message"},
+	{build.Edit{File: "admin/status/judge.go", Old: "j.limitToOwnView()", New: ""},
+		[]string{"TestPartialFaultsAreNoStop"}, "a member that is cut off says that all mail has stopped"},
+	{build.Edit{File: "admin/status/members.go", Old: "lacksQuorum && len(working) > 0", New: "false"},
+		[]string{"TestPartialFaultsAreNoStop"}, "the status says that mail has stopped, although a member reports that it works"},
+	{build.Edit{File: "admin/view/member.go", Old: "awayMin || works", New: "awayMin || works && false"},
+		[]string{"TestPartialFaultsAreNoStop"}, "members that accept mail are shown as down"},
+	{build.Edit{File: "admin/status/members.go", Old: "slices.DeleteFunc(j.findDown(), j.hasReplied)", New: "j.findDown()"},
+		[]string{"TestMembersThatReplyAreNotCalledUnreachable"}, "a member says that it cannot reach itself"},
+	{build.Edit{File: "admin/status/judge.go", Old: "j.judgeContacts()", New: ""},
+		[]string{"TestPartialFaultsAreNoStop"}, "a broken link between running members is not reported"},
+	{build.Edit{File: "admin/status/mail.go", Old: "j.judgeWaiting()", New: ""},
+		[]string{"TestPartialFaultsAreNoStop"}, "check is OK while the mail of another member waits"},
+	{build.Edit{File: "member/queue/refusals.go", Old: "now.Sub(r.trying) >= slotTime", New: "false"},
+		[]string{"TestEarlierSuccessDoesNotHideAFault"}, "a member whose clients hang counts as accepting"},
+	{build.Edit{File: "internal/limit/stopwatch.go", Old: "return min(w.last, w.before)", New: "return 0"},
+		[]string{"TestStopwatchShowsOnlyLastingDelays"}, "a slow disk is not named"},
 }
 
 func TestControls(t *testing.T)       { removeChecks(t, controls) }

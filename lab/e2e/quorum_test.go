@@ -44,7 +44,7 @@ func TestCommandsWithoutQuorum(t *testing.T) {
 		}
 		return nil
 	})
-	b.awaitAdvice(m, "Mail has stopped: m1 cannot reach m2 or m3, and needs one of them.", "systemctl restart mailraft")
+	b.awaitAdvice(m, "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it.", "systemctl restart mailraft")
 	var calls sync.WaitGroup
 	for _, command := range changes {
 		calls.Go(func() {

@@ -12,6 +12,7 @@ import (
 	"mailraft/cluster/repair"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
+	"mailraft/internal/limit"
 	"mailraft/member/config"
 	"mailraft/store/content"
 	"mailraft/store/raftlog"
@@ -31,6 +32,8 @@ type Stores struct {
 	Content *content.Store
 	Volume  string         // ID of the content directory, see readVolumeID
 	Log     *raftlog.Store // nil until OpenLog or UseLog
+
+	ContentWrites limit.Stopwatch // shows a slow or frozen disk
 
 	config *config.Config
 	logger hclog.Logger
@@ -91,11 +94,12 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	// The record of which content this member has is trusted again only if the content store opens without damage.
 	resumeRepair := repair.SuspendProgress(s.FSM)
 	s.Content, err = content.Open(content.Options{
-		FS:       fs,
-		Dir:      c.Path(DirContent),
-		Fatal:    s.fatal,
-		SpaceMin: c.Disk.Min(),
-		Logger:   s.logger.Named("content"),
+		FS:        fs,
+		Dir:       c.Path(DirContent),
+		Fatal:     s.fatal,
+		SpaceMin:  c.Disk.Min(),
+		Logger:    s.logger.Named("content"),
+		Stopwatch: &s.ContentWrites,
 	})
 	if err != nil {
 		return err

@@ -8,19 +8,40 @@ import (
 	"mailraft/internal/mail"
 )
 
-// results counts the messages that Commit has accepted and refused in the last minute. A member can pass all
-// readiness checks and still refuse most mail, for example because other members store content too slowly.
-// These counts let the status report that.
+// results records what has become of the messages of the last minute. A member can pass all readiness checks and
+// still refuse mail or let its clients wait, for example because other members store content too slowly.
+// So the status judges a member by these results.
 type results struct {
-	mu      sync.Mutex
-	slots   [6]resultSlot // guarded by mu
-	refusal string        // the last one; guarded by mu
+	mu      sync.Mutex    // guards all fields
+	slots   [6]resultSlot // the last minute
+	refusal string        // reason of the last refusal
+	failed  time.Time     // of the last refusal; zero if a message was accepted since
+	waiting int           // clients that wait for Commit
+	trying  time.Time     // since when clients have waited or were refused, while no message was accepted
 }
 
 // resultSlot has the results of one period of slotTime.
 type resultSlot struct{ period, accepted, refused int64 }
 
 const slotTime = 10 * time.Second
+
+// wait records that a client waits for Commit, until done is called.
+func (r *results) wait(now time.Time) (done func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.isTrying(now) {
+		r.trying = now
+	}
+	r.waiting++
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.waiting--
+	}
+}
+
+// isTrying reports whether a client waits, or has just been refused. The caller holds mu.
+func (r *results) isTrying(now time.Time) bool { return r.waiting > 0 || now.Sub(r.failed) < slotTime }
 
 // add counts the result of a message. Permanent replies do not count, because their reason is in the
 // message and not in this member.
@@ -36,19 +57,24 @@ func (r *results) add(now time.Time, err error) {
 	if s.period != period {
 		*s = resultSlot{period: period}
 	}
+	if err == nil || !r.isTrying(now) {
+		r.trying = now
+	}
 	if err == nil {
 		s.accepted++
+		r.failed = time.Time{}
 		return
 	}
 	s.refused++
+	r.failed = now
 	r.refusal = "internal error, see the log" // the error may contain addresses, and /readyz is public
 	if reply != nil {
 		r.refusal = reply.String()
 	}
 }
 
-// findRefusal returns the last reason if more messages were refused than accepted, or "".
-func (r *results) findRefusal(now time.Time) string {
+// findRefusal implements Queue.Refusal.
+func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	oldest := now.UnixNano()/int64(slotTime) - int64(len(r.slots))
@@ -58,12 +84,26 @@ func (r *results) findRefusal(now time.Time) string {
 			balance += s.accepted - s.refused
 		}
 	}
-	if balance >= 0 {
-		return ""
+	isStuck := r.isTrying(now) && now.Sub(r.trying) >= slotTime
+	switch {
+	case isStuck && r.failed.IsZero():
+		return "its clients wait in vain for their messages to be stored", true
+	case isStuck:
+		return "its last messages were refused: " + r.refusal, true
+	case balance < 0:
+		return "most messages of the last minute were refused: " + r.refusal, false
 	}
-	return r.refusal
+	return "", false
 }
 
-// Refusal returns why this member has refused more messages than it has accepted in the last minute. It
-// is empty if it has not. Messages that were refused for a reason of their own do not count.
-func (q *Queue) Refusal() string { return q.results.findRefusal(time.Now()) }
+// Refusal returns what is wrong with the last results of this member, or "". refusesAll is true if clients have
+// tried for slotTime, and no message was accepted. It is false if only most messages of the last minute were refused.
+func (q *Queue) Refusal() (reason string, refusesAll bool) { return q.results.findRefusal(time.Now()) }
+
+// countResult counts the result of a message. It skips a failure without a quorum, because the status reports
+// the missing quorum itself.
+func (q *Queue) countResult(err error) {
+	if err == nil || q.Lease.Valid() {
+		q.results.add(time.Now(), err)
+	}
+}

@@ -11,6 +11,7 @@ func TestRefusalIsReportedWhileItPrevails(t *testing.T) {
 	var r results
 	start := time.Unix(1_000_000, 0)
 	temporary, permanent := reply.NoShadow.Reply(), reply.MessageWithoutRecipients.Reply()
+	most := "most messages of the last minute were refused: " + temporary.Error()
 	for _, step := range []struct {
 		name  string
 		after time.Duration
@@ -20,14 +21,38 @@ func TestRefusalIsReportedWhileItPrevails(t *testing.T) {
 		{"accepted", 0, nil, ""},
 		{"refused because of the message", time.Second, permanent, ""},
 		{"refused as often as accepted", 2 * time.Second, temporary, ""},
-		{"refused more often", 3 * time.Second, temporary, temporary.Error()},
+		{"refused more often", 3 * time.Second, temporary, most},
 		{"accepted again", 4 * time.Second, nil, ""},
-		{"refused again", 50 * time.Second, temporary, temporary.Error()},
+		{"refused again", 50 * time.Second, temporary, most},
 		{"accepted a minute after the last refusal", 2 * time.Minute, nil, ""},
 	} {
 		r.add(start.Add(step.after), step.err)
-		if got := r.findRefusal(start.Add(step.after)); got != step.want {
-			t.Errorf("%s: %q, want %q", step.name, got, step.want)
+		if got, refusesAll := r.findRefusal(start.Add(step.after)); got != step.want || refusesAll {
+			t.Errorf("%s: %q, refuses all: %v; want %q", step.name, got, refusesAll, step.want)
 		}
 	}
+}
+
+func TestEarlierSuccessDoesNotHideAFault(t *testing.T) {
+	var r results
+	now := time.Unix(1_000_000, 0)
+	expect := func(when string, want bool) {
+		t.Helper()
+		if reason, refusesAll := r.findRefusal(now); refusesAll != want {
+			t.Errorf("%s: refuses all is %v: %q", when, refusesAll, reason)
+		}
+	}
+	for range 100 {
+		r.add(now, nil)
+	}
+	now = now.Add(slotTime)
+	done := r.wait(now)
+	expect("a client begins to wait after a pause", false)
+	now = now.Add(slotTime)
+	expect("the client waits for long", true)
+	r.add(now, reply.CommitTimeout.Reply())
+	done()
+	expect("the client was refused", true)
+	r.add(now, nil)
+	expect("a message was accepted", false)
 }

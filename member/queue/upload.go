@@ -92,7 +92,10 @@ func (u *upload) Submission() mail.ContentID { return u.id }
 // Write implements smtpd.Upload.
 func (u *upload) Write(p []byte) (int, error) {
 	n, err := u.u.Write(p)
-	return n, u.q.uploadError(err)
+	if err = u.q.uploadError(err); err != nil {
+		u.q.countResult(err) // the message does not reach Commit
+	}
+	return n, err
 }
 
 // Abort implements smtpd.Upload.
@@ -114,12 +117,9 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 }
 
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
-	defer func() {
-		// A failure without a quorum is not counted, because the status reports the missing quorum itself.
-		if err == nil || u.q.Lease.Valid() {
-			u.q.results.add(time.Now(), err)
-		}
-	}()
+	done := u.q.results.wait(time.Now())
+	defer done()
+	defer func() { u.q.countResult(err) }()
 	ctx, cancel := u.q.Proposer.WithCommitTimeout(ctx)
 	defer cancel()
 	c, holders, err := u.storeContent(ctx)

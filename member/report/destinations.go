@@ -57,6 +57,7 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 
 // SplitDetours returns the destinations to which this member delivers by itself, and a notice for each reason why
 // other members deliver its mail. That mail flows, so its destinations must not be shown as down.
+// Deliveries to a database that hang get a notice, too, because they fail only after minutes.
 func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
 	if q.KeepsRestarting() {
 		notices = append(notices, "keeps restarting during deliveries, so other members deliver its mail if they can; "+
@@ -66,8 +67,11 @@ func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []delive
 		if cause := q.DetourCause(d.Key); cause != nil {
 			const text = "cannot connect to %s, so other members deliver this mail; check firewall, routes and DNS of its host (%v)"
 			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), cause))
-		} else {
-			own = append(own, d)
+			continue
+		}
+		own = append(own, d)
+		if d.Stalled && d.Key.Kind() == mail.QueueDatabase {
+			notices = append(notices, "its deliveries to "+destinationName(d.Key)+" hang")
 		}
 	}
 	return own, notices

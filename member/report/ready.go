@@ -3,9 +3,11 @@ package report
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/peering"
@@ -101,7 +103,7 @@ func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 
 // FindRefusal returns why this member accepts no mail, or nil. A member that is ready may
 // still refuse all mail, for example because a mail filter does not answer.
-func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue) *api.Check {
+func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue, diskDelay time.Duration) *api.Check {
 	for _, c := range checks {
 		if !c.OK {
 			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
@@ -115,8 +117,25 @@ func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports,
 	if why, _ := ports.Closed(); why != "" {
 		return &api.Check{Reason: why}
 	}
-	if reply := q.Refusal(); reply != "" {
-		return &api.Check{Reason: "most messages of the last minute were refused: " + reply}
+	if diskDelay >= limit.HangTime {
+		return &api.Check{Reason: "its disk hangs"}
+	}
+	if reason, refusesAll := q.Refusal(); refusesAll {
+		return &api.Check{Reason: reason}
 	}
 	return nil
+}
+
+// slowWrite is the time for a write from which a disk is reported as slow.
+const slowWrite = 2 * time.Second
+
+// FindHandicaps returns notices about a member that accepts mail only slowly or in part.
+func FindHandicaps(q *queue.Queue, diskDelay time.Duration) (notices []string) {
+	if diskDelay >= slowWrite {
+		notices = append(notices, "its disk is slow: a write takes "+mail.FormatDuration(diskDelay.Round(time.Second)))
+	}
+	if reason, refusesAll := q.Refusal(); reason != "" && !refusesAll {
+		notices = append(notices, reason)
+	}
+	return notices
 }

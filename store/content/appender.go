@@ -39,20 +39,29 @@ func (a *appender) run() {
 	var batch []*request
 	for a.queue.wait() {
 		batch = a.queue.take(batch)
-		for i, r := range batch {
-			if r.roll {
-				a.rollSegment()
-			} else {
-				a.appendRecord(r)
-			}
-			batch[i] = nil
-		}
-		a.flushGathered()
-		if len(a.pending) > 0 {
-			a.syncPending()
-		}
+		a.writeBatch(batch)
 	}
 	a.rollSegment()
+}
+
+// writeBatch writes the records of the requests, and syncs once.
+func (a *appender) writeBatch(batch []*request) {
+	if a.Stopwatch != nil {
+		a.Stopwatch.Start()
+		defer a.Stopwatch.Stop()
+	}
+	for i, r := range batch {
+		if r.roll {
+			a.rollSegment()
+		} else {
+			a.appendRecord(r)
+		}
+		batch[i] = nil
+	}
+	a.flushGathered()
+	if len(a.pending) > 0 {
+		a.syncPending()
+	}
 }
 
 // appendRecord writes the record of r. Small records are gathered and written together.

@@ -23,6 +23,11 @@ type Options struct {
 	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must keep other processes out
 	SpaceMin    int64       // free space in bytes below which Create fails with ErrFull
 	Logger      hclog.Logger
+	// Stopwatch is told when each batch is written and synced, because the store has no clock. It may be nil.
+	Stopwatch interface {
+		Start()
+		Stop()
+	}
 }
 
 // Store keeps the bytes of messages, called contents, on the disk of one member. A member confirms a

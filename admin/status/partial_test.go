@@ -1,0 +1,97 @@
+package status
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+)
+
+type byMember = map[mail.MemberID]api.MemberReport
+
+// working returns the report of a member that accepts mail under a leader.
+func working(leader mail.MemberID) api.MemberReport {
+	return api.MemberReport{MemberStatus: api.MemberStatus{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}}
+}
+
+// In each case m1 is asked, and some member accepts mail or may do so.
+func TestPartialFaultsAreNoStop(t *testing.T) {
+	const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
+	noLease := api.Check{Name: api.CheckQuorum, Reason: "no lease"}
+	const ownView = "m1 accepts no mail, and cannot reach m2 or m3. Mail flows only if they work without it."
+	for _, c := range []struct {
+		name               string
+		do                 func(*admintest.Boundary)
+		accepted, headline string
+	}{
+		{"m1 is cut off", func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			b.Unreachable = map[mail.MemberID]mail.Duration{m2: 75_000, m3: 75_000}
+		}, "Not on m1", ownView},
+		{"m1 is connected, but gets no reply", func(b *admintest.Boundary) {
+			b.Member.Leader, b.Checks[0] = m2, noLease
+		}, "Not on m1", ownView},
+		{"m1 reaches only a follower", func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			b.Unreachable = map[mail.MemberID]mail.Duration{m3: 75_000}
+			b.Reported = byMember{m2: working(m3)}
+		}, "Yes, but not on m1", "m1 accepts no mail, because it has no contact to the leader. Mail flows on m2."},
+		{"the leader cannot send content to the others", func(b *admintest.Boundary) {
+			b.Member.Leader = m2
+			leader := working(m2)
+			leader.LeaderView = b.LeaderView
+			leader.Unreachable = map[mail.MemberID]mail.Duration{m1: 40_000, m3: 40_000}
+			b.Reported = byMember{m2: leader, m3: working(m2)}
+		}, "Yes", "m2: its connections to m1 fail."},
+		{"m3 sends no report", func(b *admintest.Boundary) {
+			b.Reported = byMember{m1: {Unanswered: map[mail.MemberID]mail.Duration{m3: 40_000}}, m2: working(m1)}
+		}, "Yes", "m1: its connections to m3 fail."},
+		{"only the mail of m2 waits", func(b *admintest.Boundary) {
+			r := working(m1)
+			r.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-time.Minute)}}
+			b.Reported = byMember{m2: r}
+		}, "Yes", "m2: DB1 has accepted no mail from it for 1m."},
+		{"only the mail of m1 has waited for long", func(b *admintest.Boundary) {
+			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-time.Hour)}}
+			r := working(m1)
+			r.Out = []api.Outflow{{Queue: "db/DB1", Rate: 3}}
+			b.Reported = byMember{m2: r}
+		}, "Yes", "m1: DB1 has accepted no mail from it for 1h."},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			b := admintest.New(t)
+			c.do(b)
+			st := currentStatus(t, b)
+			if st.Headline.Text != c.headline {
+				t.Errorf("headline %q, want %q", st.Headline.Text, c.headline)
+			}
+			if got := st.Answers.Accepted.Short; got != c.accepted {
+				t.Errorf("accepted: %q, want %q", got, c.accepted)
+			}
+		})
+	}
+}
+
+func TestMemberThatStaysSilentDoesNotCountAsAccepting(t *testing.T) {
+	b := admintest.New(t)
+	b.Reported = byMember{admintest.M1: {Unanswered: map[mail.MemberID]mail.Duration{admintest.M3: 40_000}}}
+	if got, want := currentStatus(t, b).Answers.Accepted.Text, "Mail is accepted on m1 and m2."; got != want {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
+	b := admintest.New(t)
+	refusing := api.MemberReport{Refusal: &api.Check{Name: api.CheckQuorum, Reason: "no lease"}}
+	b.Reported = byMember{admintest.M1: refusing, admintest.M2: refusing}
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M1, Term: 1})
+	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
+	st := currentStatus(t, b)
+	if slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Label == "Restart m1, or connect it again" }) {
+		t.Errorf("m1 cannot reach itself: %s", st.Headline.Text)
+	}
+}
