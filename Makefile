@@ -151,13 +151,13 @@ soak:
 	SIM_TIME=$(SOAKTIME) SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
-# Compares mailraft with Postfix, and writes docs/benchmarks.md. Needs root and a quarter of an hour.
+# Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and a quarter of an hour.
 bench: lab
 	-[ -x /usr/sbin/postconf ] || RUNLEVEL=1 apt-get install -qy --no-install-recommends postfix
 	-command -v strace >/dev/null || apt-get install -qy --no-install-recommends strace
 	bin/mailraft-lab bench report
 
-# Measures with different numbers of stored messages, and writes docs/benchmarks-growth.md.
+# Measures with different numbers of stored messages, and writes bin/growth.md.
 # A million messages need 15 GB of disk space.
 HELD ?= 10000,100000,1000000
 growth: lab

@@ -41,12 +41,12 @@ func warmFlag() cli.Flag {
 
 func benchCommand() *cli.Command {
 	return &cli.Command{
-		Name: "bench", Usage: "measure how fast mailraft accepts mail",
+		Name: "bench", Usage: "measure how fast mailraft accepts and delivers mail",
 		Subcommands: []*cli.Command{
 			benchSMTPCommand(),
 			benchFrontEndCommand(),
 			benchRoundsCommand(),
-			benchRelayCommand(),
+			benchLifeCommand(),
 			benchReportCommand(),
 			benchGrowthCommand(),
 			benchTrackingCommand(),
@@ -129,27 +129,45 @@ func runBenchRounds(c *cli.Context) error {
 	})
 }
 
-func benchRelayCommand() *cli.Command {
+func benchLifeCommand() *cli.Command {
 	return &cli.Command{
-		Name: "relay", Usage: "compare with Postfix how fast mail is relayed to an SMTP server that discards it",
+		Name: "life", Usage: "compare binaries of mailraft, and Postfix, from the sender to the mailbox server",
+		Description: "Set --exe once for each binary. In the results, a binary has the name of its directory.",
 		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "messages", Value: 5000, Usage: "number `N` of messages"},
-			loadFlag(), roundsFlag(3),
-			exeFlag, dirFlag,
+			exeFlag, dirFlag, roundsFlag(5),
+			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
+			&cli.StringSliceFlag{Name: "mail", Value: cli.NewStringSlice("real"), Usage: "`KIND`: real, small, list or idle; repeatable"},
+			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for CPU profiles of the members"},
+			&cli.DurationFlag{Name: "time", Value: 10 * time.Second, Usage: "duration of a profile"},
 		},
-		Action: func(c *cli.Context) error {
-			cell, err := bench.ParseCell(c.String("load"))
-			if err != nil {
-				return fmt.Errorf("--load: %v", err)
-			}
-			p := bench.Plan{Rounds: c.Int("rounds"), Out: c.App.Writer}
-			return runPlan(c, &p, func() error {
-				all, err := p.Relays(c.Context, c.Int("messages"), cell)
-				fmt.Fprintf(c.App.Writer, "speed relative to Postfix: %.2f\n", bench.RelayRatio(all))
-				return err
-			})
-		},
+		Action: runBenchLife,
 	}
+}
+
+func runBenchLife(c *cli.Context) error {
+	var scenarios []bench.Scenario
+	for _, name := range c.StringSlice("mail") {
+		scenario, err := bench.FindScenario(name)
+		if err != nil {
+			return fmt.Errorf("--mail: %v", err)
+		}
+		scenarios = append(scenarios, scenario)
+	}
+	p := bench.Plan{
+		Postfix:  c.Bool("postfix"),
+		Rounds:   c.Int("rounds"),
+		Profiles: c.String("profiles"),
+		Time:     c.Duration("time"),
+		Out:      c.App.Writer,
+	}
+	return runPlan(c, &p, func() error {
+		results, err := p.Compare(c.Context, bench.RSA, scenarios...)
+		if err != nil {
+			return err
+		}
+		bench.LifeTable(c.App.Writer, results)
+		return nil
+	})
 }
 
 // runPlan creates a directory for the plan, sets the binaries that the plan
@@ -177,14 +195,13 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 // benchReportCommand is called by "make bench".
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "report", Usage: "run all benchmarks, also with Postfix, and write the results to a document",
-		Description: "If a benchmark cannot be run, the document has the reason, and the exit code is 1.",
-		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "write", Value: "docs/benchmarks.md", Usage: "`FILE` for the results"},
-			roundsFlag(5), timeFlag(2 * time.Second),
-			exeFlag, dirFlag,
-		},
+		Name: "report", Usage: "run all benchmarks with Postfix, and write docs/benchmarks.md and the figures of the README",
+		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
 		Action: func(c *cli.Context) error {
+			root, err := build.FindRoot()
+			if err != nil {
+				return err
+			}
 			p := bench.Plan{
 				Postfix: true,
 				Rounds:  c.Int("rounds"),
@@ -192,12 +209,7 @@ func benchReportCommand() *cli.Command {
 				Time:    c.Duration("time"),
 				Out:     c.App.Writer,
 			}
-			for _, size := range []int{10 << 10, 75 << 10, 1 << 20} {
-				for _, sessions := range []int{1, 50, 100} {
-					p.Cells = append(p.Cells, bench.Cell{Size: size, Sessions: sessions})
-				}
-			}
-			return runPlan(c, &p, func() error { return p.Report(c.Context, c.App.Version, c.String("write")) })
+			return runPlan(c, &p, func() error { return p.Report(c.Context, root) })
 		},
 	}
 }

@@ -23,7 +23,7 @@ func benchGrowthCommand() *cli.Command {
 			},
 			&cli.StringFlag{Name: "size", Value: "2KiB", Usage: "`SIZE` of each message"},
 			roundsFlag(3), timeFlag(4 * time.Second),
-			&cli.StringFlag{Name: "write", Value: "docs/benchmarks-growth.md", Usage: "`FILE` for the results"},
+			&cli.StringFlag{Name: "write", Value: "bin/growth.md", Usage: "`FILE` for the results"},
 			exeFlag, dirFlag,
 		},
 		Action: func(c *cli.Context) error {

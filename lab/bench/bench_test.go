@@ -4,17 +4,13 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/iotest"
 	"time"
 )
 
@@ -143,18 +139,6 @@ func TestTable(t *testing.T) {
 			t.Errorf("%q is not in\n%s", want, b.String())
 		}
 	}
-	relays := []Relay{{"Postfix", 100, time.Second, 2 * time.Second}, {"mailraft", 100, time.Second, time.Second}}
-	f := Figures{RSS: 1 << 20, IdleRSS: 2 << 20, Idle: 7, Loaded: 3 << 20, Leader: time.Second, Takeover: time.Second, Owned: 8, Protected: time.Second, Stopped: time.Second, Killed: time.Second, Rows: 9}
-	for _, missing := range []gaps{nil, {errors.New("Postfix does not start: a log\n\tof two lines")}} {
-		b.Reset()
-		Plan{Out: io.Discard}.write(&b, "here", rows, f, extras{slow: rows, relays: relays}, missing, []byte(handHeading))
-		if strings.Contains(b.String(), "%!") {
-			t.Errorf("badly formatted:\n%s", b.String())
-		}
-		if got := strings.Contains(b.String(), "\n- Postfix does not start: a log of two lines\n"); got != (missing != nil) {
-			t.Errorf("missing benchmarks are listed: %v\n%s", got, b.String())
-		}
-	}
 }
 
 // Runs without accepted mail must not affect medians and ratios, and missing benchmarks must have
@@ -164,11 +148,11 @@ func TestTableWithGaps(t *testing.T) {
 	c := Cell{10 << 10, 50}
 	rows := []Row{{"Postfix", c, []Run{run(100), run(100), run(100)}}, {"mailraft", c, []Run{run(300), run(0), run(200)}}, {"old", c, []Run{run(0)}}}
 	var b bytes.Buffer
-	Plan{Out: io.Discard}.write(&b, "here", rows, Figures{}, extras{}, nil, nil)
+	Table(&b, rows)
 	if !strings.Contains(b.String(), "| mailraft | 250 (200 to 300) |") || !strings.Contains(b.String(), "| 2.50 (1 errors) |") {
 		t.Errorf("two of three runs:\n%s", b.String())
 	}
-	for _, not := range []string{"| old |", "%!", "NaN", " 0 MB", " 0.0 s"} {
+	for _, not := range []string{"| old |", "%!", "NaN"} {
 		if strings.Contains(b.String(), not) {
 			t.Errorf("%q is in\n%s", not, b.String())
 		}
@@ -188,82 +172,4 @@ func TestCheckRun(t *testing.T) {
 			t.Errorf("run %d: %v, %d failed", i, err, s.failed)
 		}
 	}
-}
-
-// If all benchmarks fail, Report must keep the old document and return all errors.
-func TestReportOfNothing(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, "benchmarks.md")
-	const old = "# B\n\n" + handHeading
-	if err := os.WriteFile(file, []byte(old), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	gone := filepath.Join(dir, "gone")
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // makes all benchmarks fail
-	err := Plan{Dir: dir, Exes: []string{gone}, Cells: []Cell{{1, 1}}, Rounds: 1, Time: time.Millisecond, Out: io.Discard}.Report(ctx, "v", file)
-	for _, want := range []string{"mailraft does not start", "idle sessions and failover", "relaying", errNothing.Error()} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v: want %q", err, want)
-		}
-	}
-	if text, err := os.ReadFile(file); err != nil || string(text) != old {
-		t.Errorf("the document is now %q, %v", text, err)
-	}
-}
-
-// Report must keep the part of the document that is written by hand.
-func TestHandwritten(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "benchmarks.md")
-	if notes, err := handwritten(file); err != nil || notes != nil {
-		t.Errorf("a new file: %q, %v", notes, err)
-	}
-	for text, want := range map[string]string{"# B\n\n" + handHeading + "kept\n": handHeading + "kept\n", "# B\n": ""} {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if notes, err := handwritten(file); string(notes) != want || (err == nil) != (want != "") {
-			t.Errorf("%q: %q, %v", text, notes, err)
-		}
-	}
-}
-
-func TestRelayRatio(t *testing.T) {
-	run := func(system string, s int) Relay {
-		return Relay{system, 100, time.Second, time.Duration(s) * time.Second}
-	}
-	all := []Relay{run("Postfix", 4), run("mailraft", 2), run("mailraft", 1), run("Postfix", 3), run("Postfix", 10), run("mailraft", 1)}
-	if got := RelayRatio(all); got != 3 {
-		t.Errorf("ratio %v, want the median of 2, 3 and 10", got)
-	}
-}
-
-// smtp-sink prints its counters on one line without end, which can arrive in pieces of any size.
-func TestSinkCount(t *testing.T) {
-	const text = "sess=0 quit=0 mesg=0\rsess=1 quit=0 mesg=9\rsess=1 quit=0 mesg=10\rsess=1 quit=1 mesg=1234\r"
-	for size := 1; size <= len(text); size++ {
-		var s smtpSink
-		s.count(iotest.OneByteReader(strings.NewReader(text)))
-		if n := s.messages.Load(); n != 1234 {
-			t.Fatalf("counted %d", n)
-		}
-		s.count(&pieces{text, size})
-		if n := s.messages.Load(); n != 1234 {
-			t.Fatalf("in pieces of %d: counted %d", size, n)
-		}
-	}
-}
-
-// pieces is a reader that returns size bytes at a time.
-type pieces struct {
-	text string
-	size int
-}
-
-func (p *pieces) Read(b []byte) (int, error) {
-	n := copy(b, p.text[:min(p.size, len(p.text))])
-	if p.text = p.text[n:]; n == 0 {
-		return 0, io.EOF
-	}
-	return n, nil
 }

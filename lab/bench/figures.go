@@ -14,24 +14,29 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// Figures has the results for memory, failover and restarts.
+// Figures has the results for failover, memory and disk.
 type Figures struct {
-	RSS, IdleRSS int64 // of a new member, without and with idle sessions
-	Idle         int
-	Leader       time.Duration // median time from kill -9 of the leader until another member leads
-	Takeover     time.Duration // median time from kill -9 until all its messages have another primary server
-	Owned        int           // approximate number of these messages
-	Protected    time.Duration // median time from kill -9 until all its messages are redundant again
-	Rows         int           // messages on the restarted member
-	Stopped      time.Duration // start time after a clean stop
-	Killed       time.Duration // start time after kill -9
-	Loaded       int64         // RSS of this member before the restart
+	Accepts   time.Duration // median time from kill -9 of the leader until another member has accepted a message
+	Takeover  time.Duration // median time from kill -9 until all its messages have another primary server
+	Owned     int           // approximate number of these messages
+	Protected time.Duration // median time from kill -9 until all its messages are redundant again
+	Rows      int           // messages on the restarted member
+	Stopped   time.Duration // start time after a clean stop
+	Killed    time.Duration // start time after kill -9
+
+	New, WithSessions int64   // resident bytes of a new member, without and with idle sessions
+	Busy              int64   // resident bytes of a member after real mail
+	Stored            float64 // bytes on a member's disk for each byte of real mail
+	RestShare         float64 // percentage of a processor that an idle member uses, on average over the members
+	RestWritten       float64 // bytes that an idle member writes in an hour
 }
 
 const (
 	idleSessions  = 2000
-	kills         = 3
+	kills         = 5
 	takeoverMails = 600
+	settleTime    = 15 * time.Second // after which a boundary has finished the work of its start
+	idleTime      = 30 * time.Second
 )
 
 // takeoverParams are the settings of "mailraft demo".
@@ -45,33 +50,51 @@ func (p Plan) measureFailover(ctx context.Context, f *Figures) error {
 		return err
 	}
 	defer s.stop()
+	if err := measureRest(ctx, s, f); err != nil {
+		return err
+	}
 	if err := measureIdle(ctx, s.boundary.Members[0], f); err != nil {
 		return fmt.Errorf("idle sessions: %w", err)
 	}
-	var leader, takeover, protected []float64
+	var accepts, takeover, protected []float64
 	for range kills {
-		var k recoveryTimes
-		if k, err = killLeader(ctx, s, f); err != nil {
-			err = fmt.Errorf("kill the leader: %w", err)
-			break // keep the results so far
+		k, err := killLeader(ctx, s, f)
+		if err != nil {
+			return fmt.Errorf("kill the leader: %w", err)
 		}
-		leader = append(leader, k.leader.Seconds())
+		accepts = append(accepts, k.accepts.Seconds())
 		takeover = append(takeover, k.takeover.Seconds())
 		protected = append(protected, k.protected.Seconds())
 	}
-	f.Leader = time.Duration(median(leader) * float64(time.Second))
+	f.Accepts = time.Duration(median(accepts) * float64(time.Second))
 	f.Takeover = time.Duration(median(takeover) * float64(time.Second))
 	f.Protected = time.Duration(median(protected) * float64(time.Second))
-	return err
+	return nil
 }
 
-// recoveryTimes has the times from the death of a leader until another member leads, until its
+// recoveryTimes has the times from the death of a leader until another member accepts mail, until its
 // messages have another primary server, and until they are redundant again.
-type recoveryTimes struct{ leader, takeover, protected time.Duration }
+type recoveryTimes struct{ accepts, takeover, protected time.Duration }
+
+// measureRest measures the processor time and the writes of members that have nothing to do.
+func measureRest(ctx context.Context, s *system, f *Figures) error {
+	if err := sleep(ctx, settleTime); err != nil {
+		return err
+	}
+	before := usageOf(s.pids())
+	if err := sleep(ctx, idleTime); err != nil {
+		return err
+	}
+	after := usageOf(s.pids())
+	memberTime := idleTime * time.Duration(s.members)
+	f.RestShare = 100 * (after.cpu - before.cpu).Seconds() / memberTime.Seconds()
+	f.RestWritten = float64(after.written-before.written) / memberTime.Hours()
+	return nil
+}
 
 // measureIdle opens sessions that are idle after EHLO, and measures the memory of the member.
 func measureIdle(ctx context.Context, m *loopback.Member, f *Figures) error {
-	f.RSS = memoryOf(m.PID())
+	f.New = memoryOf(m.PID())
 	var sessions []*Session
 	defer func() {
 		for _, s := range sessions {
@@ -88,7 +111,7 @@ func measureIdle(ctx context.Context, m *loopback.Member, f *Figures) error {
 	if err := sleep(ctx, 2*time.Second); err != nil {
 		return err
 	}
-	f.Idle, f.IdleRSS = len(sessions), memoryOf(m.PID())
+	f.WithSessions = memoryOf(m.PID())
 	return nil
 }
 
@@ -129,12 +152,14 @@ func killLeader(ctx context.Context, s *system, f *Figures) (k recoveryTimes, er
 	if err := victim.Signal(syscall.SIGKILL); err != nil {
 		return k, err
 	}
-	for ; err == nil; err = sleep(ctx, 10*time.Millisecond) {
-		if _, e := s.boundary.Leader(ctx); e == nil {
-			break
-		}
+	survivor := s.boundary.Members[0]
+	if survivor == victim {
+		survivor = s.boundary.Members[1]
 	}
-	k.leader = time.Since(at)
+	for err == nil && sendOne(ctx, survivor.SMTP) != nil {
+		err = sleep(ctx, 10*time.Millisecond)
+	}
+	k.accepts = time.Since(at)
 	if err == nil {
 		err = none(owned...)
 	}
@@ -152,11 +177,26 @@ func killLeader(ctx context.Context, s *system, f *Figures) (k recoveryTimes, er
 	return k, err
 }
 
-// restart measures the start of a member that has many messages.
-func (p Plan) restart(ctx context.Context, s *system, rows int, f *Figures) error {
-	fmt.Fprintln(p.Out, "restart")
+// sendOne sends one message on a new connection.
+func sendOne(ctx context.Context, target string) error {
+	session, err := Dial(ctx, target)
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	return session.Send(Recipient, 10<<10)
+}
+
+// measureRestarts measures the start of a member that has the messages of rows.
+func (f *Figures) measureRestarts(ctx context.Context, s *system, rows []Row) error {
+	for _, row := range rows {
+		for _, run := range row.Runs {
+			if row.System == s.name {
+				f.Rows += run.Messages
+			}
+		}
+	}
 	m := s.boundary.Members[0]
-	f.Rows, f.Loaded = rows, memoryOf(m.PID())
 	m.Stop()
 	for _, took := range []*time.Duration{&f.Stopped, &f.Killed} {
 		if m.Running() {
@@ -185,32 +225,33 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// write writes the results, without those that are missing.
+// write writes the last sections of the page.
 func (f Figures) write(w io.Writer) {
-	if f == (Figures{}) {
-		return
-	}
-	io.WriteString(w, "\n## Other figures\n\n| measurement | result |\n|---|---|\n")
-	memory := func(bytes int64, format string, a ...any) {
-		if bytes > 0 {
-			fmt.Fprintf(w, "| "+format+" | %d MB |\n", append(a, bytes>>20)...)
-		}
-	}
-	took := func(d time.Duration, format string, a ...any) {
-		if d > 0 {
-			fmt.Fprintf(w, "| "+format+" | %.1f s |\n", append(a, d.Seconds())...)
-		}
-	}
-	memory(f.RSS, "memory of a new member (RSS)")
-	memory(f.IdleRSS, "memory of a new member with %d idle sessions", f.Idle)
-	memory(f.Loaded, "memory of a member after all load tests")
-	took(f.Leader, "time until a new leader after kill -9 of the leader, median of %d", kills)
-	took(f.Takeover, "time until the other members have taken over its messages (about %d, shadow-resubmit-time-span 5s), median of %d",
-		f.Owned, kills)
-	took(f.Protected, "time until these messages are redundant again")
-	took(f.Stopped, "start of a member with %d messages after a clean stop", f.Rows)
-	took(f.Killed, "start of a member with %d messages after kill -9", f.Rows)
+	row := func(what, format string, value any) { fmt.Fprintf(w, "| %s | "+format+" |\n", what, value) }
+	fmt.Fprintf(w, failoverText, kills, takeoverParams["shadow-resubmit-time-span"])
+	row("from ´kill -9´ of the leader until another member has accepted a message", "%.1f s", f.Accepts.Seconds())
+	row(fmt.Sprintf("until other members have taken over its queue of %d messages", f.Owned), "%.1f s", f.Takeover.Seconds())
+	row("until these messages are redundant again", "%.1f s", f.Protected.Seconds())
+	row(fmt.Sprintf("start of a member with %d queued messages, after a clean stop", f.Rows), "%.1f s", f.Stopped.Seconds())
+	row("start of that member after ´kill -9´", "%.1f s", f.Killed.Seconds())
+
+	io.WriteString(w, "\n## Memory and disk of a member\n\n| measurement | result |\n|---|--:|\n")
+	row("resident memory when new", "%d MB", f.New>>20)
+	row(fmt.Sprintf("resident memory with %d idle sessions", idleSessions), "%d MB", f.WithSessions>>20)
+	row("resident memory after the load of real mail", "%d MB", f.Busy>>20)
+	row("disk space of all stores for each byte of real mail in the Safety Net", "%.2f bytes", f.Stored)
+	row("share of a processor when idle", "%.1f %%", f.RestShare)
+	row("writes when idle", "%.0f MB an hour", f.RestWritten/(1<<20))
 }
+
+const failoverText = `
+## Failover
+
+The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](guarantees.md) has the times of other failures.
+
+| measurement | result |
+|---|--:|
+`
 
 // machine describes the machine on which the benchmarks run.
 func machine(dir string) string {

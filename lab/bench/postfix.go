@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 
 	"mailraft/lab/postfix"
 )
@@ -12,23 +11,20 @@ import (
 // ErrNoPostfix is returned if Postfix is not installed or cannot be started.
 var ErrNoPostfix = errors.New("no Postfix is available")
 
-const postfixLimit = 120 // smtpd processes, and so sessions
+// startHoldingPostfix runs a private Postfix that accepts and holds all mail, so that only the cost of accepting is measured.
+func startHoldingPostfix(ctx context.Context, dir string, wrap []string) (*system, error) {
+	return startPostfix(ctx, postfix.Options{Dir: dir, Wrap: wrap, Main: holdingMain})
+}
 
-// startPostfix runs a private Postfix with default disk settings. Without relay it accepts
-// and holds all mail, so that only the cost of accepting is measured. Otherwise it relays
-// all mail to the given SMTP server.
-func startPostfix(ctx context.Context, dir, relay string, wrap []string) (*system, error) {
-	common := fmt.Sprintf(postfixMain, postfixLimit)
-	o := postfix.Options{Dir: dir, Wrap: wrap}
-	o.Main = common + "smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetworks, reject\n"
-	if relay != "" {
-		host, port, err := net.SplitHostPort(relay)
-		if err != nil {
-			return nil, err
-		}
-		o.Main = common + "smtpd_recipient_restrictions = permit_mynetworks, reject\nrelayhost = [" + host + "]:" + port + "\n"
-		o.Services = "smtp unix - - n - - smtp\n"
-	}
+// startDeliveringPostfix runs a private Postfix that offers STARTTLS and delivers to mailboxes.
+func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink) (*system, error) {
+	main := fmt.Sprintf(deliveringMain, dir, mailboxes.l.Addr())
+	return startPostfix(ctx, postfix.Options{Dir: dir, Main: main, Services: deliveringServices})
+}
+
+// startPostfix runs a private Postfix with default disk settings.
+func startPostfix(ctx context.Context, o postfix.Options) (*system, error) {
+	o.Main += commonMain
 	p, err := postfix.Start(ctx, o)
 	if errors.Is(err, postfix.ErrUnavailable) {
 		return nil, fmt.Errorf("%w: %w", ErrNoPostfix, err)
@@ -45,11 +41,28 @@ func startPostfix(ctx context.Context, dir, relay string, wrap []string) (*syste
 	}, nil
 }
 
-const postfixMain = `mydestination = example.test
-local_recipient_maps =
-mynetworks = 127.0.0.0/8
+// The lines of main.cf and master.cf.
+const (
+	commonMain = `mynetworks = 127.0.0.0/8
 smtpd_client_connection_count_limit = 0
-default_process_limit = %d
+default_process_limit = 120
 message_size_limit = 0
 mailbox_size_limit = 0
+virtual_mailbox_limit = 0
+in_flow_delay = 0
 `
+	holdingMain = `mydestination = example.test
+local_recipient_maps =
+smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetworks, reject
+`
+	deliveringMain = `mydestination =
+virtual_mailbox_domains = example.test
+smtpd_tls_security_level = may
+smtpd_tls_chain_files = %[1]s/key.pem, %[1]s/cert.pem
+virtual_transport = lmtp:inet:%[2]s
+`
+	deliveringServices = `tlsmgr unix - - n 1000? 1 tlsmgr
+scache unix - - n - 1 scache
+lmtp unix - - n - - lmtp
+`
+)

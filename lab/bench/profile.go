@@ -7,13 +7,12 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 )
 
 // profile records CPU profiles of all members during a measurement, and returns a function
 // that waits for them. It only logs errors.
-func (p Plan) profile(ctx context.Context, s *system, c Cell) (wait func()) {
+func (p Plan) profile(ctx context.Context, s *system, load string) (wait func()) {
 	var wg sync.WaitGroup
 	if p.Profiles == "" || s.boundary == nil {
 		return wg.Wait
@@ -23,7 +22,7 @@ func (p Plan) profile(ctx context.Context, s *system, c Cell) (wait func()) {
 		return wg.Wait
 	}
 	for _, m := range s.boundary.Members {
-		name := fmt.Sprintf("%s-%s-%s.pb.gz", s.name, m.Name, strings.NewReplacer(" ", "", ":", "x").Replace(c.String()))
+		name := fmt.Sprintf("%s-%s-%s.pb.gz", s.name, m.Name, load)
 		url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", m.HTTP, int((p.Warm + p.Time).Seconds()))
 		wg.Go(func() {
 			if err := save(ctx, url, filepath.Join(p.Profiles, name)); err != nil {

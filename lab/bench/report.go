@@ -1,13 +1,17 @@
 package bench
 
+// Figures that people copy into documents by hand outlive the code that they describe. So one run writes the whole page,
+// its chart, and the figures of the README. If a benchmark fails, the run writes nothing.
+
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -16,161 +20,182 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// gaps lists the benchmarks that failed, with their errors.
-type gaps []error
-
-func (g *gaps) add(name string, errs ...error) {
-	for _, err := range errs {
-		if err != nil {
-			*g = append(*g, fmt.Errorf("%s: %w", name, err))
-		}
-	}
+// report has all results of "make bench". Each list of systems has Postfix first, and then mailraft.
+type report struct {
+	conditions string
+	rounds     int
+	lives      [][]Lives // in the order of scenarios, and then real mail with P-256
+	accepted   []Row
+	slowSyncs  []Row
+	figures    Figures
 }
 
-// errNothing is returned if there are no results. The old document is then kept.
-var errNothing = errors.New("nothing was measured")
+// slowSyncTime is the delay that resembles a disk without a protected write cache.
+const slowSyncTime = 2 * time.Millisecond
 
-// Report runs all benchmarks and writes the document. If some fail, the document lists them,
-// and Report returns their errors.
-func (p Plan) Report(ctx context.Context, version, file string) error {
-	if _, err := handwritten(file); err != nil {
-		return err // check this before the benchmarks, which take a quarter of an hour
+// Report runs all benchmarks, and writes docs/benchmarks.md, its chart and the figures of README.md below root.
+func (p Plan) Report(ctx context.Context, root string) error {
+	commit, err := exec.Command("git", "-C", root, "describe", "--always", "--dirty", "--abbrev=8").Output()
+	if err != nil {
+		return fmt.Errorf("find the commit: %w", err)
 	}
-	began := time.Now()
-	var f Figures
-	p.after = func(ctx context.Context, s *system, rows []Row) error {
-		n := 0
-		for _, r := range rows {
-			for _, run := range r.Runs {
-				if r.System == s.name {
-					n += run.Messages
-				}
-			}
-		}
-		if err := p.restart(ctx, s, n, &f); err != nil {
-			return fmt.Errorf("restart a member: %w", err)
-		}
-		return nil
+	r := report{rounds: p.Rounds}
+	r.conditions = fmt.Sprintf("Commit `%s` (%s) and Postfix %s, on %s, %s",
+		bytes.TrimSpace(commit), runtime.Version(), postfix.Version(), machine(p.Dir), time.Now().UTC().Format(time.DateOnly))
+	if err := p.measureAll(ctx, &r); err != nil {
+		return err
 	}
-	var missing gaps
-	rows, errs := p.Run(ctx)
-	missing.add("comparison", errs...)
-	missing.add("idle sessions and failover", p.measureFailover(ctx, &f))
-	more, gone := p.extras(ctx)
-	missing = append(missing, gone...)
-	if !hasResults(rows) {
-		return errors.Join(append(missing, errNothing)...)
-	}
-	Table(p.Out, rows)
-	host := fmt.Sprintf("%s; mailraft %s (%s), Postfix %s; %s",
-		machine(p.Dir), version, runtime.Version(), cmp.Or(postfix.Version(), "not installed"),
-		began.UTC().Format(time.DateOnly))
-	if err := p.save(file, host, rows, f, more, missing); err != nil {
-		return errors.Join(append(missing, err)...)
-	}
-	fmt.Fprintf(p.Out, "%s written after %s\n", file, time.Since(began).Round(time.Second))
-	return errors.Join(missing...)
+	p.Out.Write(r.page())
+	return r.save(root)
 }
 
-// hasResults reports whether at least one run has a result.
-func hasResults(rows []Row) bool {
-	return slices.ContainsFunc(rows, func(r Row) bool { return len(r.counted()) > 0 })
-}
-
-func (p Plan) save(file, host string, rows []Row, f Figures, more extras, missing gaps) error {
-	notes, err := handwritten(file)
+// measureAll fills r with results.
+func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
+	if r.lives, err = p.Compare(ctx, RSA, scenarios...); err != nil {
+		return err
+	}
+	p256 := realMail
+	p256.Title = "real mail, with a P-256 certificate"
+	more, err := p.Compare(ctx, P256, p256)
 	if err != nil {
 		return err
 	}
-	var text bytes.Buffer
-	p.write(&text, host, rows, f, more, missing, notes)
-	return os.WriteFile(file, text.Bytes(), 0o644)
+	r.lives = append(r.lives, more...)
+
+	accept := p
+	accept.Cells = []Cell{{Size: 10 << 10, Sessions: 50}, {Size: 75 << 10, Sessions: 50}, {Size: 10 << 10, Sessions: 1}}
+	accept.after = r.figures.measureRestarts
+	var errs []error
+	if r.accepted, errs = accept.Run(ctx); errs != nil {
+		return errors.Join(errs...)
+	}
+	slow := p
+	slow.Dir = filepath.Join(p.Dir, "slow")
+	slow.SyncTime = slowSyncTime
+	slow.Cells = []Cell{{Size: 10 << 10, Sessions: 1}}
+	if r.slowSyncs, errs = slow.Run(ctx); errs != nil {
+		return errors.Join(errs...)
+	}
+	return p.measureFailover(ctx, &r.figures)
 }
 
-// handHeading is the first heading of the part that is written by hand. Report keeps this
-// part of the document.
-const handHeading = "## Other benchmarks\n"
+// readmeFigures matches the paragraph of the README that Report writes.
+var readmeFigures = regexp.MustCompile(`(?m)^<!-- "make bench" writes the next line\. -->\n.*\n`)
 
-// handwritten returns the part of the document that is written by hand.
-func handwritten(file string) ([]byte, error) {
-	text, err := os.ReadFile(file)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
+// save writes the documents.
+func (r report) save(root string) error {
+	readmeFile := filepath.Join(root, "README.md")
+	readme, err := os.ReadFile(readmeFile)
 	if err != nil {
-		return nil, fmt.Errorf("read the document: %w", err)
+		return err
 	}
-	if i := bytes.Index(text, []byte("\n"+handHeading)); i >= 0 {
-		return text[i+1:], nil
+	if !readmeFigures.Match(readme) {
+		return fmt.Errorf("%s has no line that matches %s", readmeFile, readmeFigures)
 	}
-	return nil, fmt.Errorf("%s has no heading %q, so the text that was written by hand would be lost", file, strings.TrimSpace(handHeading))
+	readme = readmeFigures.ReplaceAllLiteral(readme, []byte("<!-- \"make bench\" writes the next line. -->\n"+r.summary()+"\n"))
+	var chart bytes.Buffer
+	drawChart(&chart, r.bars())
+	return errors.Join(
+		os.WriteFile(filepath.Join(root, "docs", "benchmarks.md"), r.page(), 0o644),
+		os.WriteFile(filepath.Join(root, "docs", "pictures", "benchmarks.svg"), chart.Bytes(), 0o644),
+		os.WriteFile(readmeFile, readme, 0o644))
 }
 
-func (p Plan) write(w io.Writer, host string, rows []Row, f Figures, more extras, missing gaps, notes []byte) {
-	fmt.Fprintf(w, head, host)
-	missing.write(w)
-	fmt.Fprintf(w, method, p.Rounds, p.Warm, p.Time)
-	Table(w, rows)
-	var foreign []float64
-	for _, r := range rows {
-		for _, run := range r.counted() {
-			foreign = append(foreign, run.Foreign)
+// find returns the results of a scenario.
+func (r report) find(s Scenario) (postfix, mailraft Lives) {
+	systems := r.lives[slices.Index(scenarios, s)]
+	return systems[0], systems[1]
+}
+
+// summary returns the three figures of the README with their conditions.
+func (r report) summary() string {
+	postfix, busy := r.find(realMail)
+	_, idle := r.find(idleMail)
+	return fmt.Sprintf(summaryText, runtime.NumCPU(), busy.median(busy.result), busy.ratio(postfix),
+		idle.median(idle.result), r.figures.Accepts.Seconds())
+}
+
+const summaryText = "With three members and the load generator on %d processors, mailraft " +
+	"[delivers](docs/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
+	"with one copy), hands a single message to the mailbox server in **%.0f ms**, " +
+	"and accepts mail again **%.1f s** after its leader was killed."
+
+// bars returns all comparisons with Postfix.
+func (r report) bars() []bar {
+	var bars []bar
+	for _, systems := range r.lives {
+		postfix, mailraft := systems[0], systems[1]
+		b := bar{title: "delivered: " + mailraft.Scenario.Title, speed: mailraft.ratio(postfix)}
+		if mailraft.Scenario.Pause > 0 {
+			b.speed = 1 / b.speed // the ratio is one of times
+		}
+		bars = append(bars, b)
+	}
+	addRows := func(rows []Row, suffix string) {
+		for pair := range slices.Chunk(rows, 2) {
+			cell := pair[0].Cell
+			sessions := fmt.Sprintf("%d sessions", cell.Sessions)
+			if cell.Sessions == 1 {
+				sessions = "one session"
+			}
+			title := fmt.Sprintf("only accepted: %s, %s%s", sizeText(cell.Size), sessions, suffix)
+			bars = append(bars, bar{title: title, speed: Ratio(pair[1], pair[0])})
 		}
 	}
-	fmt.Fprintf(w, "\nOther programs and the kernel used %.2f processors during a run (median), and at most %.2f.\n",
-		median(foreign), foreign[len(foreign)-1])
+	addRows(r.accepted, "")
+	addRows(r.slowSyncs, ", slow disk")
+	return bars
+}
+
+// page returns the text of docs/benchmarks.md.
+func (r report) page() []byte {
+	var w bytes.Buffer
+	fmt.Fprintf(&w, headText, r.conditions, r.rounds)
+	var foreign []float64
+	for _, systems := range r.lives {
+		foreign = append(foreign, systems[1].median(func(run Life) float64 { return run.Foreign }))
+	}
 	if median(foreign) > busyMost {
-		io.WriteString(w, busyText)
+		w.WriteString(busyText)
 	}
-	f.write(w)
-	more.write(w)
-	io.WriteString(w, "\n")
-	w.Write(notes)
+	w.WriteString(deliveredText)
+	LifeTable(&w, r.lives)
+	w.WriteString(acceptedText)
+	Table(&w, r.accepted)
+	fmt.Fprintf(&w, "\nWith %s added to each sync of both systems:\n\n", slowSyncTime)
+	Table(&w, r.slowSyncs)
+
+	_, busy := r.find(realMail)
+	r.figures.Busy = int64(busy.median(func(run Life) float64 { return float64(run.Memory) }))
+	r.figures.Stored = busy.median(func(run Life) float64 { return run.Stored })
+	r.figures.write(&w)
+	return []byte(strings.ReplaceAll(w.String(), "´", "`"))
 }
 
-// reasonMost limits the length of each error in the document.
-const reasonMost = 300
+// The texts of the page. They have ´ for the character that would end a raw string.
+const (
+	headText = `# Benchmarks
 
-func (g gaps) write(w io.Writer) {
-	if len(g) == 0 {
-		return
-	}
-	io.WriteString(w, "\n**Not everything could be measured.** Missing:\n\n")
-	for _, err := range g {
-		fmt.Fprintf(w, "- %.*s\n", reasonMost, strings.Join(strings.Fields(err.Error()), " "))
-	}
-}
+This page shows how fast mailraft brings mail into mailboxes, compared with Postfix, and what a member needs. ´make bench´ writes all of it in one run. It needs root, and does not affect the Postfix of the host.
 
-const head = `# Benchmarks
+![The speed of mailraft relative to Postfix, as in the tables below](pictures/benchmarks.svg)
 
-This page shows how fast mailraft accepts mail, compared with Postfix. ` + "`make bench`" + ` repeats the benchmarks on your machine and
-writes this page. It needs root and Debian's package postfix. The Postfix of the host is not affected.
-
-%s.
+%s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default settings, except that Postfix runs without ´in_flow_delay´. They take turns in %d rounds. The tables show medians, and a ratio is the median of the ratios of the rounds. Ratios differ much between machines, so repeat the run on yours.
 `
+	busyText      = "\n**The machine was busy with other work, so these ratios are not reliable. Repeat the run on an idle machine.**\n"
+	deliveredText = `
+## From the sender to the mailbox
 
-const method = `
-## Accepting mail
-
-All programs run on one machine, with their data on the same disk. mailraft syncs three copies of each message and
-shares the processors with the load generator. Postfix syncs one copy.
-
-- Load: each session sends a message, waits for the reply, and sends the next one on the same connection. MAIL, RCPT and
-  DATA are pipelined. The content is random. The sessions are distributed over the three members.
-- Postfix: accepts and holds all mail (HOLD), with one copy and default sync settings.
-- mailraft: three voters with default settings, TLS between the members, and suspended queues. It replies 250 after two
-  members have synced the content and the log entry is committed and applied.
-- Rounds: %d. The systems take turns, in reverse order in every other round. Each measurement starts with synced disks,
-  warms up for %s and lasts %s. The table shows medians. The ratio is the median of the ratios of each round, because
-  single results depend on the machine.
-- written/content: bytes written for each byte of content and member (write_bytes in /proc/PID/io, without file system
-  metadata). Space that mailraft fills with zeroes in advance counts twice.
-- CPU: processor time of all processes of a system for each message. For mailraft this is the sum of three members.
+The clock runs until an LMTP server, which discards the mail, has the last message. Real mail has a new connection for each message, a certificate with RSA 2048, different senders and subjects, and log-normal sizes. The first two loads have 50 sessions. Processor time and written bytes are those of all three members, and include the tracking record and the expiry from the Safety Net.
 
 `
+	acceptedText = `
+## Accepting only
+
+Here the queues are suspended, as during an outage of the mailbox server, and the connections stay open without TLS. With one session mailraft must wait for two syncs in a row, first of the content and then of the Raft log. Postfix waits for one. "written/content" is for each member.
+
+`
+)
 
 // busyMost is more processor time than the kernel needs for the disk.
-const (
-	busyMost = 0.5
-	busyText = "\n**The machine was busy with other work, so these ratios are not reliable. Repeat the benchmarks on an idle machine.**\n"
-)
+const busyMost = 0.5

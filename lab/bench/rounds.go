@@ -207,7 +207,7 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 		all = append(all, s)
 	}
 	if p.Postfix {
-		s, err := startPostfix(ctx, filepath.Join(p.Dir, "postfix"), "", wrap)
+		s, err := startHoldingPostfix(ctx, filepath.Join(p.Dir, "postfix"), wrap)
 		started("Postfix", s, err)
 	}
 	startMailraft := func(name, exe, parameter string) {
@@ -229,13 +229,17 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 		startMailraft(p.Against, p.Exes[0], p.Against)
 	}
 	for _, exe := range p.Exes {
-		name := "mailraft"
-		if len(p.Exes) > 1 {
-			name = filepath.Base(filepath.Dir(exe))
-		}
-		startMailraft(name, exe, "")
+		startMailraft(p.nameOf(exe), exe, "")
 	}
 	return all, missing
+}
+
+// nameOf returns the name of a binary in the results. Several binaries have the names of their directories.
+func (p Plan) nameOf(exe string) string {
+	if len(p.Exes) == 1 {
+		return "mailraft"
+	}
+	return filepath.Base(filepath.Dir(exe))
 }
 
 // startBoundary starts three members with suspended queues, so that they accept mail but do
@@ -289,22 +293,17 @@ func (p Plan) measure(ctx context.Context, s *system, c Cell) (Run, error) {
 		return Run{}, context.Cause(ctx)
 	}
 	load := Load{Targets: s.targets, Sessions: c.Sessions, Size: c.Size, Warm: p.Warm, Time: p.Time, To: Recipient}
-	type moment struct {
-		usage
-		own, busy time.Duration
-	}
-	look := func() moment { return moment{usageOf(s.pids()), ownTime(), busyTime()} }
 	var begin, end moment
 	var looking sync.WaitGroup
 	looking.Go(func() {
 		if sleep(ctx, p.Warm) == nil {
-			begin = look()
+			begin = s.lookAtUsage()
 		}
 		if sleep(ctx, p.Time-20*time.Millisecond) == nil { // measure before the sessions end
-			end = look()
+			end = s.lookAtUsage()
 		}
 	})
-	profiled := p.profile(ctx, s, c)
+	profiled := p.profile(ctx, s, strings.NewReplacer(" ", "", ":", "x").Replace(c.String()))
 	run := Run{Result: load.Run(ctx)}
 	profiled()
 	looking.Wait()
@@ -315,9 +314,24 @@ func (p Plan) measure(ctx context.Context, s *system, c Cell) (Run, error) {
 		cpu := end.cpu - begin.cpu
 		run.CPU = cpu / time.Duration(run.Messages)
 		run.Written = float64(end.written-begin.written) / float64(run.Messages) / float64(c.Size) / float64(s.members)
-		run.Foreign = (end.busy - begin.busy - cpu - (end.own - begin.own)).Seconds() / p.Time.Seconds()
+		run.Foreign = end.foreignSince(begin).Seconds() / p.Time.Seconds()
 	}
 	return run, nil
+}
+
+// moment has the counters of a system, of the load generator and of the machine at one time.
+type moment struct {
+	usage
+	own, busy time.Duration
+}
+
+func (s *system) lookAtUsage() moment {
+	return moment{usage: usageOf(s.pids()), own: ownTime(), busy: busyTime()}
+}
+
+// foreignSince returns the processor time that neither the system nor the load generator has used.
+func (m moment) foreignSince(begin moment) time.Duration {
+	return (m.busy - begin.busy) - (m.cpu - begin.cpu) - (m.own - begin.own)
 }
 
 // boundaryOf returns the last system that is a mailraft boundary, or nil.

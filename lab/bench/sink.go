@@ -5,10 +5,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -18,9 +21,11 @@ type sink struct {
 	l    net.Listener
 	work sync.WaitGroup
 
+	roundTrip atomic.Int64 // nanoseconds by which the replies to each group of commands are delayed
+
 	mu    sync.Mutex
 	took  []time.Duration // guarded by mu
-	count int             // guarded by mu; all accepted messages
+	count int             // guarded by mu; the recipients of all accepted messages
 }
 
 // dueField is the header field with the time at which a message was due, in Unix nanoseconds.
@@ -51,7 +56,7 @@ func (s *sink) close() {
 	s.work.Wait()
 }
 
-// taken returns the number of accepted messages.
+// taken returns the number of deliveries, which is one for each recipient of a message.
 func (s *sink) taken() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,49 +73,55 @@ func (s *sink) latencies() []time.Duration {
 	return took
 }
 
+// serve answers the commands of one connection. It sends its replies when it has no more commands to read, so a client
+// that pipelines needs fewer round trips.
 func (s *sink) serve(c net.Conn) {
-	r, w := bufio.NewReader(c), bufio.NewWriter(c)
-	rcpts := 0
-	answer := func(text string) {
-		fmt.Fprintf(w, "%s\r\n", text)
-		if r.Buffered() == 0 {
-			w.Flush()
-		}
+	r := bufio.NewReaderSize(c, 64<<10)
+	replies := bytes.NewBufferString("220 sink\r\n")
+	flush := func() {
+		time.Sleep(time.Duration(s.roundTrip.Load()))
+		_, _ = replies.WriteTo(c) // the next read fails too
 	}
-	answer("220 sink")
+	var recipients []string
 	for {
-		line, err := r.ReadSlice('\n')
+		if r.Buffered() == 0 {
+			flush()
+		}
+		line, err := r.ReadString('\n')
 		if err != nil {
 			return
 		}
-		switch verb := string(bytes.ToUpper(line[:min(4, len(line))])); verb {
+		switch strings.ToUpper(line[:min(4, len(line))]) {
 		case "LHLO":
-			answer("250-sink\r\n250-PIPELINING\r\n250-ENHANCEDSTATUSCODES\r\n250 8BITMIME")
+			replies.WriteString("250-sink\r\n250-PIPELINING\r\n250-ENHANCEDSTATUSCODES\r\n250 8BITMIME\r\n")
 		case "RCPT":
-			rcpts++
-			answer("250 2.1.5 ok")
+			_, address, _ := strings.Cut(line, "<")
+			address, _, _ = strings.Cut(address, ">")
+			recipients = append(recipients, address)
+			replies.WriteString("250 2.1.5 OK\r\n")
 		case "DATA":
-			answer("354 end data with <CR><LF>.<CR><LF>")
-			w.Flush()
-			if !s.message(r) {
+			replies.WriteString("354 OK\r\n")
+			flush()
+			if !s.message(r, len(recipients)) {
 				return
 			}
-			for ; rcpts > 0; rcpts-- {
-				answer("250 2.0.0 accepted")
+			// Each reply differs, as those of Dovecot do, because mailraft stores the replies.
+			for _, address := range recipients {
+				fmt.Fprintf(replies, "250 2.0.0 <%s> %x Saved\r\n", address, rand.Uint64())
 			}
 		case "QUIT":
-			answer("221 2.0.0 bye")
-			w.Flush()
+			replies.WriteString("221 2.0.0 Bye\r\n")
+			flush()
 			return
 		default:
-			rcpts = 0
-			answer("250 2.0.0 ok")
+			recipients = recipients[:0]
+			replies.WriteString("250 2.0.0 OK\r\n")
 		}
 	}
 }
 
 // message reads a message up to the final dot.
-func (s *sink) message(r *bufio.Reader) bool {
+func (s *sink) message(r *bufio.Reader, recipients int) bool {
 	var due int64
 	for begun := true; ; {
 		line, err := r.ReadSlice('\n')
@@ -127,7 +138,8 @@ func (s *sink) message(r *bufio.Reader) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.count++; due != 0 {
+	s.count += recipients
+	if due != 0 {
 		s.took = append(s.took, time.Since(time.Unix(0, due)))
 	}
 	return true

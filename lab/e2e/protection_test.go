@@ -45,7 +45,7 @@ func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Durati
 
 // The leader is killed and then loses its disk while 2,000 messages are queued. The test
 // measures the time until all messages are redundant again, and until all members have all
-// content. docs/benchmarks.md shows the results.
+// content.
 func TestRedundancyRestored(t *testing.T) {
 	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "db/DB1")

@@ -1,0 +1,52 @@
+package bench
+
+// A table of ratios hides at first sight where mailraft wins and where it loses. This file draws them as bars.
+
+import (
+	"fmt"
+	"html"
+	"io"
+)
+
+// bar is one comparison with Postfix.
+type bar struct {
+	title string
+	speed float64 // how many times as fast mailraft is; below 1 it is slower
+}
+
+// The measures of the chart, in pixels.
+const (
+	chartWidth  = 760
+	titleWidth  = 380
+	barWidthMax = 320
+	rowHeight   = 28
+	headHeight  = 56
+)
+
+// drawChart writes an SVG picture with a bar for each comparison, and a line at the speed of Postfix.
+func drawChart(w io.Writer, bars []bar) {
+	fastest := 1.0
+	for _, b := range bars {
+		fastest = max(fastest, b.speed)
+	}
+	scale := barWidthMax / fastest
+	height := headHeight + len(bars)*rowHeight + 12
+	fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="13">`+"\n",
+		chartWidth, height)
+	fmt.Fprintln(w, `<rect width="100%" height="100%" fill="white"/>`)
+	fmt.Fprintln(w, `<text x="12" y="24" font-size="15" font-weight="bold">`+
+		`Speed of mailraft with three copies, relative to Postfix with one</text>`)
+	for i, b := range bars {
+		top := headHeight + i*rowHeight
+		color := "#2b7a4b"
+		if b.speed < 1 {
+			color = "#b5482a"
+		}
+		fmt.Fprintf(w, `<text x="%d" y="%d" text-anchor="end">%s</text>`+"\n", titleWidth-10, top+15, html.EscapeString(b.title))
+		fmt.Fprintf(w, `<rect x="%d" y="%d" width="%.0f" height="20" fill="%s"/>`+"\n", titleWidth, top, b.speed*scale, color)
+		fmt.Fprintf(w, `<text x="%.0f" y="%d">%.2f</text>`+"\n", titleWidth+max(b.speed, 1)*scale+6, top+15, b.speed)
+	}
+	postfix := titleWidth + scale
+	fmt.Fprintf(w, `<path d="M%.0f %d V%d" stroke="black" stroke-dasharray="4 3"/>`+"\n", postfix, headHeight-6, height-14)
+	fmt.Fprintf(w, `<text x="%.0f" y="%d" text-anchor="middle">Postfix</text>`+"\n</svg>\n", postfix, headHeight-10)
+}

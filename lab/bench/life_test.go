@@ -1,0 +1,125 @@
+package bench
+
+import (
+	"bytes"
+	"context"
+	"encoding/xml"
+	"net/mail"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestRealMailHasThePublishedSizes(t *testing.T) {
+	var sizes []float64
+	var sum float64
+	var l letter
+	for n := range realMail.Messages {
+		l = sharedCorpus().writeLetter(realMail, n, l.text[:0])
+		sizes = append(sizes, float64(len(l.text)))
+		sum += float64(len(l.text))
+	}
+	if kb := sum / float64(len(sizes)) / 1024; kb < 68 || kb > 88 {
+		t.Errorf("mean size %.0f KB, want about 75", kb)
+	}
+	if kb := median(sizes) / 1024; kb < 21 || kb > 28 {
+		t.Errorf("median size %.0f KB, want about 24", kb)
+	}
+}
+
+func TestLettersNeedNoDotStuffing(t *testing.T) {
+	for n := range 200 {
+		text := sharedCorpus().writeLetter(realMail, n, nil).text
+		if _, err := mail.ReadMessage(bytes.NewReader(text)); err != nil {
+			t.Fatalf("letter %d: %v", n, err)
+		}
+		if bytes.Contains(text, []byte("\n.")) {
+			t.Fatalf("letter %d has a line that begins with a dot", n)
+		}
+	}
+}
+
+func TestScenarioFailsIfMailDoesNotArrive(t *testing.T) {
+	addr, accepted := startTestServer(t)
+	mailboxes, err := newSink()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mailboxes.close()
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		for accepted.Load() < 3 && ctx.Err() == nil {
+			time.Sleep(time.Millisecond)
+		}
+		cancel()
+	}()
+	s := Scenario{Messages: 3, Sessions: 1, Size: 1000, Recipients: 1}
+	if _, err := s.run(ctx, []string{addr}, mailboxes); err == nil {
+		t.Error("mail that was accepted but not delivered has a rate")
+	}
+}
+
+// exampleReport returns results in which mailraft has twice the rate of Postfix, and four times its latency.
+func exampleReport() report {
+	r := report{conditions: "Commit X", rounds: 1, figures: Figures{Accepts: 600 * time.Millisecond}}
+	for _, s := range scenarios {
+		r.lives = append(r.lives, []Lives{
+			{System: "Postfix", Scenario: s, Runs: []Life{{Rate: 100, Latency: 2 * time.Millisecond}}},
+			{System: "mailraft", Scenario: s, Runs: []Life{{Rate: 200, Latency: 8 * time.Millisecond}}},
+		})
+	}
+	for i, system := range []string{"Postfix", "mailraft"} {
+		run := Run{Result: Result{Messages: 100 * (i + 1), Time: time.Second}}
+		r.accepted = append(r.accepted, Row{System: system, Cell: Cell{Size: 10 << 10, Sessions: 1}, Runs: []Run{run}})
+	}
+	return r
+}
+
+func TestChartShowsALongerLatencyAsALoss(t *testing.T) {
+	var speeds []float64
+	for _, b := range exampleReport().bars() {
+		speeds = append(speeds, b.speed)
+	}
+	if want := []float64{2, 2, 2, 0.25, 2}; !slices.Equal(speeds, want) {
+		t.Errorf("speeds %v, want %v", speeds, want)
+	}
+}
+
+func TestReportWritesPageChartAndReadme(t *testing.T) {
+	root := t.TempDir()
+	if err := os.MkdirAll(filepath.Join(root, "docs", "pictures"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	read := func(name string) string {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	before := read("../../README.md")
+	if err := os.WriteFile(filepath.Join(root, "README.md"), []byte(before), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := exampleReport().save(root); err != nil {
+		t.Fatal(err)
+	}
+	after := read(filepath.Join(root, "README.md"))
+	for _, figure := range []string{"**200 messages per second**", "2.0 times", "**8 ms**", "**0.6 s**"} {
+		if !strings.Contains(after, figure) {
+			t.Errorf("the README lacks %q", figure)
+		}
+	}
+	if readmeFigures.ReplaceAllString(after, "") != readmeFigures.ReplaceAllString(before, "") {
+		t.Error("other lines of the README have changed")
+	}
+	if page := read(filepath.Join(root, "docs", "benchmarks.md")); strings.Contains(page, "%!") {
+		t.Errorf("the page is badly formatted:\n%s", page)
+	}
+	if err := xml.Unmarshal([]byte(read(filepath.Join(root, "docs", "pictures", "benchmarks.svg"))), new(any)); err != nil {
+		t.Errorf("the chart is no XML: %v", err)
+	}
+}
