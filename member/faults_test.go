@@ -88,7 +88,7 @@ func TestChangedConfigurationIsChecked(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	password := filepath.Join(t.TempDir(), "isp.password")
 	h.writeConfig(password, "secret\n")
-	path, text := h.useFile(fmt.Sprintf("[deliver.credential.isp]\nuser = \"u\"\npassword-file = %q\n", password))
+	path, text := h.useFile(fmt.Sprintf("[deliver.credential.isp]\nhosts = [\"isp.test\"]\nuser = \"u\"\npassword-file = %q\n", password))
 	for _, tt := range []struct{ name, text, want string }{
 		{"unchanged", text, ""},
 		{"a comment", "# by ann\n" + text, ""},

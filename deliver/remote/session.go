@@ -182,9 +182,9 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	if t.Credential == nil {
 		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q", s.name, name)
 	}
-	c, err := t.Credential(name)
+	c, err := t.Credential(name, s.target.addr)
 	if err != nil {
-		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q: %v", s.name, name, err)
+		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q for it: %v", s.name, name, err)
 	}
 	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
 	defer stop()

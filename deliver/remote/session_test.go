@@ -165,13 +165,17 @@ func TestLogin(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			f := &fakeServer{tls: c.offer, extensions: c.extensions, script: c.script}
 			tr := transportWith(t, directory.NextHop{Credential: "isp", TLS: directory.TLSRequired})
-			tr.Credential = func(name string) (Credential, error) {
+			server := f.listen(t)
+			tr.Credential = func(name, addr string) (Credential, error) {
+				if addr != server {
+					t.Errorf("the credential was requested for %s, and not for %s", addr, server)
+				}
 				if name != "isp" {
 					t.Errorf("credential %q was requested", name)
 				}
 				return Credential{"isp-user", "s3cret"}, c.credentialErr
 			}
-			answers := send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test"))
+			answers := send(t, tr, newAttempt("smtp://"+server, "a@x.test"))
 			wantAnswers(t, answers, c.want)
 			if got := strings.Join(f.logins, ","); got != c.login {
 				t.Errorf("login %q, want %q", got, c.login)

@@ -33,8 +33,8 @@ type Transport struct {
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Hop returns the settings for an address. If it is nil, the defaults apply.
 	Hop func(addr string) directory.NextHop
-	// Credential is called at each login. If it is nil, there are no credentials.
-	Credential func(name string) (Credential, error)
+	// Credential is called at each login, with the host:port that would get the password. If it is nil, there are no credentials.
+	Credential func(name, addr string) (Credential, error)
 
 	mu     sync.Mutex
 	idle   map[target][]*session // the one used last is at the end

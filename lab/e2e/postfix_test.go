@@ -38,7 +38,7 @@ func TestPostfixAsNextHop(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	writeText(t, password, "wrong\n", 0o600)
 	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
-		return text + fmt.Sprintf("\n[deliver.credential.isp]\nuser = \"boundary\"\npassword-file = %q\n", password)
+		return text + fmt.Sprintf("\n[deliver.credential.isp]\nhosts = [\"127.0.0.1\"]\nuser = \"boundary\"\npassword-file = %q\n", password)
 	}})
 	n.start(b)
 	hop := "smtp://" + n.Addr

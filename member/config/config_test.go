@@ -30,7 +30,7 @@ func TestDeliverConfig(t *testing.T) {
 		return Load(path)
 	}
 	c, err := load("hello = \"out.example\"\nsource-address = [\"127.0.0.5\", \"::1\"]\nresolvers = [\"127.0.0.1\", \"[::1]:5353\", \"::1\"]\n" +
-		"[deliver.credential.isp]\nuser = \"u\"\npassword-file = \"" + password + "\"\n")
+		"[deliver.credential.isp]\nhosts = [\"relay.test\"]\nuser = \"u\"\npassword-file = \"" + password + "\"\n")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,10 +38,20 @@ func TestDeliverConfig(t *testing.T) {
 		!slices.Equal(d.Resolvers, []string{"127.0.0.1:53", "[::1]:5353", "[::1]:53"}) {
 		t.Errorf("%+v", d)
 	}
-	if got, err := c.Deliver.Login("isp"); err != nil || got.User != "u" || got.Password != "s3 cret" {
+	if got, err := c.Deliver.Login("isp", "Relay.test:587"); err != nil || got.User != "u" || got.Password != "s3 cret" {
 		t.Errorf("%s, %v", got, err)
 	}
-	if _, err := c.Deliver.Login("other"); err == nil {
+	if got, _ := c.Deliver.Login("isp", "thief.test:587"); got.Password != "" {
+		t.Error("a server that is not listed gets the password")
+	}
+	c.Deliver.Credentials["old"] = Credential{User: "u", PasswordFile: password}
+	if got, _ := c.Deliver.Login("old", "relay.test:587"); got.Password != "" {
+		t.Error("a credential without hosts gives its password away")
+	}
+	if err := c.Deliver.Check(); err == nil || !strings.Contains(err.Error(), "credential.old: want hosts") {
+		t.Errorf("a credential without hosts is not reported: %v", err)
+	}
+	if _, err := c.Deliver.Login("other", "relay.test:587"); err == nil {
 		t.Error("a missing credential was found")
 	}
 	for text, want := range map[string]string{

@@ -32,9 +32,13 @@ type Deliver struct {
 // Credential is a login at a next hop. The password is the first line of a file of
 // its own, so that it is neither in the configuration nor in the replicated state.
 // The file is read at each login, so a new password needs no restart.
+//
+// The servers that may get the password are listed here, and not in the replicated state,
+// because every administrator of the boundary can change that state.
 type Credential struct {
-	User         string `toml:"user"`
-	PasswordFile string `toml:"password-file"`
+	Hosts        []string `toml:"hosts"` // as in the addresses of next hops and copies; host:port allows only this port
+	User         string   `toml:"user"`
+	PasswordFile string   `toml:"password-file"`
 }
 
 // complete reads the addresses. Its error names the first invalid key.
@@ -70,10 +74,14 @@ func (d *Deliver) complete() error {
 // Sources returns the local addresses of connections to other servers.
 func (d *Deliver) Sources() []netip.Addr { return d.sources }
 
-// Check returns an error if the password of a credential cannot be read.
+// Check returns an error if a credential cannot be used.
 func (d *Deliver) Check() error {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
-		if _, err := d.Login(name); err != nil {
+		c := d.Credentials[name]
+		if len(c.Hosts) == 0 {
+			return fmt.Errorf("deliver.credential.%s: want hosts, the servers that may get the password", name)
+		}
+		if _, err := c.readPassword(); err != nil {
 			return fmt.Errorf("deliver.credential.%s: %w", name, err)
 		}
 	}
@@ -85,14 +93,23 @@ func (d *Deliver) Check() error {
 	return nil
 }
 
-// Login reads the user and the password of a credential.
-func (d *Deliver) Login(name string) (remote.Credential, error) {
+// Login reads the user and the password of a credential for the server at addr, which is host:port.
+func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 	c, ok := d.Credentials[name]
 	if !ok {
 		return remote.Credential{}, fmt.Errorf("the configuration has no [deliver.credential.%s]", name)
 	}
+	if !c.isFor(addr) {
+		return remote.Credential{}, fmt.Errorf("%s is not among the hosts of [deliver.credential.%s]", addr, name)
+	}
 	password, err := c.readPassword()
 	return remote.Credential{User: c.User, Password: password}, err
+}
+
+// isFor reports whether the password may be sent to the server at addr.
+func (c Credential) isFor(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr) // the path of a socket has no host
+	return slices.ContainsFunc(c.Hosts, func(name string) bool { return strings.EqualFold(name, host) || strings.EqualFold(name, addr) })
 }
 
 func (c Credential) readPassword() (string, error) {

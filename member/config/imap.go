@@ -6,19 +6,13 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
-	"strings"
 
 	"mailraft/deliver/inventory"
 )
 
 // IMAP is a master user, with which this member asks mailbox servers which messages a mailbox has. After a
 // failover, the member then delivers only the missing messages again.
-//
-// The password of a master user can read all mail. So the servers that may get it are listed in the configuration
-// file. They are not in the replicated state, because every administrator of the boundary can change that.
 type IMAP struct {
-	Hosts []string `toml:"hosts"` // as in the IMAP addresses of copies; host:port allows only this port
 	Credential
 	CAFile string `toml:"ca-file"` // CAs of the servers' certificates, PEM; default: those of the system
 }
@@ -35,11 +29,8 @@ func (d *Deliver) completeIMAP() error {
 
 // MasterLogin implements inventory.LoginFunc. It reads the files each time, so a new password needs no restart.
 func (d *Deliver) MasterLogin(host, port string) (inventory.Login, error) {
-	isServer := func(name string) bool {
-		return strings.EqualFold(name, host) || strings.EqualFold(name, net.JoinHostPort(host, port))
-	}
 	for _, c := range d.IMAP {
-		if slices.ContainsFunc(c.Hosts, isServer) {
+		if c.isFor(net.JoinHostPort(host, port)) {
 			return c.readLogin()
 		}
 	}
