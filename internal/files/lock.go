@@ -40,15 +40,15 @@ func LockDir(dir string) (release func(), err error) {
 func lockFile(dir string) string { return filepath.Join(dir, "LOCK") }
 
 // MakeDir creates a data directory if it does not exist. It returns ErrForeign if this
-// process is root and the directory belongs to another user, who could not read files that
-// root creates. This is allowed if root has used the directory before.
+// process is root and the directory belongs to another user. That user could not read files that
+// root creates, and could place links that make root overwrite any file of the host.
 func MakeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make data directory: %w", err)
 	}
 	owner := ownerOf(dir)
 	isForeign := owner != rootUID && owner != noOwner
-	if os.Geteuid() == rootUID && isForeign && ownerOf(lockFile(dir)) != rootUID {
+	if os.Geteuid() == rootUID && isForeign {
 		return newForeignError(dir, owner)
 	}
 	return nil

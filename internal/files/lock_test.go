@@ -24,7 +24,7 @@ func TestDirectoryIsLockedForOneProcess(t *testing.T) {
 	release()
 }
 
-// Root would create files that the owner of the directory cannot read.
+// Root would create files that the owner of the directory cannot read, and would follow the links of that owner.
 func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files away")
@@ -40,12 +40,10 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
 		t.Errorf("these files were created: %v", left)
 	}
-	if err := os.WriteFile(lockFile(dir), nil, 0o600); err != nil {
+	if err := os.Symlink("/etc/passwd", lockFile(dir)); err != nil {
 		t.Fatal(err)
 	}
-	release, err := LockDir(dir) // root has used the directory before
-	if err != nil {
-		t.Fatal(err)
+	if _, err := LockDir(dir); !errors.Is(err, ErrForeign) {
+		t.Errorf("got error %v with a link to a file of root, want ErrForeign", err)
 	}
-	release()
 }
