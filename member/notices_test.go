@@ -125,7 +125,7 @@ func encodePKCS8(t *testing.T, key any) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: b})
 }
 
-// verifySignature checks the signature with the DNS record that mailraft prints.
+// verifySignature checks the signature with the DNS record that mailraft prints. An added field must make it invalid.
 func verifySignature(t *testing.T, c *config.Config, text string) {
 	t.Helper()
 	key, err := c.SigningKey()
@@ -137,12 +137,19 @@ func verifySignature(t *testing.T, c *config.Config, text string) {
 		t.Fatal(err)
 	}
 	name, value, _ := strings.Cut(record, ". TXT ")
-	found, err := dkim.VerifyWithOptions(strings.NewReader(text), &dkim.VerifyOptions{LookupTXT: func(domain string) ([]string, error) {
+	options := &dkim.VerifyOptions{LookupTXT: func(domain string) ([]string, error) {
 		if domain != name {
 			return nil, fmt.Errorf("no record for %s", domain)
 		}
 		return []string{strings.ReplaceAll(strings.Trim(value, `"`), `" "`, "")}, nil
-	}})
+	}}
+	for _, field := range []string{"Subject", "To", "Reply-To", "Cc", "Content-Type"} {
+		found, _ := dkim.VerifyWithOptions(strings.NewReader(field+": forged\r\n"+text), options)
+		if len(found) == 1 && found[0].Err == nil {
+			t.Errorf("the signature stays valid with an added field %s", field)
+		}
+	}
+	found, err := dkim.VerifyWithOptions(strings.NewReader(text), options)
 	if err != nil || len(found) != 1 || found[0].Err != nil || found[0].Domain != "example.org" {
 		t.Errorf("signatures %+v, %v, want a valid one of example.org, in:\n%s", found, err, text)
 	}

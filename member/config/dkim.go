@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/emersion/go-msgauth/dkim"
@@ -73,9 +74,18 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 		Domain:                 best.Domain,
 		Selector:               best.Selector,
 		Signer:                 key,
+		HeaderKeys:             slices.Repeat(signedFields, 2),
 		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
 		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
 	}, nil
+}
+
+// signedFields are the header fields of notices and alerts, and others that mail programs show. A signature lists each
+// field twice, which is more often than it occurs. So a stranger who gets a notice cannot add a field, and send the notice
+// to others with a valid signature (RFC 6376 §8.15).
+var signedFields = []string{
+	"From", "Sender", "Reply-To", "To", "Cc", "Subject", "Date", "Message-ID", "In-Reply-To", "References", "Auto-Submitted",
+	"MIME-Version", "Content-Type", "Content-Transfer-Encoding", "Content-Disposition", "List-Unsubscribe",
 }
 
 // rsaBitsMin is the size below which receivers ignore a signature (RFC 8301 §3.2).
