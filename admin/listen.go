@@ -8,7 +8,7 @@ import (
 )
 
 // Listen opens a Unix socket for the API at path. The socket has no authentication, so mode decides who can
-// connect to it: 0600 allows only the current user, and 0660 also the user's group. A process that crashes
+// connect to it: 0600 allows only the current user, and 0660 also the socket's group. A process that crashes
 // leaves its socket behind, so Listen replaces a socket on which no process answers.
 func Listen(path string, mode os.FileMode) (net.Listener, error) {
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {

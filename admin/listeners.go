@@ -6,8 +6,13 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"os/user"
 	"slices"
+	"strconv"
 	"time"
+
+	"mailraft/admin/api"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -55,10 +60,27 @@ func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 	ls.Add("the HTTP listener", server, func() (net.Listener, error) { return net.Listen("tcp", addr) })
 }
 
-// AddMonitor adds the socket for monitoring, to which the group of this user can also connect.
+// AddMonitor adds the socket for monitoring, to which api.MonitorGroup can also connect.
 func (ls *Listeners) AddMonitor(path string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("monitor"))
-	ls.Add("the socket for monitoring", server, func() (net.Listener, error) { return Listen(path, 0o660) })
+	ls.Add("the socket for monitoring", server, func() (net.Listener, error) { return listenForMonitors(path) })
+}
+
+func listenForMonitors(path string) (net.Listener, error) {
+	group, err := user.LookupGroup(api.MonitorGroup)
+	if err != nil {
+		return Listen(path, 0o600) // this host has no users for monitoring
+	}
+	l, err := Listen(path, 0o660)
+	if err != nil {
+		return nil, err
+	}
+	gid, _ := strconv.Atoi(group.Gid) // always a number on Unix
+	if err := os.Chown(path, os.Geteuid(), gid); err != nil {
+		l.Close()
+		return nil, fmt.Errorf("give the socket to the group %s: %w", group.Name, err)
+	}
+	return l, nil
 }
 
 // Open opens and serves the listeners that are closed, and describes those that stay closed.

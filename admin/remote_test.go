@@ -107,7 +107,7 @@ func TestMonitorsSeeNoAddresses(t *testing.T) {
 	}
 }
 
-// The socket in /run/mailraft is for the group of the service, and needs no certificate.
+// The socket in /run/mailraft is for monitoring programs, and needs no certificate.
 func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}

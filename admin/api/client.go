@@ -48,8 +48,12 @@ func NewClient(path string) *Client {
 	return &Client{http: http.Client{Transport: &http.Transport{DialContext: dial}}, path: path, local: true}
 }
 
-// MonitorSocket is where the group of the service can ask for the status of the member.
-const MonitorSocket = "/run/mailraft/status.sock"
+// MonitorSocket is where the users in MonitorGroup can ask for the status of the member. The group of the
+// service is not used for this, because that group reads keys and passwords.
+const (
+	MonitorSocket = "/run/mailraft/status.sock"
+	MonitorGroup  = "mailraft-status"
+)
 
 // NewRemoteClient returns a client of the first member in addrs that answers. dial opens a TLS
 // connection with a client certificate.

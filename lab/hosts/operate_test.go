@@ -48,6 +48,8 @@ func TestPackage(t *testing.T) {
 	}
 	a.awaitHealthy()
 	a.startFrontend("host1")
+	a.checkUsers("host1")
+	a.checkImportTimer("host1", operate)
 	stop := server.send(t)
 
 	debianHosts(t, "", "kill", "host3")
@@ -101,7 +103,7 @@ func TestPackage(t *testing.T) {
 // startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
 func (a *administrator) startFrontend(host string) {
 	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "\ntls-", "\n# tls-")
-	debianHosts(a.t, p.Block(`name     = "fe1"`), "run", host, "--", "tee", "/etc/mailraft/frontend.toml")
+	debianHosts(a.t, p.Block(`name     = "fe1"`), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
 	for _, block := range p.Section("Set up a front end") {
 		a.play(host, block)
 	}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Creates the user, the directories and the configuration, and prints the next command. It starts
+# Creates the users, the directories and the configuration, and prints the next command. It starts
 # nothing, so that installing the package opens no port.
 set -eu
 
@@ -12,9 +12,13 @@ config=/etc/mailraft/mailraft.toml
 data=/var/lib/mailraft
 
 getent passwd mailraft >/dev/null || useradd --system --user-group --home-dir $data --shell /usr/sbin/nologin mailraft
+getent passwd mailraft-frontend >/dev/null ||
+	useradd --system --user-group --home-dir $data-frontend --shell /usr/sbin/nologin mailraft-frontend
+getent group mailraft-status >/dev/null || groupadd --system mailraft-status
+[ -d /etc/mailraft-frontend ] || install -d -m 750 -g mailraft-frontend /etc/mailraft-frontend
 [ -d /etc/mailraft ] || install -d -m 750 -g mailraft /etc/mailraft
 [ -d $data ] || install -d -m 700 -o mailraft -g mailraft $data # the service may run as another user
-[ -d $data-frontend ] || install -d -m 700 -o mailraft -g mailraft $data-frontend
+[ -d $data-frontend ] || install -d -m 700 -o mailraft-frontend -g mailraft-frontend $data-frontend
 [ -e $config ] || install -m 640 -g mailraft /usr/share/mailraft/mailraft.toml $config
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
 

@@ -8,7 +8,7 @@ case "$1" in
 purge)
 	[ -x /usr/local/bin/mailraft ] || rm -f /etc/mailraft/mailraft.toml
 	[ -x /usr/local/bin/mailraft ] || rm -rf /etc/mailraft/dovecot-sync.env $data-dovecot
-	rmdir --ignore-fail-on-non-empty /etc/mailraft /var/lib/mailraft-frontend 2>/dev/null || true
+	rmdir --ignore-fail-on-non-empty /etc/mailraft /etc/mailraft-frontend /var/lib/mailraft-frontend 2>/dev/null || true
 	;;
 remove | 0) [ ! -d /run/systemd/system ] || systemctl daemon-reload ;;
 *) exit 0 ;;

@@ -1,0 +1,68 @@
+//go:build e2e
+
+// Each program that the package starts, and each monitoring program, gets only the rights that it needs. This file
+// checks these rights on a machine that runs a member and a front end.
+
+package hosts
+
+import (
+	"strings"
+
+	"mailraft/lab/page"
+)
+
+const (
+	keyOfMember = "/etc/mailraft/mx.key"
+	secret      = "text-of-a-secret"
+)
+
+// checkUsers checks what the user of the front end and the user of a monitoring program can do.
+func (a *administrator) checkUsers(host string) {
+	a.typeCommand(host, "echo "+secret+" | install -m 640 -g mailraft /dev/stdin "+keyOfMember)
+	a.typeCommand(host, "useradd nagios")
+	a.typeCommand(host, "usermod -a -G mailraft-status nagios")
+	frontend := strings.TrimSpace(a.typeCommand(host, "stat -c %U /proc/$(systemctl show --property=MainPID --value mailraft-frontend)"))
+	content := strings.TrimSpace(a.typeCommand(host, "ls /var/lib/mailraft/content/*.seg | head -1"))
+	may := func(user, command string) bool {
+		_, err := tryDebianHosts("", "run", host, "--", "runuser", "-u", user, "--", "sh", "-c", command)
+		return err == nil
+	}
+	for _, command := range []string{"head -c1 " + content, "cat " + keyOfMember, "mailraft message list"} {
+		if !may("mailraft", command) {
+			a.t.Errorf("the user of the member cannot run: %s", command)
+		}
+		for _, user := range []string{frontend, "nagios"} {
+			if may(user, command) {
+				a.t.Errorf("%s can run: %s", user, command)
+			}
+		}
+	}
+	const askStatus = "mailraft status | grep host2"
+	if may(frontend, askStatus) {
+		a.t.Error("the user of the front end can ask the member for the status")
+	}
+	if !may("nagios", askStatus) {
+		a.t.Error("the group mailraft-status cannot ask for the status")
+	}
+}
+
+// checkImportTimer imports a list with the unit of the timer. Then the list is replaced by links to secrets, which
+// must not appear in the journal.
+func (a *administrator) checkImportTimer(host string, operate *page.Page) {
+	const list, unit = "/etc/postfix/relay_recipients", "mailraft-import@etc-postfix-relay_recipients.service"
+	a.typeCommand(host, "mkdir -p /etc/postfix && echo 'listed@example.org OK' >"+list)
+	a.typeCommand(host, "set -e\n"+operate.Block("unit=$(systemd-escape"))
+	a.typeCommand(host, "systemctl stop "+strings.Replace(unit, ".service", ".timer", 1))
+	a.typeCommand(host, "systemctl start "+unit)
+	a.typeCommand(host, "mailraft directory mailbox list | grep listed@example.org")
+
+	a.typeCommand(host, "install -m 600 "+keyOfMember+" /etc/file-of-root")
+	a.typeCommand(host, "install -m 600 -o mailraft "+keyOfMember+" /var/lib/mailraft/file-of-member")
+	for _, target := range []string{"/etc/file-of-root", keyOfMember, "/var/lib/mailraft/file-of-member"} {
+		a.typeCommand(host, "ln -sf "+target+" "+list+" && systemctl reset-failed && ! systemctl start "+unit)
+	}
+	if out := a.typeCommand(host, "journalctl --sync && journalctl --no-pager -o cat -u "+unit); strings.Contains(out, secret) {
+		a.t.Errorf("the import has read a secret through a link:\n%s", out)
+	}
+	a.typeCommand(host, "rm /var/lib/mailraft/file-of-member")
+}
