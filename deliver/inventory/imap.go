@@ -47,6 +47,14 @@ const stepTimeout = time.Minute
 
 var errNoAnswer = fmt.Errorf("no answer within %v", stepTimeout)
 
+// serverError is an error that may quote the server. Its text is one short line, because it appears in the status and in alerts.
+type serverError struct{ error }
+
+const errorTextMax = 500
+
+func (e serverError) Error() string { return mail.CleanText(e.error.Error(), errorTextMax) }
+func (e serverError) Unwrap() error { return e.error }
+
 // Read returns the inventory of a mailbox at an address such as imaps://host. It has all messages that were accepted
 // at since or later. Read returns an error if the login fails, or if INBOX cannot be read.
 func Read(ctx context.Context, findLogin LoginFunc, addr, mailbox string, since mail.Time) (Inventory, error) {
@@ -63,7 +71,7 @@ func Read(ctx context.Context, findLogin LoginFunc, addr, mailbox string, since 
 		err = s.readMailbox()
 	}
 	if err != nil {
-		return Inventory{}, fmt.Errorf("read mailbox %s at %s: %w", mailbox, addr, cmp.Or(context.Cause(ctx), err))
+		return Inventory{}, fmt.Errorf("read mailbox %s at %s: %w", mailbox, addr, serverError{cmp.Or(context.Cause(ctx), err)})
 	}
 	_ = s.client.Logout().Wait() // the inventory is complete
 	return s.Inventory, nil
@@ -157,7 +165,7 @@ func (s *scan) readMailbox() error {
 		for _, folder := range folders {
 			err := s.readFolder(folder)
 			if refusal := (*imap.Error)(nil); errors.As(err, &refusal) { // the other folders can still be read
-				s.Unreadable = fmt.Errorf("folder %s: %w", folder, err)
+				s.Unreadable = serverError{fmt.Errorf("folder %s: %w", folder, err)}
 			} else if err != nil {
 				return fmt.Errorf("folder %s: %w", folder, err)
 			}

@@ -122,3 +122,17 @@ func TestLoginTestOpensNoFolder(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
+	const folder = "Lists&ABs-" // "Lists" and ESC, in modified UTF-7
+	f := newFakeServer(t)
+	f.folders[folder] = nil
+	f.refusals["EXAMINE "+folder] = true
+	found, err := read(t)
+	if err != nil || found.Unreadable == nil {
+		t.Fatalf("got the errors %v and %v, want only an unreadable folder", err, found.Unreadable)
+	}
+	if text := found.Unreadable.Error(); strings.Contains(text, "\x1b") {
+		t.Errorf("got %q", text)
+	}
+}
