@@ -99,7 +99,7 @@ var outageControls = []control{
 		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "two members that swap their addresses do not find each other"},
 	{build.Edit{File: "member/peering/addresses.go", Old: "who.Member != 0 && who.Member != id", New: "false"},
 		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "a call reaches the member that has taken over an address"},
-	{build.Edit{File: "frontend/identity.go", Old: "boundary frontend remove %s;", New: "%s;"},
+	{build.Edit{File: "frontend/identity.go", Old: `"mailraft boundary frontend remove"`, New: `""`},
 		[]string{"TestExpiredCertificateNamesTheRemedy"}, "a front end with an expired certificate does not say what to do"},
 	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = now.Add(probeMax)", New: "_ = probeMax"},
 		[]string{"TestMailIsNotReturnedWhileOthersReachItsDestination"}, "mail is returned although another member can deliver it"},
