@@ -247,7 +247,8 @@ func (f Figures) write(w io.Writer) {
 const failoverText = `
 ## Failover
 
-The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](guarantees.md) has the times of other failures.
+The first three times are medians of %d kills, with ´shadow-resubmit-time-span´ set to %s. [Guarantees](guarantees.md) has
+the times of other failures.
 
 | measurement | result |
 |---|--:|

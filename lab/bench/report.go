@@ -176,23 +176,31 @@ func (r report) page() []byte {
 const (
 	headText = `# Benchmarks
 
-This page shows how fast mailraft brings mail into mailboxes, compared with Postfix, and what a member needs. ´make bench´ writes all of it in one run. It needs root, and does not affect the Postfix of the host.
+This page shows how fast mailraft brings mail into mailboxes, compared with Postfix, and what a member needs. ´make bench´
+writes all of it in one run. It needs root, and does not affect the Postfix of the host.
 
 ![The speed of mailraft relative to Postfix, as in the tables below](pictures/benchmarks.svg)
 
-%s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default settings, except that Postfix runs without ´in_flow_delay´. They take turns in %d rounds. The tables show medians, and a ratio is the median of the ratios of the rounds. Ratios differ much between machines, so repeat the run on yours.
+%s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default
+settings, except that Postfix runs without ´in_flow_delay´. They take turns in %d rounds. The tables show medians, and a
+ratio is the median of the ratios of the rounds. Ratios differ much between machines, so repeat the run on yours.
 `
 	busyText      = "\n**The machine was busy with other work, so these ratios are not reliable. Repeat the run on an idle machine.**\n"
 	deliveredText = `
 ## From the sender to the mailbox
 
-The clock runs until an LMTP server, which discards the mail, has the last message. Real mail has a new connection for each message, a certificate with RSA 2048, different senders and subjects, and log-normal sizes. The first two loads have 50 sessions. Processor time and written bytes are those of all three members, and include the tracking record and the expiry from the Safety Net.
+The clock runs until an LMTP server, which discards the mail, has the last message. Real mail has a new connection for each
+message, a certificate with RSA 2048, different senders and subjects, and log-normal sizes. The first two loads have 50
+sessions. Processor time and written bytes are those of all three members, and include the tracking record and the expiry
+from the Safety Net.
 
 `
 	acceptedText = `
 ## Accepting only
 
-Here the queues are suspended, as during an outage of the mailbox server, and the connections stay open without TLS. With one session mailraft must wait for two syncs in a row, first of the content and then of the Raft log. Postfix waits for one. "written/content" is for each member.
+Here the queues are suspended, as during an outage of the mailbox server, and the connections stay open without TLS. With one
+session mailraft must wait for two syncs in a row, first of the content and then of the Raft log. Postfix waits for one.
+"written/content" is for each member.
 
 `
 )
