@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
@@ -31,6 +32,9 @@ func (s *Server) Remote(c Clients) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		role, err := c.Role(r)
 		w.Header().Set(api.HeaderRole, string(role))
+		if role != tables.RoleClient {
+			r = limitRequest(w, r)
+		}
 		switch {
 		case err != nil:
 			writeProblem(w, api.Problemf(http.StatusForbidden, "%v", err))
@@ -50,6 +54,25 @@ func (s *Server) Remote(c Clients) http.Handler {
 			handler.ServeHTTP(w, r)
 		}
 	})
+}
+
+// Limits of a request of a role that may not do everything. The cluster port limits the number of its connections.
+const (
+	limitedBodyMax   = 1 << 20 // bytes; the largest request is a report with a thousand failed mailboxes
+	limitedBodyTime  = 30 * time.Second
+	limitedReplyTime = time.Hour // a reply keeps a view of the state open
+)
+
+// limitRequest returns a copy of a request that cannot hold much memory, or hold it for long.
+func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
+	limited := *r // net/http needs its own body in the original
+	limited.Body = http.MaxBytesReader(w, r.Body, limitedBodyMax)
+	conn := http.NewResponseController(w)
+	_ = conn.SetWriteDeadline(time.Now().Add(limitedReplyTime)) // fails only if the connection is closed
+	if r.ContentLength != 0 {                                   // without a body, the deadline would end the whole request
+		_ = conn.SetReadDeadline(time.Now().Add(limitedBodyTime))
+	}
+	return &limited
 }
 
 // newReportHandler returns the handler for mailbox servers. It knows only the route for reports, so that no

@@ -20,8 +20,7 @@ import (
 // not use up the memory.
 const (
 	rejectionsMax = 500
-	recipientsMax = 30  // of a rejected message
-	reportMax     = 100 // rejections in one request; with long addresses, each needs up to 6 KB
+	recipientsMax = 30 // of a rejected message
 )
 
 // rejections are the rejections that no member has recorded yet. Equal attempts are counted
@@ -102,7 +101,7 @@ func (b *boundary) reportRejections(ctx context.Context) {
 func (b *boundary) sendRejections(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*pollTimeout)
 	defer cancel()
-	for list := range slices.Chunk(b.rejected.removeAll(), reportMax) {
+	for list := range slices.Chunk(b.rejected.removeAll(), protocol.RejectionsMax) {
 		b.sendReport(ctx, protocol.Rejections{Items: list})
 	}
 }

@@ -12,7 +12,7 @@ import (
 // A front end is a server without a queue that faces the clients, and passes their mail to a member.
 func (m *Member) serveFrontends() {
 	m.work.Go(func() {
-		m.logServeError("front ends", link.Serve(m.ctx, m.port.Listener(port.Front), m.frontends.Mux().Serve))
+		m.logServeError("front ends", link.Serve(m.ctx, m.port.Listener(port.Front), m.frontends.Handler()))
 	})
 	m.work.Go(func() {
 		m.logServeError("handed over SMTP", m.smtp.ServeHandedOver(m.port.Listener(port.SMTP), m.filtersFor))

@@ -106,7 +106,7 @@ func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.frontends.Mux().Serve(h.ctx, pki.Identity{Name: "fe1"}, protocol.RejectedMethod.Kind, report); err != nil {
+	if _, err := m.frontends.Handler()(h.ctx, pki.Identity{Name: "fe1"}, protocol.RejectedMethod.Kind, report); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.tracker.Follow(h.ctx); err != nil {

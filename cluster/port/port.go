@@ -35,6 +35,9 @@ const (
 	joinsMax         = 32
 )
 
+// connsMax limits the connections of one client or front end by protocol, because each connection can hold memory.
+var connsMax = map[string]int{API: 32, Front: 8}
+
 // Credentials are the certificate of this side and the CAs that it trusts.
 type Credentials struct {
 	Cert tls.Certificate
@@ -214,8 +217,21 @@ func (p *Port) addConn(c *Conn) error {
 	if p.closed {
 		return net.ErrClosed
 	}
+	if most, ok := connsMax[c.proto]; ok && c.peer.Role != pki.RoleMember && p.countConns(c) >= most {
+		return fmt.Errorf("%s has %d connections already", c.peer.Name, most)
+	}
 	p.conns[c] = struct{}{}
 	return nil
+}
+
+// countConns returns the number of connections that have the name of the peer and the protocol of c. The caller holds mu.
+func (p *Port) countConns(c *Conn) (n int) {
+	for other := range p.conns {
+		if other.proto == c.proto && other.peer.Name == c.peer.Name {
+			n++
+		}
+	}
+	return n
 }
 
 func (p *Port) removeConn(c *Conn) {

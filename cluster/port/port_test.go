@@ -581,3 +581,36 @@ func TestCloseClosesAllConnections(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestConnectionsOfOneClientAreLimited(t *testing.T) {
+	b := porttest.New(t, "mail-a")
+	one := b.Open(1)
+	echo(t, one, port.API)
+	connect := func(name string) *tls.Conn {
+		cert := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: name}, pki.CertLife).Cert
+		config := &tls.Config{Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, NextProtos: []string{port.API}}
+		c, err := tls.Dial("tcp", one.Addr().String(), config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+		return c
+	}
+	const tried = 33
+	closed := make(chan struct{}, tried)
+	for range tried {
+		c := connect("monitor")
+		go func() {
+			io.Copy(io.Discard, c)
+			closed <- struct{}{}
+		}()
+	}
+	select {
+	case <-closed:
+	case <-time.After(time.Minute):
+		t.Fatalf("all %d connections have stayed open", tried)
+	}
+	if got, err := sendHello(connect("other")); got != "other sent hello\n" {
+		t.Errorf("another client has got %q, %v", got, err)
+	}
+}

@@ -162,7 +162,7 @@ func listFailures(r dovecot.Result) (failed []api.FailedMailbox) {
 		r.Failed = []dovecot.Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
 	for _, f := range r.Failed {
-		failed = append(failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.500s", f.Err)})
+		failed = append(failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
 	return failed
 }

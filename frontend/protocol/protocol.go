@@ -70,6 +70,9 @@ type Rejections struct {
 	Items []Rejection `json:"items"`
 }
 
+// RejectionsMax limits the items of Rejections. With long addresses, each needs up to 6 KB.
+const RejectionsMax = 100
+
 // Rejection is an attempt to send mail, or several equal ones. Empty fields are unknown.
 type Rejection struct {
 	Client    string `json:"client,omitempty"` // IP address as in mail.Trace; empty for too many clients to name them

@@ -9,6 +9,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
+	"sync"
 
 	"mailraft/cluster"
 	"mailraft/cluster/enroll"
@@ -16,6 +18,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/frontend/protocol"
 	"mailraft/fsm"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
 	"mailraft/member/queue"
@@ -35,17 +38,31 @@ type Server struct {
 	Transactions func() int // counts the SMTP transactions in progress
 
 	Problems Problems
+
+	decoding sync.Mutex // held while a large request is answered
 }
 
-// Mux returns the handlers for all requests of front ends.
-func (s *Server) Mux() link.Mux {
+// smallRequestMax is the size in bytes up to which several requests are answered at the same time. A decoded request can
+// be a hundred times as large. Only reports of rejected mail are larger, and a front end repeats those.
+const smallRequestMax = 8 << 10
+
+// Handler returns the handler for all requests of front ends.
+func (s *Server) Handler() link.Handler {
 	mux := link.Mux{}
 	protocol.StateMethod.Handle(mux, s.describeMember)
 	protocol.RenewMethod.Handle(mux, s.renewCertificate)
 	protocol.TrustMethod.Handle(mux, s.recordTrust)
 	protocol.FateMethod.Handle(mux, s.settleSubmission)
 	protocol.RejectedMethod.Handle(mux, s.recordRejections)
-	return mux
+	return func(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
+		if len(body) > smallRequestMax {
+			if !s.decoding.TryLock() {
+				return nil, mail.Replyf(451, "4.3.2", "another large request is being answered; try again")
+			}
+			defer s.decoding.Unlock()
+		}
+		return mux.Serve(ctx, peer, kind, body)
+	}
 }
 
 func (s *Server) renewCertificate(ctx context.Context, peer pki.Identity, r enroll.RenewRequest) (enroll.Renewal, error) {
@@ -101,8 +118,16 @@ func (s *Server) settleSubmission(ctx context.Context, _ pki.Identity, r protoco
 
 // recordRejections records mail that a front end has rejected.
 func (s *Server) recordRejections(_ context.Context, _ pki.Identity, report protocol.Rejections) (link.None, error) {
-	var all []tracker.Rejection
-	for _, r := range report.Items {
+	s.Tracker.Reject(mail.At(cluster.WallTime()), readRejections(report)...)
+	return link.None{}, nil
+}
+
+// readRejections returns the items of a report. It limits their number and their texts, because they stay in memory for an hour.
+func readRejections(report protocol.Rejections) (all []tracker.Rejection) {
+	for _, r := range report.Items[:min(len(report.Items), protocol.RejectionsMax)] {
+		for _, text := range []*string{&r.Client, &r.User, &r.Session, &r.Sender, &r.Recipient, &r.Reply} {
+			*text = strings.Clone(tables.Short(*text)) // without a copy, the records would keep the long text in memory
+		}
 		all = append(all, tracker.Rejection{
 			Client:   mail.Trace{Address: cmp.Or(r.Client, tracker.OtherClients), User: r.User, Session: r.Session},
 			Envelope: mail.Envelope{ReversePath: r.Sender, Recipients: []string{r.Recipient}},
@@ -110,6 +135,5 @@ func (s *Server) recordRejections(_ context.Context, _ pki.Identity, report prot
 			Attempts: r.Attempts,
 		})
 	}
-	s.Tracker.Reject(mail.At(cluster.WallTime()), all...)
-	return link.None{}, nil
+	return all
 }
