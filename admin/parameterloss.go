@@ -56,12 +56,18 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 	if len(losses) == 0 {
 		return nil, nil
 	}
-	text, name := "this change "+english.WordSeries(losses, "and"), v.Settings().Boundary.Name
-	if !order.DryRun && !strings.EqualFold(order.Consent, name) {
-		return nil, api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add %s",
-			text, mail.ShellCommand("--consent", name))
+	text := "this change " + english.WordSeries(losses, "and")
+	return []string{text}, checkConsent(v, order.Order, order.Consent, text)
+}
+
+// checkConsent returns an error that describes a loss, unless the order is a dry run or consent is the name of the boundary.
+func checkConsent(v *tables.View, order api.Order, consent, loss string) error {
+	name := v.Settings().Boundary.Name
+	if order.DryRun || strings.EqualFold(consent, name) {
+		return nil
 	}
-	return []string{text}, nil
+	return api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add %s",
+		loss, mail.ShellCommand("--consent", name))
 }
 
 // countFinishedBefore counts the messages in the Safety Net of which a hold time began before end.

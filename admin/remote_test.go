@@ -128,3 +128,33 @@ func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyClientsMaySendLargeRequests(t *testing.T) {
+	s := newServer(admintest.New(t))
+	body := `{"csr":"` + strings.Repeat("A", limitedBodyMax) + `"}`
+	for role, want := range map[tables.Role]int{
+		tables.RoleMonitor: http.StatusBadRequest,
+		tables.RoleReader:  http.StatusBadRequest,
+		tables.RoleMailbox: http.StatusBadRequest,
+		tables.RoleClient:  http.StatusOK,
+	} {
+		w := httptest.NewRecorder()
+		s.Remote(clients(role)).ServeHTTP(w, httptest.NewRequest("POST", api.PathRenew, strings.NewReader(body)))
+		if w.Code != want {
+			t.Errorf("%s: got %d, want %d", role, w.Code, want)
+		}
+	}
+}
+
+func TestPatternsThatNeedMuchMemoryAreRefused(t *testing.T) {
+	for pattern, isAllowed := range map[string]bool{
+		`^5\d{2} .*(quota|\pL+ full)`: true,
+		`(mailbox is full){1000}`:     false,
+		`((\pL{9}){9}){9}`:            false,
+		strings.Repeat("x", 9000):     false,
+	} {
+		if _, err := api.ParseFilter(query("reason_match", pattern)); (err == nil) != isAllowed {
+			t.Errorf("%.30s: %v", pattern, err)
+		}
+	}
+}

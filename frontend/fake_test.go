@@ -138,7 +138,7 @@ func (m *fakeMember) Ready() error {
 }
 
 // Verify implements smtpd.Directory. Mailboxes whose name begins with "no" do not exist.
-func (m *fakeMember) Verify(_ context.Context, a mail.Address, relay bool) error {
+func (m *fakeMember) Verify(_ context.Context, a mail.Address, relay bool, _ mail.Client) error {
 	own := strings.EqualFold(a.Domain, "b1.example")
 	switch {
 	case own && strings.HasPrefix(a.Local, "no"):
@@ -150,7 +150,7 @@ func (m *fakeMember) Verify(_ context.Context, a mail.Address, relay bool) error
 }
 
 // Begin implements smtpd.Queue.
-func (m *fakeMember) Begin(context.Context) (smtpd.Upload, error) {
+func (m *fakeMember) Begin(context.Context, mail.Client) (smtpd.Upload, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.beginErr != nil {

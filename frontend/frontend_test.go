@@ -272,3 +272,16 @@ func (c *renamingConn) Write(p []byte) (int, error) {
 	_, err := c.Conn.Write([]byte(strings.ReplaceAll(string(p), "XCLIENT", "XFOREIGN")))
 	return len(p), err
 }
+
+func TestMemberChargesTheClientAndNotTheFrontend(t *testing.T) {
+	for exempt, want := range map[string]mail.Client{
+		"192.0.2.0/24": {Kind: mail.StrangerClient, Name: "127.0.0.0/24"},
+		"127.0.0.0/8":  {Kind: mail.ListedClient, Name: "127.0.0.1"},
+	} {
+		tb := newTestbed(t, 1, func(c *Config) { c.SMTP.Limits.ExemptNetworks = []string{exempt} })
+		tb.greet().sendMessage()
+		if got := tb.boundary.takeOne(t).trace.Client; got != want {
+			t.Errorf("with the exempt network %s, %+v is charged, want %+v", exempt, got, want)
+		}
+	}
+}

@@ -46,14 +46,17 @@ func init() {
 		"expand": func(s *script, a args) string {
 			return s.apply(command.KindExpand, command.Expand{ID: s.id(a.word(0))})
 		},
-		"configure":     (*script).configure,
-		"directory":     (*script).directory,
-		"next-hop":      (*script).nextHop,
-		"group-of":      (*script).groupOf,
-		"database":      (*script).database,
-		"token":         (*script).token,
-		"queue":         (*script).queue,
-		"message":       (*script).message,
+		"configure": (*script).configure,
+		"directory": (*script).directory,
+		"next-hop":  (*script).nextHop,
+		"group-of":  (*script).groupOf,
+		"database":  (*script).database,
+		"token":     (*script).token,
+		"queue":     (*script).queue,
+		"message":   (*script).message,
+		"release": func(s *script, a args) string {
+			return s.apply(command.KindRelease, command.Release{IDs: s.idList(a.words)})
+		},
 		"mark":          (*script).mark,
 		"found":         (*script).found,
 		"voters-change": (*script).votersChange,
@@ -249,6 +252,9 @@ func (s *script) upload(a args) string {
 	}
 	sub.Envelope.Relay = a.get("relay", "false") == "true"
 	sub.Trace.User = a.get("user", "")
+	if network := a.get("stranger", ""); network != "" {
+		sub.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: network}
+	}
 	sub.Fields.MessageID = a.get("message-id", "")
 	if add := a.get("add-field", ""); add != "" {
 		sub.Overlay = &mail.Overlay{Edits: []mail.Edit{{Text: add + "\r\n"}, {At: 2, Drop: true}}}

@@ -22,6 +22,7 @@ func (s *script) dump(a args) string {
 		"ca": s.dumpCA, "frontends": s.dumpFrontends, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "history": s.dumpHistory, "health": s.dumpHealth,
 		"since": s.dumpSince, "held": s.dumpHeld, "params": s.dumpParams, "requests": s.dumpRequests, "directory": s.dumpDirectory, "recipients": s.dumpKnownRecipients,
 		"boundary-events": s.dumpBoundaryEvents,
+		"stored":          s.dumpStored,
 		"time":            s.dumpTime,
 		"mail-counts":     s.dumpMailCounts,
 	}[a.word(0)]

@@ -99,7 +99,8 @@ var golden = map[command.Kind]struct {
 	command.KindRollback: {"rollback", command.Rollback{From: begin, By: "op", Reason: "images"}},
 	command.KindMailCounts: {"mail-counts", command.MailCounts{Counts: []tables.MailCount{
 		{Minute: begin, Nonce: 7, Accepted: 1, Rejected: 2, Delivered: 3, Deferred: 4, Queue: 5, HasQueue: true}}}},
-	command.KindMark: {"mark", command.Mark{}},
+	command.KindRelease: {"release", command.Release{IDs: []mail.ID{goldenID}}},
+	command.KindMark:    {"mark", command.Mark{}},
 	command.KindSalvage: {"salvage", command.Salvage{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, From: 800, End: 900,
 		Messages: []tables.Stranded{{ID: goldenID, Recipients: []int{0, 2}}}}},
 	command.KindFound: {"found", command.Found{Boundary: "b1", Name: "test", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember,

@@ -155,7 +155,7 @@ func (s *benchBoundary) submit(domain string, n int) {
 }
 
 func (s *benchBoundary) accept(to string) error {
-	u, err := s.m.queue.Begin(s.ctx)
+	u, err := s.m.queue.Begin(s.ctx, mail.Client{})
 	if err != nil {
 		return err
 	}

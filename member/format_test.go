@@ -77,7 +77,7 @@ func makeDataDirectory(t *testing.T, file string) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	put := func(text string) {
-		u, err := h.members[0].queue.Begin(h.ctx)
+		u, err := h.members[0].queue.Begin(h.ctx, mail.Client{})
 		if err == nil {
 			_, err = io.WriteString(u, "Subject: old\r\n\r\n"+text+"\r\n")
 		}

@@ -307,7 +307,7 @@ func (h *testBoundary) hasAllContent(i, n int) {
 // submit accepts a message at a member, by default for u1@example.test, and returns its row.
 func (h *testBoundary) submit(i int, body []byte, to ...string) *tables.Message {
 	h.t.Helper()
-	u, err := h.members[i].queue.Begin(h.ctx)
+	u, err := h.members[i].queue.Begin(h.ctx, mail.Client{})
 	if err != nil {
 		h.t.Fatal(err)
 	}

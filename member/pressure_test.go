@@ -15,6 +15,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/ledger"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/resubmit"
 )
@@ -74,7 +75,7 @@ func TestPressure(t *testing.T) {
 	}
 	post(h.ctx, 3)
 	h.until("the queue is too long", func() bool { return resource("queue").Level == resubmit.High })
-	if _, err := m.queue.Begin(h.ctx); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 the queue of m1.example.test is too long") {
+	if _, err := m.queue.Begin(h.ctx, mail.Client{}); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 the queue of m1.example.test is too long") {
 		t.Errorf("new mail: %v", err)
 	}
 	if _, _, err := m.queue.Upload(h.ctx, strings.NewReader("a report to a sender")); err != nil {

@@ -153,7 +153,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h.stop(0)
 	m := h.members[1]
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
-	err := queue.Directory{Queue: m.queue, Verifier: m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false)
+	err := queue.Directory{Queue: m.queue, Verifier: m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false, mail.Client{})
 	if err == nil || err.Error() != reply.Unverified.Reply().String() {
 		t.Errorf("without a quorum: got %v, want %v", err, reply.Unverified.Reply())
 	}

@@ -22,7 +22,7 @@ func TestNewMemberVotesBeforeItsSafetyNetIsFilled(t *testing.T) {
 	first := h.members[0]
 	var waiting []mail.ID
 	for range 5 {
-		u, err := first.queue.Begin(h.ctx)
+		u, err := first.queue.Begin(h.ctx, mail.Client{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -39,7 +39,7 @@ func TestReplies(t *testing.T) {
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
 	is("cut off", m.queue.Ready(), reply.NoLease)
 	is("a recipient that may be new", m.queue.Verify(h.ctx, mail.Address{Local: "u", Domain: "elsewhere.example"}, false), reply.Unverified)
-	u, err := m.queue.Begin(h.ctx)
+	u, err := m.queue.Begin(h.ctx, mail.Client{})
 	if err != nil {
 		t.Fatal(err)
 	}

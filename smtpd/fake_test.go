@@ -60,7 +60,7 @@ func (q *queue) Ready() error {
 	return q.readyErr
 }
 
-func (q *queue) Begin(context.Context) (Upload, error) {
+func (q *queue) Begin(context.Context, mail.Client) (Upload, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.beginErr != nil {
@@ -72,7 +72,7 @@ func (q *queue) Begin(context.Context) (Upload, error) {
 
 // Verify accepts recipients in example.org whose name does not begin with "no". If relay
 // is true, it also accepts all other domains.
-func (q *queue) Verify(_ context.Context, a mail.Address, relay bool) error {
+func (q *queue) Verify(_ context.Context, a mail.Address, relay bool, _ mail.Client) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch {

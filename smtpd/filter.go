@@ -155,7 +155,7 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 	case addr.UTF8() && !env.UTF8:
 		return reply.UTF8NotRequested.Reply()
 	}
-	return s.srv.cfg.Directory.Verify(ctx, addr, env.Relay)
+	return s.srv.cfg.Directory.Verify(ctx, addr, env.Relay, s.tx.charged)
 }
 
 // discardMessage counts and logs a message that is not stored because of a milter. It

@@ -116,6 +116,7 @@ func (cl *client) describe(c *wire.Conn, helo string) handover.Client {
 		TLS:     c.TLS() != nil,
 		Role:    cl.listener.Role.String(),
 		Relay:   cl.mayRelay(c),
+		Exempt:  cl.exempt,
 	}
 	h.Address, _ = ipAddress(c.RemoteAddr())
 	if c.Extended() {

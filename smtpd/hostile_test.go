@@ -184,7 +184,7 @@ func inUse() int64 {
 // sink is a queue that discards everything.
 type sink struct{}
 
-func (sink) Begin(context.Context) (Upload, error)                    { return sink{}, nil }
+func (sink) Begin(context.Context, mail.Client) (Upload, error)       { return sink{}, nil }
 func (sink) Write(p []byte) (int, error)                              { return len(p), nil }
 func (sink) Commit(context.Context, mail.Submission) (mail.ID, error) { return mail.ID{}, nil }
 func (sink) Abort()                                                   {}

@@ -279,10 +279,10 @@ func (s *Server) checkRecipientRate(cl *client) error {
 // unknownWaitMax is the longest delay of a reply about an unknown recipient.
 const unknownWaitMax = 30 * time.Second
 
-// slowUnknown delays the reply to a recipient that does not exist if the client's network
-// has named too many, so that nobody can find out the names of a domain by trying them.
-// Recipients that exist are accepted at once. err is the rejection of the recipient, and
-// accepted is the number of recipients that the transaction has so far.
+// slowUnknown delays the reply to RCPT if the client's network has named too many recipients that
+// do not exist, so that a stranger cannot quickly find out the names of a domain by trying them.
+// Recipients that exist wait too, because a quick reply would give them away. err is the rejection
+// of the recipient or nil, and accepted is the number of recipients that the transaction has so far.
 //
 // If the delay would be too long, slowUnknown returns a reply that closes the connection. But if
 // the transaction has an accepted recipient, it waits for the longest delay instead: the network
@@ -291,21 +291,26 @@ const unknownWaitMax = 30 * time.Second
 // The limit does not apply to clients that may relay, because they include gateways that
 // send the mail of many senders.
 func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) error {
-	var r *mail.Reply
-	isUnknown := errors.As(err, &r) && r.Enhanced == reply.NoMailbox.Enhanced
-	if !isUnknown || cl.exempt || cl.mayRelay(c) {
-		return err
-	}
 	network := cl.network
 	if network.Addr().Is4() {
 		network = netip.PrefixFrom(network.Addr(), 24).Masked()
 	}
-	wait, ok := s.rates.unknown.Delay(network, time.Now(), unknownWaitMax)
-	switch {
-	case !ok && accepted == 0:
-		return reply.UnknownRate.Reply()
-	case !ok:
-		wait = unknownWaitMax
+	wait := s.rates.unknown.Backlog(network, time.Now())
+	var r *mail.Reply
+	isUnknown := errors.As(err, &r) && r.Enhanced == reply.NoMailbox.Enhanced
+	isLimited := isUnknown || wait > 0
+	if !isLimited || cl.exempt || cl.mayRelay(c) {
+		return err
+	}
+	if isUnknown {
+		switch turn, ok := s.rates.unknown.Delay(network, time.Now(), unknownWaitMax); {
+		case ok:
+			wait = turn
+		case accepted == 0:
+			err = reply.UnknownRate.Reply()
+		default:
+			wait = unknownWaitMax
+		}
 	}
 	if wait > 0 {
 		s.stats.countLimit(reply.UnknownRate.Limit)

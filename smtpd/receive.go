@@ -37,7 +37,7 @@ func (s *session) Data(io.Reader) error {
 // has reached the end of the message. After any error before that, the upload is aborted.
 func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	begun := time.Now()
-	up, err := s.srv.cfg.Queue.Begin(s.srv.ctx)
+	up, err := s.srv.cfg.Queue.Begin(s.srv.ctx, s.tx.charged)
 	if err != nil {
 		return nil, fmt.Errorf("start upload to the queue: %w", err)
 	}

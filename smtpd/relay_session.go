@@ -69,9 +69,9 @@ func (s *relaySession) beginTransaction(from string, opts *smtp.MailOptions) err
 
 // Rcpt implements smtp.Session.
 func (s *relaySession) Rcpt(to string, _ *smtp.RcptOptions) error {
-	if err := s.relayRecipient(to); err != nil {
-		s.client.forwarded = errors.As(err, new(Forwarded)) // then the member has recorded the rejection already
-		err = s.srv.slowUnknown(s.conn, s.client, s.accepted, err)
+	err := s.relayRecipient(to)
+	s.client.forwarded = errors.As(err, new(Forwarded)) // then the member has recorded the rejection already
+	if err = s.srv.slowUnknown(s.conn, s.client, s.accepted, err); err != nil {
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
 	s.accepted++

@@ -33,7 +33,7 @@ func (relayDirectory) Mailbox(key string) (directory.Mailbox, bool) {
 
 func (relayDirectory) Group(string, uint64) (directory.Group, bool) { return directory.Group{}, false }
 
-func (d relayDirectory) Verify(_ context.Context, a mail.Address, relay bool) error {
+func (d relayDirectory) Verify(_ context.Context, a mail.Address, relay bool, _ mail.Client) error {
 	return directory.Verify(d, a, relay)
 }
 

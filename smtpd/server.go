@@ -28,7 +28,7 @@ import (
 // Queue accepts messages. Begin is called before the client may send the content. When
 // the server closes, ctx is canceled, and Write and Commit must return.
 type Queue interface {
-	Begin(ctx context.Context) (Upload, error)
+	Begin(ctx context.Context, client mail.Client) (Upload, error)
 }
 
 // Upload is a message that is being received. Either Commit or Abort is called, exactly
@@ -44,7 +44,7 @@ type Upload interface {
 // Directory decides whether mail for a recipient is accepted. If not, Verify returns a
 // *mail.Reply. If relay is true, the client may also send to domains that are not ours.
 type Directory interface {
-	Verify(ctx context.Context, rcpt mail.Address, relay bool) error
+	Verify(ctx context.Context, rcpt mail.Address, relay bool, client mail.Client) error
 }
 
 // Gate reports whether this member can accept mail. It is asked when a client connects,

@@ -1,6 +1,7 @@
 package smtpd
 
 import (
+	"net"
 	"slices"
 	"strings"
 
@@ -33,6 +34,7 @@ type session struct {
 // transaction has the data of the MAIL and RCPT commands.
 type transaction struct {
 	env       mail.Envelope
+	charged   mail.Client     // for the disk space and the questions that the transaction needs
 	accepted  map[string]bool // recipients
 	rcptCount int             // RCPT commands, including rejected ones
 	memory
@@ -83,10 +85,29 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
+	tx.charged = s.findCharged(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
 	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn.Command(), from, opts.UTF8)
 	return tx, err
+}
+
+// findCharged returns who is charged for what the client uses. Behind a front end, that is the client of the front end.
+func (s *session) findCharged(mayRelay bool) mail.Client {
+	cl := s.client
+	addr, _ := ipAddress(s.conn.RemoteAddr())
+	isExempt := cl.exempt
+	if cl.frontEnd {
+		addr, isExempt = cl.origin.Address, cl.origin.Exempt
+	}
+	switch {
+	case cl.user != nil:
+		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
+	case mayRelay || isExempt:
+		return mail.Client{Kind: mail.ListedClient, Name: addr.String()}
+	}
+	network := customerNetwork(&net.TCPAddr{IP: addr.AsSlice()})
+	return mail.Client{Kind: mail.StrangerClient, Name: network.String()}
 }
 
 // checkMaySend returns an error if the client must authenticate first, has reached a
@@ -130,8 +151,8 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 
 // Rcpt implements smtp.Session.
 func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
-	if err := s.acceptRecipient(to, opts); err != nil {
-		err = s.srv.slowUnknown(s.conn, s.client, len(s.tx.accepted), err)
+	err := s.acceptRecipient(to, opts)
+	if err = s.srv.slowUnknown(s.conn, s.client, len(s.tx.accepted), err); err != nil {
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
 	return nil
@@ -167,7 +188,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err := s.srv.checkRecipientRate(s.client); err != nil {
 		return err
 	}
-	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay); err != nil {
+	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.charged); err != nil {
 		return err
 	}
 	if tx.accepted[text] { // the client has named the recipient twice
@@ -222,6 +243,7 @@ func (s *session) newTrace() mail.Trace {
 		Protocol: used.name(),
 		Session:  s.client.session,
 		User:     s.client.userName(),
+		Client:   s.tx.charged,
 	}
 }
 

@@ -4,12 +4,14 @@ import (
 	"bufio"
 	"fmt"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"mailraft/internal/limit"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
 
@@ -214,4 +216,57 @@ func TestUnknownRecipientsOfOthersDoNotDisconnect(t *testing.T) {
 	if got := q.take(); len(got) != 1 {
 		t.Errorf("%d messages were accepted, want 1", len(got))
 	}
+}
+
+// A reply that comes at once would tell a stranger that the recipient exists.
+func TestKnownRecipientsWaitAsLongAsUnknownOnes(t *testing.T) {
+	cfg := testConfig(&queue{})
+	cfg.Limits.UnknownRate = limit.Rate{Count: 1, Per: 20 * time.Second}
+	virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
+		begin := func(ip net.IP) *peer {
+			p := l.dialFrom(t, ip)
+			p.cmd("EHLO x", "250")
+			p.cmd("MAIL FROM:<a@b.example>", "250")
+			return p
+		}
+		first, second := begin(net.IPv4(192, 0, 2, 1)), begin(net.IPv4(192, 0, 2, 2))
+		first.cmd("RCPT TO:<no1@example.org>", "550")
+		first.send("RCPT TO:<no2@example.org>\r\n") // it does not wait for the reply
+		synctest.Wait()
+		begun := time.Now()
+		begin(net.IPv4(198, 51, 100, 1)).cmd("RCPT TO:<c@example.org>", "250")
+		if took := time.Since(begun); took != 0 {
+			t.Errorf("another network has waited for %s", took)
+		}
+		second.cmd("RCPT TO:<c@example.org>", "250")
+		if took := time.Since(begun).Round(time.Second); took != 20*time.Second {
+			t.Errorf("the same network has waited for %s, want 20s", took)
+		}
+		first.want("550")
+	})
+}
+
+func TestMessagesAreChargedToTheNetworkOfAStranger(t *testing.T) {
+	q := &queue{}
+	cfg := testConfig(q)
+	cfg.Limits.Exempt = []netip.Prefix{netip.MustParsePrefix("192.0.2.5/32")}
+	listener := Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.6/32")}}
+	virtualServer(t, cfg, listener, func(t *testing.T, _ *Server, l *pipes) {
+		for address, want := range map[string]mail.Client{
+			"192.0.2.77":       {Kind: mail.StrangerClient, Name: "192.0.2.0/24"},
+			"2001:db8:1:ab::7": {Kind: mail.StrangerClient, Name: "2001:db8:1::/48"},
+			"192.0.2.5":        {Kind: mail.ListedClient, Name: "192.0.2.5"},
+			"192.0.2.6":        {Kind: mail.ListedClient, Name: "192.0.2.6"},
+		} {
+			p := l.dialFrom(t, net.ParseIP(address))
+			p.cmd("EHLO x", "250")
+			p.cmd("MAIL FROM:<anna@example.org>", "250")
+			p.cmd("RCPT TO:<c@example.org>", "250")
+			p.cmd("DATA", "354")
+			p.cmd("x\r\n.", "250")
+			if got := q.take()[0].Trace.Client; got != want {
+				t.Errorf("%s: %+v is charged, want %+v", address, got, want)
+			}
+		}
+	})
 }

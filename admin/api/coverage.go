@@ -53,3 +53,12 @@ type MissingMail struct {
 	Bytes      int64         `json:"bytes"`
 	Duration   mail.Duration `json:"duration"` // time that sending takes at the rate of the boundary
 }
+
+// ReleaseOrder is the body of POST /v1/safetynet/release. The filter in the query selects the messages.
+type ReleaseOrder struct {
+	Order
+	Consent string `json:"consent,omitempty"` // name of the boundary, to accept that the mail cannot be sent again
+}
+
+// ReleaseFilterNames are the filters that select the messages to release. One of the first two is required.
+var ReleaseFilterNames = []string{"client", "sender", "newer", "older", "size"}

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"errors"
 	"math"
 	"net/url"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
@@ -27,7 +29,7 @@ var FilterHelp = map[string]string{
 	"sender":       "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path; * matches any text",
 	"recipient":    "`ADDRESS` of a recipient, or @DOMAIN; * matches any text",
 	"user":         "`NAME` with which the sender authenticated; * matches any text",
-	"client":       "`IP` address of the client",
+	"client":       "`IP` address of the client; for stored mail also a network or user that \"status\" names",
 	"subject":      "`WORDS` that are all in the subject",
 	"database":     "`NAME` of the recipient's mailbox database",
 	"queue":        "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25",
@@ -49,8 +51,8 @@ var FilterHelp = map[string]string{
 
 // FilterNames are the filters for messages in the queue and the Safety Net.
 var FilterNames = []string{
-	"id", "sender", "recipient", "user", "message_id", "database", "queue", "state", "older", "newer",
-	"size", "member", "request", "reason_match", "start", "end", "limit",
+	"id", "sender", "recipient", "user", "client", "message_id", "database", "queue", "state",
+	"older", "newer", "size", "member", "request", "reason_match", "start", "end", "limit",
 }
 
 // TimeFilters are the filters whose value is a Moment.
@@ -61,6 +63,7 @@ type Filter struct {
 	IDs               []mail.ID
 	Sender, Recipient *regexp.Regexp
 	User              *regexp.Regexp // name that the client authenticated with
+	Client            string         // its IP address, or the name of a mail.Client
 	MessageID         string
 	Database, Member  string
 	Queues            []mail.QueueKey // see QueueOrder
@@ -109,6 +112,8 @@ func (f *Filter) setField(name, text string) (err error) {
 		f.Recipient, err = CompileAddress(text)
 	case "user":
 		f.User, err = CompileAddress(text) // many user names are addresses
+	case "client":
+		f.Client = text
 	case "message_id":
 		f.MessageID = "<" + strings.Trim(text, "<>") + ">"
 	case "database":
@@ -133,7 +138,7 @@ func (f *Filter) setField(name, text string) (err error) {
 			err = BadRequestf("%q is not the ID of a resubmit request", text)
 		}
 	case "reason_match":
-		f.Reason, err = regexp.Compile("(?i)" + text)
+		f.Reason, err = compilePattern(text)
 	case "start":
 		f.Start, err = ParseMoment(text)
 	case "end":
@@ -209,7 +214,34 @@ func CompileAddress(s string) (*regexp.Regexp, error) {
 	if at := strings.LastIndexByte(pattern, '@'); at >= 0 {
 		pattern = `"?` + strings.Trim(pattern[:at], `"`) + `"?` + pattern[at:]
 	}
-	return regexp.Compile("(?i)^" + pattern + "$")
+	return compilePattern("^" + pattern + "$")
+}
+
+// Limits of a pattern. Even a reader may search, and a short pattern with many repetitions compiles to hundreds of megabytes.
+const (
+	patternBytesMax = 1000
+	patternStepsMax = 10_000
+)
+
+// compilePattern compiles a regular expression that ignores case. It returns an error if the expression is too large.
+func compilePattern(text string) (*regexp.Regexp, error) {
+	if len(text) > patternBytesMax {
+		return nil, errors.New("the pattern is too long")
+	}
+	text = "(?i)" + text
+	if parsed, err := syntax.Parse(text, syntax.Perl); err == nil && countSteps(parsed) > patternStepsMax {
+		return nil, errors.New("the pattern has too many repetitions")
+	}
+	return regexp.Compile(text)
+}
+
+// countSteps estimates the size of an expression after its repetitions are written out.
+func countSteps(re *syntax.Regexp) int {
+	steps := 1 + len(re.Rune)
+	for _, part := range re.Sub {
+		steps += countSteps(part)
+	}
+	return steps * max(1, re.Min, re.Max)
 }
 
 // parseSizeRange parses "1MB" or "1MB.." (at least), "..5MB" (at most), and "1MB..5MB". A

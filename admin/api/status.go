@@ -98,7 +98,7 @@ type RequestsInfo struct {
 
 // SafetyNetInfo describes the delivered mail that the Safety Net keeps so that it can be sent again.
 type SafetyNetInfo struct {
-	HeldSince mail.Time      `json:"held_since,omitzero"` // all deliveries since then are kept
+	HeldSince mail.Time      `json:"held_since,omitzero"` // all deliveries since then are kept, unless they were released
 	Held      *SafetyNetHold `json:"held,omitempty"`      // why nothing expires
 	Pins      []RequestHold  `json:"pins,omitempty"`      // requests that need deliveries older than the hold time
 }

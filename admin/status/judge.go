@@ -43,6 +43,7 @@ type facts struct {
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	suspensions []tables.Suspension                // of queues
 	waiting     map[string]int                     // active messages by database
+	largest     []tables.Stored                    // the clients, the largest first; nil unless disk space is short
 }
 
 // judgement collects the problems of a boundary.

@@ -82,6 +82,7 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 		}
 	}
 	j.judgePressure(m, host)
+	j.judgeSpace(m, host)
 	j.judgeDamage(m, host)
 }
 
@@ -155,7 +156,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	case api.ResourceDisk:
 		p.text += fmt.Sprintf(" is free, %s begins below %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("The disk of %s is nearly full: %s is free, and %s.", m.Name, amount, effect)
-		p.remedies = freeDisk(host)
+		p.remedies = j.freeDisk(host)
 	case api.ResourceMemory:
 		p.text += fmt.Sprintf(" is in use, %s begins at %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, amount, effect)

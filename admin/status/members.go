@@ -412,25 +412,11 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.answers.Accepted = no(unknownSince, sendersRetry)
 	}
 	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {
-		p.remedies = freeDisk(j.hostOf(id))
+		p.remedies = j.freeDisk(j.hostOf(id))
 	} else {
 		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)}}
 	}
 	j.add(p)
-}
-
-// freeDisk returns the remedies for a full disk.
-func freeDisk(host string) []api.Action {
-	return []api.Action{{
-		Label:   "See how full the disk is, and delete what does not belong there",
-		Host:    host,
-		Command: "df -h",
-		Effect:  "Mail is accepted again within seconds.",
-	}, {
-		Label:   "Or keep delivered mail for a shorter time",
-		Command: "mailraft config set safety-net-hold-time=1d",
-		Effect:  "Releases older mail, usually within a minute. It cannot be sent again then.",
-	}}
 }
 
 // judgeClocks reports clocks that are wrong. They matter because the members agree on one time of the boundary,

@@ -102,6 +102,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		expiration:  v.Params().MessageExpirationTimeout,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
+		largest:     findLargestClients(v, reports),
 	})
 	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values
 	return st

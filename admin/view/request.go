@@ -140,7 +140,8 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		}
 	}
 	for _, g := range r.Gaps {
-		c.Gaps = append(c.Gaps, api.RequestGap{Start: g.Start, End: g.End, Member: n.Name(g.Member), Count: g.Count})
+		gap := api.RequestGap{Start: g.Start, End: g.End, Member: n.Name(g.Member), Count: g.Count, Released: g.Released}
+		c.Gaps = append(c.Gaps, gap)
 	}
 	return c
 }

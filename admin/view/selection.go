@@ -173,6 +173,7 @@ func (s *Selection) Match(m *tables.Message) bool {
 	switch {
 	case s.Sender != nil && !s.Sender.MatchString(m.Envelope.ReversePath),
 		s.User != nil && (m.Trace.User == "" || !s.User.MatchString(m.Trace.User)),
+		s.Client != "" && s.Client != m.Trace.Client.Name && s.Client != strings.TrimPrefix(m.Trace.Address, "IPv6:"),
 		s.MessageID != "" && m.Fields.MessageID != s.MessageID,
 		!s.isWithin(m.Accepted, s.Newer, s.Older),
 		m.Content.Size < s.SizeMin,

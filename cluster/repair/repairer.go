@@ -41,11 +41,11 @@ type Config struct {
 	Log     Log
 	Caller  link.Caller // sends requests to other members
 
-	FetchRate   int64         // bytes per second; does not apply to messages that are still to be delivered
-	ScrubRate   int64         // bytes per second; 0 disables the check for damage
-	ScrubEvery  time.Duration // from the end of one check for damage to the next
-	SpaceMedium int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
-	Logger      hclog.Logger
+	FetchRate  int64         // bytes per second; does not apply to messages that are still to be delivered
+	ScrubRate  int64         // bytes per second; 0 disables the check for damage
+	ScrubEvery time.Duration // from the end of one check for damage to the next
+	SpaceShort int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
+	Logger     hclog.Logger
 }
 
 // State is the replicated state as this member has applied it.

@@ -17,8 +17,8 @@ import (
 // for a million messages. So it runs only if messages have released content since the
 // last sweep, or if the last sweep deleted something and may have left more to
 // delete. It also runs once an hour, because uploads that were never accepted are not
-// counted as released. It may take 1/16 of the time, or half of the time if the disk is
-// nearly full.
+// counted as released. It may take 1/16 of the time. While disk space is short, it runs
+// after each check, and may take half of the time.
 func (r *Repairer) runSweeps() {
 	const (
 		checkEvery = 5 * time.Second
@@ -34,9 +34,10 @@ func (r *Repairer) runSweeps() {
 		freed := r.State.Freed() // before the sweep, so that content released meanwhile is swept next time
 		idle := time.Since(ended)
 		pause := max(sweepEvery, sweepShare*took)
-		free := r.Content.Stats().Free         // negative if unknown
-		if free >= 0 && free < r.SpaceMedium { // mail will be rejected soon
+		free := r.Content.Stats().Free        // negative if unknown
+		if free >= 0 && free < r.SpaceShort { // clients wait for space
 			pause = took
+			mayHaveMore = true // a client may fill the disk with uploads that it never ends
 		}
 		tooSoon := idle < pause
 		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < sweepIdle

@@ -257,6 +257,9 @@ func gapText(g api.RequestGap) string {
 	if g.Count > 0 {
 		return text + fmt.Sprintf(": no member has the content of %s", countItems(g.Count, "delivery"))
 	}
+	if g.Released {
+		return text + ": an administrator has released some mail of this time; see: mailraft boundary events --object message"
+	}
 	return text + ": no longer in the Safety Net"
 }
 

@@ -18,9 +18,11 @@ func safetynetCommand() *cli.Command {
 		boolFlag("disk", "show the disk space on each member; this reads all messages"),
 		boolFlag("hours", "show the deliveries of each hour"),
 	}
+	consent := consentFlag("boundary", "this mail cannot be sent again")
+	releaseFlags := append(newFilterFlags(api.ReleaseFilterNames, api.States()), consent)
 	return &cli.Command{
 		Name:  "safetynet",
-		Usage: "show delivered mail that can be sent again",
+		Usage: "show or release delivered mail that can be sent again",
 		Subcommands: []*cli.Command{{
 			Name:  "summary",
 			Usage: "show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now",
@@ -29,8 +31,24 @@ func safetynetCommand() *cli.Command {
 				"To list the messages, use \"mailraft message list --start TIME\".",
 			Flags:  memberFlags(flags...),
 			Action: askMember(noArguments, summarizeSafetyNet),
+		}, {
+			Name:  "release",
+			Usage: "delete the delivered mail of a client or sender now, to free disk space",
+			Description: "Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --consent.\n" +
+				example("mailraft safetynet release --client 192.0.2.0/24 --dry-run"),
+			Flags:  memberChangeFlags(releaseFlags...),
+			Action: askMember(noArguments, releaseMail),
 		}},
 	}
+}
+
+func releaseMail(s *session) error {
+	q, err := s.readQuery(api.ReleaseFilterNames...)
+	if err != nil {
+		return err
+	}
+	order := api.ReleaseOrder{Order: s.newOrder(), Consent: s.String("consent")}
+	return s.sendChange(apiPath("safetynet", "release"), q, order)
 }
 
 func summarizeSafetyNet(s *session) error {

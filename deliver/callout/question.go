@@ -25,6 +25,9 @@ type question struct {
 	result result     // what we believe; unclear if reply is a refusal that could not be confirmed
 	reply  mail.Reply // of the server; zero if it has not replied to RCPT
 	at     time.Time
+	// isConfirmed means that the server has refused the recipient twice, for any reason, and accepted another one in between.
+	isConfirmed bool
+	wasSlow     bool // the answer has taken longer than a client waits
 }
 
 // result is the meaning of an answer about a recipient.
@@ -78,8 +81,11 @@ func (q *question) isDoubtful() bool {
 // have discarded it since.
 func (q *question) isFresh(r *Recipient, maxAge time.Duration) bool {
 	age := map[result]time.Duration{exists: existsAge, missing: missingAge, unclear: unclearAge}[q.result]
-	if q.reply.Code == 0 {
+	switch {
+	case q.reply.Code == 0:
 		age = downPause
+	case q.isConfirmed && q.wasSlow: // the sender has got 450, and its next attempt must find the refusal
+		age = existsAge
 	}
 	// Known.Forgotten is the time at which an operator last discarded the answers for this recipient.
 	stillApplies := q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
@@ -87,25 +93,47 @@ func (q *question) isFresh(r *Recipient, maxAge time.Duration) bool {
 }
 
 // ask returns the last question for a recipient if it is not answered yet, or if the answer is not older
-// than maxAge. Otherwise it asks again, and returns at once.
-func (v *Verifier) ask(r Recipient, maxAge time.Duration) *question {
+// than maxAge. Otherwise it asks again, and returns as soon as the question has begun. If the client gets no place
+// for a question before ctx ends, the result is unclear, but only for this client.
+func (v *Verifier) ask(ctx context.Context, client mail.Client, r Recipient, maxAge time.Duration) *question {
+	for {
+		q, answered := v.askIfFree(client, r, maxAge)
+		if q != nil {
+			return q
+		}
+		select {
+		case <-answered:
+		case <-ctx.Done():
+			return newUnasked(r)
+		}
+	}
+}
+
+// askIfFree is ask without waiting. If the client gets no place, q is nil, and answered is closed when it can try again.
+func (v *Verifier) askIfFree(client mail.Client, r Recipient, maxAge time.Duration) (q *question, answered <-chan struct{}) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	key := questionKey(r.Address)
-	last := v.questions[key]
-	if last != nil && (!last.isDone() || last.isFresh(&r, maxAge)) {
-		return last
-	}
-	q := &question{Recipient: r, done: make(chan struct{})}
+	last := v.questions[r.Address]
 	s := v.findServer(&r)
-	if !s.isUsable() { // the server is overloaded or has just failed, so the result is unclear without asking
-		close(q.done)
-		return q
+	switch {
+	case last != nil && (!last.isDone() || last.isFresh(&r, maxAge)):
+		return last, nil
+	case s.hasJustFailed():
+		return newUnasked(r), nil
+	case !s.takePlace(client):
+		return nil, s.answered
 	}
+	q = &question{Recipient: r, done: make(chan struct{})}
 	v.makeRoom()
-	v.questions[key] = q
-	s.pending++
-	v.Go(func() { v.askServer(q, s) })
+	v.questions[r.Address] = q
+	v.Go(func() { v.askServer(q, s, client) })
+	return q, nil
+}
+
+// newUnasked returns a question whose result is unclear without asking.
+func newUnasked(r Recipient) *question {
+	q := &question{Recipient: r, done: make(chan struct{})}
+	close(q.done)
 	return q
 }
 
@@ -115,7 +143,7 @@ func (v *Verifier) LastAnswer(a mail.Address) (text string, at mail.Time) {
 	r, _ := v.find(a)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	q := v.questions[questionKey(r.Address)]
+	q := v.questions[r.Address]
 	switch {
 	case q == nil || !q.isDone():
 		return "", 0
@@ -123,14 +151,6 @@ func (v *Verifier) LastAnswer(a mail.Address) (text string, at mail.Time) {
 		return "the server has not answered", mail.At(q.at)
 	}
 	return q.reply.String(), mail.At(q.at)
-}
-
-func questionKey(address string) string {
-	a, err := mail.ParseAddress(address)
-	if err != nil {
-		return address
-	}
-	return directory.Key(a)
 }
 
 func domainOf(address string) string {
@@ -153,31 +173,28 @@ func (v *Verifier) makeRoom() {
 
 // askServer asks the server and records its answer. A refusal counts only if the server accepts another
 // recipient, and then refuses this one again. Otherwise its user database may have been down.
-func (v *Verifier) askServer(q *question, s *server) {
+func (v *Verifier) askServer(q *question, s *server, client mail.Client) {
 	ctx, cancel := context.WithTimeout(v.ctx, askMax)
 	defer cancel()
-	var r mail.Reply
-	answer := unclear // about this recipient
-	others := unclear // about other recipients of the same server
-	err := s.acquire(ctx)
-	if err == nil {
+	begun := time.Now()
+	others := unclear // the answer about other recipients of the same server
+	r, answer, err := v.askOnce(ctx, q.Server, q.Address)
+	if r.Permanent() {
+		others = v.askForOthers(ctx, q, s)
+	}
+	if others == exists {
 		r, answer, err = v.askOnce(ctx, q.Server, q.Address)
-		if answer == missing {
-			others = v.askForOthers(ctx, q, s)
-		}
-		if others == exists {
-			r, answer, err = v.askOnce(ctx, q.Server, q.Address)
-		}
-		s.release()
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	q.reply, q.at = r, time.Now()
+	q.isConfirmed = others == exists && r.Permanent()
+	q.wasSlow = q.at.Sub(begun) > waitMax
 	if answer == exists || others == exists {
 		q.result = answer
 	}
 	close(q.done)
-	s.pending--
+	s.leavePlace(client)
 	s.record(q, err)
 	switch domain := domainOf(q.Address); {
 	case answer == exists:

@@ -1,7 +1,6 @@
 package callout
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -21,9 +20,8 @@ import (
 // that it has refused a delivery, and need not support questions at all.
 
 const (
-	askingMax  = 4                // questions to one server at the same time
-	pendingMax = 100              // questions to one server that are not answered
-	downPause  = 10 * time.Second // after a failure, so that clients do not wait for a server that is down
+	askingMax = 16               // questions to one server at the same time; Exchange allows 20 connections from a host
+	downPause = 10 * time.Second // after a failure, so that clients do not wait for a server that is down
 
 	acceptedMax = 1000 // domains of a server whose last accepted recipient is remembered
 
@@ -32,11 +30,11 @@ const (
 
 // server limits the questions to one mailbox server, and remembers whether it answers them.
 type server struct {
-	destination string        // mailbox database or next hop
-	slots       chan struct{} // has an element for each question that is being asked
+	destination string // mailbox database or next hop
 
 	// protected by Verifier.mu:
-	pending     int                 // questions without an answer, including those that wait for a slot
+	asking      []mail.Client       // the client of each question that is being asked
+	answered    chan struct{}       // closed and replaced when a question ends
 	failed      time.Time           // last failure; zero if the server has answered since
 	unclear     time.Time           // first of the present series of unclear answers; zero: there is no such series
 	lastUnclear time.Time           // latest answer of that series
@@ -63,7 +61,7 @@ func (v *Verifier) findServer(r *Recipient) *server {
 	if s == nil {
 		s = &server{
 			destination: r.Destination,
-			slots:       make(chan struct{}, askingMax),
+			answered:    make(chan struct{}),
 			faults:      map[string]fault{},
 			accepted:    map[string]accepted{},
 		}
@@ -72,21 +70,33 @@ func (v *Verifier) findServer(r *Recipient) *server {
 	return s
 }
 
-// isUsable reports whether a question can be asked now.
-func (s *server) isUsable() bool {
-	return s.pending < pendingMax && (s.failed.IsZero() || time.Since(s.failed) >= downPause)
-}
+// hasJustFailed reports whether the server must not be asked now.
+func (s *server) hasJustFailed() bool { return !s.failed.IsZero() && time.Since(s.failed) < downPause }
 
-func (s *server) acquire(ctx context.Context) error {
-	select {
-	case s.slots <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+// takePlace begins a question of a client, unless the client has as many open questions as there are free places. So
+// a client whose recipients the server refuses slowly waits for its own questions, and leaves room for other clients.
+// The caller holds mu.
+func (s *server) takePlace(client mail.Client) bool {
+	own := 0
+	for _, c := range s.asking {
+		if c == client {
+			own++
+		}
 	}
+	if own >= askingMax-len(s.asking) {
+		return false
+	}
+	s.asking = append(s.asking, client)
+	return true
 }
 
-func (s *server) release() { <-s.slots }
+// leavePlace ends a question of a client. The caller holds mu.
+func (s *server) leavePlace(client mail.Client) {
+	i := slices.Index(s.asking, client)
+	s.asking = slices.Delete(s.asking, i, i+1)
+	close(s.answered)
+	s.answered = make(chan struct{})
+}
 
 // record notes whether the server has answered a question, and keeps the reason of an unclear answer for
 // Problems. err is that of Config.Ask: the server has not replied to RCPT at all.
@@ -95,7 +105,7 @@ func (s *server) record(q *question, err error) {
 	if err != nil {
 		s.failed = q.at
 	}
-	if q.result != unclear || !q.MustAnswer {
+	if q.result != unclear || q.isConfirmed || !q.MustAnswer {
 		// Nothing to report: the answer is clear, or no mail depends on a clear answer of this server.
 		s.unclear, s.problem = time.Time{}, ""
 		return

@@ -47,7 +47,7 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 		case exists:
 			t.Verifier.recordAccepted(newRecipient(a, i))
 		case missing:
-			questions[i] = t.ask(newRecipient(a, i))
+			questions[i] = t.ask(ctx, newRecipient(a, i))
 		}
 	}
 	for i, q := range questions {
@@ -85,7 +85,7 @@ func findFirstRefusal(previous mail.Doubt) time.Time {
 
 // ask asks the server again about a recipient that it has just refused. If the recipients of the domain are
 // verified, the question includes what all members remember about the recipient.
-func (t Transport) ask(r Recipient) *question {
+func (t Transport) ask(ctx context.Context, r Recipient) *question {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.find(a); ok {
 			known.Server = r.Server
@@ -94,7 +94,7 @@ func (t Transport) ask(r Recipient) *question {
 			r = known
 		}
 	}
-	return t.Verifier.ask(r, 0) // no earlier answer is recent enough
+	return t.Verifier.ask(ctx, mail.Client{}, r, 0) // no earlier answer is recent enough
 }
 
 // findDoubt returns why a recipient may exist although its server has refused a message for it. It returns the

@@ -13,6 +13,7 @@ package callout
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -84,7 +85,7 @@ type Verifier struct {
 	ctx context.Context // ends when the member stops
 
 	mu        sync.Mutex
-	questions map[string]*question    // the last one for each address, by directory.Key
+	questions map[string]*question    // the last one for each address, spelled as the server was asked
 	servers   map[string]*server      // by address
 	unshared  map[string]Verification // by directory.RecipientKey
 }
@@ -105,7 +106,7 @@ func New(ctx context.Context, c Config) *Verifier {
 //
 // A known recipient is checked first only if its server has refused it, or all recipients, the last time. If the
 // server refuses it again, the reply is temporary, because the user database may be at fault.
-func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
+func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Client) error {
 	r, ok := v.find(a)
 	if !ok {
 		return nil
@@ -113,14 +114,15 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 	maxAge := existsAge
 	if r.wasAccepted() {
 		if r.Known.Refused == 0 && !v.hasLostUsers(&r) {
-			v.ask(r, existsAge) // renews an old answer in the background
+			v.askIfFree(client, r, existsAge) // renews an old answer in the background
 			return nil
 		}
 		maxAge = missingAge // the last answer was a refusal
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitMax)
 	defer cancel()
-	switch v.wait(ctx, v.ask(r, maxAge)) {
+	q := v.ask(ctx, client, r, maxAge)
+	switch v.wait(ctx, q) {
 	case exists:
 		return nil
 	case missing:
@@ -129,7 +131,13 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 		}
 		return reply.NoMailbox.Reply()
 	}
-	return reply.NotVerified.Reply()
+	switch {
+	case !q.isDone() || q.reply.Code == 0 || interpret(q.reply) != unclear: // no reply, or one that is late or not believed
+		return reply.NotVerified.Reply()
+	case q.isConfirmed && !r.wasAccepted():
+		return reply.ServerRefuses.Reply(q.reply.String())
+	}
+	return reply.ServerDefers.Reply(q.reply.String())
 }
 
 // find returns a recipient whose server must be asked. All addresses user+detail of one user may be
@@ -137,6 +145,12 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address) error {
 func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	r, ok := v.Find(a)
 	r.MustAnswer = ok // the recipients of this domain are verified, so their mail depends on an answer
+	local, _, _ := strings.Cut(r.Address, "@")
+	name, _, _ := strings.Cut(local, "+")
+	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
+		// A character such as the Kelvin sign has the key of an ASCII letter, but is another name for the server.
+		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
+	}
 	if r.wasAccepted() {
 		r.Address = r.Known.Address
 	}
@@ -224,24 +238,23 @@ func (v *Verifier) repeatRefused() {
 	for key, q := range v.questions {
 		if q.isDoubtful() && time.Since(q.at) >= missingAge {
 			due = append(due, q.Address)
-			if len(due) == pendingMax {
-				break
-			}
 		} else if q.isDone() && time.Since(q.at) > 2*existsAge {
 			delete(v.questions, key)
 		}
 	}
 	v.mu.Unlock()
+	ctx, cancel := context.WithTimeout(v.ctx, waitMax) // the questions that get no place are still due next time
+	defer cancel()
 	for _, address := range due {
 		a, err := mail.ParseAddress(address)
 		if err != nil {
 			continue
 		}
 		if r, ok := v.find(a); ok && r.wasAccepted() {
-			v.ask(r, missingAge)
+			v.ask(ctx, mail.Client{}, r, missingAge)
 		} else { // it is forgotten, or the directory lists it now
 			v.mu.Lock()
-			delete(v.questions, directory.Key(a))
+			delete(v.questions, address)
 			v.mu.Unlock()
 		}
 	}

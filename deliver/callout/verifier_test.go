@@ -23,6 +23,7 @@ type site struct {
 	replies   map[string]string // by recipient; "user+@domain" is for all details, and "*" for all others; without one the recipient exists
 	down      bool
 	delay     time.Duration
+	tarpit    time.Duration // before each reply about a recipient that is not in replies
 	asked     []string
 	known     map[string]directory.Recipient // by address
 	shared    int                            // calls of share
@@ -34,6 +35,9 @@ func (s *site) ask(ctx context.Context, _, recipient string) (r mail.Reply, err 
 	s.mu.Lock()
 	s.asked = append(s.asked, recipient)
 	delay := s.delay
+	if _, isListed := s.replies[recipient]; !isListed {
+		delay += s.tarpit
+	}
 	s.mu.Unlock()
 	select {
 	case <-time.After(delay):
@@ -148,7 +152,7 @@ func rcpt(t *testing.T, v *Verifier, address string) int {
 		t.Fatal(err)
 	}
 	var r *mail.Reply
-	if errors.As(v.Verify(t.Context(), a), &r) {
+	if errors.As(v.Verify(t.Context(), a, mail.Client{}), &r) {
 		return r.Code
 	}
 	return 250
@@ -161,7 +165,7 @@ func wantReply(t *testing.T, v *Verifier, address string, want *mail.Reply) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := v.Verify(t.Context(), a); err == nil || err.Error() != want.String() {
+	if err := v.Verify(t.Context(), a, mail.Client{}); err == nil || err.Error() != want.String() {
 		t.Errorf("%s: got %v, want %s", address, err, want)
 	}
 }
@@ -180,7 +184,7 @@ func TestServerDecides(t *testing.T) {
 		s.replies["grey@asked.example"] = "450 4.2.0 greylisted"
 		for address, want := range map[string]int{
 			"anna@asked.example": 250, "anna+lists@asked.example": 250, `"a b"@asked.example`: 250, "unknown@asked.example": 550,
-			"full@asked.example": 450, "policy@asked.example": 450, "grey@asked.example": 450, "x@listed.example": 250,
+			"full@asked.example": 550, "policy@asked.example": 550, "grey@asked.example": 450, "x@listed.example": 250,
 		} {
 			wantRcpt(t, v, address, want)
 		}
@@ -470,4 +474,63 @@ func TestCheck(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestReasonOfTheServerIsPassedOn(t *testing.T) {
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		s.replies["anna@asked.example"] = "552 5.2.2 full"
+		s.replies["bob@asked.example"] = "450 4.2.0 greylisted"
+		wantReply(t, v, "anna@asked.example", reply.ServerRefuses.Reply("552 5.2.2 full"))
+		wantReply(t, v, "bob@asked.example", reply.ServerDefers.Reply("450 4.2.0 greylisted"))
+	})
+}
+
+func TestRefusalOfAllRecipientsIsNotPermanent(t *testing.T) {
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		s.replies = map[string]string{"*": "554 5.7.1 blocked"}
+		wantReply(t, v, "anna@asked.example", reply.ServerDefers.Reply("554 5.7.1 blocked"))
+	})
+}
+
+func TestAnswerCountsOnlyForTheAddressThatWasAsked(t *testing.T) {
+	const withKelvinSign = "\u212aarl@asked.example"
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		s.replies["karl@asked.example"] = ""
+		s.replies[withKelvinSign] = "550 5.1.1 unknown"
+		s.replies["KARL@asked.example"] = "550 5.1.1 unknown"
+		wantRcpt(t, v, withKelvinSign, 550)
+		wantRcpt(t, v, "KARL@asked.example", 550)
+		wantRcpt(t, v, "karl@asked.example", 250)
+		time.Sleep(shareEvery + missingAge)
+		wantRcpt(t, v, withKelvinSign, 550)
+	})
+}
+
+// Exchange waits five seconds before it refuses a recipient.
+func TestSlowRefusalsDelayOnlyTheClientThatFloods(t *testing.T) {
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		s.tarpit = 5 * time.Second
+		var sessions sync.WaitGroup
+		flood := func(client mail.Client, names ...string) {
+			for _, name := range names {
+				sessions.Go(func() { _ = v.Verify(t.Context(), mail.Address{Local: name, Domain: "asked.example"}, client) })
+			}
+			synctest.Wait()
+		}
+		stranger := mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+		for i := range 200 {
+			flood(stranger, fmt.Sprint("invented", i))
+		}
+		flood(stranger, "anna") // this question waits, and must not hold up that of another client
+		flood(mail.Client{}, "typo1", "typo2", "typo3")
+		begun := time.Now()
+		wantRcpt(t, v, "anna@asked.example", 250)
+		if took := time.Since(begun); took != 0 {
+			t.Errorf("a real recipient has waited for %s", took)
+		}
+		sessions.Wait()
+
+		time.Sleep(3 * missingAge) // until the sender tries again
+		wantRcpt(t, v, "typo1@asked.example", 550)
+	})
 }

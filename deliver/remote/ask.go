@@ -31,12 +31,19 @@ func (t *Transport) Ask(ctx context.Context, addr, recipient string) (r mail.Rep
 	return t.askOn(ctx, s, recipient)
 }
 
+// refusalsMax is the number of refused questions after which a session is closed. Postfix delays all replies of a
+// session after ten errors, also those about recipients that exist.
+const refusalsMax = 5
+
 // askOn asks on a session. It keeps the session for the next message, or closes it.
 func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r mail.Reply, err error) {
 	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
 	defer stop()
 	r, err = s.ask(recipient)
-	reusable := err == nil && !isClosing(r) && s.reset()
+	if r.Code/100 != 2 {
+		s.refusals++
+	}
+	reusable := err == nil && !isClosing(r) && s.refusals < refusalsMax && s.reset()
 	if !reusable || !stop() {
 		s.conn.Close()
 		return r, err

@@ -62,3 +62,14 @@ func TestAskAgainOnNewConnection(t *testing.T) {
 		}
 	}
 }
+
+func TestSessionEndsBeforeTheServerPunishesItsRefusals(t *testing.T) {
+	f := &fakeServer{script: script{"RCPT no@example.org": "550 5.1.1 unknown"}}
+	tr, addr := newTransport(t), "smtp://"+f.listen(t)
+	for range refusalsMax + 1 {
+		if _, err := tr.Ask(t.Context(), addr, "no@example.org"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.wantConnections(t, 2)
+}

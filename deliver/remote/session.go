@@ -34,6 +34,7 @@ type session struct {
 	encrypted    bool
 	tls          string // protection of the connection, see mail.Outcome.TLS
 	transactions int    // begun so far
+	refusals     int    // of recipients that Ask has named
 
 	// Set while the session is idle:
 	idleTimer     *time.Timer

@@ -68,6 +68,7 @@ const (
 	KindReroute       Kind = 44 // Reroute: queued messages follow a change of the directory
 	KindRecipients    Kind = 45 // RecipientAnswers: record which recipients mailbox servers know
 	KindMailCounts    Kind = 46 // MailCounts: record how much mail a member has handled
+	KindRelease       Kind = 47 // Release: an operator deletes messages from the Safety Net
 )
 
 // KindSkippable marks kinds that a member may skip if it does not know them. Any

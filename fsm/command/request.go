@@ -47,3 +47,8 @@ type RequestChange struct {
 	Reason         string `cbor:"4,keyasint,omitempty"`
 	By             string `cbor:"5,keyasint,omitempty"`
 }
+
+// Release is an operator's order to delete finished messages from the Safety Net before their hold time is over.
+type Release struct {
+	IDs []mail.ID `cbor:"1,keyasint"`
+}

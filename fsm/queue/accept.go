@@ -168,6 +168,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	if len(rest) > 0 {
 		BeginExpansion(t, e.Message, rest)
 	}
+	t.Charge(e.Trace.Client, e.ChargedBytes())
 	t.Save(e)
 	return e.ID
 }

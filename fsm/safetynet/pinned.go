@@ -29,7 +29,7 @@ func pinningRequests(t *tables.Tx) (rs []*tables.RequestEdit) {
 // or zero if none does.
 func findPinning(t *tables.Tx, m *tables.Message, rs []*tables.RequestEdit) uint64 {
 	for _, r := range rs {
-		if needsMessage(t, r, m) {
+		if needsMessage(t.Tables, r.Request, m) {
 			return r.ID
 		}
 	}
@@ -42,12 +42,12 @@ func findPinning(t *tables.Tx, m *tables.Message, rs []*tables.RequestEdit) uint
 //     has sent mail to.
 //  2. The request asks for a delivery of the message, and its scan has either not reached the delivery yet, or
 //     has set it aside to wait for a member.
-func needsMessage(t *tables.Tx, r *tables.RequestEdit, m *tables.Message) bool {
+func needsMessage(t tables.Tables, r *tables.Request, m *tables.Message) bool {
 	if m.Request == r.ID || m.Request != 0 && slices.Contains(r.Children, m.Request) {
 		return true
 	}
 	for i := range m.Recipients {
-		if matches(r.Request, m, i) && (isAhead(r.Request, m, i) || isWaiting(t, r.Request, m, i)) {
+		if matches(r, m, i) && (isAhead(r, m, i) || isWaiting(t, r, m, i)) {
 			return true
 		}
 	}

@@ -57,7 +57,7 @@ func PlanActivation(t tables.Tables, d tables.Database, start, now mail.Time, st
 // now. It belongs to the next activation of the database.
 func NewActivationRequest(t tables.Tables, d tables.Database, start, now mail.Time) tables.Request {
 	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1}
-	r.Gaps = expiredGaps(t, r, now)
+	r.Gaps = findGaps(t, r, now)
 	return r
 }
 

@@ -17,7 +17,8 @@ import (
 // Normally the member that delivered a message sends it again, from its Primary Safety Net. Two exceptions are
 // noted from the start, so that the operator sees them:
 //
-//  1. The mail at the beginning of the requested interval may have expired. That part is a gap (expiredGaps).
+//  1. The mail at the beginning of the requested interval may have expired, or an operator may have released
+//     mail. Such a part is a gap (findGaps).
 //  2. A member may have been removed without handing over its mail (lostParts). Standby members then send that mail
 //     from their own copies, their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
 
@@ -92,7 +93,7 @@ func countOpen(t tables.Tables) (n int) {
 	return n
 }
 
-// parseRequest checks a command and returns the request that it asks for, with the gap of expired mail.
+// parseRequest checks a command and returns the request that it asks for, with its gaps.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, refusal *mail.Reply) {
 	r = tables.Request{
 		Database:       c.Database,
@@ -143,7 +144,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
-	r.Gaps = expiredGaps(t, r, now)
+	r.Gaps = findGaps(t, r, now)
 	return r, nil
 }
 
@@ -257,14 +258,14 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	return parts
 }
 
-// expiredGaps returns a gap for the beginning of a request's interval if the Safety Net does not hold that
-// mail any more, and otherwise nil. A request without a start asks for all that is held, so it has no such
-// gap.
-func expiredGaps(t tables.Tables, r tables.Request, now mail.Time) []tables.RequestGap {
+// findGaps returns the parts of a request's interval whose mail the Safety Net does not hold any more, because it has
+// expired or was released. A request without a start asks for all that has not expired, so expiry makes no gap in it.
+func findGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
+	held := HeldSince(t, now)
 	start := max(r.Start, t.Settings().Boundary.Created)
-	end := min(HeldSince(t, now), r.End)
-	if r.Start == 0 || start >= end {
-		return nil
+	end := min(held, r.End)
+	if r.Start != 0 && start < end {
+		gaps = append(gaps, tables.RequestGap{Start: start, End: end})
 	}
-	return []tables.RequestGap{{Start: start, End: end}}
+	return append(gaps, releasedGaps(t, r, held)...)
 }

@@ -22,7 +22,7 @@ import (
 //
 // A gap is a part of the interval whose mail cannot be sent. In a known gap (Count > 0), the request has found the
 // deliveries, but no member had the bytes of the messages; a later request may have more luck. In any other gap, the
-// mail has expired for good. The gaps of a request's Children, which count what standby members send, count as well.
+// mail is gone for good. The gaps of a request's Children, which count what standby members send, count as well.
 
 // TakeOverRequests ends the unfinished requests of earlier activations of the
 // database, and extends next to cover their unsent mail. The caller then adds next,
@@ -49,7 +49,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 	// Mail that the scan of r has passed without sending it may have expired, if r was created before HeldSince,
 	// the time back to which delivered mail is kept.
 	if unsent < r.Position() && r.Created < HeldSince(t, now) {
-		for _, g := range expiredGaps(t, tables.Request{Start: unsent, End: r.End}, now) {
+		for _, g := range findGaps(t, tables.Request{Database: r.Database, Start: unsent, End: r.End}, now) {
 			addGap(g)
 		}
 		return

@@ -93,7 +93,7 @@ func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait
 }
 
 // isWaiting reports whether a delivery waits for a member.
-func isWaiting(t *tables.Tx, r *tables.Request, m *tables.Message, i int) bool {
+func isWaiting(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	return slices.ContainsFunc(r.Waiting, func(w tables.RequestWait) bool {
 		return t.Has(tables.WaitingKey(r.ID, w).Bytes(m.DeliverySuffix(i)))
 	})

@@ -61,6 +61,8 @@ const (
 	tabStranded     = 'U' // begin and nonce of that term, index, id: messages that can still be salvaged
 	tabEvents       = 'J' // log index: events of the boundary
 	tabFrequent     = 'Q' // index: number, log index: events that are deleted when there are too many
+	tabStored       = 'C' // kind and name of a client: the bytes of its mail
+	tabReleased     = 'G' // database in lower case: interval from which an operator has released deliveries
 	tabMailCount    = 'M' // minute, nonce: mail that a member has handled in that minute
 )
 

@@ -69,12 +69,13 @@ func (t *Tx) Save(e *Edit) {
 	e.restoreReduced(id)
 }
 
-// Drop removes a message with its index keys and its reference to the content.
+// Drop removes a message with its index keys, the charge of its client, and its reference to the content.
 func (t *Tx) Drop(e *Edit) {
 	for _, k := range e.Before {
 		t.deleteIndex(e.Message, k)
 	}
 	t.Delete(Tab(TabMessage).Id(e.ID))
+	t.Charge(e.Trace.Client, -e.ChargedBytes())
 	k := Tab(tabContent).Bytes(e.Content.ID[:])
 	var row contentRow
 	if !t.Load(k, &row) {

@@ -136,6 +136,8 @@ type RequestGap struct {
 	// member that had the mail in its Safety Net; zero: the mail has expired
 	Member mail.MemberID `cbor:"3,keyasint,omitempty" json:"member,omitzero"`
 	Count  int           `cbor:"4,keyasint,omitempty" json:"count"` // deliveries known to be missing; zero: unknown
+	// Released is set if an operator has released some mail of this time before it expired.
+	Released bool `cbor:"5,keyasint,omitempty" json:"released,omitempty"`
 }
 
 // RequestServer counts the recipients that one member sends to.

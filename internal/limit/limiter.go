@@ -73,6 +73,17 @@ func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, most time.Duration) 
 	return wait, true
 }
 
+// Backlog returns how long it takes until the delays are over that Delay has given to a network. It takes no token.
+func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.networks[prefix]
+	if e == nil {
+		return 0
+	}
+	return e.Value.(*network).bucket.ReserveN(now, 0).DelayFrom(now)
+}
+
 // findNetwork returns the network, which is added if it is new. It becomes the last seen
 // one. The caller holds mu.
 func (l *Limiter) findNetwork(prefix netip.Prefix) *network {

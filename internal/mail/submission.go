@@ -51,6 +51,8 @@ type Trace struct {
 	// User is the authenticated user, or the name in the client certificate that permits
 	// relaying. It is for logs and commands, and not in the Received field.
 	User string `cbor:"7,keyasint,omitempty"`
+	// Client is charged for the disk space of the message. It is zero for our own notices.
+	Client Client `cbor:"8,keyasint,omitzero"`
 }
 
 // Fields are the header fields that commands and logs show, as found in the content. Each is cut

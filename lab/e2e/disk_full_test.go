@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"net"
 	"net/smtp"
 	"os/exec"
 	"regexp"
@@ -22,14 +23,7 @@ func TestFullDisks(t *testing.T) {
 	if !runInNamespace(t) {
 		return
 	}
-	runCommand(t, "ip", "link", "set", "lo", "up")
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
-		dir := regexp.MustCompile(`(?m)^dir = "(.*)"`).FindStringSubmatch(text)[1]
-		runCommand(t, "mkdir", "-p", dir)
-		runCommand(t, "mount", "-t", "tmpfs", "-o", "size=500m", "tmpfs", dir)
-		t.Cleanup(func() { runCommand(t, "umount", dir) })
-		return strings.Replace(text, `"256MiB"`, `"100MiB"`, 1)
-	}})
+	b := startOnSmallDisks(t, "500m", "100MiB")
 	content := bytes.Repeat([]byte(strings.Repeat("x", 70)+"\r\n"), 100_000)
 	send := func(m *loopback.Member) error {
 		return smtp.SendMail(m.SMTP, nil, "bomber@example.org", []string{"u@example.test"}, content)
@@ -61,4 +55,112 @@ func TestFullDisks(t *testing.T) {
 		b.eventually(m.Name+" accepts mail again", func() error { return send(m) })
 	}
 	t.Logf("all members accept mail again after %s", time.Since(begin).Round(time.Second))
+}
+
+// startOnSmallDisks runs a boundary whose members have disks of their own. Only clients at 127.0.0.1 are listed.
+func startOnSmallDisks(t *testing.T, size, spaceMin string) *boundary {
+	t.Helper()
+	runCommand(t, "ip", "link", "set", "lo", "up")
+	return startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
+		dir := regexp.MustCompile(`(?m)^dir = "(.*)"`).FindStringSubmatch(text)[1]
+		runCommand(t, "mkdir", "-p", dir)
+		runCommand(t, "mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", dir)
+		t.Cleanup(func() { runCommand(t, "umount", dir) })
+		return strings.NewReplacer("256MiB", spaceMin, "127.0.0.0/8", "127.0.0.1/32").Replace(text)
+	}})
+}
+
+// A stranger floods all members from many addresses of one network, with forged senders. Only this network has to
+// wait, also after a restart. The remedy of the status frees the disks, and a later request reports the gap.
+func TestStrangerFillsDisks(t *testing.T) {
+	t.Parallel()
+	if !runInNamespace(t) {
+		return
+	}
+	b := startOnSmallDisks(t, "360m", "40MiB")
+	large := bytes.Repeat([]byte(strings.Repeat("x", 998)+"\r\n"), 8000)
+	small := []byte("Subject: small\r\n\r\nhello\r\n")
+	sent := 0
+	flood := func(m *loopback.Member, content []byte) error {
+		sent++
+		return sendFromAddress(fmt.Sprintf("127.0.9.%d", 1+sent%200), m.SMTP, fmt.Sprintf("forged%d@example.org", sent), content)
+	}
+	awaitDeferral := func(m *loopback.Member, content []byte) {
+		b.eventually(m.Name+" defers the stranger", func() (err error) {
+			for i := 0; i < 40 && err == nil; i++ {
+				err = flood(m, content)
+			}
+			if err == nil || !strings.Contains(err.Error(), "your share of it is used up") {
+				return fmt.Errorf("the stranger has got %v", err)
+			}
+			return nil
+		})
+	}
+	for _, m := range b.Members {
+		awaitDeferral(m, large)
+	}
+	restarted := b.Members[2]
+	restarted.Stop()
+	if err := restarted.Start(); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitReady()
+	awaitDeferral(restarted, large)
+	for _, m := range b.Members {
+		b.eventually(m.Name+" accepts another stranger", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
+	}
+
+	const remedy = "safetynet release --client 127.0.9.0/24"
+	b.eventually("the status names the stranger", func() error {
+		_ = flood(b.Members[0], large[:900_000]) // the last large message may have left room for smaller ones
+		if out, _ := b.Ask(b.ctx, b.Members[0], "status"); !strings.Contains(out, "mailraft "+remedy) {
+			return errors.New(out)
+		}
+		return nil
+	})
+	b.eventually("the flood is delivered", func() error {
+		if ids := b.cli("message", "list", "--client", "127.0.9.0/24", "-o", "id"); ids != "" {
+			return errors.New(ids)
+		}
+		return nil
+	})
+	b.cli(strings.Fields(remedy + " --consent dev")...)
+	begin := time.Now()
+	for _, m := range b.Members {
+		b.eventually(m.Name+" has space again", func() error {
+			st, err := b.Status(b.ctx, m)
+			if err != nil || st.Member.Pressure.Resources[0].Value < 200<<20 {
+				return fmt.Errorf("%+v, %v", st.Member.Pressure, err)
+			}
+			return nil
+		})
+	}
+	t.Logf("the space has returned after %s", time.Since(begin).Round(time.Second))
+	b.eventually("the network may send again", func() error { return flood(b.Members[0], small) })
+	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "has released some mail") {
+		t.Errorf("a request reports no gap:\n%s", out)
+	}
+}
+
+// sendFromAddress sends a message from a local IP address.
+func sendFromAddress(ip, server, sender string, content []byte) error {
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}
+	conn, err := dialer.Dial("tcp", server)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	c, err := smtp.NewClient(conn, "localhost")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(c.Mail(sender), c.Rcpt("u@example.test")); err != nil {
+		return err
+	}
+	w, err := c.Data()
+	if err != nil {
+		return err
+	}
+	_, err = w.Write(content)
+	return errors.Join(err, w.Close())
 }

@@ -191,7 +191,7 @@ func (w *world) submit(m *machine, s *submission, body []byte) bool {
 
 // enqueue submits a message to the queue as an smtpd session does.
 func (p *process) enqueue(s *submission, body []byte) (mail.ID, error) {
-	u, err := p.engine.Queue().Begin(p.ctx)
+	u, err := p.engine.Queue().Begin(p.ctx, mail.Client{})
 	if err != nil {
 		return mail.ID{}, err
 	}

@@ -319,6 +319,14 @@ func (d *Disk) Min() int64 { return d.spaceMin }
 // Medium returns the free disk space in bytes below which resubmission pauses.
 func (d *Disk) Medium() int64 { return d.spaceMedium }
 
+// Space returns the limits together with the free space of the disk.
+func (d *Disk) Space(free int64) mail.Space {
+	return mail.Space{Free: free, Min: d.spaceMin, Medium: d.spaceMedium}
+}
+
+// Short returns the free disk space in bytes below which the largest clients are deferred.
+func (d *Disk) Short() int64 { return mail.Space{Medium: d.spaceMedium}.ShortBelow() }
+
 // Memory returns how many bytes of memory this process may use, or 0 if this is
 // unknown or unlimited.
 func (p *Pressure) Memory() int64 { return p.memoryMax }

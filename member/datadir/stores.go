@@ -94,12 +94,13 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	// The record of which content this member has is trusted again only if the content store opens without damage.
 	resumeRepair := repair.SuspendProgress(s.FSM)
 	s.Content, err = content.Open(content.Options{
-		FS:        fs,
-		Dir:       c.Path(DirContent),
-		Fatal:     s.fatal,
-		SpaceMin:  c.Disk.Min(),
-		Logger:    s.logger.Named("content"),
-		Stopwatch: &s.ContentWrites,
+		FS:         fs,
+		Dir:        c.Path(DirContent),
+		Fatal:      s.fatal,
+		SpaceMin:   c.Disk.Min(),
+		SpaceShort: c.Disk.Short(),
+		Logger:     s.logger.Named("content"),
+		Stopwatch:  &s.ContentWrites,
 	})
 	if err != nil {
 		return err

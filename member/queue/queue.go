@@ -49,6 +49,7 @@ type Config struct {
 	// before the call.
 	CatchUp  func(context.Context) error
 	Pressure func() resubmit.Pressure // on this member
+	Space    func() mail.Space        // of this member's disk, measured at the call
 	Refetch  func(error)              // replaces the damaged content that a content.Damage in the error names
 	Go       func(func())             // starts background work; the member waits for it when it stops
 	Logger   hclog.Logger
@@ -59,7 +60,7 @@ type Lease interface {
 	Valid() bool
 }
 
-// Queue is the queue of one member. It implements smtpd.Queue, smtpd.Directory and
+// Queue is the queue of one member. It implements smtpd.Queue and
 // smtpd.Gate, and deliver.Source, deliver.Uploader and deliver.Reporter. Schedule
 // implements deliver.Queue.
 type Queue struct {
@@ -72,13 +73,22 @@ type Queue struct {
 	withdrawals atomic.Int64   // submissions answered 4xx because the result was not known in time
 	tooLate     atomic.Int64   // withdrawals that came after the message had been accepted
 
+	arrivingMu sync.Mutex
+	arriving   map[mail.Client]int64 // guarded by arrivingMu; bytes of unfinished uploads
+
 	detours      chan command.HandOver // for DrainSelf
 	detourCauses sync.Map              // by mail.QueueKey; see DetourCause
 }
 
 // New returns the queue of a member. ctx ends when the member stops.
 func New(ctx context.Context, c Config) *Queue {
-	return &Queue{Config: c, ctx: ctx, moved: make(chan []mail.ID, 1), detours: make(chan command.HandOver)}
+	return &Queue{
+		Config:   c,
+		ctx:      ctx,
+		moved:    make(chan []mail.ID, 1),
+		arriving: map[mail.Client]int64{},
+		detours:  make(chan command.HandOver),
+	}
 }
 
 // Start starts the background work. It releases this member's spare copies of delivered messages, finds
@@ -125,7 +135,7 @@ func (q *Queue) Ready() error {
 // verifyTime limits how long RCPT waits for the leader.
 const verifyTime = 5 * time.Second
 
-// Verify implements smtpd.Directory.
+// Verify returns the reply with which the directory refuses a recipient, or nil.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
 	return q.ConfirmRefusal(ctx, func() error { return q.verifyRecipient(rcpt, relay) })
 }

@@ -26,12 +26,12 @@ type Directory struct {
 }
 
 // Verify returns an error if the directory or the mailbox server refuses a recipient.
-func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool) error {
+func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, client mail.Client) error {
 	if err := d.Queue.Verify(ctx, a, relay); err != nil {
 		return err
 	}
 	// A refusal is confirmed with the newest state, because the directory may list the recipient by now.
-	return d.ConfirmRefusal(ctx, func() error { return d.Verifier.Verify(ctx, a) })
+	return d.ConfirmRefusal(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
 }
 
 // FindRecipient returns a recipient whose mailbox server must be asked. For a database, that is its

@@ -34,13 +34,20 @@ const notAfterTime = 10 * time.Minute
 // runs at half speed (cluster/DESIGN.md).
 const withdrawTime = 2*notAfterTime + time.Minute
 
-// Begin implements smtpd.Queue. It rejects new mail while back pressure is high.
+// Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or the client must wait for space.
 // Reports to senders are still accepted, because they use beginUpload.
-func (q *Queue) Begin(context.Context) (smtpd.Upload, error) {
+func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, error) {
 	if err := q.checkPressure(); err != nil {
 		return nil, err
 	}
-	return q.beginUpload()
+	if err := q.checkSpace(client); err != nil {
+		return nil, err
+	}
+	u, err := q.beginUpload()
+	if err != nil {
+		return nil, err
+	}
+	return &chargedUpload{upload: u, client: client}, nil
 }
 
 // checkPressure returns the SMTP reply for a resource that is short, or nil.

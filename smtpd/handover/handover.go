@@ -35,6 +35,7 @@ type Client struct {
 	Certificate string // name in the certificate that allows the client to relay, or empty
 	Role        string // role of the listener, such as mx
 	Relay       bool   // the client may send to domains that are not ours
+	Exempt      bool   // the limits for one client do not apply
 }
 
 // ErrClient means that the attributes of an XCLIENT command are invalid.
@@ -65,6 +66,9 @@ func (c Client) Line() string {
 	add("ROLE", c.Role)
 	if c.Relay {
 		add("RELAY", "1")
+	}
+	if c.Exempt {
+		add("EXEMPT", "1")
 	}
 	return b.String()
 }
@@ -103,6 +107,8 @@ func Parse(args string) (c Client, err error) {
 			c.Role = value
 		case "RELAY":
 			c.Relay = true
+		case "EXEMPT":
+			c.Exempt = true
 		default:
 			return Client{}, ErrClient
 		}

@@ -22,6 +22,7 @@ type Options struct {
 	Fatal       func(error) // called after a failed write or sync; must end the process. Nil prints the error and exits
 	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must keep other processes out
 	SpaceMin    int64       // free space in bytes below which Create fails with ErrFull
+	SpaceShort  int64       // free space in bytes below which Sweep copies more, in order to free more
 	Logger      hclog.Logger
 	// Stopwatch is told when each batch is written and synced, because the store has no clock. It may be nil.
 	Stopwatch interface {

@@ -21,7 +21,7 @@ import (
 // of its chunks. Such a content keeps all these segments alive.
 
 // livePercent is the share of needed content in a segment below which a sweep copies this
-// content and deletes the segment.
+// content and deletes the segment. While space is short, a sweep also does so if it frees this share of a full segment.
 const livePercent = 20
 
 // SweepStats is the result of a sweep.
@@ -39,10 +39,11 @@ type SweepStats struct {
 // segmentUse counts the needed content in one segment.
 type segmentUse struct {
 	*segment
-	pinned bool             // must not be deleted
-	live   int64            // bytes that are needed
-	dense  bool             // more than livePercent is needed, so it is not copied
-	ids    []mail.ContentID // needed contents, unless dense
+	pinned    bool             // must not be deleted
+	live      int64            // bytes that are needed
+	dense     bool             // at least denseFrom is needed, so it is not copied
+	denseFrom int64            // bytes
+	ids       []mail.ContentID // needed contents, unless dense
 }
 
 // sweep is the state of one call of Sweep.
@@ -73,6 +74,7 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 	}
 	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
 	sw.pinOpenContents(sw.pinUploads())
+	sw.setDensity()
 	if err := sw.addUpLive(live); err != nil {
 		return sw.stats, fmt.Errorf("sweep: %w", err)
 	}
@@ -133,6 +135,20 @@ func (sw *sweep) pinUploads() (open []entry) {
 		}
 	}
 	return open
+}
+
+// setDensity decides with how much needed content each segment stays. Mail usually expires in the order of the
+// segments, so waiting frees them without a copy. But mail that an operator has released lies between other mail.
+func (sw *sweep) setDensity() {
+	const spareSegments = 4 // the copies must not fill the disk
+	free := sw.Stats().Free
+	isThorough := free < sw.SpaceShort && free > spareSegments*sw.SegmentSize
+	for _, use := range sw.uses { // in any order
+		use.denseFrom = use.end * livePercent / 100
+		if isThorough {
+			use.denseFrom = max(use.denseFrom, use.end-sw.SegmentSize*livePercent/100)
+		}
+	}
 }
 
 // addUpLive adds up the needed content of each segment.
@@ -245,7 +261,7 @@ func (sw *sweep) markLive(e entry, at segmentID) {
 
 func (use *segmentUse) markLive(id mail.ContentID, n int64) {
 	use.live += n
-	if use.live*100 >= use.end*livePercent {
+	if use.live >= use.denseFrom {
 		use.dense, use.ids = true, nil
 	}
 	if !use.dense && (len(use.ids) == 0 || use.ids[len(use.ids)-1] != id) {

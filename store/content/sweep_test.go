@@ -330,3 +330,31 @@ func TestSweepDoesNotRestoreForgottenCopies(t *testing.T) {
 		t.Error("a forgotten copy is valid again")
 	}
 }
+
+// diskWithSpace is a file system that reports a fixed free space.
+type diskWithSpace struct {
+	vfs.FS
+	free uint64
+}
+
+func (d diskWithSpace) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: d.free}, nil
+}
+
+func TestSweepFreesHalfEmptySegmentsWhileSpaceIsShort(t *testing.T) {
+	const enough, short, tooShortForCopies = 2_000_000, 500_000, 20_000
+	for free, want := range map[uint64]int{enough: 0, short: 2, tooShortForCopies: 0} {
+		s := newFilledStore(t, diskWithSpace{FS: vfs.NewMem(), free: free}, 25)
+		s.SpaceShort = 1_000_000
+		live := []int{0, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20}
+		if got := mustSweep(t, s, liveOnly(live...)).Removed; got != want {
+			t.Errorf("with %d free bytes, %d segments were deleted, want %d", free, got, want)
+		}
+		if got := mustSweep(t, s, liveOnly(live...)).Copied; got != 0 {
+			t.Errorf("with %d free bytes, the next sweep has copied %d contents", free, got)
+		}
+		for _, n := range live {
+			mustGet(t, s, n, 1000)
+		}
+	}
+}

@@ -53,6 +53,11 @@ var (
 		Text: "the disk of %s is almost full; try another server",
 		When: "less than `disk.space-min` is free",
 	})
+	ShareUsed = define(Entry{
+		Code: 452, Enhanced: "4.3.1", At: Data, Limit: "space-medium",
+		Text: "disk space is short, and your share of it is used up; try again later",
+		When: "less than twice `disk.space-medium` is free, and this network or user has [stored more than is left](safetynet.md#plan-disk-space)",
+	})
 	MemoryLow = define(Entry{
 		Code: 452, Enhanced: "4.3.1", At: Data, Limit: "memory-high",
 		Text: "%s is short of memory; try another server",

@@ -165,10 +165,20 @@ var (
 		Text: "the mailbox server refuses this recipient now; try again later",
 		When: "the domain is verified, and the mailbox server refuses a recipient that it has accepted before. After an hour of refusals, the reply is 550",
 	})
+	ServerRefuses = define(Entry{
+		Code: 550, Enhanced: "5.2.0", At: RcptTo,
+		Text: "the mailbox server refuses this recipient: %s",
+		When: "the domain is verified, and the mailbox server refuses a new recipient twice for another reason than its name, such as a full mailbox, and accepts another one",
+	})
+	ServerDefers = define(Entry{
+		Code: 450, Enhanced: "4.2.0", At: RcptTo,
+		Text: "the mailbox server does not accept this recipient now: %s",
+		When: "the domain is verified, and the mailbox server defers the recipient, or refuses it for a reason that may apply to all",
+	})
 	NotVerified = define(Entry{
 		Code: 450, Enhanced: "4.1.1", At: RcptTo,
 		Text: "cannot find out now whether this recipient exists; try again later",
-		When: "the domain is verified, and the mailbox server has not answered within two seconds, its reply was not about the recipient, or it refuses this recipient and accepts no other one. While it does not answer, known recipients are accepted",
+		When: "the domain is verified, and the mailbox server has not answered within two seconds, or it refuses this recipient and accepts no other one. While it does not answer, known recipients are accepted",
 	})
 	Unverified = define(Entry{
 		Code: 451, Enhanced: "4.3.2", At: RcptTo,
@@ -188,7 +198,7 @@ var (
 	UnknownRate = define(Entry{
 		Code: 421, Enhanced: "4.7.1", At: RcptTo, Limit: "unknown-recipient-rate",
 		Text: "Too many unknown recipients from your network, closing connection",
-		When: "this IPv4 /24 or IPv6 /64 has named more recipients that do not exist than `unknown-recipient-rate`, and the transaction has no accepted recipient. Before that, the replies about such recipients are delayed by up to 30 seconds",
+		When: "this IPv4 /24 or IPv6 /64 has named more recipients that do not exist than `unknown-recipient-rate`, and the transaction has no accepted recipient. Before that, the replies about all recipients are delayed by up to 30 seconds",
 	})
 	FarTooManyRecipients = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: RcptTo, Limit: "recipients-max",

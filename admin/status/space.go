@@ -1,0 +1,90 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// When a disk fills up, an administrator must learn whose mail occupies it, and who has to wait (mail.Space).
+
+// spaceOf returns the disk space that a member has reported.
+func spaceOf(m *api.MemberStatus) mail.Space {
+	for _, r := range m.Pressure.Resources {
+		if r.Name == api.ResourceDisk && !r.Unknown {
+			return mail.Space{Free: r.Value, Min: r.High, Medium: r.Medium}
+		}
+	}
+	return mail.Space{Free: api.DiskUnknown}
+}
+
+// findLargestClients returns the clients, the largest first. There may be many, so it returns nil unless space is short.
+func findLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
+	for _, report := range reports.ByMember {
+		if spaceOf(&report.MemberStatus).IsShort() {
+			return v.LargestClients()
+		}
+	}
+	return nil
+}
+
+// judgeSpace reports that a member defers the mail of the largest clients. judgePressure reports if it defers all mail.
+func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
+	space := spaceOf(m)
+	mayGoOn := func(s tables.Stored) bool { return !space.Defers(s.Client, s.Bytes) }
+	deferred := slices.DeleteFunc(slices.Clone(j.largest), mayGoOn)
+	if len(deferred) == 0 || m.Pressure.Level == api.PressureHigh {
+		return
+	}
+	who := "the largest senders"
+	if space.Defers(mail.Client{Kind: mail.StrangerClient}, 0) {
+		who = "all senders except your users and listed networks"
+	}
+	key := m.Name + ": disk space is short, so mail from " + who + " is deferred"
+	headline := fmt.Sprintf("Disk space on %s is short, so mail from %s is deferred.", m.Name, who)
+	j.add(problem{
+		key:      key,
+		text:     key + ": " + describeClients(deferred),
+		headline: headline,
+		answers:  api.Answers{Accepted: yesBut("", unknownSince, headline)},
+		remedies: j.freeDisk(host),
+	})
+}
+
+// describeClients lists the first clients with the size of their mail.
+func describeClients(clients []tables.Stored) string {
+	const shown = 3
+	var names []string
+	for _, s := range clients[:min(len(clients), shown)] {
+		names = append(names, fmt.Sprintf("%s (%s)", s.Client.Name, humanize.IBytes(uint64(s.Bytes))))
+	}
+	return strings.Join(names, ", ")
+}
+
+// freeDisk returns the remedies for a full disk.
+func (j *judgement) freeDisk(host string) []api.Action {
+	remedies := []api.Action{{
+		Label:   "See how full the disk is, and delete what does not belong there",
+		Host:    host,
+		Command: "df -h",
+		Effect:  "Mail is accepted again within seconds.",
+	}}
+	if len(j.largest) > 0 {
+		remedies = append(remedies, api.Action{
+			Label:   "Or release the delivered mail of the largest sender",
+			Command: mail.ShellCommand("mailraft safetynet release --client", j.largest[0].Client.Name),
+			Effect:  "Shows how much it frees, and asks for consent. The largest senders are " + describeClients(j.largest) + ".",
+		})
+	}
+	return append(remedies, api.Action{
+		Label:   "Or keep all delivered mail for a shorter time",
+		Command: "mailraft config set safety-net-hold-time=1d",
+		Effect:  "Releases older mail, usually within a minute. It cannot be sent again then.",
+	})
+}

@@ -1,0 +1,68 @@
+package safetynet
+
+import (
+	"slices"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// A flood of mail can fill the disks long before its hold time is over, so an operator can release messages from the
+// Safety Net. The state keeps only the interval of the released deliveries for each database. A later resubmit request
+// that overlaps this interval reports a gap, because it cannot know whether it would have sent these messages.
+
+// Release applies Release. It skips the messages for which WhyKept has a reason.
+func Release(t *tables.Tx, c command.Release) (a command.Answer) {
+	requests := slices.Collect(t.OpenRequests())
+	held := HeldSince(t.Tables, t.Now())
+	for _, id := range c.IDs {
+		e := t.Open(id)
+		if e == nil {
+			continue
+		}
+		if _, isKept := WhyKept(t.Tables, e.Message, requests); isKept {
+			continue
+		}
+		for i := range e.Recipients {
+			if r := &e.Recipients[i]; r.Held() {
+				t.RecordReleased(r.Database, r.Done, held)
+			}
+		}
+		t.Drop(e)
+		a.Count++
+	}
+	return a
+}
+
+// WhyKept returns why a message must not be released, or false if it may be. requests are the open resubmit requests.
+func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
+	isMissing := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.Held() }
+	switch {
+	case m.Active():
+		return "it is still in the queue", true
+	case m.NeedsNotice():
+		return "its sender must still get a notice", true
+	case slices.ContainsFunc(m.Recipients, isMissing):
+		return "a mailbox lacks it, because its resubmission has failed", true
+	}
+	for i := range requests {
+		if r := &requests[i]; r.Parent == 0 && Pins(r) && needsMessage(t, r, m) {
+			return "resubmit request " + r.Name() + " needs it", true
+		}
+	}
+	return "", false
+}
+
+// releasedGaps returns the parts of a request's interval from which an operator has released mail. It leaves out
+// the time before held, whose mail has expired anyway.
+func releasedGaps(t tables.Tables, r tables.Request, held mail.Time) (gaps []tables.RequestGap) {
+	for g := range t.Released(r.Database) {
+		g.Start = max(g.Start, r.Start, held)
+		g.End = min(g.End, r.End)
+		if g.Start < g.End {
+			gaps = append(gaps, g)
+		}
+	}
+	return gaps
+}

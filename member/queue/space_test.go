@@ -1,0 +1,43 @@
+package queue
+
+import (
+	"testing"
+
+	"mailraft/fsm"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
+	"mailraft/store/state"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+)
+
+// A client must not fill the disk with many messages that it never ends.
+func TestUnfinishedUploadsCountForTheirClient(t *testing.T) {
+	fatal := func(err error) { t.Error(err) }
+	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	s := fsm.New(db, fatal, hclog.NewNullLogger())
+	defer s.Close()
+	space := mail.Space{Free: 18 << 20, Min: 10 << 20, Medium: 20 << 20} // 3 MiB are left for strangers
+	q := New(t.Context(), Config{State: s, Space: func() mail.Space { return space }})
+	flood := mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+	first := &chargedUpload{upload: &upload{q: q}, client: flood}
+	second := &chargedUpload{upload: &upload{q: q}, client: flood}
+
+	first.setCharge(2 << 20)
+	if _, err := second.Write(make([]byte, 2<<20)); err == nil || err.Error() != reply.ShareUsed.Reply().String() {
+		t.Errorf("the second upload has got %v", err)
+	}
+	if err := q.checkSpace(mail.Client{Kind: mail.StrangerClient, Name: "198.51.100.0/24"}); err != nil {
+		t.Errorf("another network has got %v", err)
+	}
+	first.setCharge(0)
+	second.setCharge(0)
+	if len(q.arriving) != 0 {
+		t.Errorf("uploads that have ended are still charged: %v", q.arriving)
+	}
+}
