@@ -69,6 +69,7 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 		k.Fields.Subject = ""
 	}
 	k.Content = mail.Content{Size: k.Content.Size}
+	k.Trace.Client = mail.Client{}
 	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
 	var outcomes []struct { // with the field numbers of tables.Recipient
 		Address string                `cbor:"1,keyasint"`

@@ -50,6 +50,7 @@ type Tracker struct {
 
 	following sync.Mutex       // held by Follow
 	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
+	shares    shares           // guarded by following
 
 	mu sync.Mutex
 	at position // guarded by mu

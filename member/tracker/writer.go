@@ -80,6 +80,9 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	if kept, w.err = decodeRow(id, row); w.err != nil {
 		return nil
 	}
+	if !w.tracker.mayRecord(id, kept.Trace.Client, len(row), isFirst) {
+		return kept
+	}
 	var r tracking.Record
 	if r, w.err = kept.record(w.subjects); w.err != nil {
 		return nil
