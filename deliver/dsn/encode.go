@@ -36,11 +36,12 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// toXtext encodes an international address as utf-8-addr-xtext (RFC 6533 §3).
-func toXtext(s string) string {
+// EscapeAddress encodes an international address as utf-8-addr-xtext, or with keepUTF8 as utf-8-addr-unitext
+// (RFC 6533 §3).
+func EscapeAddress(s string, keepUTF8 bool) string {
 	var b strings.Builder
 	for _, r := range toOneLine(s) {
-		if r <= ' ' || r >= 0x7f || r == '+' || r == '=' || r == '\\' {
+		if r <= ' ' || r >= 0x7f && !keepUTF8 || strings.ContainsRune(`+=\`, r) {
 			fmt.Fprintf(&b, `\x{%02X}`, r)
 		} else {
 			b.WriteRune(r)

@@ -83,7 +83,7 @@ func (n *Notice) formatAddress(s string) string {
 	case n.isInternational():
 		return toOneLine(s)
 	case !mail.IsASCII(s):
-		return toXtext(s)
+		return EscapeAddress(s, false)
 	}
 	return toASCII(s)
 }

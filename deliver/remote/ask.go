@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/emersion/go-smtp"
-
 	"mailraft/internal/mail"
 )
 
@@ -55,19 +53,17 @@ func (t *Transport) askOn(ctx context.Context, s *session, recipient string) (r 
 // ask sends MAIL with the null reverse-path, and RCPT.
 func (s *session) ask(recipient string) (r mail.Reply, err error) {
 	utf8 := !mail.IsASCII(recipient)
-	if offered, _ := s.client.Extension("SMTPUTF8"); utf8 && !offered {
+	if utf8 && !s.offers("SMTPUTF8") {
 		return *mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, recipient), nil
 	}
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
 		return r, fmt.Errorf("%s does not accept another transaction", s.name)
 	}
-	s.client.CommandTimeout = mailTimeout
-	if err := s.client.Mail("", &smtp.MailOptions{UTF8: utf8}); err != nil {
+	if _, err := s.conn.exchange(s.mailCommand("", utf8)); err != nil {
 		return r, fmt.Errorf("%s refuses MAIL FROM:<>: %w", s.name, err)
 	}
-	s.client.CommandTimeout = rcptTimeout
-	err = s.client.Rcpt(recipient, &smtp.RcptOptions{})
+	_, err = s.conn.exchange(rcptCommand(recipient))
 	if err == nil {
 		return mail.Reply{Code: 250}, nil
 	}

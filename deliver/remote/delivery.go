@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/emersion/go-smtp"
-
 	"mailraft/deliver"
 	"mailraft/internal/mail"
 )
@@ -37,14 +35,20 @@ type delivery struct {
 	to       []string                  // address of each recipient as sent; empty if it is invalid
 	utf8     bool                      // the message or an address needs SMTPUTF8
 	answers  []deliver.RecipientResult // for each recipient; Reply.Code is 0 until there is an answer
-	limits   *recipientLimits
-	denied   bool // Attempt.Final has denied the final step, so nothing more may be sent
+	denied   bool                      // Attempt.Final has denied the final step, so nothing more may be sent
+
+	// What the server can take:
+	limits      *recipientLimits
+	groupLimits *recipientLimits
+	stepwise    bool // a group of commands has failed, so this delivery sends one command at a time
+	groupMax    int  // recipients that the server accepted in a group before it refused more; 0: it has refused none
 
 	// Of the present transaction:
-	reused   bool  // the session has had other transactions before
-	named    []int // indexes of the recipients that were sent with RCPT
-	accepted []int // indexes of the named recipients that the server accepted
-	hasMore  bool  // the server accepts the remaining recipients only in another transaction
+	reused    bool  // the session has had other transactions before
+	pipelined bool  // the commands were sent as a group, so the server waits for the message, or has got QUIT
+	named     []int // indexes of the recipients that were sent with RCPT
+	accepted  []int // indexes of the named recipients that the server accepted
+	hasMore   bool  // the server accepts the remaining recipients only in another transaction
 }
 
 // transact makes one transaction for the recipients that have no answer yet. It returns
@@ -59,12 +63,19 @@ func (d *delivery) transact() (reusable bool, err error) {
 		d.answerRemaining(*r, false)
 		return true, nil
 	}
-	if d.reused && !d.reset() {
+	chosen := d.chooseRecipients()
+	if len(chosen) == 0 {
+		return true, nil
+	}
+	commands := d.newCommands(chosen)
+	if !d.tryPipelining(commands) {
 		return false, errNewConnection
 	}
 
-	d.client.CommandTimeout = mailTimeout
-	if err := d.client.Mail(d.from, d.mailOptions()); err != nil {
+	if d.reused && d.run(commands.reset) != nil {
+		return false, errNewConnection
+	}
+	if err := d.run(commands.mail); err != nil {
 		if d.reused {
 			// The server may only limit the messages on one connection.
 			return false, errNewConnection
@@ -72,21 +83,17 @@ func (d *delivery) transact() (reusable bool, err error) {
 		d.answerFailure(err)
 		return false, nil // the server may refuse every further MAIL on this connection
 	}
-
-	d.client.CommandTimeout = rcptTimeout
-	if err := d.sendRecipients(); err != nil {
+	if err := d.sendRecipients(chosen, commands.rcpts); err != nil {
 		if !d.reused { // otherwise earlier transactions may be the cause
 			d.sendFewer(err, len(d.named)-1, rcptLimitTime) // the last RCPT may have been one too many
 		}
 		return d.endTransaction(err)
 	}
 	if len(d.accepted) == 0 {
-		return true, nil
+		return d.continueAfter(!d.pipelined)
 	}
 
-	d.client.CommandTimeout = dataTimeout
-	data, err := d.client.Data()
-	if err != nil {
+	if err := d.run(commands.data); err != nil {
 		if !d.reused {
 			d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
 		}
@@ -103,28 +110,28 @@ func (d *delivery) transact() (reusable bool, err error) {
 		}
 		return d.endTransaction(err)
 	}
-	if !d.sendMessage(data) {
+	if !d.sendMessage() {
 		return false, nil
 	}
 	if d.target.lmtp {
-		reusable = d.finishLMTP(data)
-	} else {
-		reusable = d.finishSMTP(data)
+		return d.continueAfter(d.finishLMTP())
 	}
+	return d.continueAfter(d.finishSMTP())
+}
+
+// continueAfter returns the result of a transaction whose recipients have got their answers.
+func (d *delivery) continueAfter(reusable bool) (bool, error) {
 	if !reusable && d.hasMore {
 		return false, errNewConnection
 	}
 	return reusable, nil
 }
 
-// sendRecipients sends RCPT once for each address. It returns an error if the transaction
-// cannot continue. If the server has only refused some recipients, it returns nil.
-func (d *delivery) sendRecipients() error {
-	sent := make(map[string]bool)
+// chooseRecipients returns the indexes of the recipients for the next transaction, one for each address.
+func (d *delivery) chooseRecipients() (chosen []int) {
+	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
-	if n := d.target.hop.RecipientsMax; n > 0 {
-		limit = min(limit, n)
-	}
+	limit = min(limit, cmp.Or(d.target.hop.RecipientsMax, limit), cmp.Or(d.groupMax, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
 		// The mailbox has accepted this message before, so suppressionFields adds a header field with the
 		// address of the recipient. Other recipients must not see that address.
@@ -136,23 +143,36 @@ func (d *delivery) sendRecipients() error {
 	for n := range d.to {
 		i := (first + n) % len(d.to)
 		to := d.to[i]
-		if to == "" || d.answers[i].Reply.Code != 0 || sent[to] {
+		if to == "" || d.answers[i].Reply.Code != 0 || isChosen[to] {
 			continue
 		}
-		if len(d.named) >= limit {
+		if len(chosen) >= limit {
 			d.hasMore = true
-			return nil
+			break
 		}
 		if r := d.checkCharacters(to); r != nil {
 			d.setAnswer(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
 			continue
 		}
-		sent[to] = true
+		isChosen[to] = true
+		chosen = append(chosen, i)
+	}
+	return chosen
+}
+
+// sendRecipients runs RCPT for the chosen recipients. It returns an error if the transaction
+// cannot continue. If the server has only refused some recipients, it returns nil.
+func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
+	isFull := false // the server has said that the transaction has too many recipients
+	for n, i := range chosen {
 		d.named = append(d.named, i)
-		err := d.client.Rcpt(to, d.rcptOptions(i))
+		err := d.run(rcpts[n])
 		if err == nil {
 			d.accepted = append(d.accepted, i)
 			continue
+		}
+		if isFull {
+			continue // this refusal may be due to the limit too
 		}
 		r, ok := serverReply(err)
 		if !ok || isClosing(r) || requiresSettings(r) || isOutOfStep(err) {
@@ -160,13 +180,19 @@ func (d *delivery) sendRecipients() error {
 		}
 		r = correctRcptReply(r)
 		if isRecipientLimit(r) && len(d.accepted) > 0 {
-			d.hasMore = true
-			return nil
+			d.hasMore, isFull = true, true
+			if !d.pipelined {
+				return nil
+			}
+			continue // the server has got the other commands, and may have accepted some
 		}
 		if d.reused && mayConcernSession(r) {
 			return err
 		}
 		d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name})
+	}
+	if isFull {
+		d.groupMax = len(d.accepted)
 	}
 	return nil
 }
@@ -184,13 +210,13 @@ func (d *delivery) endTransaction(err error) (reusable bool, _ error) {
 	if d.reused && (!replied || isOutOfStep(err) || mayConcernSession(r)) {
 		return false, errNewConnection
 	}
-	return d.answerFailure(err), nil
+	return d.answerFailure(err) && !d.pipelined, nil
 }
 
 // sendMessage sends the message without the final dot. It returns false if the dot must not
 // be sent: the message is incomplete, the server has replied already, or Attempt.Final
 // denies the final step.
-func (d *delivery) sendMessage(data *smtp.DataCommand) bool {
+func (d *delivery) sendMessage() bool {
 	content, err := d.attempt.Open()
 	if err != nil {
 		d.answerUnreadable(err)
@@ -200,7 +226,7 @@ func (d *delivery) sendMessage(data *smtp.DataCommand) bool {
 	source := &errorReader{Reader: content}
 	stopListening := d.conn.listen()
 	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source)
-	_, err = io.Copy(data, message)
+	err = writeText(d.conn, message)
 	grace := time.Duration(0)
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		grace = lastReplyTimeout // the server may have sent its reason before it hung up
@@ -232,16 +258,19 @@ func (r *errorReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// finalDot returns the command that ends a message.
+func finalDot() *command { return &command{line: ".", positive: "250", timeout: finalTimeout} }
+
 // finishSMTP sends the final dot and reads the reply, which is for all accepted recipients.
-func (d *delivery) finishSMTP(data *smtp.DataCommand) (reusable bool) {
-	resp, err := data.CloseWithResponse()
+func (d *delivery) finishSMTP() (reusable bool) {
+	r, err := d.conn.exchange(finalDot())
 	refusal, replied := serverReply(err)
 	if err != nil && !replied {
 		d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
 	}
 	for _, i := range d.accepted {
 		if err == nil {
-			d.setAnswer(i, d.acceptedAnswer(i, parseReply(250, resp.StatusText)))
+			d.setAnswer(i, d.acceptedAnswer(i, r))
 		} else {
 			d.setAnswer(i, d.answerAfterDot(err))
 		}
@@ -261,40 +290,46 @@ func (d *delivery) finishSMTP(data *smtp.DataCommand) (reusable bool) {
 // §4.2). If the connection breaks, the replies that have arrived count, and only the other
 // recipients are tried again. If it is unclear which reply is for which recipient, none of
 // them counts.
-func (d *delivery) finishLMTP(data *smtp.DataCommand) (reusable bool) {
-	accepted, err := data.CloseWithLMTPResponse()
-	var refused smtp.LMTPDataError
-	errors.As(err, &refused)
-	_, isRefusal := err.(smtp.LMTPDataError)
-	reusable = err == nil || isRefusal // there was a reply for each recipient
-	switch {
-	case reusable: // the server has counted correctly, so it needs no limit
-	case len(accepted)+len(refused) > 0:
-		d.limits.set(d.target.addr, 1, rcptLimitTime) // a server that sends too few replies does so each time
-	default:
-		d.sendFewer(err, len(d.named)/2, lostReplyLimitTime)
-	}
-	unclear := false
+func (d *delivery) finishLMTP() (reusable bool) {
+	dot := finalDot()
+	lost := d.conn.send(dot) // why no further reply can be read
+	replies, refused, unclear := 0, false, false
+	reusable = true
 	for _, i := range d.accepted {
 		a := d.uncertainAnswer("no reply")
-		if r := accepted[d.to[i]]; r != nil {
-			a = d.acceptedAnswer(i, parseReply(250, r.StatusText))
-		} else if e := refused[d.to[i]]; e != nil {
-			a = d.answerAfterDot(e)
-			unclear = unclear || a.Uncertain
+		if lost == nil {
+			r, err := d.conn.readReply(dot)
+			switch _, replied := serverReply(err); {
+			case err == nil:
+				a = d.acceptedAnswer(i, r)
+				replies++
+			case replied:
+				a = d.answerAfterDot(err)
+				refused, unclear = true, unclear || a.Uncertain
+				replies++
+			default:
+				lost = err
+			}
 		}
 		reusable = reusable && !a.Uncertain && !a.Down
 		d.setAnswer(i, a)
+	}
+	switch {
+	case lost == nil: // the server has counted correctly, so it needs no limit
+	case replies > 0:
+		d.sendSingly() // a server that sends too few replies does so each time
+	default:
+		d.sendFewer(lost, len(d.named)/2, lostReplyLimitTime)
 	}
 	if len(d.named) > len(d.accepted) {
 		// Some servers also reply for the recipients that they refused at RCPT, which shifts
 		// the replies. QUIT shows whether there are more replies than there should be.
 		surplus, complete := d.quit()
-		mayBeShifted := len(refused) > 0 && !(reusable && complete)
+		mayBeShifted := refused && !(reusable && complete)
 		unclear = unclear || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
 		if unclear || len(surplus) > 0 {
-			d.limits.set(d.target.addr, 1, rcptLimitTime) // a single reply is always clear
+			d.sendSingly()
 		}
 	}
 	if unclear {
@@ -318,8 +353,8 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 		replies = append(replies, d.answers[i].Reply)
 	}
 	replies = append(replies, surplus...)
-	isRefusal := func(r mail.Reply) bool { return r.Code/100 != 2 }
-	if !slices.ContainsFunc(replies, isRefusal) {
+	isNegative := func(r mail.Reply) bool { return r.Code/100 != 2 }
+	if !slices.ContainsFunc(replies, isNegative) {
 		return true // all replies are positive, so their order does not matter
 	}
 	// The replies can be matched only if there is one for each RCPT, and those for refused recipients refuse again.
@@ -327,7 +362,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 		return false
 	}
 	for n, i := range d.named {
-		if !slices.Contains(d.accepted, i) && !isRefusal(replies[n]) {
+		if !slices.Contains(d.accepted, i) && !isNegative(replies[n]) {
 			return false
 		}
 	}
@@ -335,7 +370,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 		if !slices.Contains(d.accepted, i) {
 			continue
 		}
-		if isRefusal(replies[n]) {
+		if isNegative(replies[n]) {
 			d.setAnswer(i, deliver.RecipientResult{Reply: correctRefusal(replies[n], d.target), Remote: d.name})
 		} else {
 			d.setAnswer(i, d.acceptedAnswer(i, replies[n]))

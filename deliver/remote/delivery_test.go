@@ -48,7 +48,7 @@ func TestReplyAtEachStep(t *testing.T) {
 		"unknown recipient":                    {script{"RCPT " + b: "550 5.1.1 unknown"}, "250 550 250", "250 550 250", 1},
 		"full mailbox, temporary":              {script{"RCPT " + b: "452 4.2.2 full"}, "250 452 250", "250 452 250", 1},
 		"full mailbox, permanent":              {script{"RCPT " + b: "552 5.2.2 full"}, "250 552 250", "250 552 250", 1},
-		"552 for too many recipients":          {script{"RCPT " + b: "552 too many"}, "250 452 250", "250 452 250", 2},
+		"552 for too many recipients":          {script{"RCPT " + c: "552 too many"}, "250 250 452", "250 250 452", 1},
 		"wrong positive code after RCPT":       {script{"RCPT " + b: "220 hi"}, "451 451 451", "451 451 451", 0},
 		"all recipients refused":               {script{"RCPT " + a: "550 no", "RCPT " + b: "550 no", "RCPT " + c: "450 no"}, "550 550 450", "550 550 450", 0},
 		"connection lost after second RCPT":    {script{"RCPT " + b: hangUp}, "451d 451d 451d", "451d 451d 451d", 0},
@@ -79,8 +79,8 @@ func TestReplyAtEachStep(t *testing.T) {
 		"LMTP: a different reply for each recipient": {script{"DOT " + a: "452 4.2.2 full", "DOT " + c: "550 5.2.1 off"}, "452 250 550", "250 250 250", 1},
 	} {
 		for scheme, want := range map[string]string{"lmtp": row.lmtp, "smtp": row.smtp} {
-			t.Run(name+"/"+scheme, func(t *testing.T) {
-				f := &fakeServer{script: row.script, lmtp: scheme == "lmtp"}
+			withAndWithoutPipelining(t, name+"/"+scheme, func(t *testing.T, pipelining bool) {
+				f := &fakeServer{script: row.script, lmtp: scheme == "lmtp", pipelining: pipelining}
 				wantAnswers(t, send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), a, b, c)), want)
 				f.wantMessages(t, row.messages)
 			})
@@ -234,7 +234,7 @@ func TestReplyBeforeEndOfMessage(t *testing.T) {
 		"552 5.3.4 too large":                   {"552 552", "552 5.3.4 too large"},
 		"451 4.3.0 our disk is gone":            {"451 451", "451 4.3.0 our disk is gone"},
 		"421 4.3.2 going down":                  {"421d 421d", "421 4.3.2 going down"},
-		"550-5.7.1 this looks\r\n550 5.7.1 bad": {"550 550", "550 5.7.1 this looks 5.7.1 bad"},
+		"550-5.7.1 this looks\r\n550 5.7.1 bad": {"550 550", "550 5.7.1 this looks bad"},
 		"554 5.7.1 try again later":             {"451 451", "451 4.7.0 554 5.7.1 try again later"},
 		"250 2.0.0 taken":                       {"451 451", "451 4.4.2"},
 		hangUp:                                  {"451 451", "451 4.4.2"},
@@ -322,8 +322,8 @@ func TestLMTPRepliesForRefusedRecipients(t *testing.T) {
 		"more replies than recipients":       {script{"RCPT " + c: "550 5.1.1 no", "DOT " + b: "250 ok\r\n550 no\r\n250 ok"}, "451u 451u 550"},
 		"no further reply, another one full": {script{"RCPT " + a: "550 5.1.1 no", "DOT " + b: "552 5.2.2 full"}, "550 552 250"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			f := &fakeServer{lmtp: true, script: row.script}
+		withAndWithoutPipelining(t, name, func(t *testing.T, pipelining bool) {
+			f := &fakeServer{lmtp: true, script: row.script, pipelining: pipelining}
 			wantAnswers(t, send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), a, b, c)), row.want)
 		})
 	}

@@ -1,10 +1,11 @@
 package remote
 
 import (
+	"fmt"
+	"strconv"
 	"strings"
 
-	"github.com/emersion/go-smtp"
-
+	"mailraft/deliver/dsn"
 	"mailraft/internal/mail"
 )
 
@@ -54,7 +55,8 @@ func (d *delivery) findUnsupported() *mail.Reply {
 	if r := d.checkCharacters(d.from); r != nil {
 		return r
 	}
-	if limit, ok := d.client.MaxMessageSize(); ok && limit > 0 && d.messageSize() > int64(limit) {
+	limit, err := strconv.ParseInt(strings.Join(d.extensions["SIZE"], " "), 10, 64)
+	if err == nil && limit > 0 && d.messageSize() > limit {
 		return mail.Replyf(552, "5.3.4", "%s accepts no messages larger than %d bytes", d.name, limit)
 	}
 	return nil
@@ -63,7 +65,7 @@ func (d *delivery) findUnsupported() *mail.Reply {
 // checkCharacters returns a refusal if an address is not ASCII and the server does not offer
 // SMTPUTF8, and otherwise nil.
 func (d *delivery) checkCharacters(address string) *mail.Reply {
-	if offered, _ := d.client.Extension("SMTPUTF8"); offered || mail.IsASCII(address) {
+	if d.offers("SMTPUTF8") || mail.IsASCII(address) {
 		return nil
 	}
 	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", d.name, address)
@@ -86,49 +88,70 @@ func (d *delivery) suppressionFields() string {
 	return "X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: " + d.to[i] + "\r\n"
 }
 
-// mailOptions returns the parameters of MAIL. go-smtp sends those of DSN (RFC 3461) only to
-// servers that support it.
-func (d *delivery) mailOptions() *smtp.MailOptions {
-	offered, _ := d.client.Extension("SMTPUTF8")
-	o := &smtp.MailOptions{UTF8: d.utf8 && offered, Size: d.messageSize()}
-	if d.attempt.Quiet || d.target.hop.NoDSN { // a resubmission, or the operator has turned DSN off for this server
-		return o
+// mailCommand returns MAIL. The command is positive with any code 25x, because a client need not know the last digit
+// (RFC 5321 §4.3.2).
+func (s *session) mailCommand(from string, utf8 bool) *command {
+	c := &command{line: "MAIL FROM:<" + from + ">", positive: "25", timeout: mailTimeout}
+	if s.offers("8BITMIME") {
+		c.line += " BODY=8BITMIME"
 	}
-	if id := d.attempt.EnvelopeID; mail.IsPrintable(id) && mail.IsASCII(id) {
-		o.EnvelopeID = id
+	if utf8 && s.offers("SMTPUTF8") {
+		c.line += " SMTPUTF8"
 	}
-	o.Return = smtp.DSNReturn(d.attempt.Return.String())
-	return o
+	return c
 }
 
-// rcptOptions returns the parameters of RCPT: the sender's wishes (RFC 3461 §5.2.1), or
+func rcptCommand(to string) *command {
+	return &command{line: "RCPT TO:<" + to + ">", positive: "25", timeout: rcptTimeout}
+}
+
+// usesDSN reports whether the server gets the parameters of RFC 3461.
+func (d *delivery) usesDSN() bool { return d.offers("DSN") && !d.target.hop.NoDSN }
+
+// mailParameters returns the parameters of MAIL that describe the message, each after a space.
+func (d *delivery) mailParameters() (text string) {
+	if d.offers("SIZE") {
+		text = fmt.Sprint(" SIZE=", d.messageSize())
+	}
+	if d.attempt.Quiet || !d.usesDSN() {
+		return text
+	}
+	if part := d.attempt.Return.String(); part != "" {
+		text += " RET=" + part
+	}
+	if id := d.attempt.EnvelopeID; id != "" && mail.IsPrintable(id) && mail.IsASCII(id) {
+		text += " ENVID=" + mail.EncodeXtext(id)
+	}
+	return text
+}
+
+// rcptParameters returns the parameters of RCPT, each after a space: the sender's wishes (RFC 3461 §5.2.1), or
 // NOTIFY=NEVER for a resubmission (Quiet). That is mail which is sent again after a failover, so its
 // sender was notified before.
-func (d *delivery) rcptOptions(i int) *smtp.RcptOptions {
-	if d.target.hop.NoDSN {
-		return &smtp.RcptOptions{}
+func (d *delivery) rcptParameters(i int) (text string) {
+	if !d.usesDSN() {
+		return ""
 	}
 	if d.attempt.Quiet {
-		return &smtp.RcptOptions{Notify: []smtp.DSNNotify{smtp.DSNNotifyNever}}
+		return " NOTIFY=NEVER"
 	}
 	wishes := d.attempt.Recipients[i].Asked
-	o := &smtp.RcptOptions{}
-	for _, w := range wishes.Notify.Words() {
-		o.Notify = append(o.Notify, smtp.DSNNotify(w))
+	if events := wishes.Notify.String(); events != "" {
+		text = " NOTIFY=" + events
 	}
 	kind, address, _ := strings.Cut(wishes.Original, ";")
-	kind = strings.ToUpper(kind)
-	fitsKind := kind == string(smtp.DSNAddressTypeUTF8) || kind == string(smtp.DSNAddressTypeRFC822) && mail.IsASCII(address)
-	if fitsKind && address != "" && mail.IsPrintable(address) {
-		o.OriginalRecipientType, o.OriginalRecipient = smtp.DSNAddressType(kind), address
+	switch {
+	case address == "" || !mail.IsPrintable(address):
+	case strings.EqualFold(kind, "rfc822") && mail.IsASCII(address):
+		text += " ORCPT=RFC822;" + mail.EncodeXtext(address)
+	case strings.EqualFold(kind, "utf-8"):
+		text += " ORCPT=UTF-8;" + dsn.EscapeAddress(address, d.offers("SMTPUTF8"))
 	}
-	return o
+	return text
 }
 
 // notifiesSender reports whether the server notifies the sender that the message was
 // delivered to a recipient, because the sender wants it and the server supports DSN.
 func (d *delivery) notifiesSender(i int) bool {
-	offered, _ := d.client.Extension("DSN")
-	passedOn := offered && !d.target.hop.NoDSN && !d.attempt.Quiet
-	return passedOn && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
+	return d.usesDSN() && !d.attempt.Quiet && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
 }

@@ -41,6 +41,7 @@ type fakeServer struct {
 	recipientsMax int    // in one transaction; 0: any number
 	limitReply    string // to further recipients; empty: 452 4.5.3
 	lmtp          bool
+	pipelining    bool
 	tls           *tls.Config // for STARTTLS; nil: not offered
 	extensions    string      // in the reply to EHLO, separated by commas; empty: some usual ones
 
@@ -227,6 +228,9 @@ func (s *fakeSession) hello() string {
 	extensions := "SIZE 100000,8BITMIME,ENHANCEDSTATUSCODES"
 	if s.extensions != "" {
 		extensions = s.extensions
+	}
+	if s.pipelining {
+		extensions += ",PIPELINING"
 	}
 	if s.tls != nil {
 		extensions += ",STARTTLS"

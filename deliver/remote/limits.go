@@ -67,3 +67,10 @@ func (d *delivery) sendFewer(err error, recipients int, life time.Duration) {
 		d.limits.set(d.target.addr, recipients, life)
 	}
 }
+
+// sendSingly protects the next transactions from an LMTP server that has miscounted its replies. They have one
+// recipient each, because a single reply is always clear.
+func (d *delivery) sendSingly() {
+	d.limits.set(d.target.addr, 1, rcptLimitTime)
+	d.suspendPipelining()
+}

@@ -35,8 +35,8 @@ func TestTooManyRecipientsGetAnotherTransaction(t *testing.T) {
 		"450 4.5.3 no more", "451 too many recipients", "452 4.3.1 Too many recipients", "452 no more",
 		"550 5.5.3 no more", "550 Too many recipients", "552 no more", "554 5.7.1 too many recipients",
 	} {
-		f := &fakeServer{recipientsMax: 5, limitReply: reply}
-		t.Run(reply, func(t *testing.T) {
+		withAndWithoutPipelining(t, reply, func(t *testing.T, pipelining bool) {
+			f := &fakeServer{recipientsMax: 5, limitReply: reply, pipelining: pipelining}
 			wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(12)...)), repeatCode("250", 12))
 			f.wantRecipients(t, "[5 5 2]")
 		})

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"io"
 	"net"
 	"net/netip"
 	"strings"
@@ -133,7 +134,8 @@ func TestSecondHost(t *testing.T) {
 		"connection lost after RCPT":     {&fakeServer{script: script{"RCPT " + x: "550 5.1.1 no", "RCPT " + y: hangUp}}, directory.NextHop{}, "550 250", "b.hosts.test"},
 		"greylisting":                    {&fakeServer{script: script{"RCPT " + x: "450 4.7.1 later"}}, directory.NextHop{}, "450 250", "a.hosts.test"},
 		"message refused":                {&fakeServer{script: script{"DOT": "554 5.7.1 no"}}, directory.NextHop{}, "554 554", "a.hosts.test"},
-		"connection lost within message": {&fakeServer{script: script{"BODY": hangUp}}, directory.NextHop{}, "451u 451u", "a.hosts.test"},
+		"connection lost within message": {&fakeServer{script: script{"BODY": hangUp}}, directory.NextHop{}, "451 451", "a.hosts.test"},
+		"connection lost after message":  {&fakeServer{script: script{"DOT": hangUp}}, directory.NextHop{}, "451u 451u", "a.hosts.test"},
 		"no TLS, but required":           {&fakeServer{}, directory.NextHop{TLS: directory.TLSRequired}, "250 250", "b.hosts.test"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -143,7 +145,11 @@ func TestSecondHost(t *testing.T) {
 			}
 			tr := mxTransport(t, c.first, second)
 			tr.Hop = func(addr string) directory.NextHop { c.hop.Address = addr; return c.hop }
-			answers := send(t, tr, newAttempt("mx:two-hosts.test", x, y))
+			a := newAttempt("mx:two-hosts.test", x, y)
+			if c.first != nil && c.first.script["BODY"] != "" { // a small message may end before the server hangs up
+				a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
+			}
+			answers := send(t, tr, a)
 			wantAnswers(t, answers, c.want)
 			if got := answers[1].Remote; !strings.HasPrefix(got, c.by) {
 				t.Errorf("answer by %s, want %s", got, c.by)

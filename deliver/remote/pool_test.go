@@ -93,8 +93,8 @@ func TestRefusalOnReusedConnection(t *testing.T) {
 		"MAIL refused on both connections":  {script{"again MAIL": "550 no", "MAIL": "550 5.7.1 no"}, "550", 2},
 		"session limit after final dot":     {script{"DOT": "554 5.7.0 too many messages in this session"}, "554", 1},
 	} {
-		t.Run(name, func(t *testing.T) {
-			f := &fakeServer{}
+		withAndWithoutPipelining(t, name, func(t *testing.T, pipelining bool) {
+			f := &fakeServer{pipelining: pipelining}
 			addr, tr := "smtp://"+f.listen(t), newTransport(t)
 			send(t, tr, newAttempt(addr, "a@x.test"))
 			send(t, tr, newAttempt(addr, "a@x.test"))

@@ -2,11 +2,8 @@ package remote
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/emersion/go-smtp"
 
 	"mailraft/internal/mail"
 )
@@ -19,36 +16,37 @@ import (
 // replyTextMax limits the text of all lines of a reply. It is generous, because some rules of this file search the text.
 const replyTextMax = 4000
 
-// serverReply returns the reply that an error of go-smtp contains. It returns false if the
-// error is not a reply of the server.
+// replyError is a reply of the server other than the positive one. In contrast, an error of the type *mail.Reply is
+// a reply that this member has made up.
+type replyError struct{ reply mail.Reply }
+
+func (e replyError) Error() string { return "SMTP error " + e.reply.String() }
+
+// serverReply returns the reply that an error contains. It returns false if the error is not a reply of the server.
 func serverReply(err error) (mail.Reply, bool) {
-	var e *smtp.SMTPError
-	if !errors.As(err, &e) {
-		return mail.Reply{}, false
-	}
-	r := mail.Reply{Code: e.Code, Text: mail.CleanText(e.Message, replyTextMax)}
-	if e.EnhancedCode[0] == e.Code/100 {
-		r.Enhanced = fmt.Sprintf("%d.%d.%d", e.EnhancedCode[0], e.EnhancedCode[1], e.EnhancedCode[2])
-	}
-	return r, true
+	var e replyError
+	found := errors.As(err, &e)
+	return e.reply, found
 }
 
-// parseReply splits the text of a reply into the enhanced status code, if it has one, and
-// the rest.
-func parseReply(code int, text string) mail.Reply {
-	r := mail.Reply{Code: code, Text: mail.CleanText(text, replyTextMax)}
+// parseReply joins the lines of a reply, and separates the enhanced status code, which each line may repeat.
+func parseReply(code int, lines ...string) mail.Reply {
+	r := mail.Reply{Code: code, Text: strings.Join(lines, "\n")}
 	if enhanced, rest, found := mail.CutEnhanced(code, r.Text); found && rest != "" {
-		r.Enhanced, r.Text = enhanced, rest
+		r.Enhanced, r.Text = enhanced, strings.ReplaceAll(rest, "\n"+enhanced+" ", "\n")
 	}
+	r.Text = mail.CleanText(r.Text, replyTextMax)
 	return r
 }
+
+func isRefusal(r mail.Reply) bool { return r.Temporary() || r.Permanent() }
 
 // isOutOfStep reports whether the error of a command shows that the server's replies do not
 // belong to our commands any more: a reply that neither accepts nor refuses the command
 // must have been for an earlier one.
 func isOutOfStep(err error) bool {
 	r, ok := serverReply(err)
-	return ok && !r.Temporary() && !r.Permanent() || errors.Is(err, errUnasked)
+	return ok && !isRefusal(r) || errors.Is(err, errUnasked)
 }
 
 // isClosing reports whether the server closes the connection after this reply (RFC 5321

@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -10,11 +9,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/textproto"
+	"slices"
 	"strings"
 	"time"
-
-	"github.com/emersion/go-smtp"
 
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -27,8 +24,8 @@ import (
 // session is a connection that is ready for MAIL: the server has answered EHLO, and the
 // connection is encrypted and logged in as the settings for the address require.
 type session struct {
-	client       *smtp.Client
 	conn         *conn
+	extensions   map[string][]string // from the reply to EHLO: keywords with their parameters, in upper case
 	target       target
 	name         string // of the server, for replies and logs
 	encrypted    bool
@@ -97,7 +94,11 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 		c = encrypted
 		s.encrypted, s.tls = true, describeTLS(encrypted)
 	}
-	if err := s.hello(c, cmp.Or(to.hop.Hello, t.Host)); err != nil {
+	s.conn = &conn{Conn: c}
+	if _, err := s.conn.readReply(&command{positive: "220", timeout: greetingTimeout}); err != nil {
+		return nil, err
+	}
+	if err := s.hello(cmp.Or(to.hop.Hello, t.Host)); err != nil {
 		return nil, err
 	}
 	if startTLS {
@@ -108,29 +109,47 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 	return s, nil
 }
 
-// hello reads the greeting and sends EHLO or LHLO. If the server refuses EHLO and then hangs up,
-// the error contains the refusal.
-func (s *session) hello(c net.Conn, host string) error {
-	s.conn = &conn{Conn: c}
-	s.client = smtp.NewClient(s.conn)
+// hello sends EHLO or LHLO, and records the extensions of the server. If the server refuses EHLO for good, hello
+// tries HELO (RFC 5321 §3.2). If the server then hangs up, the error contains the refusal.
+func (s *session) hello(host string) error {
+	hello := &command{line: "EHLO " + host, positive: "250", timeout: greetingTimeout}
 	if s.target.lmtp {
-		s.client = smtp.NewClientLMTP(s.conn)
+		hello.line = "LHLO " + host
 	}
-	s.client.CommandTimeout = greetingTimeout
-	s.client.SubmissionTimeout = finalTimeout
-	err := s.client.Hello(host)
-	if _, replied := serverReply(err); err != nil && !replied && s.conn.refusal != "" {
-		return fmt.Errorf("%w after the reply to EHLO: %s", err, s.conn.refusal)
+	if err := s.conn.send(hello); err != nil {
+		return err
 	}
-	return err
+	s.extensions = map[string][]string{}
+	_, lines, err := s.conn.readLines(hello)
+	if refusal, _ := serverReply(err); refusal.Permanent() && !s.target.lmtp {
+		hello.line = "HELO " + host
+		_, err = s.conn.exchange(hello)
+		if _, replied := serverReply(err); err != nil && !replied {
+			return fmt.Errorf("%w after the reply to EHLO: %s", err, refusal.String())
+		}
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	for _, line := range lines[1:] { // the first line has the name of the server
+		if words := strings.Fields(strings.ToUpper(line)); len(words) > 0 {
+			s.extensions[words[0]] = words[1:]
+		}
+	}
+	return nil
+}
+
+func (s *session) offers(extension string) bool {
+	_, offered := s.extensions[extension]
+	return offered
 }
 
 // startTLS encrypts the connection and sends EHLO again (RFC 3207). If the server does not
-// offer it, startTLS returns an error only if TLS is required. The STARTTLS of go-smtp is not
-// used, because it would greet as "localhost" first.
+// offer it, startTLS returns an error only if TLS is required.
 func (t *Transport) startTLS(s *session, raw net.Conn) error {
 	required := s.target.hop.Policy() >= directory.TLSRequired
-	if offered, _ := s.client.Extension("STARTTLS"); !offered {
+	if !s.offers("STARTTLS") {
 		if required {
 			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, which the settings for its address require", s.name)
 		}
@@ -169,7 +188,8 @@ func (s *session) encrypt(raw net.Conn, config *tls.Config, host string) error {
 		return err
 	}
 	s.encrypted, s.tls = true, describeTLS(encrypted)
-	return s.hello(&greetedConn{Conn: encrypted, greeting: strings.NewReader("220 encrypted\r\n")}, host)
+	s.conn = &conn{Conn: encrypted}
+	return s.hello(host)
 }
 
 // logIn authenticates by PLAIN, or by LOGIN if the server offers only that (RFC 4954). It
@@ -192,9 +212,9 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	var lines []string
 	encode := base64.StdEncoding.EncodeToString
 	switch {
-	case s.client.SupportsAuth("PLAIN"): // RFC 4616 §2, as initial response
+	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // RFC 4616 §2, as initial response
 		lines = []string{"AUTH PLAIN " + encode([]byte("\x00"+c.User+"\x00"+c.Password))}
-	case s.client.SupportsAuth("LOGIN"): // the prompts differ between servers, but not their order
+	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts differ between servers, but not their order
 		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encode([]byte(c.Password))}
 	default:
 		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.name)
@@ -209,36 +229,28 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	return nil
 }
 
-// exchange sends a command and returns the reply. Each further line answers a 334 reply to
-// the line before. It replaces methods of go-smtp that send more than they should: Auth
-// sends "*" after a refusal, and Reset makes the next command send EHLO again.
+// exchange sends a command and returns the reply, whatever its code is. Each further line answers a 334 reply to
+// the line before.
 func (s *session) exchange(lines ...string) (r mail.Reply, err error) {
-	if err := s.conn.SetDeadline(time.Now().Add(greetingTimeout)); err != nil {
-		return r, err
-	}
-	defer s.conn.SetDeadline(time.Time{})
-	in := textproto.NewReader(bufio.NewReader(s.conn)) // buffers nothing beyond the reply, see conn.Read
-	for i, line := range lines {
-		if _, err := io.WriteString(s.conn, line+"\r\n"); err != nil {
-			return r, err
-		}
-		code, text, err := in.ReadResponse(0)
-		if err != nil {
-			return r, err
-		}
-		r = parseReply(code, text)
-		if code != 334 || i == len(lines)-1 {
+	for _, line := range lines {
+		r, err = s.conn.exchange(&command{line: line, timeout: greetingTimeout})
+		if r.Code != 334 {
 			break
 		}
 	}
-	return r, nil
+	return r, err
 }
 
-// reset ends the previous transaction (RFC 5321 §4.1.1.5), because some servers refuse the
-// next MAIL otherwise. It returns false if the server does not confirm it.
+// resetCommand ends the previous transaction (RFC 5321 §4.1.1.5), because some servers refuse the
+// next MAIL otherwise.
+func resetCommand() *command {
+	return &command{line: "RSET", positive: "250", timeout: greetingTimeout}
+}
+
+// reset sends RSET. It returns false if the server does not confirm it.
 func (s *session) reset() bool {
-	r, err := s.exchange("RSET")
-	return err == nil && r.Code == 250
+	_, err := s.conn.exchange(resetCommand())
+	return err == nil
 }
 
 // wake ends the idle time of a session. If the server has hung up or has sent something
@@ -256,14 +268,14 @@ func (s *session) wake() bool {
 // transactions: while a message is sent, the server would take QUIT for text.
 func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	defer s.conn.Close()
-	_ = s.conn.SetDeadline(time.Now().Add(quitTimeout))
-	_, _ = io.WriteString(s.conn.Conn, "QUIT\r\n") // conn.Write refuses while there are unread replies
-	in := textproto.NewReader(bufio.NewReader(s.conn))
+	end := time.Now().Add(quitTimeout)
+	_ = s.conn.SetDeadline(end)
+	_, _ = io.WriteString(s.conn.Conn, "QUIT\r\n") // conn.send refuses while there are unread replies
 	for {
-		code, text, err := in.ReadResponse(0)
-		if err != nil || code == 221 {
+		r, err := s.conn.readReply(&command{timeout: time.Until(end)})
+		if err != nil || r.Code == 221 {
 			return surplus, err == nil
 		}
-		surplus = append(surplus, parseReply(code, text))
+		surplus = append(surplus, r)
 	}
 }

@@ -69,17 +69,3 @@ const clearReasonMax = 120
 func describeClear(reason string) string {
 	return "no TLS: " + mail.CleanText(reason, clearReasonMax)
 }
-
-// greetedConn returns a greeting before everything else that is read. After STARTTLS the
-// server does not greet again, but go-smtp expects it from a new connection.
-type greetedConn struct {
-	net.Conn
-	greeting *strings.Reader
-}
-
-func (g *greetedConn) Read(b []byte) (int, error) {
-	if g.greeting.Len() > 0 {
-		return g.greeting.Read(b)
-	}
-	return g.Conn.Read(b)
-}

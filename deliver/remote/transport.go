@@ -36,11 +36,12 @@ type Transport struct {
 	// Credential is called at each login, with the host:port that would get the password. If it is nil, there are no credentials.
 	Credential func(name, addr string) (Credential, error)
 
-	mu     sync.Mutex
-	idle   map[target][]*session // the one used last is at the end
-	closed bool
-	hosts  hosts
-	limits recipientLimits
+	mu          sync.Mutex
+	idle        map[target][]*session // the one used last is at the end
+	closed      bool
+	hosts       hosts
+	limits      recipientLimits // in a transaction
+	groupLimits recipientLimits // in a group of pipelined commands
 }
 
 // Credential is a login at a server.
@@ -57,11 +58,12 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
 	d := &delivery{
-		attempt: a,
-		header:  a.AddedHeader(),
-		answers: make([]deliver.RecipientResult, len(a.Recipients)),
-		utf8:    a.UTF8,
-		limits:  &t.limits,
+		attempt:     a,
+		header:      a.AddedHeader(),
+		answers:     make([]deliver.RecipientResult, len(a.Recipients)),
+		utf8:        a.UTF8,
+		limits:      &t.limits,
+		groupLimits: &t.groupLimits,
 	}
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
@@ -80,7 +82,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 // errNewConnection means that the recipients without an answer need a new connection. To
 // prevent an endless loop, a delivery returns it only if this was not the first transaction
-// on the connection, or if other recipients have got an answer.
+// on the connection, if other recipients have got an answer, or once to give up pipelining.
 var errNewConnection = errors.New("the connection cannot be used for another message")
 
 // deliverTo delivers to one server. It tries an idle connection first, and opens new ones
