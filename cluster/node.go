@@ -172,6 +172,7 @@ func Start(cfg Config) (*Node, error) {
 	}
 	n.transport = newGuardedTransport(cfg.Transport, cfg.Clock, isFollower, n.raftLog.limitToWritten)
 	n.transport.abstains = cfg.Abstains
+	n.transport.onAccepted = n.announceCommit
 	machine := durableMachine{Machine: cfg.Machine, log: n.raftLog}
 	r, err := raft.NewRaft(cfg.raftConfig(), machine, n.raftLog, n.raftLog, cfg.Snapshots, n.transport)
 	if err != nil {
@@ -242,6 +243,9 @@ func (c *Config) raftConfig() *raft.Config {
 	// A buffer for proposals lets Raft write many entries at once. Raft never answers entries
 	// that are in the buffer during a shutdown, so each wait for an answer needs a limit.
 	r.BatchApplyCh = true
+	// Without new entries, Raft sends a request after one to two times this timeout. No commit waits for that
+	// request (see announceCommit), but it tells the followers that the leader is alive.
+	r.CommitTimeout = silenceMax / 2
 	r.TrailingLogs = c.TrailingLogs
 	r.SnapshotThreshold = c.SnapshotThreshold
 	r.SnapshotInterval = c.SnapshotInterval

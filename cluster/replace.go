@@ -20,7 +20,8 @@ import (
 // voters whether they complain too. It begins an election only if a majority does. See DESIGN.md.
 
 const (
-	silenceMax    = 200 * time.Millisecond // Raft sends at least two requests in this time
+	silenceMax    = 400 * time.Millisecond // Raft sends at least one heartbeat and one other request in this time
+	probePause    = 200 * time.Millisecond // between two probes of a silent leader
 	probeInterval = time.Second            // unless the leader is silent
 	probeLimit    = time.Second            // a later answer is late, unless the follower is slow itself
 	patience      = 10 * time.Second       // for a leader that answers late, or not at all
@@ -94,18 +95,19 @@ func (n *Node) judgeLeader(e *epoch) {
 
 var errLate = errors.New("the leader writes or applies entries much later than this member")
 
-func (n *Node) isLeaderSilent() bool { return time.Since(n.raft.LastContact()) > silenceMax }
+func (n *Node) isLeaderSilent() bool { return n.untilSilent() <= 0 }
+
+// untilSilent returns the time after which the leader counts as silent, unless it sends a request.
+func (n *Node) untilSilent() time.Duration { return silenceMax - time.Since(n.raft.LastContact()) }
 
 // probeLeader waits until a probe is due, and returns an error unless the leader promptly applies all entries
 // that this member has on disk. The limit grows with the delays of this member, so that the leader
 // is not blamed if all disks are slow or all processors are busy.
 func (n *Node) probeLeader(e *epoch) error {
 	due := n.clock.Boot()
-	for range probeInterval / silenceMax {
-		due += silenceMax
-		if !Sleep(e.ctx, silenceMax) || n.isLeaderSilent() {
-			break
-		}
+	end := due + probeInterval
+	for pause := probePause; pause > 0 && Sleep(e.ctx, pause); pause = min(n.untilSilent(), end-due) {
+		due += pause
 	}
 	index := n.raft.LastIndex()
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {

@@ -32,6 +32,8 @@ type guardedTransport struct {
 	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
 	written    func(index uint64) uint64 // limits an index to what this disk has
 	abstains   func(mail.MemberID) bool  // reports whether a member refuses to vote now; nil if all vote
+	// onAccepted is called when a follower has accepted entries. It may be nil.
+	onAccepted func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
 
 	mu    sync.Mutex
 	term  uint64                          // the highest term in which a peer has answered
@@ -85,6 +87,9 @@ func (g *guardedTransport) AppendEntries(
 	// has rejected the entries.
 	if resp.Term == term {
 		g.noteAnswer(term, id, sent)
+	}
+	if resp.Success && n > 0 && g.onAccepted != nil {
+		g.onAccepted(id, to, req)
 	}
 	return nil
 }
