@@ -23,11 +23,12 @@ import (
 // result of a test message, if the leader has asked for one (storetest.go).
 
 const (
-	intervalMin = time.Second
-	intervalMax = 5 * time.Second
-	probesMax   = 256  // at once
-	textMax     = 200  // bytes of an error
-	textsMax    = 1000 // errors in one report
+	intervalMin     = time.Second
+	intervalMax     = 5 * time.Second
+	intervalFailing = 4 * time.Second // so that mail flows within five seconds after a copy has returned
+	probesMax       = 256             // at once
+	textMax         = 200             // bytes of an error
+	textsMax        = 1000            // errors in one report
 )
 
 // Interval returns the time between two probes of a copy, and between two reports to
@@ -74,8 +75,10 @@ type Watch struct {
 	// Test sends a test message to a copy, and returns the result and the reply. It must end when ctx ends.
 	Test func(ctx context.Context, t Target) (TestResult, string)
 	// Send sends the findings to the leader.
-	Send   func(ctx context.Context, found []Finding) error
-	Logger hclog.Logger
+	Send func(ctx context.Context, found []Finding) error
+	// Returned is called when an address answers a probe after it has failed one. It may be nil.
+	Returned func(addr string)
+	Logger   hclog.Logger
 
 	mu            sync.Mutex
 	targets       []Target
@@ -167,6 +170,7 @@ func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 
 // probeRepeatedly probes one address until ctx ends.
 func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
+	failed := false // the last probe
 	for ctx.Err() == nil {
 		w.mu.Lock()
 		failoverAfter := w.failoverAfter
@@ -190,8 +194,16 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 			continue
 		}
 		w.recordResult(p, begun, err, failoverAfter)
+		if failed && err == nil && w.Returned != nil {
+			w.Returned(p.addr)
+		}
+		failed = err != nil
+		interval := Interval(failoverAfter)
+		if failed {
+			interval = min(interval, intervalFailing)
+		}
 		select {
-		case <-time.After(max(Interval(failoverAfter)-took, Interval(failoverAfter)/4)):
+		case <-time.After(max(interval-took, Interval(failoverAfter)/4)):
 		case <-ctx.Done():
 		}
 	}

@@ -24,6 +24,7 @@ type testNetwork struct {
 	delay         map[string]time.Duration // duration of a probe, by address
 	probed        map[string]int
 	reports       int
+	returned      []string // addresses for which Watch.Returned was called
 	lastReport    []Finding
 	sendErr       error
 	stopTime      time.Duration // if set, a probe takes this time and ignores its context
@@ -32,6 +33,7 @@ type testNetwork struct {
 func startWatch(t *testing.T, targets ...Target) (*Watch, *testNetwork) {
 	n := &testNetwork{targets: targets, failoverAfter: failoverAfter, failing: map[string]error{}, delay: map[string]time.Duration{}, probed: map[string]int{}}
 	w := &Watch{Targets: n.listTargets, Probe: n.probe, Send: n.send, Logger: hclog.NewNullLogger()}
+	w.Returned = func(addr string) { n.set(func() { n.returned = append(n.returned, addr) }) }
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() { w.Run(ctx); close(ended) }()
@@ -130,13 +132,30 @@ func TestWatchReportsChanges(t *testing.T) {
 			{"it still fails", func() {}, 20 * time.Second,
 				"DB1/a fails 20s connection refused\nDB1/b healthy 1m25s \nDB2/b healthy 1m25s \n"},
 			{"it answers again", func() { delete(n.failing, "lmtp://a") }, 5 * time.Second,
-				"DB1/a healthy 0s \nDB1/b healthy 1m30s \nDB2/b healthy 1m30s \n"},
+				"DB1/a healthy 0s \nDB1/b healthy 1m29s \nDB2/b healthy 1m29s \n"},
 		} {
 			n.set(step.change)
 			sleep(step.wait)
 			if got := n.report(); got != step.want {
 				t.Errorf("%s: reported\n%sexpected\n%s", step.name, got, step.want)
 			}
+		}
+	})
+}
+
+func TestReturnOfACopyIsPassedOnOnceWithinFiveSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
+		n.set(func() { n.failing["lmtp://a"] = errors.New("connection refused") })
+		sleep(intervalMax) // until just after the probe that fails
+		n.set(func() { delete(n.failing, "lmtp://a") })
+		for _, wait := range []time.Duration{4500 * time.Millisecond, time.Minute} {
+			sleep(wait)
+			n.set(func() {
+				if got := fmt.Sprint(n.returned); got != "[lmtp://a]" {
+					t.Errorf("%v later, these addresses have returned: %s", wait, got)
+				}
+			})
 		}
 	})
 }

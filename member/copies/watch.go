@@ -51,10 +51,11 @@ func NewWatch(c WatchConfig) *resubmit.Watch {
 		Targets: func() ([]resubmit.Target, time.Duration) {
 			return w.targets(), c.State.Settings().Params.FailoverAfter
 		},
-		Probe:  func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
-		Test:   w.sendTest,
-		Send:   w.sendFindings,
-		Logger: c.Logger,
+		Probe:    func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
+		Test:     w.sendTest,
+		Send:     w.sendFindings,
+		Returned: c.Deliverer.ProbeNow,
+		Logger:   c.Logger,
 	}
 	return w.watch
 }
