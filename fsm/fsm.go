@@ -32,9 +32,10 @@ type FSM struct {
 
 	// settings are those of the committed state, or nil while they are changing.
 	settings atomic.Pointer[tables.Settings]
-	freed    atomic.Int64 // returned by Freed
-	early    atomic.Int64 // returned by Early
-	routes   atomic.Int64 // returned by DirectoryChanges
+	freed    atomic.Int64  // returned by Freed
+	early    atomic.Int64  // returned by Early
+	routes   atomic.Int64  // returned by DirectoryChanges
+	lastWork atomic.Uint64 // returned by LastWork
 
 	starts tables.Starts // cache of the transactions: up to when the time indexes are empty
 
@@ -128,6 +129,9 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 			continue // after a restart Raft applies entries again that the state includes already
 		}
 		t.At.Index, t.At.Term = l.Index, l.Term
+		if !isRoutine(l) {
+			f.lastWork.Store(l.Index)
+		}
 		a, mark := applyLog(t, l)
 		a.Index = l.Index
 		b, err := tables.Enc.Marshal(a)

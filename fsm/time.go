@@ -3,6 +3,8 @@ package fsm
 import (
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -13,7 +15,7 @@ import (
 
 const (
 	// silenceMax is the longest time between two entries that is not an outage. The
-	// leader writes one every second while there is a quorum.
+	// leader writes several each minute while there is a quorum.
 	silenceMax = 10 * time.Minute
 	// graceTime is how long queued mail is tried after an outage before it is returned.
 	graceTime = time.Hour
@@ -58,4 +60,17 @@ func recordClocks(t *tables.Tx, clocks command.Clocks) {
 		return
 	}
 	t.PutBoundary(b)
+}
+
+// LastWork returns the index of the last entry that an idle boundary would not have. It is zero if this process has
+// applied none. The leader lets time pass in larger steps while this index stays the same.
+func (f *FSM) LastWork() uint64 { return f.lastWork.Load() }
+
+// isRoutine reports whether an entry is of a kind that members propose even if nothing happens.
+func isRoutine(l *raft.Log) bool {
+	if l.Type != raft.LogCommand {
+		return false
+	}
+	kind, _, _, _ := command.Header(l.Data) // applyLog handles a malformed entry
+	return kind == command.KindTick || kind == command.KindHealth || kind == command.KindMailCounts
 }

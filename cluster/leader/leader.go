@@ -1,6 +1,6 @@
 // Package leader has the background work that only the Raft leader does, and that needs the
 // replicated state. The state machine changes only through log entries, so some member must notice
-// that work is due and propose the entry. Five times a second, the leader lets time pass, declares
+// that work is due and propose the entry. Up to five times a second, the leader lets time pass, declares
 // silent members down and has their messages taken over, changes the voters, moves messages away
 // from drained members, and deletes expired mail. Package resubmit manages mailbox databases and
 // resubmit requests, through a Term.
@@ -28,6 +28,7 @@ import (
 
 const (
 	roundInterval = 200 * time.Millisecond // between two rounds of duties
+	idleInterval  = time.Second            // between two rounds in an idle boundary, unless the state changes
 	proposalTime  = 10 * time.Second       // limit for one proposal
 	freshTime     = 2 * time.Second        // a heartbeat older than this is not used for decisions
 
@@ -39,6 +40,10 @@ const (
 // State gives views of the replicated state.
 type State interface {
 	View() *tables.View
+	// Changed returns a channel that is closed when more entries are applied.
+	Changed() <-chan struct{}
+	// LastWork returns the index of the last entry that an idle boundary would not have.
+	LastWork() uint64
 }
 
 // Duties is the work of one member while it leads. Its fields are caches and
@@ -49,6 +54,8 @@ type Duties struct {
 	log   hclog.Logger
 
 	lastTick      time.Duration                   // boot time of the last tick; 0 before the first
+	lastWork      uint64                          // the result of State.LastWork in the last round
+	busyUntil     time.Duration                   // boot time before which the boundary does not count as idle
 	lastProtect   time.Duration                   // boot time at which protect last looked for work
 	lastLapseScan time.Duration                   // boot time at which removeLapsed last ran; 0 before the first time
 	lastExpanded  mail.ID                         // the next round continues with the group after this one
@@ -74,16 +81,19 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 		downSince: map[mail.MemberID]time.Duration{},
 		passes:    map[mail.MemberID]pass{},
 	}
-	ticker := time.NewTicker(roundInterval)
-	defer ticker.Stop()
 	for ctx.Err() == nil {
+		began, changed := time.Now(), d.state.Changed()
 		if err := d.runRound(ctx, term); err != nil && ctx.Err() == nil {
 			d.log.Debug("a duty failed, will retry", "error", err)
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if d.node.Boot() >= d.busyUntil {
+			select {
+			case <-changed:
+			case <-time.After(idleInterval):
+			case <-ctx.Done():
+			}
 		}
+		cluster.Sleep(ctx, roundInterval-time.Since(began))
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -18,9 +17,12 @@ import (
 // a limited number of messages, because new mail waits while an entry is applied.
 
 const (
-	tickInterval      = time.Second // how often time passes in an idle boundary
-	expireRows        = 150         // messages in one entry; each deletes about eight keys
-	protectRows       = 250         // messages in one entry
+	tickInterval      = time.Second            // how often time passes
+	idleTickInterval  = 20 * time.Second       // how often it passes in an idle boundary, because each entry costs a sync
+	settleTime        = 15 * time.Second       // from the last work until a boundary is idle
+	slowTick          = 500 * time.Millisecond // a tick that takes longer may show a slow disk
+	expireRows        = 150                    // messages in one entry; each deletes about eight keys
+	protectRows       = 250                    // messages in one entry
 	groupsPerRound    = 100
 	unshadowedProtect = 10 * tickInterval // interval of protect when shadow redundancy is disabled
 )
@@ -30,21 +32,32 @@ const (
 //
 // The members report these numbers in their heartbeats (see cluster.Heartbeat). The entry lists only members for
 // which a number has grown. Commit and Starts are recorded to recognize a member that returns with an older disk.
+//
+// The leader ticks less often while the boundary is idle: no mail is queued, and nothing has happened for settleTime.
 func (d *Duties) tick(ctx context.Context, term uint64) error {
-	now := d.node.Boot()
+	now, lastWork := d.node.Boot(), d.state.LastWork()
+	if lastWork != d.lastWork {
+		d.lastWork, d.busyUntil = lastWork, now+settleTime
+	}
 	if d.lastTick != 0 && now-d.lastTick < tickInterval {
 		return nil
 	}
-	known := map[mail.MemberID]tables.Member{}
-	for _, m := range d.members() {
-		known[m.ID] = m
-	}
+	v := d.state.View()
+	settings, hasMail := v.Settings(), v.CountActive(1) > 0
+	v.Close()
 	tick := command.Tick{Clocks: d.judgeClocks()}
+	// Retries and the wait after a jump of the clocks go by the time in the log, so it must pass in small steps.
+	isBusy := hasMail || tick.Clocks == command.ClocksJumped || settings.Boundary.FollowJumpAt != 0
 	for _, beat := range d.node.Heartbeats() {
-		was, ok := known[beat.Member]
+		was := settings.Member(beat.Member)
+		if was == nil {
+			continue
+		}
 		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
-		hasNews := hasMoreContent || beat.Commit > was.Commit || beat.Starts > was.Starts
-		if ok && hasNews {
+		hasRestarted := beat.Starts > was.Starts
+		// Each tick raises the numbers that the members report next. That alone is no reason for another tick.
+		isBusy = isBusy || hasRestarted || hasMoreContent && was.Complete < lastWork
+		if hasMoreContent || hasRestarted || beat.Commit > was.Commit {
 			tick.Complete = append(tick.Complete, command.Complete{
 				Member: beat.Member,
 				Index:  beat.Complete,
@@ -54,8 +67,18 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 			})
 		}
 	}
+	if isBusy {
+		d.busyUntil = now + settleTime
+	}
+	if now >= d.busyUntil && now-d.lastTick < idleTickInterval {
+		return nil
+	}
 	d.lastTick = now
 	_, err := d.propose(ctx, term, command.KindTick, tick)
+	// The followers need a series of slow entries before they replace a leader with a slow disk.
+	if end := d.node.Boot(); err != nil || end-now > slowTick {
+		d.busyUntil = end + settleTime
+	}
 	return err
 }
 

@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,8 +32,10 @@ type disk struct {
 	fs        *vfs.MemFS
 	log       *logDisk
 	rng       *rand.Rand
-	stalled   time.Time // syncs block until then
+	stalled   time.Time     // syncs block until then
+	slow      time.Duration // each sync takes that much longer
 	diskFault diskFault
+	syncs     atomic.Int64
 }
 
 func newDisk(seed int64) *disk {
@@ -106,7 +109,7 @@ var errSync = errors.New("input/output error of the simulated disk")
 func (h *handle) sync() error {
 	d := h.disk
 	d.mu.Lock()
-	wait := time.Duration(100+d.rng.IntN(3000)) * time.Microsecond
+	wait := d.slow + time.Duration(100+d.rng.IntN(3000))*time.Microsecond
 	if until := time.Until(d.stalled); until > wait {
 		wait = until
 	}
@@ -156,6 +159,7 @@ func (h *handle) injectFault(op errorfs.Op) error {
 			return syscall.ENOSPC
 		}
 	case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
+		h.disk.syncs.Add(1)
 		switch {
 		case content || journal:
 			return h.sync()

@@ -68,6 +68,7 @@ func (l *logHandle) write(apply func(*logDisk)) error {
 	l.mu.Lock()
 	l.pending[c] = struct{}{}
 	l.mu.Unlock()
+	l.handle.disk.syncs.Add(1)
 	err := l.handle.sync()
 	if err == nil && l.handle.disk.is(diskFull) && !l.handle.ended() {
 		err = syscall.ENOSPC

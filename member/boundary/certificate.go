@@ -24,10 +24,10 @@ import (
 //  3. The old CA is no longer trusted, and Rotation is nil again.
 
 const (
-	renewEvery = time.Hour              // between two attempts to renew the certificate
-	recordTime = time.Minute            // timeout for recording the certificate in the state
-	renewPause = 10 * time.Second       // after a failed step of a CA rotation
-	caEvery    = 250 * time.Millisecond // between two checks whether the boundary's CA has changed
+	renewEvery = time.Hour        // between two attempts to renew the certificate
+	recordTime = time.Minute      // timeout for recording the certificate in the state
+	renewPause = 10 * time.Second // after a failed step of a CA rotation
+	caEvery    = time.Second      // between two checks whether the boundary's CA has changed
 )
 
 // MaintainCertificate renews this member's certificate after two thirds of its

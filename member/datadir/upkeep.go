@@ -9,11 +9,23 @@ import (
 
 // This file has the background tasks that maintain the stores while a member runs.
 
-// SyncState writes the applied state to disk every second, so that little of the log
-// must be replayed after a crash.
+// SyncState writes the applied state to disk every second while entries keep coming, so that little of the log must be
+// replayed after a crash. The single entries of an idle boundary wait for up to a minute, so that the disk can rest.
+// Any other entry is followed by a tick each second.
 func (s *Stores) SyncState(ctx context.Context) {
+	const seriesGap = 2500 * time.Millisecond // entries that come sooner after each other are a series
+	var index uint64
+	var changed, synced time.Time
 	for cluster.Sleep(ctx, time.Second) {
-		s.FSM.Sync()
+		isDue := time.Since(synced) >= time.Minute
+		if applied, _ := s.FSM.Applied(); applied != index {
+			isDue = isDue || time.Since(changed) < seriesGap
+			index, changed = applied, time.Now()
+		}
+		if isDue {
+			s.FSM.Sync()
+			synced = time.Now()
+		}
 	}
 	s.FSM.Sync()
 }

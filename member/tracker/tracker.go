@@ -52,8 +52,9 @@ type Tracker struct {
 	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
 	shares    shares           // guarded by following
 
-	mu sync.Mutex
-	at position // guarded by mu
+	mu         sync.Mutex
+	at         position  // guarded by mu
+	storedSeen mail.Time // guarded by mu; at.Seen when the position was last stored
 }
 
 // position says how far the records have followed the state. It is stored with the records, so that after
@@ -90,8 +91,10 @@ const (
 	flushEvery  = 40 * time.Second // with the time for a flush, a crash loses at most the rejected mail of a minute
 	trimEvery   = 10 * time.Second // often, so that space is released before a full disk causes mail to be rejected
 	copyEvery   = 2 * time.Second
-	errorPause  = time.Minute
-	gapMin      = time.Minute // in a shorter time, no member misses anything
+
+	idleStoreEvery = 10 * time.Minute // for the position, while there are no new records
+	errorPause     = time.Minute
+	gapMin         = time.Minute // in a shorter time, no member misses anything
 )
 
 // Run records messages until ctx ends.
@@ -278,6 +281,6 @@ func (t *Tracker) store(records []tracking.Record, at position) error {
 	if err := t.Store.Write(records, b); err != nil {
 		return err
 	}
-	t.at = at
+	t.at, t.storedSeen = at, at.Seen
 	return nil
 }

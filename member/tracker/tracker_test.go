@@ -633,3 +633,24 @@ type copyCaller func(ctx context.Context, addr string, request []byte) ([]byte, 
 func (c copyCaller) Call(ctx context.Context, addr string, _ byte, body []byte) ([]byte, error) {
 	return c(ctx, addr, body)
 }
+
+// Each write would cost several syncs at the next flush.
+func TestIdleTrackerRarelyWrites(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	b.deliver(b.accept("anna@example.org", "lunch"))
+	positions := map[string]bool{}
+	for range 60 {
+		b.at.Time = b.at.Time.Add(19 * time.Second)
+		b.apply(func(*tables.Tx) {})
+		follow(t, tr)
+		stored, err := tr.Store.Position()
+		if err != nil {
+			t.Fatal(err)
+		}
+		positions[string(stored)] = true
+	}
+	if len(positions) != 2 {
+		t.Errorf("%d positions were stored in 20 minutes, want one in ten minutes", len(positions))
+	}
+}

@@ -166,6 +166,13 @@ func (w *writer) write(at position) {
 	defer t.mu.Unlock()
 	// The gap of missing records is not the writer's business, and may have been filled since at was read.
 	at.Missing = t.at.Missing
+	// If only time has passed, the position is rarely stored, so that an idle member has nothing to flush.
+	unmoved := t.at
+	unmoved.Seen = at.Seen
+	if len(w.batch) == 0 && at == unmoved && at.Seen.Sub(t.storedSeen) < idleStoreEvery {
+		t.at = at
+		return
+	}
 	w.err = t.store(w.batch, at)
 	w.batch = w.batch[:0]
 }

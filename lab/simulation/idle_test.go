@@ -1,0 +1,104 @@
+package simulation
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// inIdleWorld runs a test with three members that have had nothing to do for half a minute.
+func inIdleWorld(t *testing.T, test func(t *testing.T, w *world)) {
+	o := Options{Seed: 3, Members: 3, Span: 30 * time.Second, Dir: t.TempDir()} // with this seed, logs are not truncated
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(o)
+		defer func() {
+			for _, m := range w.machines {
+				m.stop()
+			}
+			w.tasks.Wait()
+			w.net.tasks.Wait()
+		}()
+		if err := w.createBoundary(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(30 * time.Second)
+		test(t, w)
+		for _, violation := range w.violations {
+			t.Error(violation)
+		}
+	})
+}
+
+// leaderMachine returns the machine that leads, or nil.
+func (w *world) leaderMachine() *machine {
+	for _, m := range w.machines {
+		if m.process().engine.Node().IsLeader() {
+			return m
+		}
+	}
+	return nil
+}
+
+// A real member also writes its counts of mail and those of the other members once a minute.
+func TestIdleMemberRarelySyncs(t *testing.T) {
+	inIdleWorld(t, func(t *testing.T, w *world) {
+		const minutes, perMinute = 2, 6
+		for _, m := range w.machines {
+			m.device().syncs.Store(0)
+		}
+		time.Sleep(minutes * time.Minute)
+		for _, m := range w.machines {
+			if syncs := m.device().syncs.Load(); syncs > minutes*perMinute {
+				t.Errorf("%s has synced %d times in %d minutes", m.name, syncs, minutes)
+			}
+			v := m.process().engine.State().View()
+			b, _ := v.Boundary()
+			age := time.Since(v.Tables.Applied().Time.Std())
+			v.Close()
+			if b.GraceUntil != 0 || b.FollowJumpAt != 0 {
+				t.Errorf("%s takes the rest for an outage or a jump of the clocks", m.name)
+			}
+			if age > 30*time.Second {
+				t.Errorf("the time of %s is %v old", m.name, age)
+			}
+		}
+		if !w.ready() {
+			t.Error("not all members accept mail")
+		}
+	})
+}
+
+// Retries go by the time in the log.
+func TestTimePassesEachSecondWhileMailWaits(t *testing.T) {
+	inIdleWorld(t, func(t *testing.T, w *world) {
+		for _, m := range w.machines {
+			w.net.cut(true, [2]int{m.i, w.outside()})
+		}
+		s := &submission{field: "<1@simulation>", rcpts: []string{"anna@example.test"}}
+		w.submit(w.machines[0], s, []byte("text\r\n")) // the member accepts it, although its reply is lost too
+		for range 20 {
+			time.Sleep(3 * time.Second)
+			if _, now := w.machines[0].process().engine.State().Applied(); time.Since(now.Std()) > 2*time.Second {
+				t.Fatalf("the time is %v old", time.Since(now.Std()))
+			}
+		}
+	})
+}
+
+func TestSlowLeaderOfIdleBoundaryIsReplaced(t *testing.T) {
+	inIdleWorld(t, func(t *testing.T, w *world) {
+		lead := w.leaderMachine()
+		setSlow := func(slow time.Duration) {
+			d := lead.device()
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			d.slow = slow
+		}
+		setSlow(4 * time.Second)
+		defer setSlow(0)
+		isReplaced := func() bool { next := w.leaderMachine(); return next != nil && next != lead }
+		if err := w.waitFor("another member leads", time.Minute, isReplaced); err != nil {
+			t.Error(err)
+		}
+	})
+}
