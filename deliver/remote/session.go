@@ -192,8 +192,8 @@ func (s *session) encrypt(raw net.Conn, config *tls.Config, host string) error {
 	return s.hello(host)
 }
 
-// logIn authenticates by PLAIN, or by LOGIN if the server offers only that (RFC 4954). It
-// does so only over TLS. All errors are temporary, because the administrator can correct
+// logIn authenticates by PLAIN, or by LOGIN if the server offers only that (RFC 4954). With a token, it
+// uses XOAUTH2. It does so only over TLS. All errors are temporary, because the administrator can correct
 // their cause, and mail must not be returned for a wrong password.
 func (t *Transport) logIn(ctx context.Context, s *session) error {
 	name := s.target.hop.Credential
@@ -212,6 +212,10 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	var lines []string
 	encode := base64.StdEncoding.EncodeToString
 	switch {
+	case c.IsToken && !slices.Contains(s.extensions["AUTH"], "XOAUTH2"):
+		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.name)
+	case c.IsToken: // a server may explain its refusal in a 334 reply, which gets an empty line
+		lines = []string{"AUTH XOAUTH2 " + encode([]byte("user="+c.User+"\x01auth=Bearer "+c.Password+"\x01\x01")), ""}
 	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // RFC 4616 §2, as initial response
 		lines = []string{"AUTH PLAIN " + encode([]byte("\x00"+c.User+"\x00"+c.Password))}
 	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts differ between servers, but not their order

@@ -173,7 +173,7 @@ func TestLogin(t *testing.T) {
 				if name != "isp" {
 					t.Errorf("credential %q was requested", name)
 				}
-				return Credential{"isp-user", "s3cret"}, c.credentialErr
+				return Credential{User: "isp-user", Password: "s3cret"}, c.credentialErr
 			}
 			answers := send(t, tr, newAttempt("smtp://"+server, "a@x.test"))
 			wantAnswers(t, answers, c.want)
@@ -187,8 +187,38 @@ func TestLogin(t *testing.T) {
 	}
 }
 
+func TestLoginWithToken(t *testing.T) {
+	config := serverTLS(t)
+	login := "XOAUTH2 " + base64.StdEncoding.EncodeToString([]byte("user=ann\x01auth=Bearer t0ken\x01\x01"))
+	for name, c := range map[string]struct {
+		extensions   string
+		script       script
+		reply, login string
+	}{
+		"accepted":    {"AUTH PLAIN XOAUTH2", nil, "250", login},
+		"not offered": {"AUTH PLAIN LOGIN", nil, "451 4.7.0", ""},
+		// The empty key is the reply to the empty line.
+		"expired": {"AUTH XOAUTH2", script{"AUTH": "334 e30=", "": "535 5.7.8 expired"}, "535 5.7.8 expired", login},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &fakeServer{tls: config, extensions: c.extensions, script: c.script}
+			tr := transportWith(t, directory.NextHop{Credential: "cloud", TLS: directory.TLSRequired})
+			tr.Credential = func(string, string) (Credential, error) {
+				return Credential{User: "ann", Password: "t0ken", IsToken: true}, nil
+			}
+			reply := send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test"))[0].Reply
+			if reply.Permanent() || !strings.Contains(reply.String(), c.reply) {
+				t.Errorf("reply %s, want one with %q that returns no mail", reply.String(), c.reply)
+			}
+			if got := strings.Join(f.logins, ","); got != c.login {
+				t.Errorf("login %q, want %q", got, c.login)
+			}
+		})
+	}
+}
+
 func TestCredentialIsPrintedWithoutPassword(t *testing.T) {
-	c := Credential{"isp-user", "s3cret"}
+	c := Credential{User: "isp-user", Password: "s3cret"}
 	for _, s := range []string{fmt.Sprintf("%v", c), fmt.Sprintf("%+v", c), fmt.Sprintf("%#v", c)} {
 		if strings.Contains(s, "s3cret") {
 			t.Errorf("password in %q", s)

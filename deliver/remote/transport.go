@@ -45,7 +45,10 @@ type Transport struct {
 }
 
 // Credential is a login at a server.
-type Credential struct{ User, Password string }
+type Credential struct {
+	User, Password string
+	IsToken        bool // Password is an OAuth bearer token
+}
 
 // String omits the password, so that it does not get into logs.
 func (c Credential) String() string { return "credential of " + c.User }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -166,6 +167,22 @@ func TestKeyForNotices(t *testing.T) {
 		}
 		if got != tt.want || (err != nil) != strings.Contains(tt.want, " ") {
 			t.Errorf("%s: got the key of %q, %v, want %q", tt.name, got, err, tt.want)
+		}
+	}
+}
+
+func TestTokenIsReadAtEachLogin(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "token")
+	d := Deliver{Credentials: map[string]Credential{"cloud": {Hosts: []string{"relay.test"}, User: "u", TokenFile: file}}}
+	if err := errors.Join(d.complete(), d.Check()); err != nil {
+		t.Errorf("the member does not start before the token is there: %v", err)
+	}
+	for _, token := range []string{"first", "renewed"} {
+		if err := os.WriteFile(file, []byte(token+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := d.Login("cloud", "relay.test:587"); err != nil || got.Password != token || !got.IsToken {
+			t.Errorf("got %q, as a token: %t, %v; want the token %q", got.Password, got.IsToken, err, token)
 		}
 	}
 }

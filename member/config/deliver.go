@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -39,6 +40,7 @@ type Credential struct {
 	Hosts        []string `toml:"hosts"` // as in the addresses of next hops and copies; host:port allows only this port
 	User         string   `toml:"user"`
 	PasswordFile string   `toml:"password-file"`
+	TokenFile    string   `toml:"token-file"` // instead of PasswordFile: an OAuth token, which another program renews
 }
 
 // complete reads the addresses. Its error names the first invalid key.
@@ -64,8 +66,8 @@ func (d *Deliver) complete() error {
 		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: want more than 0")
 	}
 	for name, c := range d.Credentials {
-		if c.User == "" || c.PasswordFile == "" {
-			return fmt.Errorf("deliver.credential.%s: want user and password-file", name)
+		if c.User == "" || (c.PasswordFile == "") == (c.TokenFile == "") {
+			return fmt.Errorf("deliver.credential.%s: want user, and either password-file or token-file", name)
 		}
 	}
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
@@ -81,7 +83,8 @@ func (d *Deliver) Check() error {
 		if len(c.Hosts) == 0 {
 			return fmt.Errorf("deliver.credential.%s: want hosts, the servers that may get the password", name)
 		}
-		if _, err := c.readPassword(); err != nil {
+		// A token may not have been fetched yet. That must not keep the member from starting.
+		if _, err := c.readPassword(); err != nil && c.TokenFile == "" {
 			return fmt.Errorf("deliver.credential.%s: %w", name, err)
 		}
 	}
@@ -103,7 +106,7 @@ func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 		return remote.Credential{}, fmt.Errorf("%s is not among the hosts of [deliver.credential.%s]", addr, name)
 	}
 	password, err := c.readPassword()
-	return remote.Credential{User: c.User, Password: password}, err
+	return remote.Credential{User: c.User, Password: password, IsToken: c.TokenFile != ""}, err
 }
 
 // isFor reports whether the password may be sent to the server at addr.
@@ -113,7 +116,7 @@ func (c Credential) isFor(addr string) bool {
 }
 
 func (c Credential) readPassword() (string, error) {
-	b, err := os.ReadFile(c.PasswordFile)
+	b, err := os.ReadFile(cmp.Or(c.PasswordFile, c.TokenFile))
 	if err != nil {
 		return "", fmt.Errorf("read password: %w", err)
 	}
