@@ -21,33 +21,40 @@ const (
 
 // countInterruptions adds the messages that the last process left in flight to the counts in a file, and
 // reports whether the member is in a loop. In a loop the file stays as it is, because nothing is delivered.
-func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool, err error) {
+// If the loop begins now, suspects are the messages that were in flight each time.
+func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool, suspects []mail.AttemptResult, err error) {
 	var before map[mail.ID]int
 	if b, err := os.ReadFile(path); err == nil {
 		_ = json.Unmarshal(b, &before) // the file is not synced; if it is damaged, the count begins again
 	}
 	for _, n := range before {
 		if n >= interruptedMax {
-			return true, nil
+			return true, nil, nil
 		}
 	}
 	if len(inFlight) == 0 {
-		return false, os.RemoveAll(path)
+		return false, nil, os.RemoveAll(path)
 	}
 	counts := map[mail.ID]int{}
 	for _, r := range inFlight {
 		counts[r.ID] = before[r.ID] + 1
-		isLoop = isLoop || counts[r.ID] >= interruptedMax
+		if counts[r.ID] >= interruptedMax {
+			suspects = append(suspects, r)
+		}
 	}
 	b, err := json.Marshal(counts)
-	return isLoop, errors.Join(err, os.WriteFile(path, b, 0o600))
+	return len(suspects) > 0, suspects, errors.Join(err, os.WriteFile(path, b, 0o600))
 }
 
 // watchRestarts finds out whether the member is in a loop, and ends the loop after steadyTime.
+// A loop counts as one crash. So a message that gets each member killed is set aside after the second loop.
 func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
-	isLoop, err := countInterruptions(path, inFlight)
+	isLoop, suspects, err := countInterruptions(path, inFlight)
 	if err != nil {
 		fl.fail(err)
+	}
+	if len(fl.last) == 0 {
+		fl.last = suspects
 	}
 	fl.isLoop.Store(isLoop)
 	time.AfterFunc(steadyTime, func() {

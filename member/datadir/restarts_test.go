@@ -48,3 +48,21 @@ func TestRestartLoop(t *testing.T) {
 		})
 	}
 }
+
+// A message may be the reason for the kills, for example by a memory limit. It must not go from member to member.
+func TestRestartLoopCountsAsOneCrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for kills, want := range []int{0, 0, 0, 1, 0} {
+			fl, err := OpenInFlight(dir, false, func(err error) { t.Error(err) })
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := len(fl.Crashed()); got != want {
+				t.Errorf("after %d kills, %d messages are reported, want %d", kills, got, want)
+			}
+			fl.Track(messageID(1), 1)
+			fl.f.Close()
+		}
+	})
+}
