@@ -52,7 +52,7 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	case ops.Drain:
 		if m.Draining {
 			skipItem(&item, "already being drained")
-		} else if err := checkShadowServers(v, m); err != nil && !order.Force {
+		} else if err := checkShadowServers(v, m); err != nil && !order.Now {
 			return p, err
 		}
 		p.warnings = warnTooFewMembers(v, m)
@@ -197,9 +197,9 @@ func checkShadowServers(v *tables.View, removed tables.Member) error {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict,
-		"without %s only %d members accept mail, but each message needs two, so all mail would be rejected with 451 once it stops; "+
-			"start another member first, or use: %s",
-		removed.Name, n, mail.ShellCommand("mailraft boundary drain", removed.Name, "--force"))
+		"without %s fewer than two members accept mail, but each message needs two, "+
+			"so all mail would be rejected with 451 once it stops; start another member first, or use: %s",
+		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
 }
 
 // countAccepting counts the members that accept mail, except for the given member.

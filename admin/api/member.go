@@ -79,8 +79,8 @@ type MemberProgress struct {
 // MemberOrder is the body of POST /v1/members/{name}/{op}.
 type MemberOrder struct {
 	Order
-	Now   bool `json:"now,omitempty"`   // remove: do not drain the member first
-	Force bool `json:"force,omitempty"` // drain: continue even if the other members cannot accept mail
+	// remove: do not drain the member first; drain: begin although the other members cannot accept mail
+	Now bool `json:"now,omitempty"`
 	// remove: change nothing if the member is running
 	Dead    bool   `json:"dead,omitempty"`
 	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that messages are lost with it

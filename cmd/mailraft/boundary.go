@@ -26,7 +26,7 @@ func boundaryCommand() *cli.Command {
 			boundaryTokenCommand(),
 			boundaryJoinCommand(),
 			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
-				forceFlag("the remaining members are too few to accept mail")),
+				nowFlag("two other members that can accept mail")),
 			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
 			memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
 				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),

@@ -31,7 +31,6 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			order := api.MemberOrder{
 				Order:   s.newOrder(),
 				Now:     s.Bool("now"),
-				Force:   s.Bool("force"),
 				Dead:    s.Bool("dead"),
 				Consent: s.String("consent"),
 				Address: s.String("address"),
