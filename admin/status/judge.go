@@ -39,6 +39,7 @@ func (p *problem) health() int {
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
+	frontends   []tables.Peer                      // and clients of the API
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	suspensions []tables.Suspension                // of queues
