@@ -58,7 +58,8 @@ func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Bound
 // A drained member counts as long as it votes, so that a working quorum can accept mail. It is only the
 // last resort: callers prefer members that are in service.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID)
+	leavesAPair := m.Leaving && len(s.Boundary.Voters) == 2 // no successor exists, so new mail would keep it for ever
+	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID) && !leavesAPair
 	isAvailable := m.InService() || isDrainedVoter
 	if m.ID == primary || !isAvailable {
 		return false
