@@ -74,3 +74,16 @@ func listBoundaryEvents(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[
 		}
 	}, nil
 }
+
+// Outages returns the events about a lost quorum after a time, newest first.
+func (s *Server) Outages(after mail.Time) (outages []api.BoundaryEvent) {
+	v, _ := s.openView()
+	defer v.Close()
+	for row := range v.BoundaryEvents(0) {
+		if row.At <= after {
+			break
+		}
+		outages = append(outages, view.BoundaryEvents(row)...)
+	}
+	return slices.DeleteFunc(outages, func(e api.BoundaryEvent) bool { return e.Kind != api.EventOutage })
+}

@@ -31,6 +31,7 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
 		return command.Refuse(451, "4.3.0", "unknown entry"), false
 	}
+	recordOutage(t, at)
 	advanceTime(t, at)
 	t.MessagesCreated = 0
 	t.CachedSettings = t.Settings() // a handler that changes a setting resets this to nil, which recordEvents notices

@@ -44,6 +44,25 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 	t.PutBoundary(b)
 }
 
+const (
+	// outageMin is the shortest pause that is recorded. It is longer than an election and the wait for a tick together.
+	outageMin = 30 * time.Second
+	// openingEntries is how many entries a new leader may write before it has compared the clocks.
+	openingEntries = 50
+)
+
+// recordOutage adds an event if the time makes a step early in a term. A new leader continues with the time of the
+// last entry, and then follows the clocks, so the step is the time without a quorum. Later steps are jumps of clocks.
+func recordOutage(t *tables.Tx, at mail.Time) {
+	was := t.At.Time
+	if at.Sub(was) < outageMin || was == 0 {
+		return
+	}
+	if term, ok := t.Term(t.At.Term); ok && t.At.Index <= term.Begin+openingEntries && t.Settings().Boundary.FollowJumpAt == 0 {
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryOutage, Count: int(at.Sub(was) / time.Second)})
+	}
+}
+
 // recordClocks records when the common time may follow clocks that have jumped ahead. That is in the state
 // because members forget a jump when they restart.
 func recordClocks(t *tables.Tx, clocks command.Clocks) {

@@ -33,6 +33,7 @@ func (m *Member) openAlerts(s *admin.Server) {
 		},
 		Status:     s.Status,
 		Failovers:  s.Failovers,
+		Outages:    s.Outages,
 		LastAlerts: m.lastAlerts,
 		Send:       mailer.Send,
 		Logger:     log,

@@ -8,6 +8,7 @@ type Alert struct {
 	At       mail.Time `json:"at"`
 	Problems []string  `json:"problems,omitempty"` // problems that it reported; empty: the boundary was healthy again
 	Failover mail.Time `json:"failover,omitzero"`  // time of the last failover that this or any other alert has reported
+	Outage   mail.Time `json:"outage,omitzero"`    // outages up to this time have been reported
 }
 
 // AlertMessage is the text of an alert.

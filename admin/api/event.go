@@ -34,6 +34,7 @@ const (
 	EventMemberUp   = tables.BoundaryMemberUp
 	EventCopyDown   = tables.BoundaryCopyDown
 	EventCopyUp     = tables.BoundaryCopyUp
+	EventOutage     = tables.BoundaryOutage
 	EventTakeover   = tables.BoundaryTakeover
 	EventActivate   = tables.BoundaryActivate
 )
@@ -44,7 +45,7 @@ var BoundaryEventKinds = []BoundaryEventKind{
 	tables.BoundaryMemberJoined, tables.BoundaryMemberDown, tables.BoundaryMemberUp,
 	tables.BoundaryMemberAddress, tables.BoundaryMemberDrained, tables.BoundaryMemberLeft, tables.BoundaryTakeover,
 	tables.BoundaryCopyDown, tables.BoundaryCopyUp, tables.BoundaryToken, tables.BoundaryClientJoined, tables.BoundaryCA,
-	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback,
+	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback, EventOutage,
 }
 
 // EventFilterNames are the filters for the events of the boundary.

@@ -279,6 +279,7 @@ type eventLine struct {
 var eventMarks = map[api.BoundaryEventKind]string{
 	api.EventMemberDown: markNo,
 	api.EventCopyDown:   markNo,
+	api.EventOutage:     markNo,
 	api.EventMemberUp:   markOK,
 	api.EventCopyUp:     markOK,
 	api.EventTakeover:   markOK,

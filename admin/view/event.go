@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
 	"github.com/dustin/go-humanize"
@@ -66,6 +68,8 @@ func describeEvent(e tables.BoundaryEvent) string {
 	switch e.Kind {
 	case "": // changes by administrators have no kind
 		return describeChange(e)
+	case tables.BoundaryOutage:
+		return "Mail had stopped for up to " + mail.FormatDuration(time.Duration(e.Count)*time.Second) + ", because there was no quorum"
 	case tables.BoundaryVoters:
 		return "The voting members are now " + e.To
 	case tables.BoundaryMemberLeft:

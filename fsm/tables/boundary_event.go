@@ -38,6 +38,7 @@ type BoundaryEventKind string
 // The kinds of events. The names are stored and are part of the API: never change them.
 const (
 	BoundaryLeader        BoundaryEventKind = "leader"         // a member has become the leader
+	BoundaryOutage        BoundaryEventKind = "outage"         // the boundary works again after a time without a quorum
 	BoundaryVoters        BoundaryEventKind = "voters"         // other members vote
 	BoundaryMemberJoined  BoundaryEventKind = "member-joined"  // by the administrator who has created its token
 	BoundaryMemberDown    BoundaryEventKind = "member-down"    // a member does not answer
@@ -60,7 +61,7 @@ const (
 
 // frequentKinds are the events that an unreliable network or server can cause again and again.
 var frequentKinds = []BoundaryEventKind{
-	BoundaryLeader, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp,
+	BoundaryLeader, BoundaryOutage, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp,
 }
 
 const (

@@ -47,6 +47,12 @@ func (t Tables) Position() Position {
 // Terms iterates over the recorded terms, the oldest first.
 func (t Tables) Terms() iter.Seq[Term] { return Rows[Term](t, Tab(tabTerm)) }
 
+// Term returns how a term began, if that is recorded.
+func (t Tables) Term(term uint64) (n Term, ok bool) {
+	ok = t.Load(Tab(tabTerm).U64(term), &n)
+	return n, ok
+}
+
 // PutTerm records how a term began. It keeps the first record of a term, because a leader
 // may open its term twice.
 func (t *Tx) PutTerm(n Term) {

@@ -133,6 +133,16 @@ var outageControls = []control{
 		[]string{"TestEarlierSuccessDoesNotHideAFault"}, "a member whose clients hang counts as accepting"},
 	{build.Edit{File: "internal/limit/stopwatch.go", Old: "return min(w.last, w.before)", New: "return 0"},
 		[]string{"TestStopwatchShowsOnlyLastingDelays"}, "a slow disk is not named"},
+	{build.Edit{File: "fsm/tables/settings.go", Old: "&& !leavesAPair", New: "&& (true || leavesAPair)"},
+		[]string{"TestScripts/drain-pair"}, "the removal of one of two members never ends under steady mail"},
+	{build.Edit{File: "admin/status/mail.go", Old: "> frontendLife", New: "> 2*frontendLife"},
+		[]string{"TestExpiredFrontEndIsReported"}, "check is OK although a front end has an expired certificate"},
+	{build.Edit{File: "member/datadir/restarts.go", Old: "fl.last = suspects", New: "_ = suspects"},
+		[]string{"TestRestartLoopCountsAsOneCrash"}, "a message that gets its member killed goes from member to member for ever"},
+	{build.Edit{File: "fsm/apply.go", Old: "recordOutage(t, at)", New: ""},
+		[]string{"TestLostQuorumLeavesAnEvent"}, "a short outage leaves no event"},
+	{build.Edit{File: "member/alert/alert.go", Old: " || !a.reportOutages(ctx, &st)", New: ""},
+		[]string{"TestAlerts"}, "a short outage causes no alert"},
 }
 
 func TestControls(t *testing.T)       { removeChecks(t, controls) }

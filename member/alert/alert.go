@@ -1,5 +1,6 @@
 // Package alert tells administrators when the boundary becomes degraded or critical, and when
-// it is healthy again. It also reports each failover. It sends a mail to alert-address, and runs alert-command.
+// it is healthy again. It also reports each failover and each lost quorum.
+// It sends a mail to alert-address, and runs alert-command.
 //
 // The mail does not pass through the queue, so it also arrives without a quorum. The leader
 // reports, or without a leader each member that notices it. The members tell each other what
@@ -36,6 +37,8 @@ type Config struct {
 	Status func(context.Context) api.Status
 	// Failovers returns the automatic activations after a time, oldest first.
 	Failovers func(after mail.Time) []api.DatabaseEvent
+	// Outages returns the events about a lost quorum after a time, newest first.
+	Outages func(after mail.Time) []api.BoundaryEvent
 	// LastAlerts returns the last alerts that the members know.
 	LastAlerts func(context.Context) []api.Alert
 	// Send delivers a mail without the queue, and returns the replies of the servers.
@@ -95,8 +98,8 @@ func (a *Alerter) Run(ctx context.Context) {
 		if now.Sub(failed) < retryInterval {
 			continue
 		}
-		// Failovers are reported at once. Other problems only when the watch finds that they have lasted (watch.go).
-		if !a.reportFailovers(ctx, &st) {
+		// Failovers and outages are reported at once. Other problems only when they have lasted (watch.go).
+		if !a.reportFailovers(ctx, &st) || !a.reportOutages(ctx, &st) {
 			failed = now
 			continue
 		}
@@ -115,7 +118,7 @@ func (a *Alerter) Run(ctx context.Context) {
 	}
 }
 
-// failoverAgeMax keeps old failovers from being reported when alerts are switched on.
+// failoverAgeMax keeps old failovers and outages from being reported when alerts are switched on.
 const failoverAgeMax = 24 * time.Hour
 
 // reportFailovers sends one alert about all failovers that no member has reported. It returns false
@@ -130,6 +133,22 @@ func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 		return false
 	}
 	a.recordLast([]api.Alert{{Failover: failovers[len(failovers)-1].Time}})
+	return true
+}
+
+// reportOutages sends one alert about all outages that no member has reported. It returns false if that fails.
+// An outage may end before the watch counts it, or stop all members. So that an unreliable network does not
+// cause many alerts, the next outage is reported only after alertInterval.
+func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
+	last := a.Last().Outage
+	outages := a.Outages(max(last, st.Time.Add(-failoverAgeMax)))
+	if len(outages) == 0 || st.Time.Sub(last) < alertInterval {
+		return true
+	}
+	if !a.sendAlert(ctx, newOutageMessage(st, outages)) {
+		return false
+	}
+	a.recordLast([]api.Alert{{Outage: st.Time}})
 	return true
 }
 
@@ -151,7 +170,7 @@ func (a *Alerter) Last() api.Alert {
 	return a.last
 }
 
-// recordLast records the latest of these alerts, and the latest failover that they have reported.
+// recordLast records the latest of these alerts, and the latest failover and outage that they have reported.
 func (a *Alerter) recordLast(alerts []api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -161,8 +180,9 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 			a.last.At, a.last.Problems = x.At, x.Problems
 		}
 		a.last.Failover = max(a.last.Failover, x.Failover)
+		a.last.Outage = max(a.last.Outage, x.Outage)
 	}
-	if a.last.At == known.At && a.last.Failover == known.Failover {
+	if a.last.At == known.At && a.last.Failover == known.Failover && a.last.Outage == known.Outage {
 		return
 	}
 	text, err := json.Marshal(a.last)

@@ -27,6 +27,7 @@ type world struct {
 	fail      bool        // the mail server does not answer
 	partial   bool        // the address is a group, and one of its members does not exist
 	failovers []int       // minutes
+	outages   []int       // minutes at which they end
 	sent      []string
 }
 
@@ -60,6 +61,15 @@ func (w *world) listFailovers(after ours.Time) (list []api.DatabaseEvent) {
 	return list
 }
 
+func (w *world) listOutages(after ours.Time) (list []api.BoundaryEvent) {
+	for _, minute := range slices.Backward(w.outages) {
+		if minute <= w.minute() && w.at(minute) > after {
+			list = append(list, api.BoundaryEvent{Time: w.at(minute), Text: "Mail had stopped"})
+		}
+	}
+	return list
+}
+
 func (w *world) send(_ context.Context, to string, text []byte) (string, error) {
 	if w.fail {
 		return "", errors.New("connection refused")
@@ -79,6 +89,7 @@ func newAlerter(t *testing.T, w *world) *Alerter {
 	w.start = time.Now()
 	return New(Config{Self: self, Hostname: "mx1.example.org", File: filepath.Join(t.TempDir(), "alert.json"), Address: func() string { return "ops@example.net" },
 		Leader: func() ours.MemberID { return w.leader(w.minute()) }, Status: w.status, Failovers: w.listFailovers,
+		Outages:    w.listOutages,
 		LastAlerts: func(context.Context) []api.Alert { return w.others }, Send: w.send, Logger: hclog.NewNullLogger()})
 }
 
@@ -107,6 +118,9 @@ func TestAlerts(t *testing.T) {
 		{"a new leader reports only the failovers that the old one has not", world{problems: down(0, 0), failovers: []int{10, 20, 30},
 			others: []api.Alert{{Failover: ours.At(time.Date(2000, 1, 1, 0, 10, 0, 0, time.UTC))}}, // virtual time begins on this day
 			leader: func(minute int) ours.MemberID { return ours.MemberID(2 - min(minute/100, 1)) }}, []string{"100 There were 2 failovers."}},
+		{"a short loss of the quorum is reported, and further ones an hour later",
+			world{problems: down(0, 0), leader: always(self), outages: []int{10, 15, 20}},
+			[]string{"10 Mail had stopped.", "70 Mail had stopped."}},
 		{"a failover of last week is not reported", world{problems: down(0, 0), leader: always(self), failovers: []int{-10000}}, nil},
 		{"an outage of hours is reported once", world{problems: down(10, 500), leader: always(self)}, []string{"12 critical", "502 healthy"}},
 		{"a flapping problem is not reported", world{leader: always(self), problems: func(minute int) (string, string) { return down(minute/2*2, minute/2*2+1)(minute) }}, nil},

@@ -56,6 +56,18 @@ func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.Aler
 	return m
 }
 
+// newOutageMessage returns a message about outages that have ended, followed by the present status.
+func newOutageMessage(st *api.Status, outages []api.BoundaryEvent) *api.AlertMessage {
+	var b strings.Builder
+	for _, e := range outages[:min(len(outages), changesMax)] {
+		fmt.Fprintf(&b, "%s. The quorum returned at %s.\n", e.Text, e.Time)
+	}
+	m := newMessage(st, nil)
+	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + "\n" + m.Text
+	m.Subject = formatSubject(st, outages[0].Text+".")
+	return m
+}
+
 // formatSubject puts the names of the program and of the boundary before a text. If the names are equal, it uses one.
 func formatSubject(st *api.Status, text string) string {
 	if st.Boundary.Name == "mailraft" {
