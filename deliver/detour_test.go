@@ -31,3 +31,41 @@ func TestMailIsNotReturnedWhileOthersReachItsDestination(t *testing.T) {
 		}
 	})
 }
+
+func TestEndHangingEndsOnlyWhatAnotherMemberMayTake(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		key      mail.QueueKey
+		after    time.Duration
+		attempts int
+		isFinal  bool
+		wantsEnd bool
+	}{
+		{name: "it hangs", key: "DB1", after: time.Minute, wantsEnd: true},
+		{name: "it has just begun", key: "DB1", after: time.Second},
+		{name: "it is for another destination", key: "DB2", after: time.Minute},
+		{name: "the server may have the message", key: "DB1", after: time.Minute, isFinal: true},
+		{name: "it may only be slow", key: "DB1", after: time.Minute, attempts: endedAttemptsMax},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld()
+				w.deliver = func(ctx context.Context, a *Attempt) []RecipientResult {
+					if c.isFinal {
+						_ = a.Final() // the lease is valid
+					}
+					<-ctx.Done()
+					return down(a)
+				}
+				d := w.start(t)
+				w.add("DB1", 1, func(j *Job) { j.Recipients[0].Attempts = c.attempts })
+				rest(c.after)
+				d.EndHanging(c.key)
+				rest(time.Second)
+				if hasEnded := w.results()[mail.Deferred] == 1; hasEnded != c.wantsEnd {
+					t.Errorf("the delivery has ended: %v, want %v", hasEnded, c.wantsEnd)
+				}
+			})
+		})
+	}
+}

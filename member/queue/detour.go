@@ -98,7 +98,7 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 		var looks sync.WaitGroup
 		for _, to := range d.Status().Destinations {
 			if to.Failures > 0 || to.Stalled {
-				looks.Go(func() { q.takeDetour(to.Key) })
+				looks.Go(func() { q.takeDetour(d, to.Key) })
 			} else {
 				q.detourCauses.Delete(to.Key)
 			}
@@ -108,7 +108,7 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 }
 
 // takeDetour has DrainSelf hand over the mail for a destination, if only other members reach it.
-func (q *Queue) takeDetour(key mail.QueueKey) {
+func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 	addr, ids := q.listMovable(key)
 	if len(ids) == 0 && q.DetourCause(key) == nil {
 		return
@@ -119,6 +119,7 @@ func (q *Queue) takeDetour(key mail.QueueKey) {
 		return
 	}
 	q.Logger.Warn("cannot connect to a destination, other members get its mail", "destination", key, "error", cause)
+	d.EndHanging(key) // their messages move at the next look, because messages in flight stay
 	select {
 	case q.detours <- command.HandOver{IDs: ids, To: helpers, Queue: key}:
 	case <-q.ctx.Done():
