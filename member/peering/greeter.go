@@ -15,6 +15,8 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/fsm"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
@@ -184,6 +186,9 @@ func (g *Greeter) newGreeting() greeting {
 		}
 	}
 	own.History = v.Position()
+	if lastEntry.Term > own.History.Last.Term {
+		own.Unapplied = g.readUnappliedTerms(own.History)
+	}
 	own.Time = at.Time
 	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
 	if n := g.node.Load(); n != nil {
@@ -215,6 +220,22 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	}
 }
 
+// readUnappliedTerms returns the terms that begin in the log after a position, as the state will record them.
+func (g *Greeter) readUnappliedTerms(p tables.Position) (terms []tables.Term) {
+	const termsMax = 20 // so that the greeting is not too long
+	var l raft.Log
+	for i := p.Applied + 1; len(terms) < termsMax && g.Log.GetLog(i, &l) == nil; i++ {
+		var start command.TermStart
+		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
+		isStart := l.Type == raft.LogCommand && kind == command.KindTermStart && tables.Dec.Unmarshal(body, &start) == nil
+		if isStart && l.Term > p.Last.Term {
+			p.Last = tables.Term{Term: l.Term, Begin: i - 1, Nonce: start.Nonce}
+			terms = append(terms, p.Last)
+		}
+	}
+	return terms
+}
+
 // judge returns this member's verdict about the member that has sent a greeting.
 func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	serving := g.isServing()
@@ -229,6 +250,13 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	row, _ := v.Member(who.Member)
 	mine.Commit = row.Commit
 	fork, known := v.FindFork(theirs.History)
+	// Raft replaces unapplied entries of earlier terms. Those of later terms could win an election, and then replace
+	// entries that this member has applied.
+	for _, t := range theirs.Unapplied {
+		if fork == 0 && t.Term >= v.Tables.Applied().Term {
+			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
+		}
+	}
 	former, isFormer := v.Former(who.Member)
 	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery begins a generation
 	switch {

@@ -31,6 +31,8 @@ type greeting struct {
 	Question   bool            `cbor:"13,keyasint"` // it only wants an answer, and no connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
+	// Unapplied has the terms that begin in its log after History. After a crash, the log is ahead of the state.
+	Unapplied []tables.Term `cbor:"16,keyasint"`
 }
 
 // isOlder reports whether the log ends before that of another member, as in section 5.4.1 of

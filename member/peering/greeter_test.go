@@ -1,0 +1,77 @@
+package peering
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"mailraft/cluster/pki"
+	"mailraft/fsm"
+	"mailraft/fsm/command"
+	"mailraft/member/datadir"
+	"mailraft/store/state"
+)
+
+// loggedTerm describes one term of a log, which has Raft's own entry and then that many entries that open the term.
+type loggedTerm struct{ term, nonce, entries uint64 }
+
+// newGreeterWith returns a greeter whose log has the given terms. Its state has the first appliedTerms of them.
+func newGreeterWith(t *testing.T, appliedTerms int, terms ...loggedTerm) *Greeter {
+	quiet, fatal := hclog.NewNullLogger(), func(err error) { t.Error(err) }
+	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "/state", Fatal: fatal, Logger: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+	machine, log := fsm.New(db, fatal, quiet), raft.NewInmemStore()
+	t.Cleanup(func() {
+		machine.Close()
+		db.Close()
+	})
+	var entries []*raft.Log
+	for i, term := range terms {
+		start, err := command.Encode(command.KindTermStart, command.TermStart{Term: term.term, Leader: 1, Nonce: term.nonce})
+		if err != nil {
+			t.Fatal(err)
+		}
+		entries = append(entries, &raft.Log{Index: uint64(len(entries) + 1), Term: term.term, Type: raft.LogNoop})
+		for range term.entries {
+			entries = append(entries, &raft.Log{Index: uint64(len(entries) + 1), Term: term.term, Type: raft.LogCommand, Data: start})
+		}
+		if i+1 == appliedTerms {
+			machine.Replay(slices.Values(entries))
+		}
+	}
+	if err := log.StoreLogs(entries); err != nil {
+		t.Fatal(err)
+	}
+	return &Greeter{Config: Config{Identity: &datadir.Identity{ID: 1}, State: machine, Log: log, Logger: quiet}}
+}
+
+// After a crash, the state of a member may end before the entry at which its history has parted from the others.
+func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
+	common := loggedTerm{term: 1, nonce: 10, entries: 1}
+	longer := loggedTerm{term: 1, nonce: 10, entries: 5}
+	second := loggedTerm{term: 2, nonce: 20, entries: 2}
+	otherSecond := loggedTerm{term: 2, nonce: 21, entries: 2}
+	third := loggedTerm{term: 3, nonce: 30, entries: 2}
+	for _, c := range []struct {
+		name       string
+		own, peers []loggedTerm // this member has applied all its terms, and the peer only its first one
+		isFork     bool
+	}{
+		{name: "the same log", own: []loggedTerm{common, second}, peers: []loggedTerm{common, second}},
+		{name: "the peer is ahead", own: []loggedTerm{common}, peers: []loggedTerm{common, second, third}},
+		{name: "the peer has led in vain", own: []loggedTerm{common, third}, peers: []loggedTerm{common, second}},
+		{name: "a later term replaces applied entries", own: []loggedTerm{longer}, peers: []loggedTerm{common, second}, isFork: true},
+		{name: "a term began differently", own: []loggedTerm{common, second}, peers: []loggedTerm{common, otherSecond, third}, isFork: true},
+	} {
+		theirs := newGreeterWith(t, 1, c.peers...).newGreeting()
+		verdict := newGreeterWith(t, len(c.own), c.own...).judge(pki.Identity{Member: 2}, &theirs)
+		if isFork := verdict.Denied != ""; isFork != c.isFork {
+			t.Errorf("%s: denied with %q, want a denial: %v", c.name, verdict.Denied, c.isFork)
+		}
+	}
+}
