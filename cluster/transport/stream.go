@@ -28,6 +28,12 @@ type Greeter interface {
 	Accepted(c net.Conn) error // on the listening side
 }
 
+// Port is the cluster port. It is a *port.Port, except in simulations.
+type Port interface {
+	Listener(protocol string) net.Listener
+	Dial(ctx context.Context, addr, protocol string) (net.Conn, error)
+}
+
 // DialFunc connects to the member that has addr in Raft's configuration.
 type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
@@ -49,7 +55,7 @@ type stream struct {
 	closed   bool
 }
 
-func newStream(p *port.Port, advertise string, logger hclog.Logger) *stream {
+func newStream(p Port, advertise string, logger hclog.Logger) *stream {
 	return &stream{
 		Listener:     p.Listener(port.Raft),
 		dial:         p.Dial,

@@ -20,8 +20,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-
-	"mailraft/cluster/port"
 )
 
 const (
@@ -47,7 +45,7 @@ type Transport struct {
 
 // New returns a transport that uses the port's listener for Raft. advertise is the
 // text by which other members dial this one.
-func New(p *port.Port, advertise string, logger hclog.Logger, options ...Option) (raft.Transport, error) {
+func New(p Port, advertise string, logger hclog.Logger, options ...Option) (raft.Transport, error) {
 	if advertise == "" {
 		return nil, errors.New("raft transport: the advertised address is empty")
 	}

@@ -54,9 +54,14 @@ func Recover(c config.Config, o RecoverOrder, log hclog.Logger) (r Recovery, err
 		return r, fmt.Errorf("cannot recover the boundary with this member: %w", err)
 	}
 	defer func() { logCloseError(log, dir.Close()) }()
+	return RecoverOpened(dir, o)
+}
+
+// RecoverOpened is Recover for stores that the caller has opened, for example on a simulated disk.
+func RecoverOpened(dir *datadir.Offline, o RecoverOrder) (Recovery, error) {
 	p, err := planRecovery(dir)
 	if err != nil {
-		return r, err
+		return Recovery{}, err
 	}
 	defer p.end()
 	// An earlier call has recovered the boundary. Only its last step may be left: to remove the marks that keep this
