@@ -109,11 +109,13 @@ mailboxes: | $(DOVECOT24)
 
 # Simulates members in virtual time while disks, networks and clocks fail. A failed seed prints
 # the command that repeats it. To run it longer: make soak SOAKTIME=8h
+# Then each partial fault is tried ROUNDS times, and the longest waits of mail are printed.
 SEEDS ?= 20
+ROUNDS ?= 1
 SOAKTIME ?= 1h
 
 sim:
-	SIM_SEEDS=$(SEEDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$' ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
 # filling disks requires root.
@@ -148,7 +150,7 @@ controls-ci:
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$' ./simulation
+	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 # Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and a quarter of an hour.

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os/exec"
 	"path"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -17,7 +18,7 @@ var runControls = flag.Bool("controls", false, "run the tests that must fail wit
 // control names a safety check in the source, and tests that must fail without it.
 type control struct {
 	edit  build.Edit // removes the safety check
-	tests []string   // in the same package, or in that of packageOfTests
+	tests []string   // in the same package, or in that of packageOfTest
 	harm  string     // consequence that the tests must notice
 }
 
@@ -143,6 +144,20 @@ var outageControls = []control{
 		[]string{"TestLostQuorumLeavesAnEvent"}, "a short outage leaves no event"},
 	{build.Edit{File: "member/alert/alert.go", Old: " || !a.reportOutages(ctx, &st)", New: ""},
 		[]string{"TestAlerts"}, "a short outage causes no alert"},
+	{build.Edit{File: "member/peering/greeter.go", Old: "range theirs.Unapplied {", New: "range theirs.Unapplied[:0] {"},
+		[]string{"TestForkIsFoundInTheUnappliedLog"}, "a copy with another history is elected, and replaces accepted mail"},
+
+	// The episodes of the simulation must notice a missing rule too.
+	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(crashed)"},
+		[]string{"TestEpisodes/slow-disk/leader"}, "a leader with a slow disk delays all mail"},
+	{build.Edit{File: "member/queue/detour.go", Old: "d.EndHanging(key)", New: ""},
+		[]string{"TestEpisodes/mailbox-drops/follower"}, "mail waits for minutes on a connection whose packets are dropped"},
+	{build.Edit{File: "member/queue/detour.go", Old: "to.Failures > 0 || to.Stalled", New: "to.Stalled"},
+		[]string{"TestEpisodes/mailbox-refuses/follower"}, "mail waits at a member that cannot connect to the mailbox server"},
+	{build.Edit{File: "member/queue/drain.go", Old: "if q.KeepsRestarting() {", New: "if false {"},
+		[]string{"TestEpisodes/restart-loop/follower"}, "a member that is killed again and again keeps its mail"},
+	{build.Edit{File: "member/peering/condition.go", Old: "!majorityWorks || rivals > 1", New: "!majorityWorks || true"},
+		[]string{"TestEpisodes/image-of-a-drill/follower"}, "the image of a drill stops a working majority"},
 }
 
 func TestControls(t *testing.T)       { removeChecks(t, controls) }
@@ -161,8 +176,10 @@ func removeChecks(t *testing.T, list []control) {
 				return
 			}
 			for _, test := range c.tests {
-				out, err := exec.Command("go", "-C", "../..", "test", "-vet=off", "-count=1", "-timeout=150s",
-					"-overlay="+overlay, "-run=^"+test+"$", packageOfTests(c.edit.File)).CombinedOutput()
+				cmd := exec.Command("go", "-C", filepath.Join("../..", packageOfTest(c.edit.File, test)), "test",
+					"-vet=off", "-count=1", "-timeout=150s", "-overlay="+overlay, "-run=^"+test+"$")
+				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=3") // for TestEpisodes
+				out, err := cmd.CombinedOutput()
 				if err == nil || !strings.Contains(string(out), "--- FAIL: "+test) && !strings.Contains(string(out), "panic:") {
 					t.Errorf("%s does not fail although %s: %v\n%.3000s", test, c.harm, err, out)
 				}
@@ -171,8 +188,11 @@ func removeChecks(t *testing.T, list []control) {
 	}
 }
 
-// packageOfTests returns the package with the tests of a file.
-func packageOfTests(file string) string {
+// packageOfTest returns the package with a test of a file.
+func packageOfTest(file, test string) string {
+	if strings.HasPrefix(test, "TestEpisodes/") {
+		return "./lab/simulation"
+	}
 	if strings.HasPrefix(file, "fsm/") {
 		return "./fsm"
 	}

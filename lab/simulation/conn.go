@@ -20,6 +20,7 @@ var errReset = errors.New("connection reset")
 type conn struct {
 	net      *network
 	from, to int
+	way      [2]int // the machine that has opened the connection, and the one that has accepted it
 	in, out  *flow
 	other    *conn
 
@@ -56,6 +57,7 @@ func (n *network) connect(from, to int) (near, far *conn) {
 	near = &conn{net: n, from: from, to: to, in: back, out: there}
 	far = &conn{net: n, from: to, to: from, in: there, out: back}
 	near.other, far.other = far, near
+	near.way, far.way = [2]int{from, to}, [2]int{from, to}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.conns[near], n.conns[far] = struct{}{}, struct{}{}
@@ -114,7 +116,7 @@ func (c *conn) limit(i int) time.Time {
 func (c *conn) Read(p []byte) (int, error) {
 	for {
 		cut, healed := c.net.isCut(c.to, c.from)
-		n, until, moved, err := c.in.receive(p, cut)
+		n, until, moved, err := c.in.receive(p, cut || c.net.ruleFor(c.way) == drop)
 		if n > 0 || err != nil {
 			return n, err
 		}
@@ -257,20 +259,9 @@ func (l *listener) Addr() net.Addr { return &net.UnixAddr{} }
 func (p *process) dial(ctx context.Context, addr string) (net.Conn, error) {
 	w, from := p.machine.world, p.machine
 	to := w.machineAt(addr)
-	for {
-		cut, changed := w.net.isCut(from.i, to.i)
-		if !cut {
-			if cut, changed = w.net.isCut(to.i, from.i); !cut {
-				break
-			}
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+	if err := w.net.reach(ctx, from.i, to.i); err != nil {
+		return nil, err
 	}
-	time.Sleep(2 * w.net.delay())
 	there := to.process()
 	if there == nil || p.dead() || !there.accepts(p.id) {
 		return nil, errReset // connection refused

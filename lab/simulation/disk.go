@@ -12,18 +12,25 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"mailraft/member/datadir"
 )
 
 // diskFault is a fault of a disk.
 type diskFault int
 
 const (
-	diskLow         diskFault = iota + 1 // below the configured minimum: new mail is refused
-	diskContentFull                      // writes of content fail
-	diskFailing                          // the next sync fails
-	diskFull                             // all writes fail
-	diskUnsafe                           // syncs of content do nothing, to prove that the checks notice
+	diskLow           diskFault = iota + 1 // below the configured minimum: new mail is refused
+	diskContentFull                        // writes of content fail
+	diskFailing                            // the next sync fails
+	diskFull                               // all writes fail
+	diskUnsafe                             // syncs of content do nothing, to prove that the checks notice
+	diskSlow                               // each sync takes slowSync
+	diskFrozen                             // no sync ends
+	diskContentFrozen                      // no sync of content ends
 )
+
+const slowSync = 4 * time.Second
 
 // disk is the disk of a machine. After a crash it has only the data that was synced,
 // and possibly some of the rest.
@@ -36,6 +43,10 @@ type disk struct {
 	slow      time.Duration // each sync takes that much longer
 	diskFault diskFault
 	syncs     atomic.Int64
+
+	// In episodes, a member also has files that the product can keep only on the file system of the host.
+	identity    *datadir.Identity // nil before the first start
+	inFlightDir string            // of the last process
 }
 
 func newDisk(seed int64) *disk {
@@ -113,9 +124,20 @@ func (h *handle) sync() error {
 	if until := time.Until(d.stalled); until > wait {
 		wait = until
 	}
+	if d.diskFault == diskSlow {
+		wait = slowSync
+	}
 	d.mu.Unlock()
 	h.pause(wait)
+	h.pauseWhile(diskFrozen)
 	return h.failSync()
+}
+
+// pauseWhile waits until the disk no longer has a fault, or the process ends.
+func (h *handle) pauseWhile(t diskFault) {
+	for h.disk.is(t) && !h.ended() {
+		h.pause(time.Second)
+	}
 }
 
 // failSync returns an error if the disk is to fail at the next sync.
@@ -161,7 +183,10 @@ func (h *handle) injectFault(op errorfs.Op) error {
 	case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
 		h.disk.syncs.Add(1)
 		switch {
-		case content || journal:
+		case content:
+			h.pauseWhile(diskContentFrozen)
+			return h.sync()
+		case journal:
 			return h.sync()
 		case wal:
 			if err := h.failSync(); err != nil {

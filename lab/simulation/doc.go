@@ -8,7 +8,11 @@
 // and SMTP clients. The clients and the mailbox server record every operation,
 // and the checks compare these records with the state of the members.
 //
-// Run must be called in a testing/synctest bubble. The seed decides which
+// Run injects a storm of short faults, and asks whether mail is lost. RunEpisode
+// keeps one fault in place, and asks whether mail flows meanwhile. Neither runs
+// the status, which needs a whole member.Member with real ports and files.
+//
+// Both must be called in a testing/synctest bubble. The seed decides which
 // faults happen and when. The order of goroutines still varies, so a seed
 // usually reproduces a failure, but not always.
 package simulation

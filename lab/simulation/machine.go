@@ -75,6 +75,7 @@ type process struct {
 	contents *listener
 	log      *raftlog.Store
 	engine   *member.Engine
+	port     *clusterPort // nil except in episodes
 
 	mu      sync.Mutex
 	users   int           // callers that use the engine now
@@ -133,6 +134,8 @@ func (m *machine) config() (config.Config, error) {
 	return c, c.Complete()
 }
 
+const journalName = "raft.journal"
+
 // start starts a member with the data on its disk.
 func (m *machine) start() error {
 	w := m.world
@@ -151,28 +154,54 @@ func (m *machine) start() error {
 	had := w.reportedLogEnd(p.id)
 	_, p.trans = raft.NewInmemTransportWithTimeout(raft.ServerAddress(m.name), 2*time.Second)
 	fs, log := p.disk.open(p.gone, p.fatal)
-	db, err := raftlog.WithJournal(log, fs, "raft.journal", uint64(id.Starts))
+	db, err := raftlog.WithJournal(log, fs, journalName, uint64(id.Starts))
 	if err != nil {
 		p.cancel()
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
+	db = closeOnce{Bolt: db, close: sync.OnceValue(db.Close)}
 	p.log = raftlog.Guard(db, raftlog.Options{Path: "log of " + m.name, Logger: w.log, Fatal: p.fatal})
-	p.engine, err = member.OpenEngine(c, id, fs, p.log, member.Wires{Received: filepath.Join(w.dir, m.name, fmt.Sprint(id.Starts)),
-		Transport: &raftNet{p.trans, p}, Link: p, Content: p.dial, Clock: m.clock}, w.log.Named(m.name), p.fatal)
+	wires := member.Wires{
+		Received:  filepath.Join(w.dir, m.name, fmt.Sprint(id.Starts)),
+		Transport: &raftNet{p.trans, p},
+		Link:      p,
+		Content:   p.dial,
+		Clock:     m.clock,
+	}
+	if w.episode != "" {
+		wires, err = p.openPort(id)
+	}
+	if err == nil {
+		p.engine, err = member.OpenEngine(c, id, fs, p.log, wires, w.log.Named(m.name), p.fatal)
+	}
+	if err == nil && p.port != nil {
+		err = p.port.start(id)
+	}
 	if err != nil {
 		p.cancel()
 		_ = p.log.Close()
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
-	p.checkLogEnd(had)
+	if w.episode == "" { // episodes set disks back
+		p.checkLogEnd(had)
+	}
 	m.mu.Lock()
 	m.running = p
 	m.mu.Unlock()
 	p.engine.Serve(p.contents)
-	p.engine.Deliver(map[string]deliver.Transport{"lmtp": p}, w.lease(p.engine.Node().Lease()))
+	p.engine.Deliver(map[string]deliver.Transport{"lmtp": p.newTransport()}, w.lease(p.engine.Node().Lease()))
 	w.tasks.Go(p.restartOnRequest)
 	return nil
 }
+
+// closeOnce is a log that may be closed twice, because an engine that fails to open may or may not have closed it.
+type closeOnce struct {
+	raftlog.Bolt
+	close func() error
+}
+
+// Close implements raftlog.Bolt.
+func (c closeOnce) Close() error { return c.close() }
 
 // reportedLogEnd returns the last log index that a member has reported to the others.
 func (w *world) reportedLogEnd(id mail.MemberID) (index uint64) {
@@ -212,7 +241,7 @@ func (p *process) restartOnRequest() {
 func (p *process) fatal(err error) {
 	m := p.machine
 	m.mu.Lock()
-	known := m.running != p || m.excused || p.dead()
+	known := m.running != p || m.excused || m.isIntruder() || p.dead()
 	m.mu.Unlock()
 	if !known {
 		m.world.violate("%s stopped although no fault was injected: %v", m.name, err)
@@ -232,6 +261,9 @@ func (p *process) crash() bool {
 		return false
 	}
 	m.running = nil
+	if p.port != nil {
+		p.keepInFlight()
+	}
 	p.cancel() // the process has no effect from here on
 	p.disk.crash()
 	m.mu.Unlock()

@@ -22,7 +22,8 @@ type network struct {
 	rng     *rand.Rand
 	slow    time.Duration   // maximum delay of a message in one direction
 	cuts    map[[2]int]bool // directions that are cut, as {from, to}
-	changed chan struct{}   // closed when cuts change
+	rules   map[[2]int]rule // of firewalls, for the connections that one machine opens to another
+	changed chan struct{}   // closed when cuts or rules change
 	conns   map[*conn]struct{}
 	tasks   sync.WaitGroup // requests in flight
 }
@@ -31,6 +32,7 @@ func newNetwork(seed int64) *network {
 	return &network{
 		rng:     rand.New(rand.NewPCG(uint64(seed), 0)),
 		cuts:    map[[2]int]bool{},
+		rules:   map[[2]int]rule{},
 		changed: make(chan struct{}),
 		conns:   map[*conn]struct{}{},
 	}
@@ -82,6 +84,7 @@ func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.cuts)
+	clear(n.rules)
 	n.slow = 0
 	close(n.changed)
 	n.changed = make(chan struct{})

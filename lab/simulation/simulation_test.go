@@ -13,18 +13,23 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// simulate runs one simulation. SIM_TRACE sets a log level and prints all events.
+// simulate runs one simulation.
 func simulate(t *testing.T, o Options) (r Result) {
 	t.Helper()
 	o.Dir = t.TempDir()
+	synctest.Test(t, func(*testing.T) { r = Run(withTrace(o)) })
+	return r
+}
+
+// withTrace prints the log and all events if SIM_TRACE names a log level.
+func withTrace(o Options) Options {
 	if os.Getenv("SIM_TRACE") != "" {
 		o.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.LevelFromString(os.Getenv("SIM_TRACE")), Output: os.Stderr, IncludeLocation: false})
 		o.Event = func(at time.Duration, text string) {
 			fmt.Fprintf(os.Stderr, "%12v  %s\n", at.Round(time.Millisecond), text)
 		}
 	}
-	synctest.Test(t, func(*testing.T) { r = Run(o) })
-	return r
+	return o
 }
 
 // check runs one simulation, reports the violations, and prints the command that

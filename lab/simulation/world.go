@@ -34,6 +34,8 @@ type Options struct {
 	// "sync", or "linearize", which lets readers read from any member.
 	Without string
 	Only    string // repeats this fault only; "" injects all faults at random
+
+	episode string // set by RunEpisode
 }
 
 // world is the simulated boundary with its clients, network and mailbox server.
@@ -57,6 +59,8 @@ type world struct {
 	count     counts
 	tasks     sync.WaitGroup
 	ops       operator
+	lmtp      lmtpServer              // in episodes
+	intruder  atomic.Pointer[machine] // in episodes; see images.go
 
 	mu         sync.Mutex
 	rng        *rand.Rand
@@ -80,7 +84,7 @@ func newWorld(o Options) *world {
 	}
 	w.referee, w.history = referee{w}, newHistory(w.began)
 	w.ops = operator{world: w, rng: rand.New(rand.NewPCG(uint64(o.Seed+3), 0))}
-	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0
+	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0 && o.episode == ""
 	if o.Seed%5 == 1 {
 		w.hold = time.Minute
 	}
@@ -102,12 +106,24 @@ func (w *world) outside() int { return len(w.machines) }
 
 func (w *world) machineAt(contact string) *machine {
 	_, addr := mail.SplitContact(contact)
+	m := w.findMachine(addr)
+	if m == nil {
+		panic("no machine has the address " + addr)
+	}
+	return m
+}
+
+// findMachine returns the machine that has an address now, or nil.
+func (w *world) findMachine(addr string) *machine {
+	if m := w.intruder.Load(); m != nil && m.name == addr {
+		return m
+	}
 	for _, m := range w.machines {
 		if m.name == addr {
 			return m
 		}
 	}
-	panic("no machine has the address " + addr)
+	return nil
 }
 
 func (w *world) number(below int) int {
@@ -230,14 +246,7 @@ func (w *world) createBoundary() error {
 	db := command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
-		w.step(command.KindFound, command.Found{Boundary: "simulated", Name: "simulated", First: first.row(), Set: map[string]string{
-			"min-voters":                 fmt.Sprint(len(w.machines)),
-			"safety-net-hold-time":       mail.FormatDuration(w.hold),
-			"message-expiration-timeout": mail.FormatDuration(expiration),
-			"commit-timeout":             "10s",
-			"shadow-heartbeat-frequency": "2s",
-			"shadow-resubmit-time-span":  mail.FormatDuration(w.span),
-		}}),
+		w.step(command.KindFound, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
 		w.step(command.KindToken, command.TokenAdd{
@@ -256,6 +265,23 @@ func (w *world) createBoundary() error {
 		}
 	}
 	return w.waitFor("all members accept mail", 2*time.Minute, w.ready)
+}
+
+const boundaryName = "simulated"
+
+// parameters returns the parameters of the boundary. Episodes keep the defaults, for which the times are promised.
+func (w *world) parameters() map[string]string {
+	if w.episode != "" {
+		return map[string]string{"min-voters": fmt.Sprint(len(w.machines))}
+	}
+	return map[string]string{
+		"min-voters":                 fmt.Sprint(len(w.machines)),
+		"safety-net-hold-time":       mail.FormatDuration(w.hold),
+		"message-expiration-timeout": mail.FormatDuration(expiration),
+		"commit-timeout":             "10s",
+		"shadow-heartbeat-frequency": "2s",
+		"shadow-resubmit-time-span":  mail.FormatDuration(w.span),
+	}
 }
 
 func (w *world) step(k command.Kind, body any) func() error {

@@ -1,0 +1,234 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+
+	"github.com/hashicorp/raft"
+
+	"mailraft/cluster"
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/cluster/port"
+	"mailraft/cluster/transport"
+	"mailraft/internal/mail"
+	"mailraft/member"
+	"mailraft/member/boundary"
+	"mailraft/member/datadir"
+	"mailraft/member/peering"
+)
+
+// How long a partial fault stops mail depends on the timeouts of connections, and what a copy of a member can do
+// depends on the greetings. So in episodes, the members talk through the real transports and the real package
+// peering. This file connects these parts as member.Member does, and replaces only TCP and TLS.
+
+// clusterPort is the cluster port of one process. It implements transport.Port and transport.Greeter.
+type clusterPort struct {
+	p         *process
+	self      pki.Identity
+	listeners map[string]*listener // by protocol
+	caller    *link.Client
+	inFlight  *datadir.InFlight
+
+	// The engine needs the port, and these parts need the state of the engine. They are set when started is closed.
+	started   chan struct{}
+	addresses *peering.Addresses
+	greeter   *peering.Greeter
+	peers     *boundary.Peers
+}
+
+// portConn is a connection whose other side is known, as if by its certificate.
+type portConn struct {
+	*conn
+	peer pki.Identity
+}
+
+// Peer returns the identity of the other side.
+func (c portConn) Peer() pki.Identity { return c.peer }
+
+// RemoteAddr implements net.Conn.
+func (c portConn) RemoteAddr() net.Addr { return &net.UnixAddr{Name: c.peer.Name} }
+
+// openPort gives the process a port, and returns the wires for its engine. It adds the directory of the disk to id.
+func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
+	m, log := p.machine, p.machine.world.log.Named(p.machine.name)
+	c := &clusterPort{
+		p:         p,
+		self:      pki.Identity{Role: pki.RoleMember, Member: p.id, Name: m.name},
+		listeners: map[string]*listener{port.Raft: newListener(), port.Link: newListener(), port.Content: p.contents},
+		started:   make(chan struct{}),
+	}
+	p.port = c
+	if err := c.openFiles(id); err != nil {
+		return member.Wires{}, err
+	}
+	raftTransport, err := transport.New(c, p.id.Contact(m.name), cluster.RaftLogger(log.Named("raft")),
+		transport.WithGreeter(c), transport.WithDial(c.dialMember))
+	c.caller = link.NewClient(func(ctx context.Context, contact string) (net.Conn, error) {
+		return c.dialMember(ctx, contact, port.Link)
+	}, log.Named("link"))
+	return member.Wires{
+		Received:  m.world.newDir(),
+		Transport: raftTransport,
+		Link:      c.caller,
+		Content: func(ctx context.Context, contact string) (net.Conn, error) {
+			return c.dialMember(ctx, contact, port.Content)
+		},
+		PeerOf: func(conn net.Conn) (mail.MemberID, bool) { return conn.(portConn).peer.Member, true },
+		MayVote: func(term uint64, candidate raft.ServerAddress) error {
+			return c.use(func() error { return c.greeter.MayVote(term, candidate) })
+		},
+		Abstains: func(id mail.MemberID) (abstains bool) {
+			_ = c.use(func() error { abstains = c.greeter.Abstains(id); return nil })
+			return abstains
+		},
+		Clock:    m.clock,
+		InFlight: c.inFlight,
+	}, err
+}
+
+// openFiles opens the files that the product keeps on the file system of the host.
+func (c *clusterPort) openFiles(id *datadir.Identity) (err error) {
+	d, w := c.p.disk, c.p.machine.world
+	if d.identity == nil {
+		d.identity, d.inFlightDir = &datadir.Identity{ID: id.ID}, w.newDir()
+		if err := d.identity.Create(w.newDir(), nil); err != nil {
+			return err
+		}
+	}
+	stored := *d.identity
+	stored.Name, stored.Addr, stored.Starts = id.Name, id.Addr, id.Starts
+	*id = stored
+	c.inFlight, err = datadir.OpenInFlight(d.inFlightDir, false, func(err error) { w.violate("%v", err) })
+	return err
+}
+
+// keepInFlight keeps the record of deliveries as it is when the process is killed. The goroutines of a
+// killed process still end in order, and would clear the record.
+func (p *process) keepInFlight() {
+	dir := p.machine.world.newDir()
+	if err := os.CopyFS(dir, os.DirFS(p.disk.inFlightDir)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		p.machine.world.violate("%v", err)
+	}
+	p.disk.inFlightDir = dir
+}
+
+// newDir returns an empty directory on the file system of the host.
+func (w *world) newDir() string {
+	dir, err := os.MkdirTemp(w.dir, "")
+	if err != nil {
+		panic(err)
+	}
+	return dir
+}
+
+// start lets the port work until the process is killed. The engine must be open.
+func (c *clusterPort) start(id *datadir.Identity) (err error) {
+	p, m, w := c.p, c.p.machine, c.p.machine.world
+	log := w.log.Named(m.name).Named("peering")
+	if c.addresses, err = peering.NewAddresses(id, p.engine.State(), c.Dial, nil, log); err != nil {
+		return err
+	}
+	c.greeter = peering.New(peering.Config{
+		Identity:  id,
+		Addresses: c.addresses,
+		State:     p.engine.State(),
+		Log:       p.log,
+		Isolate:   func() { w.net.breakConns(m.i, -1) },
+		Fatal:     p.fatal,
+		ReportRollback: func(context.Context, mail.Time) error {
+			w.violate("%s reports that mail may be missing, although no majority was set back", m.name)
+			return nil
+		},
+		Logger: log,
+	})
+	c.peers = boundary.NewPeers(p.engine.State(), c.greeter.Accept)
+	close(c.started)
+
+	row := m.row()
+	for _, task := range []func() error{
+		func() error { c.greeter.Run(p.ctx, p.engine.Node()); return nil },
+		func() error { c.greeter.Introduce(p.ctx, p.engine.Proposer, row.Settings()); return nil },
+		func() error { return link.Serve(p.ctx, c.listeners[port.Link], p.engine.Handle) },
+	} {
+		w.tasks.Go(func() { _ = c.use(task) })
+	}
+	w.tasks.Go(func() {
+		<-p.gone
+		c.caller.Close()
+		_ = c.inFlight.Close() // keepInFlight has made a copy
+	})
+	return nil
+}
+
+var errKilled = errors.New("the process was killed")
+
+// use calls f when the port has started, and keeps the engine open meanwhile.
+func (c *clusterPort) use(f func() error) error {
+	select {
+	case <-c.started:
+	case <-c.p.gone:
+	}
+	if c.p.dead() || !c.p.enter() {
+		return errKilled
+	}
+	defer c.p.leave()
+	return f()
+}
+
+// Listener implements transport.Port.
+func (c *clusterPort) Listener(protocol string) net.Listener { return c.listeners[protocol] }
+
+// Dialled implements transport.Greeter.
+func (c *clusterPort) Dialled(conn net.Conn) error {
+	return c.use(func() error { return c.greeter.Dialled(conn) })
+}
+
+// Accepted implements transport.Greeter.
+func (c *clusterPort) Accepted(conn net.Conn) error {
+	return c.use(func() error { return c.greeter.Accepted(conn) })
+}
+
+// dialMember connects to the member that a contact names, wherever it is.
+func (c *clusterPort) dialMember(ctx context.Context, contact, protocol string) (conn net.Conn, err error) {
+	err = c.use(func() error {
+		conn, err = c.addresses.Dial(ctx, contact, protocol)
+		return err
+	})
+	return conn, err
+}
+
+// Dial implements transport.Port. Both sides must allow the connection, as in a real handshake.
+func (c *clusterPort) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
+	from, w := c.p.machine, c.p.machine.world
+	to := w.findMachine(addr)
+	if to == nil {
+		return nil, errRefused
+	}
+	if err := w.net.reach(ctx, from.i, to.i); err != nil {
+		return nil, err
+	}
+	there := to.process()
+	if there == nil {
+		return nil, errRefused
+	}
+	if err := errors.Join(c.allow(there.port.self, protocol), there.port.allow(c.self, protocol)); err != nil {
+		return nil, err
+	}
+	near, far := w.net.connect(from.i, to.i)
+	if !c.p.dead() && !there.dead() { // from here on, a kill resets the connection
+		select {
+		case there.port.listeners[protocol].come <- portConn{conn: far, peer: c.self}:
+			return portConn{conn: near, peer: there.port.self}, nil
+		default:
+		}
+	}
+	near.reset()
+	return nil, errRefused
+}
+
+func (c *clusterPort) allow(peer pki.Identity, protocol string) error {
+	return c.use(func() error { return c.peers.Allow(peer, protocol) })
+}
