@@ -59,7 +59,6 @@ type Recipient struct {
 	Index    int            // in the message
 	Address  string         // where to deliver
 	Original string         // as given in the envelope
-	InGroup  bool           // Original is a group, and the sender must not learn that Address is in it
 	Detail   string         // of user+detail@domain, if Address is the mailbox of user
 	Attempts int            // before this one
 	Doubt    mail.Doubt     // why the server's refusal in the last attempt was not believed; unrelated to InDoubt

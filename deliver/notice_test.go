@@ -256,11 +256,12 @@ func TestFailuresOfOneAttemptShareANotice(t *testing.T) {
 	})
 }
 
-func TestNoticeNamesGroupInsteadOfMembers(t *testing.T) {
+func TestNoticeNamesOnlyTheAddressesThatTheSenderHasUsed(t *testing.T) {
 	j := &Job{Recipients: []Recipient{
-		{Index: 0, Address: "ann@secret.test", Original: "team@example.test", InGroup: true},
-		{Index: 1, Address: "bob@secret.test", Original: "team@example.test", InGroup: true},
-		{Index: 2, Address: "eve@example.test", Original: "alias@example.test"},
+		{Index: 0, Address: "ann@secret.test", Original: "team@example.test"},
+		{Index: 1, Address: "bob@secret.test", Original: "team@example.test"},
+		{Index: 2, Address: "eve@secret.test", Original: "alias@example.test"},
+		{Index: 3, Address: "joe@example.test", Original: "Joe@example.test"},
 	}}
 	var outcomes []mail.Outcome
 	for i, r := range j.Recipients {
@@ -272,15 +273,15 @@ func TestNoticeNamesGroupInsteadOfMembers(t *testing.T) {
 	if _, err := n.Write(&text); err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(text.String(), "ann@") || strings.Contains(text.String(), "bob@") {
-		t.Errorf("the notice names members of the group:\n%s", text.String())
+	if strings.Contains(text.String(), "@secret.test") {
+		t.Errorf("the notice names a mailbox behind a group or an alias:\n%s", text.String())
 	}
-	for _, want := range []string{"Final-Recipient: rfc822; team@example.test", "Final-Recipient: rfc822; eve@example.test", "no user eve@example.test"} {
+	for _, want := range []string{"rfc822; team@example.test", "rfc822; alias@example.test", "Status: 5.1.1", "no user joe@example.test"} {
 		if strings.Count(text.String(), want) == 0 {
 			t.Errorf("no %q in\n%s", want, text.String())
 		}
 	}
-	if len(n.Recipients) != 2 {
-		t.Errorf("%d recipients, want the group once, and eve", len(n.Recipients))
+	if len(n.Recipients) != 3 {
+		t.Errorf("%d recipients, want the group once, the alias, and joe", len(n.Recipients))
 	}
 }

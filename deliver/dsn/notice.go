@@ -36,8 +36,7 @@ type Notice struct {
 // Recipient is a recipient of the original message.
 type Recipient struct {
 	Action      Action
-	Final       string     // address to which the message was delivered, or should have been
-	InEnvelope  string     // address in the envelope
+	Final       string     // address in the envelope
 	Original    string     // ORCPT, decoded, with its type: "rfc822;bob@example.org"; may be empty
 	Reply       mail.Reply // last reply; zero: none
 	Remote      string     // server that has sent the reply; empty: this member

@@ -64,9 +64,6 @@ func (n *Notice) formatText() []byte {
 
 func (r *Recipient) writeText(b *strings.Builder) {
 	fmt.Fprintf(b, "\r\n<%s>", toOneLine(r.Final))
-	if r.InEnvelope != "" && r.InEnvelope != r.Final {
-		fmt.Fprintf(b, " (sent to <%s>)", toOneLine(r.InEnvelope))
-	}
 	if r.Reply == (mail.Reply{}) {
 		b.WriteString("\r\n")
 		return

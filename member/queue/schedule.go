@@ -272,7 +272,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 // recipientOf returns what both deliveries and notices need to know about the recipient at a position.
 func recipientOf(m *tables.Message, i int) deliver.Recipient {
 	r := &m.Recipients[i]
-	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, InGroup: len(r.Via) > 0, Asked: m.Asked(r)}
+	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, Asked: m.Asked(r)}
 }
 
 // NextHop returns the settings for an address. Domains that are delivered by MX
