@@ -24,7 +24,6 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
 		}
 		v.Close()
 	}
-	s.logAccess(r, "backup requested")
 	w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
 	out := &backupWriter{reply: w, controller: http.NewResponseController(w)}

@@ -106,7 +106,6 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 // queue ID. If they have events, these replace the held ones. silent names the members that did not reply to this
 // search.
 func (s *Server) listEvents(r *http.Request, v *tables.View, _ api.AsOf) (_ iter.Seq[api.Event], silent []string, err error) {
-	s.logAccess(r, "tracking records searched")
 	query := r.URL.Query()
 	filter, err := api.ParseFilter(url.Values{"id": query["id"], "message_id": query["message_id"]})
 	if err != nil {

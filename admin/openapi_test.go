@@ -79,7 +79,8 @@ func TestOpenAPIDocument(t *testing.T) {
 const (
 	apiDoc = "See and change a mailraft boundary. Any member answers; the Unix socket needs no certificate: " +
 		"curl --unix-socket /var/lib/mailraft/mailraft.sock http://localhost/v1/status. Fields are only ever added to replies. " +
-		"Requests with unknown fields are rejected. All requests for changes accept dry_run."
+		"Requests with unknown fields are rejected. All requests for changes accept dry_run. " +
+		"Requests are logged with the name in the certificate, or else in the header field Mailraft-Administrator."
 	certificateDoc = "Through the cluster port, a client needs a certificate: mailraft boundary enroll. Certificates with the role reader " +
 		"allow only some requests. Certificates with the role client allow all."
 )
@@ -118,18 +119,17 @@ var parameterDocs = describeParameters()
 
 func describeParameters() map[string]string {
 	docs := map[string]string{
-		"administrator": "name for the log; a client certificate takes precedence",
-		"all":           "include requests that have ended",
-		"by":            "property to group by",
-		"copy":          "name of the copy; default: the active one",
-		"detail":        "include recipients and history",
-		"disk":          "also measure the disk usage, for which all messages are read",
-		"minutes":       "number of minutes until now, at most 10080",
-		"name":          "name of a parameter; can be repeated",
-		"raw":           "the content as it was received",
-		"recent":        "the numbers of the queue may be some seconds old; for programs that ask often",
-		"stale":         "save the state of this member even if it may not be the latest",
-		"wait":          "time to wait for a higher activation number, at most 5m",
+		"all":     "include requests that have ended",
+		"by":      "property to group by",
+		"copy":    "name of the copy; default: the active one",
+		"detail":  "include recipients and history",
+		"disk":    "also measure the disk usage, for which all messages are read",
+		"minutes": "number of minutes until now, at most 10080",
+		"name":    "name of a parameter; can be repeated",
+		"raw":     "the content as it was received",
+		"recent":  "the numbers of the queue may be some seconds old; for programs that ask often",
+		"stale":   "save the state of this member even if it may not be the latest",
+		"wait":    "time to wait for a higher activation number, at most 5m",
 	}
 	for name, help := range api.FilterHelp {
 		docs[name] = strings.ReplaceAll(help, "`", "")

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -46,10 +47,8 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	} {
 		out.Reset()
 		post[any](t, c, tt.path, nil, tt.body)
-		lines := strings.Split(strings.TrimSpace(out.String()), "\n")
-		if out.Len() == 0 {
-			lines = nil
-		}
+		isRequest := func(line string) bool { return strings.Contains(line, "request of an administrator") }
+		lines := slices.DeleteFunc(slices.Collect(strings.Lines(out.String())), isRequest)
 		if len(lines) != len(tt.want) {
 			t.Errorf("%s: %d lines in the log, want %d:\n%s", tt.path, len(lines), len(tt.want), out.String())
 			continue

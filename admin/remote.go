@@ -1,16 +1,13 @@
 package admin
 
 import (
-	"bytes"
-	"encoding/json"
 	"net/http"
 	"strings"
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/admin/view"
+	"mailraft/admin/status"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 )
 
 // Clients checks the certificates of remote clients.
@@ -99,20 +96,10 @@ func (s *Server) Monitor() http.Handler {
 // serveMonitor replies to a request for the status, and answers every other request with the refusal.
 func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, refusal string) {
 	if r.Method == http.MethodGet && r.URL.Path == "/v1/status" {
-		s.serveNumbers(w, r)
+		writeReply(w, status.ForMonitor(s.Status(r.Context())), nil)
 		return
 	}
 	writeProblem(w, &api.Problem{Status: http.StatusForbidden, Text: refusal})
-}
-
-// serveNumbers replies with the status without the addresses of senders and recipients. Clients for
-// monitoring may ask often, so the numbers of the queue may be some seconds old.
-func (s *Server) serveNumbers(w http.ResponseWriter, r *http.Request) {
-	v, _ := s.openView()
-	defer v.Close()
-	var b bytes.Buffer
-	err := mail.NewJSONEncoder(&b).Encode(s.reporter.MonitorStatus(r.Context(), v))
-	writeReply(w, json.RawMessage(view.MailAddress.ReplaceAll(b.Bytes(), []byte("(address)"))), err)
 }
 
 // renewCertificate gives a client a new certificate. Every role may ask for one.

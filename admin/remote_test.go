@@ -102,7 +102,7 @@ func TestMonitorsSeeNoAddresses(t *testing.T) {
 	if !strings.Contains(seen[tables.RoleReader], "anna@example.test") {
 		t.Fatalf("a reader does not see the address: %s", seen[tables.RoleReader])
 	}
-	if s := seen[tables.RoleMonitor]; strings.Contains(s, "anna") || !strings.Contains(s, "550 5.1.1") {
+	if s := seen[tables.RoleMonitor]; strings.Contains(s, "anna") || !strings.Contains(s, `"health":"`) {
 		t.Errorf("a monitor sees %s", s)
 	}
 }

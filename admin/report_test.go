@@ -81,7 +81,7 @@ func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
 	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "failed for 100 of its mailboxes; anna0: /home/anna is locked") {
 		t.Errorf("a reader sees %s", s)
 	}
-	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, "failed for 100 of its mailboxes") {
+	if s := statusSeenBy(b, tables.RoleMonitor); strings.Contains(s, "anna") || !strings.Contains(s, `"failures":100`) {
 		t.Errorf("a monitor sees %s", s)
 	}
 	post[api.Change](t, c, reportPath, nil, good)

@@ -63,6 +63,7 @@ type Recipients interface {
 type Server struct {
 	Config
 	reporter *status.Reporter
+	logged   recentRequests
 	running  context.Context // ends when Stop is called
 	stop     context.CancelFunc
 }
@@ -106,7 +107,7 @@ func (s *Server) Stop() { s.stop() }
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
 	for _, r := range s.routes() {
-		mux.HandleFunc(r.pattern, r.handler)
+		mux.HandleFunc(r.pattern, s.logAccess(r))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		writeProblem(w, api.NotFoundf("there is no %s %s", r.Method, r.URL.Path))

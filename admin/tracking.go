@@ -7,13 +7,10 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 // searchTracking answers the question "what became of this mail?". It searches the tracking records, which
-// members keep for longer than the messages, and also for mail that they have rejected. Each search is logged
-// with the name of the administrator, because the records are personal data.
+// members keep for longer than the messages, and also for mail that they have rejected.
 func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (found api.Tracked, err error) {
 	if v.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
@@ -26,22 +23,11 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 	if q.Subject != "" && !v.Params().TrackingSubjects {
 		return found, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
 	}
-	s.logAccess(r, "tracking records searched")
 	found, err = s.Tracking(r.Context(), q)
 	if found.Items == nil {
 		found.Items = []api.Message{} // an empty list in JSON, not null
 	}
 	return found, err
-}
-
-// logAccess logs a request that reads personal data, with the name of the administrator. The line is written at
-// every log level, because it is the only record of the request.
-func (s *Server) logAccess(r *http.Request, what string) {
-	query := r.URL.Query()
-	o := api.Order{By: query.Get("administrator")}
-	setRequester(&o, r)
-	query.Del("administrator")
-	s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), what, "by", o.By, "query", query.Encode())
 }
 
 // findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may

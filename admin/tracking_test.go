@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"bytes"
 	"context"
 	"net/url"
 	"slices"
@@ -13,32 +12,19 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-
-	"github.com/hashicorp/go-hclog"
 )
 
-func TestSearchesInTrackingRecordsAreLogged(t *testing.T) {
-	var out bytes.Buffer
+func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
-	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true, Level: hclog.Error})
 	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) {
 		found.Items = []api.Message{{Detail: &api.MessageDetail{Events: []api.Event{{Event: "accepted"}}}}}
 		return found, nil
 	}
 	b.AcceptSamples()
 	c := clientOf(t, s)
-	queued := get[api.List[api.Message]](t, c, "/v1/messages").Items[0].ID.String()
-	get[api.List[api.Event]](t, c, "/v1/track", "id", queued, "administrator", "ann")
-	get[api.Tracked](t, c, "/v1/tracking", "subject", "invoice", "administrator", "ann")
-	get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<expired@example.net>", "administrator", "ann")
 	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
 		t.Errorf("expired messages are left out if another one with their Message-ID exists: %+v", events)
-	}
-	for _, want := range []string{"by=ann query=subject=invoice", "by=ann query=id=" + queued, `by=ann query="message_id=%3Cexpired%40example.net%3E"`} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("the log has no %s:\n%s", want, &out)
-		}
 	}
 }
 

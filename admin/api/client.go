@@ -22,6 +22,9 @@ import (
 // the Unix socket on that host, or with a certificate through the cluster port. An error reply is returned as a
 // *Problem, and a missing reply as ErrUnreachable.
 type Client struct {
+	// Administrator is the name for the log of the member. The name in a certificate takes precedence.
+	Administrator string
+
 	http  http.Client
 	path  string       // socket or addresses, for error texts
 	local bool         // it uses the Unix socket
@@ -30,6 +33,9 @@ type Client struct {
 
 // HeaderRole is the reply header with the role of the client's certificate. Replies on the Unix socket do not have it.
 const HeaderRole = "Mailraft-Role"
+
+// HeaderAdministrator is the request header with Client.Administrator.
+const HeaderAdministrator = "Mailraft-Administrator"
 
 // IsLocal reports whether the client uses the Unix socket of a member.
 func (c *Client) IsLocal() bool { return c.local }
@@ -111,10 +117,9 @@ func (c *Client) Open(ctx context.Context, path string, q url.Values, accept str
 }
 
 // Save returns a backup as a stream. The caller must close it. With stale, the member saves
-// its state even if it cannot find out whether that is the latest. The member logs the request with
-// the name in the client's certificate, or with administrator if the client uses the local socket.
-func (c *Client) Save(ctx context.Context, administrator string, stale bool) (io.ReadCloser, error) {
-	q := url.Values{"stale": {strconv.FormatBool(stale)}, "administrator": {administrator}}
+// its state even if it cannot find out whether that is the latest.
+func (c *Client) Save(ctx context.Context, stale bool) (io.ReadCloser, error) {
+	q := url.Values{"stale": {strconv.FormatBool(stale)}}
 	return c.send(ctx, http.MethodPost, "/v1/snapshot", q, nil, TypeBackup)
 }
 
@@ -176,6 +181,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 		return nil, fmt.Errorf("make request: %w", err)
 	}
 	r.Header.Set("Accept", accept)
+	r.Header.Set(HeaderAdministrator, c.Administrator)
 	if body != nil {
 		// The body is sent only after the member has accepted the certificate. Otherwise
 		// writing a large body fails on the closed connection, and the reason is not read.

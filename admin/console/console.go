@@ -61,6 +61,9 @@ func New(config Config, l net.Listener) *Console {
 		members: members{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
 	}
 	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
+	for _, client := range config.Clients {
+		client.Administrator = config.By
+	}
 	c.members.learn(config.Members)
 	c.addRoutes()
 	c.access.announceKey()

@@ -124,7 +124,6 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	if err := selectDay(q, p.Day, p.zone); err != nil {
 		return nil, err
 	}
-	q.Set("administrator", c.By)
 	q.Set("limit", pageSize)
 	setIfGiven(q, "state", state)
 	setIfGiven(q, "older", given.Get("end"))
@@ -297,7 +296,7 @@ func (c *Console) findMessage(r *http.Request, id string) (doc api.Message, held
 	if err == nil || errorStatus(err) != http.StatusNotFound {
 		return one.Message, true, err
 	}
-	q := url.Values{"id": {id}, "administrator": {c.By}}
+	q := url.Values{"id": {id}}
 	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return doc, false, err

@@ -26,7 +26,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	v := r.State.View()
 	defer v.Close()
 	q := r.scans.recentQueue(v)
-	st := r.collectStatus(ctx, v, q, r.describeDatabases(v))
+	st := r.collectStatus(ctx, v, q)
 	w.Gauge("health", "Health of the boundary: 0 healthy, 1 degraded, 2 critical.", float64(api.HealthCode(st.Health)))
 	w.Gauge("failure_tolerance", "Voters that may fail without stopping the boundary.", float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {

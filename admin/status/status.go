@@ -47,32 +47,17 @@ type Reporter struct {
 
 // Status returns the status of the boundary as of v. If the queue is long, its numbers may be some seconds old.
 func (r *Reporter) Status(ctx context.Context, v *tables.View) api.Status {
-	return r.collectStatus(ctx, v, r.scans.currentQueue(v), r.describeDatabases(v))
+	return r.collectStatus(ctx, v, r.scans.currentQueue(v))
 }
 
 // RecentStatus returns the status of the boundary as of v, with the numbers of the last scan of the
 // queue. So programs can request it often.
 func (r *Reporter) RecentStatus(ctx context.Context, v *tables.View) api.Status {
-	return r.collectStatus(ctx, v, r.scans.recentQueue(v), r.describeDatabases(v))
-}
-
-// MonitorStatus returns the recent status for a monitoring program, which must not learn who gets mail.
-// It removes the names and errors of failed mailboxes here, because the filter that hides addresses would
-// miss the name of a user without a domain.
-func (r *Reporter) MonitorStatus(ctx context.Context, v *tables.View) api.Status {
-	databases := r.describeDatabases(v)
-	for _, d := range databases {
-		for _, c := range d.Copies {
-			if c.Replication != nil {
-				c.Replication.Failed = nil
-			}
-		}
-	}
-	return r.collectStatus(ctx, v, r.scans.recentQueue(v), databases)
+	return r.collectStatus(ctx, v, r.scans.recentQueue(v))
 }
 
 // collectStatus asks the members for their reports, and returns the complete, judged status.
-func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueScan, databases []api.Database) api.Status {
+func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueScan) api.Status {
 	names := view.NamesOf(v)
 	reports := r.Host.Reports(ctx)
 	leader, _ := reports.OfLeader()
@@ -90,7 +75,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	for _, s := range suspensions {
 		st.Suspensions = append(st.Suspensions, cmp.Or(string(s.Key), api.AllQueues))
 	}
-	st.Databases = databases
+	st.Databases = r.describeDatabases(v)
 	st.Requests = summarizeRequests(v, names, st.Time)
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())

@@ -49,8 +49,8 @@ func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 }
 
 var (
-	// MailAddress matches addresses in replies of mail servers and in filters of requests.
-	MailAddress  = regexp.MustCompile(`[^\s"<>\\]+@[^\s"<>\\]+`)
+	// mailAddress matches addresses in replies of mail servers.
+	mailAddress  = regexp.MustCompile(`[^\s"<>\\]+@[^\s"<>\\]+`)
 	localAddress = regexp.MustCompile(`\S+->`) // in errors of connections: "read tcp LOCAL->REMOTE"
 	statusCode   = regexp.MustCompile(`^[245]\.\d{1,3}\.\d{1,3}$`)
 	hostName     = regexp.MustCompile(`^([\w-]+\.)+[a-zA-Z][\w-]*$`)
@@ -60,7 +60,7 @@ var (
 // removes mail addresses, times, numbers and IDs. The code of the reply and the names of hosts remain.
 func Cause(reply string) string {
 	const omitted = "…"
-	reply = MailAddress.ReplaceAllString(reply, omitted)
+	reply = mailAddress.ReplaceAllString(reply, omitted)
 	words := strings.Fields(localAddress.ReplaceAllString(reply, ""))
 	for i, word := range words {
 		core := strings.Trim(word, `.,:;!?()<>{}"'`)

@@ -29,7 +29,9 @@ func newClient(c *cli.Context) (*api.Client, error) {
 		return nil, usageError("--addr and --socket exclude each other")
 	}
 	if addr == "" || c.String("socket") != "" {
-		return api.NewClient(socketPath(c.String("socket"))), nil
+		client := api.NewClient(socketPath(c.String("socket")))
+		client.Administrator = currentUser()
+		return client, nil
 	}
 	addrs := strings.Split(addr, ",")
 	dir, err := identityDir(c)

@@ -32,7 +32,7 @@ func snapshotCommand() *cli.Command {
 				Usage:     "write the state and all mail to a file, or to standard output",
 				Description: `Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
-` + example("mailraft snapshot save - | zstd | age -r KEY > FILE"),
+` + example("mailraft snapshot save - | age -R backup.pub > backup.age"),
 				Flags: append(connectionFlags(), quiet, output,
 					forceFlag("there is no quorum; the backup may then lack the latest mail")),
 				Action: askMember(oneArgument, saveBackup),
@@ -82,7 +82,7 @@ func reportProgress(c *cli.Context) func(h backup.Head, contents, bytes int64) {
 }
 
 func saveBackup(s *session) error {
-	body, err := s.client.Save(s.ctx, currentUser(), s.Bool("force"))
+	body, err := s.client.Save(s.ctx, s.Bool("force"))
 	if err != nil {
 		return err
 	}

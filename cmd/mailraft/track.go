@@ -41,7 +41,6 @@ func trackMessages(s *session) error {
 		}
 		q.Set(key, name)
 	}
-	q.Set("administrator", currentUser())
 	if !onlyID {
 		return searchTracking(s, q)
 	}

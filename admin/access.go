@@ -1,0 +1,55 @@
+package admin
+
+import (
+	"crypto/sha256"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"mailraft/admin/api"
+)
+
+// Most replies of the API can contain personal data. After the theft of a certificate, the operator must be able to
+// tell what was read. So the router logs the requests of all routes, and a new route cannot forget it.
+
+const (
+	repeatPause   = 10 * time.Minute // the console and monitoring repeat their requests every few seconds
+	rememberedMax = 1000             // requests
+)
+
+// logAccess returns the handler of a route, which first logs the request with the name of the administrator. The line
+// is written at every log level, because it is the only record of the request. Each download of mail is logged.
+func (s *Server) logAccess(rt route) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		o := api.Order{By: r.Header.Get(api.HeaderAdministrator)}
+		setRequester(&o, r)
+		request := r.Method + " " + r.URL.RequestURI()
+		isDownload := rt.media != ""
+		if isDownload || s.logged.add(o.By+"\n"+request) {
+			s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), "request of an administrator", "by", o.By, "request", request)
+		}
+		rt.handler(w, r)
+	}
+}
+
+// recentRequests remembers requests for at most repeatPause.
+type recentRequests struct {
+	mu     sync.Mutex
+	since  time.Time
+	hashes map[[sha256.Size]byte]bool
+}
+
+// add remembers a request, and reports whether it is new.
+func (l *recentRequests) add(request string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.since) > repeatPause || len(l.hashes) >= rememberedMax {
+		l.since, l.hashes = time.Now(), map[[sha256.Size]byte]bool{}
+	}
+	hash := sha256.Sum256([]byte(request))
+	isNew := !l.hashes[hash]
+	l.hashes[hash] = true
+	return isNew
+}

@@ -1,0 +1,55 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+)
+
+type emptyBackup struct{}
+
+func (emptyBackup) Save(context.Context, io.Writer) error { return nil }
+
+// The test of personal data in package member checks that every route is logged.
+func TestRequestsAreLoggedButNotTheirRepetitions(t *testing.T) {
+	var out bytes.Buffer
+	s := newServer(admintest.New(t))
+	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Error})
+	s.Backup = emptyBackup{}
+	send := func(by, method, target string) string {
+		out.Reset()
+		r := httptest.NewRequest(method, target, http.NoBody)
+		r.Header.Set(api.HeaderAdministrator, by)
+		s.API().ServeHTTP(httptest.NewRecorder(), r)
+		return out.String()
+	}
+	for _, c := range []struct {
+		name, by, method, target string
+		isLogged                 bool
+	}{
+		{name: "a list", by: "ann", method: "GET", target: "/v1/messages?state=all", isLogged: true},
+		{name: "the same list", by: "ann", method: "GET", target: "/v1/messages?state=all"},
+		{name: "another administrator", by: "bob", method: "GET", target: "/v1/messages?state=all", isLogged: true},
+		{name: "another filter", by: "ann", method: "GET", target: "/v1/messages?state=poison", isLogged: true},
+		{name: "a backup", by: "ann", method: "POST", target: "/v1/snapshot", isLogged: true},
+		{name: "another backup", by: "ann", method: "POST", target: "/v1/snapshot", isLogged: true},
+	} {
+		line := send(c.by, c.method, c.target)
+		if got := strings.Contains(line, "by="+c.by) && strings.Contains(line, c.target); got != c.isLogged {
+			t.Errorf("%s: logged %t, want %t: %s", c.name, got, c.isLogged, line)
+		}
+	}
+	s.logged.since = s.logged.since.Add(-2 * repeatPause)
+	if send("ann", "GET", "/v1/messages?state=all") == "" {
+		t.Error("a request is not logged again after the pause")
+	}
+}

@@ -1,0 +1,62 @@
+package status
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+
+	"mailraft/admin/api"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// The texts of a status quote mail servers and administrators, so they can name people in any spelling. A monitoring
+// program must not learn such names. It gets a new status, to which only numbers and the texts listed here are copied.
+
+// monitorTexts are the fields that contain only fixed words, or the names of members, databases and copies.
+var monitorTexts = []string{
+	"Status.Health", "Headline.Value", "StatusAnswer.Value", "StatusAnswer.Short", "BoundaryInfo.Name", "Check.Name",
+	"MemberStatus.Name", "MemberStatus.Version", "MemberStatus.Role", "MemberStatus.LeaderName", "Certificate.File",
+	"Pressure.Level", "Resource.Name", "Resource.Level", "MemberInfo.Name", "MemberInfo.State", "MemberInfo.Role",
+	"Database.Name", "Database.Active", "Copy.Name",
+}
+
+// ForMonitor returns what the role monitor may see of a status.
+func ForMonitor(full api.Status) (st api.Status) {
+	copyNumbers(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
+	st.Headline.Text = describeHealthy(&st.Boundary)
+	st.Reasons = []string{}
+	if len(full.Reasons) == 0 {
+		return st
+	}
+	st.Headline.Text = fmt.Sprintf("The boundary has %s.", english.Plural(len(full.Reasons), "problem", ""))
+	st.Actions = []api.Action{{Label: "See the details on a member", Command: "sudo mailraft status"}}
+	for _, a := range st.Answers.List() {
+		st.Reasons = append(st.Reasons, a.Name+": "+a.Short)
+	}
+	return st
+}
+
+// copyNumbers copies a value without its maps, and without the strings that monitorTexts does not list.
+func copyNumbers(to, from reflect.Value) {
+	switch kind := from.Kind(); {
+	case kind == reflect.Bool || from.CanInt() || from.CanUint() || from.CanFloat():
+		to.Set(from)
+	case kind == reflect.Pointer && !from.IsNil():
+		to.Set(reflect.New(from.Type().Elem()))
+		copyNumbers(to.Elem(), from.Elem())
+	case kind == reflect.Slice && from.Type().Elem().Kind() == reflect.Struct:
+		to.Set(reflect.MakeSlice(from.Type(), from.Len(), from.Len()))
+		for i := range from.Len() {
+			copyNumbers(to.Index(i), from.Index(i))
+		}
+	case kind == reflect.Struct:
+		for field, value := range from.Fields() {
+			if slices.Contains(monitorTexts, from.Type().Name()+"."+field.Name) {
+				to.FieldByIndex(field.Index).Set(value)
+			} else if field.IsExported() {
+				copyNumbers(to.FieldByIndex(field.Index), value)
+			}
+		}
+	}
+}
