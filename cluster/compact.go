@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"sort"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -12,25 +13,41 @@ const (
 	logCheckEvery = 10 * time.Second
 	compactTime   = time.Minute // limit for taking a snapshot
 	trailingLeast = 64          // fewest entries to keep; 0 does not work (hashicorp/raft #86)
+	ageChecksKept = 4           // an entry is kept for so many times Config.AgeCheckEvery, which makes a day
 )
 
 // limitLog keeps the Raft log from filling the disk. Raft limits the log only by the number of
 // entries, but the size of an entry depends on the mail. So when the log has too many bytes,
 // limitLog lowers that number and takes a snapshot, after which Raft deletes the older entries.
+//
+// It also deletes entries by their age, because they have the addresses and subjects of mail.
 func (n *Node) limitLog() {
-	t := time.NewTicker(logCheckEvery)
-	defer t.Stop()
+	sizeCheck, ageCheck := time.NewTicker(logCheckEvery), time.NewTicker(n.cfg.AgeCheckEvery)
+	defer sizeCheck.Stop()
+	defer ageCheck.Stop()
 	for {
+		var err error
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-t.C:
+		case <-sizeCheck.C:
+			err = n.limitLogOnce(n.cfg.EntriesToKeep())
+		case <-ageCheck.C:
+			err = n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), ageChecksKept*n.cfg.AgeCheckEvery), true)
 		}
-		err := n.limitLogOnce(n.cfg.EntriesToKeep())
 		if err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
 		}
 	}
+}
+
+// countRecent returns how many entries up to the index last are younger than age. An entry from far in the
+// future counts as old, so that a wrong clock cannot keep the log for ever.
+func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
+	return uint64(sort.Search(int(last), func(back int) bool {
+		var entry raft.Log
+		return log.GetLog(last-uint64(back), &entry) != nil || time.Since(entry.AppendedAt).Abs() > age
+	}))
 }
 
 // limitLogOnce sets how many entries Raft keeps after a snapshot. If the log is too large

@@ -87,6 +87,8 @@ type Config struct {
 	// EntriesToKeep returns how many of the newest log entries to keep, and whether the log
 	// is larger than it may be. If it is nil, the size of the log is not limited.
 	EntriesToKeep func() (entries uint64, over bool)
+	// AgeCheckEvery is the time between two deletions of old log entries. It is required with EntriesToKeep.
+	AgeCheckEvery time.Duration
 }
 
 // Timeouts are the timeouts of Raft. A follower answers heartbeats only between writes to
@@ -97,8 +99,8 @@ type Timeouts struct {
 	Lease     time.Duration // 1.5 s; Raft's own leader lease, not the lease for deliveries
 }
 
-// Log entries are small, so the log can cover days. A member that was away then needs no
-// snapshot.
+// Log entries are small, so the log can cover a day (see limitLog). A member that was away then
+// needs no snapshot.
 const (
 	trailingLogs      = 2_000_000
 	snapshotThreshold = 50_000

@@ -102,6 +102,9 @@ type Log struct {
 	EntriesMax      uint64        `toml:"-"` // kept after a snapshot
 	SnapshotEntries uint64        `toml:"-"` // between two snapshots
 	SnapshotEvery   time.Duration `toml:"-"` // between two checks whether a snapshot is due
+
+	// EraseEvery is the time between two passes that erase expired mail from the files. Only tests change it.
+	EraseEvery time.Duration `toml:"-"`
 }
 
 // Content configures how fast content is fetched and checked in the background, in
@@ -256,6 +259,7 @@ func (c *Config) parseQuantities() error {
 	if err != nil {
 		return err
 	}
+	c.Log.EraseEvery = cmp.Or(c.Log.EraseEvery, 6*time.Hour)
 	if c.Content.refillRate < 1 || c.Log.sizeMax < 1 {
 		return errors.New("content.refill-rate and log.size-max: want more than 0")
 	}

@@ -2,9 +2,11 @@ package datadir
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"mailraft/cluster"
+	"mailraft/store/raftlog"
 )
 
 // This file has the background tasks that maintain the stores while a member runs.
@@ -69,5 +71,21 @@ func (s *Stores) CompactState(ctx context.Context) {
 			s.logger.Error("cannot compact the state, disk space is not released yet", "error", err)
 		}
 		compacted = freed
+	}
+}
+
+// EraseExpired removes what has expired from the files, because it is personal data. A busy member soon rewrites its
+// files anyway, but a small site would keep expired mail for months.
+func (s *Stores) EraseExpired(ctx context.Context) {
+	const attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
+	for cluster.Sleep(ctx, s.config.Log.EraseEvery) {
+		s.Content.Roll()
+		err := s.Log.EraseDeleted()
+		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy) && cluster.Sleep(ctx, time.Second); n++ {
+			err = s.Log.EraseDeleted()
+		}
+		if err = errors.Join(err, s.State.Compact(ctx)); err != nil && ctx.Err() == nil {
+			s.logger.Warn("cannot erase expired mail from the files, will retry", "error", err, "in", s.config.Log.EraseEvery)
+		}
 	}
 }

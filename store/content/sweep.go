@@ -217,8 +217,13 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 		}
 	}
 	sw.stats.Ended = true
+	sw.Roll()
+}
+
+// Roll closes the open segment in the background, so that sweeps can delete it.
+func (s *Store) Roll() {
 	// An error means that the store is closed, which ends the segment too.
-	_ = sw.queue.put(neverWait, &request{roll: true})
+	_ = s.queue.put(neverWait, &request{roll: true})
 }
 
 // pinOpenContents pins the segments of contents that end in the open segment. They cannot

@@ -47,8 +47,12 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	if info.Size() == 0 {
 		return true, nil // created, but nothing was written
 	}
+	p, err := openPages(f, info.Size())
+	if err != nil {
+		return false, err
+	}
 	var last uint64
-	return false, checkPages(f, info.Size(), func(bucket, key, value []byte) error {
+	return false, p.check(func(bucket, key, value []byte) error {
 		switch string(bucket) { // raft-boltdb has chosen these names
 		case "conf": // term, vote, and keyJournal
 			_, err := unseal(key, value)

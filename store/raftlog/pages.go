@@ -54,9 +54,9 @@ var native = binary.NativeEndian
 
 // pages reads the pages of one bbolt file.
 type pages struct {
+	meta // the newer one
 	f    io.ReaderAt
 	size uint64   // of a page, in bytes
-	end  uint64   // number of pages
 	seen []uint64 // a bit for each page that was visited
 	buf  []byte   // the pages that were read last
 	at   uint64   // id of the first page in buf
@@ -91,28 +91,32 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	}, nil
 }
 
-// checkPages checks all pages in use of a file with the given length. It calls visit with
-// each key and value of every bucket. Both are valid only until visit returns.
-func checkPages(f io.ReaderAt, length int64, visit func(bucket, key, value []byte) error) error {
+// openPages reads the meta pages of a file with the given length.
+func openPages(f io.ReaderAt, length int64) (*pages, error) {
 	first, err := readMeta(f, 0, 0)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if first.pageSize < 1024 || bits.OnesCount64(first.pageSize) != 1 {
-		return damaged("pages of %d bytes", first.pageSize)
+		return nil, damaged("pages of %d bytes", first.pageSize)
 	}
 	m, err := readMeta(f, int64(first.pageSize), 1)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if m.txid < first.txid {
 		m = first
 	}
 	if m.end > uint64(length)/first.pageSize {
-		return damaged("the file has %d bytes of %d", length, m.end*first.pageSize)
+		return nil, damaged("the file has %d bytes of %d", length, m.end*first.pageSize)
 	}
-	p := &pages{f: f, size: first.pageSize, end: m.end, seen: make([]uint64, m.end/64+1)}
-	return p.walkTree(m.root, func(flags uint32, name, value []byte) error {
+	return &pages{f: f, meta: m, size: first.pageSize, seen: make([]uint64, m.end/64+1)}, nil
+}
+
+// check checks all pages in use. It calls visit with each key and value of every bucket. Both
+// are valid only until visit returns.
+func (p *pages) check(visit func(bucket, key, value []byte) error) error {
+	return p.walkTree(p.root, func(flags uint32, name, value []byte) error {
 		if flags&leafBucket == 0 {
 			return damaged("%q is no bucket", name)
 		}
@@ -253,7 +257,7 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 		return nil, damaged("page %d is no page of a tree", id)
 	}
 	for i := id; i <= id+overflow; i++ {
-		if p.seen[i/64]&(1<<(i%64)) != 0 {
+		if p.wasVisited(i) {
 			return nil, damaged("page %d is in two places", i)
 		}
 		p.seen[i/64] |= 1 << (i % 64)
@@ -263,6 +267,8 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	}
 	return p.readPages(id, overflow+1, ahead)
 }
+
+func (p *pages) wasVisited(id uint64) bool { return p.seen[id/64]&(1<<(id%64)) != 0 }
 
 // readPages returns n pages from id on. If they are not in the buffer, it reads at least
 // ahead pages.

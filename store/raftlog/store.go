@@ -60,6 +60,7 @@ type Store struct {
 	fatal    func(error)
 	watchdog *watchdog
 	sizes    sizes
+	erasing  sync.RWMutex // each use of db holds it for reading, so that EraseDeleted can exclude them all
 
 	mu       sync.Mutex
 	broken   error  // the first failed write; nothing is written after it
@@ -195,16 +196,26 @@ func (s *Store) Size() int64 {
 }
 
 // FirstIndex implements raft.LogStore.
-func (s *Store) FirstIndex() (uint64, error) { return s.db.FirstIndex() }
+func (s *Store) FirstIndex() (uint64, error) {
+	s.erasing.RLock()
+	defer s.erasing.RUnlock()
+	return s.db.FirstIndex()
+}
 
 // LastIndex implements raft.LogStore.
-func (s *Store) LastIndex() (uint64, error) { return s.db.LastIndex() }
+func (s *Store) LastIndex() (uint64, error) {
+	s.erasing.RLock()
+	defer s.erasing.RUnlock()
+	return s.db.LastIndex()
+}
 
 // GetLog implements raft.LogStore. It returns raft.ErrLogNotFound unwrapped, because Raft
 // compares it. A damaged entry stops the process, so that it is neither applied nor sent to
 // other members.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
+	s.erasing.RLock()
 	err := s.db.GetLog(index, log)
+	s.erasing.RUnlock()
 	if err == raft.ErrLogNotFound {
 		return err
 	}
@@ -275,7 +286,9 @@ func (s *Store) runWrite(what string, change func() error) error {
 		return err
 	}
 	done := s.watchdog.begin(what)
+	s.erasing.RLock()
 	err := change()
+	s.erasing.RUnlock()
 	done()
 	if err == nil {
 		return nil

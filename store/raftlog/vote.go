@@ -58,7 +58,7 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 		term, _, err := s.readVote()
 		return term, err
 	}
-	val, err := s.db.Get(key)
+	val, err := s.readKey(key)
 	if err != nil {
 		return 0, err
 	}
@@ -75,6 +75,12 @@ func (s *Store) Get(key []byte) ([]byte, error) {
 		_, cand, err := s.readVote()
 		return cand, err
 	}
+	return s.readKey(key)
+}
+
+func (s *Store) readKey(key []byte) ([]byte, error) {
+	s.erasing.RLock()
+	defer s.erasing.RUnlock()
 	return s.db.Get(key)
 }
 
@@ -92,7 +98,7 @@ func (s *Store) currentTerm() (uint64, error) {
 
 // readVote returns the last vote, or ErrNotFound.
 func (s *Store) readVote() (term uint64, cand []byte, err error) {
-	rec, err := s.db.Get(keyVote)
+	rec, err := s.readKey(keyVote)
 	if err != nil {
 		return 0, nil, err
 	}

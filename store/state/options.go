@@ -34,6 +34,7 @@ func pebbleOptions(o Options) *pebble.Options {
 		LBaseMaxBytes: 8 << 20,
 		CacheSize:     32 << 20,
 		MaxOpenFiles:  512,
+		Cleaner:       logDeleter{},
 		Logger:        log,
 		EventListener: &pebble.EventListener{
 			BackgroundError: log.backgroundError,
@@ -56,6 +57,17 @@ func pebbleOptions(o Options) *pebble.Options {
 	po.EnsureDefaults() // because Replace uses the same options
 	return po
 }
+
+// logDeleter makes Pebble delete its old write-ahead logs. By default, Pebble keeps them for reuse, with
+// the addresses and subjects of messages that have long expired. No option turns this off, but Pebble reuses no
+// log if the cleaner has a private method of ArchiveCleaner. logDeleter inherits only that method, because the
+// methods of DeleteCleaner are embedded less deeply.
+type logDeleter struct {
+	pebble.DeleteCleaner
+	archiver
+}
+
+type archiver struct{ pebble.ArchiveCleaner }
 
 // logger passes Pebble's log to hclog.
 type logger struct {

@@ -1,9 +1,13 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -178,4 +182,25 @@ func TestCompactReleasesTheSpaceOfDeletedRows(t *testing.T) {
 		t.Errorf("one row has %d bytes", n)
 	}
 	checkRows(t, d, map[string]string{"r01000": string(value) + "r01000"})
+}
+
+func TestCompactLeavesNoWriteAheadLogWithDeletedRows(t *testing.T) {
+	dir := t.TempDir()
+	d, err := Open(Options{FS: vfs.Default, Dir: dir, Fatal: func(err error) { panic(err) }, Logger: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	setRows(d, "r1", "private subject")
+	b := d.NewBatch()
+	b.Delete([]byte("r1"))
+	b.Commit()
+	if err := errors.Join(d.Compact(t.Context()), d.Close()); err != nil {
+		t.Fatal(err)
+	}
+	paths, _ := filepath.Glob(filepath.Join(dir, "*"))
+	for _, path := range paths {
+		if text, err := os.ReadFile(path); err != nil || strings.Contains(string(text), "private subject") {
+			t.Errorf("%s has the deleted row, or cannot be read: %v", path, err)
+		}
+	}
 }
