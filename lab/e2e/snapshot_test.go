@@ -3,14 +3,18 @@
 package e2e
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/store/backup"
 )
 
@@ -130,4 +134,43 @@ func (b *boundary) deleteMailboxes() {
 			b.t.Fatal(err)
 		}
 	}
+}
+
+// The commands of docs/operate.md save an encrypted backup, and restore a boundary from it.
+func TestEncryptedBackup(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
+	b.cli("queue", "suspend", "db/DB1")
+	s := b.newSender(3, 1, 0)
+	s.Run(b.ctx)
+	guide, err := os.ReadFile("../../docs/operate.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, m := t.TempDir(), b.Members[0]
+	runDocumented := func(start string) {
+		t.Helper()
+		line := regexp.MustCompile(`(?m)^ +(` + start + `[^#\n]*)`).FindSubmatch(guide)
+		if line == nil {
+			t.Fatalf("the document has no command %q", start)
+		}
+		command := strings.Replace(string(line[1]), "restore -", "restore --config "+m.Config+" -", 1)
+		cmd := exec.CommandContext(b.ctx, "bash", "-o", "pipefail", "-c", command)
+		cmd.Dir = dir
+		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(exe)+":"+os.Getenv("PATH"), "MAILRAFT_SOCKET="+m.Socket)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", command, err, out)
+		}
+	}
+	runDocumented("age-keygen")
+	runDocumented("mailraft snapshot save - ")
+	if file, err := os.ReadFile(filepath.Join(dir, "backup.age")); err != nil || bytes.Contains(file, []byte(s.From)) {
+		t.Errorf("the backup is missing, or names the sender: %v", err)
+	}
+	b.loseAllMembers()
+	runDocumented("age -d ")
+	b.startMember(m)
+	b.awaitReady()
+	b.cli("queue", "resume", "--all")
+	b.audit(s.Ledger)
 }
