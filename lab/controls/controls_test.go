@@ -157,7 +157,7 @@ var outageControls = []control{
 	{build.Edit{File: "member/queue/drain.go", Old: "if q.KeepsRestarting() {", New: "if false {"},
 		[]string{"TestEpisodes/restart-loop/follower"}, "a member that is killed again and again keeps its mail"},
 	{build.Edit{File: "member/peering/condition.go", Old: "!majorityWorks || rivals > 1", New: "!majorityWorks || true"},
-		[]string{"TestEpisodes/image-of-a-drill/follower"}, "the image of a drill stops a working majority"},
+		[]string{"TestEpisodes/image-of-a-drill/leader"}, "the image of a drill stops a working majority"},
 }
 
 func TestControls(t *testing.T)       { removeChecks(t, controls) }
