@@ -11,7 +11,7 @@ import (
 
 // A member that is killed again and again, for example by a memory limit, gets a lease after each start. So
 // no other member takes over, and it begins the same deliveries for ever. This file notices such a loop: the
-// same message was in flight at the end of several processes in a row. An orderly stop leaves none in flight.
+// same message was in flight at the end of several short processes. An orderly stop leaves none in flight.
 
 const (
 	interruptedName = "interrupted" // has the number of such processes for each message
@@ -32,8 +32,8 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool
 			return true, nil, nil
 		}
 	}
-	if len(inFlight) == 0 {
-		return false, nil, os.RemoveAll(path)
+	if len(inFlight) == 0 { // the counts stay, because the last process may have ended before its first delivery
+		return false, nil, nil
 	}
 	counts := map[mail.ID]int{}
 	for _, r := range inFlight {

@@ -7,17 +7,19 @@ import (
 )
 
 func TestRestartLoop(t *testing.T) {
+	const nothing = 0
 	for name, c := range map[string]struct {
 		inFlight []uint64 // the message that each process delivers when it ends
 		isKilled bool
 		runTime  time.Duration
 		want     bool
 	}{
-		"killed three times":        {inFlight: []uint64{1, 1, 1}, isKilled: true, want: true},
-		"killed twice":              {inFlight: []uint64{1, 1}, isKilled: true},
-		"killed, but makes headway": {inFlight: []uint64{1, 2, 3, 4}, isKilled: true},
-		"killed after long runs":    {inFlight: []uint64{1, 1, 1}, isKilled: true, runTime: time.Hour},
-		"stopped in order":          {inFlight: []uint64{1, 1, 1, 1}},
+		"killed three times":         {inFlight: []uint64{1, 1, 1}, isKilled: true, want: true},
+		"also killed while starting": {inFlight: []uint64{1, nothing, 1, nothing, 1}, isKilled: true, want: true},
+		"killed twice":               {inFlight: []uint64{1, 1}, isKilled: true},
+		"killed, but makes headway":  {inFlight: []uint64{1, 2, 3, 4}, isKilled: true},
+		"killed after long runs":     {inFlight: []uint64{1, 1, 1}, isKilled: true, runTime: time.Hour},
+		"stopped in order":           {inFlight: []uint64{1, 1, 1, 1}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
@@ -31,7 +33,9 @@ func TestRestartLoop(t *testing.T) {
 			}
 			for _, n := range c.inFlight {
 				fl := start()
-				fl.Track(messageID(n), 1)
+				if n != nothing {
+					fl.Track(messageID(n), 1)
+				}
 				time.Sleep(c.runTime)
 				if !c.isKilled {
 					_ = fl.Close()
