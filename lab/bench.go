@@ -47,6 +47,7 @@ func benchCommand() *cli.Command {
 			benchFrontEndCommand(),
 			benchRoundsCommand(),
 			benchLifeCommand(),
+			benchElectionsCommand(),
 			benchReportCommand(),
 			benchGrowthCommand(),
 			benchTrackingCommand(),
@@ -168,6 +169,28 @@ func runBenchLife(c *cli.Context) error {
 		bench.LifeTable(c.App.Writer, results)
 		return nil
 	})
+}
+
+func benchElectionsCommand() *cli.Command {
+	return &cli.Command{
+		Name: "elections", Usage: "count the elections while three members accept and deliver mail as fast as they can",
+		Description: "Exit code: 0 if there was no election, otherwise 1.",
+		Flags:       []cli.Flag{loadFlag(), timeFlag(10 * time.Minute), exeFlag, dirFlag},
+		Action: func(c *cli.Context) error {
+			cell, err := bench.ParseCell(c.String("load"))
+			if err != nil {
+				return fmt.Errorf("--load: %v", err)
+			}
+			p := bench.Plan{Time: c.Duration("time"), Out: c.App.Writer}
+			return runPlan(c, &p, func() error {
+				elections, err := p.Elections(c.Context, cell)
+				if err == nil && elections > 0 {
+					return fmt.Errorf("elections without any fault: %d", elections)
+				}
+				return err
+			})
+		},
+	}
 }
 
 // runPlan creates a directory for the plan, sets the binaries that the plan
