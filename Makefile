@@ -118,17 +118,19 @@ sim:
 	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
-# filling disks requires root.
+# filling disks requires root. Then it tries each partial fault, which takes seven more minutes.
 TORTURETIME ?= 10m
 
 torture: lab
 	bin/mailraft-lab torture --time $(TORTURETIME)
+	bin/mailraft-lab partial
 
 # Runs a new seed for one minute, and briefly seed 231, which begins with a full disk and has
-# found an error before.
+# found an error before. The partial fault ends as soon as mail flows again.
 torture-ci: lab
 	timeout 240 bin/mailraft-lab torture --time 60s
 	for seed in 231; do timeout 200 bin/mailraft-lab torture --seed $$seed --time 10s || exit 1; done
+	timeout 400 bin/mailraft-lab partial --time 2s port-blocked:leader
 
 # Cuts the power of real members on ext4 and XFS. Their disks lose data that was not flushed.
 # Requires root.

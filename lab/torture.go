@@ -43,14 +43,9 @@ func runTorture(c *cli.Context) error {
 	if ran, err := torture.RunInNamespaces(); ran {
 		return exitLike(err)
 	}
-	dir, err := filepath.Abs(c.String("dir"))
+	dir, err := makeDir(c, "mailraft-torture-")
 	if err != nil {
 		return err
-	}
-	if !c.IsSet("dir") {
-		if dir, err = os.MkdirTemp("", "mailraft-torture-"); err != nil {
-			return err
-		}
 	}
 	seed := c.Uint64("seed")
 	if !c.IsSet("seed") {
@@ -73,6 +68,14 @@ func runTorture(c *cli.Context) error {
 	}
 	return fmt.Errorf("%s; data and logs are in %s. To repeat the run:\n  %s torture --seed %d --time %s",
 		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], seed, c.Duration("time"))
+}
+
+// makeDir returns the absolute path of the flag "dir". Without the flag, it creates a temporary directory.
+func makeDir(c *cli.Context, prefix string) (string, error) {
+	if c.IsSet("dir") {
+		return filepath.Abs(c.String("dir"))
+	}
+	return os.MkdirTemp("", prefix)
 }
 
 // exitLike returns an error for the result of a command that has printed its own error. This

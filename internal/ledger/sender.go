@@ -103,6 +103,18 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 	return c
 }
 
+// SendOnce sends message n to a server on a new connection, and does not retry. It returns the marker of the message.
+func (s *Sender) SendOnce(ctx context.Context, addr string, n int) (marker string, err error) {
+	text, e := s.compose(n)
+	s.Ledger.add(e)
+	c, err := s.dial(ctx, addr)
+	if err != nil {
+		return e.Marker, err
+	}
+	defer c.close()
+	return e.Marker, s.sendMessage(c, e, n, text)
+}
+
 func (s *Sender) sendMessage(c *conn, e *Entry, n int, text []byte) error {
 	_ = c.nc.SetDeadline(time.Now().Add(s.timeout()))
 	if err := c.smtp.Mail(s.From); err != nil {

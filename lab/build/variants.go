@@ -26,10 +26,11 @@ var (
 
 	// Disk is a mailraft whose disk can be slow or fail. The environment variable
 	// MAILRAFT_TEST_DISK names a file that controls the writes of state and content:
-	// "fail", a duration that each sync takes longer, or nothing. The file may
-	// change while the process runs.
+	// "fail", "freeze", a duration that each sync takes longer, or nothing. The file may
+	// change while the process runs. MAILRAFT_TEST_LOG_DISK does the same for appends to the log.
 	Disk = []Edit{
-		{"member/datadir/stores.go", "OpenTables(c, vfs.Default, ", "OpenTables(c, testDisk(), "},
+		{"member/datadir/stores.go", "OpenTables(c, vfs.Default, ", `OpenTables(c, testDisk("MAILRAFT_TEST_DISK"), `},
+		{"member/datadir/stores.go", "raftlog.Options{", `raftlog.Options{FS: testDisk("MAILRAFT_TEST_LOG_DISK"),`},
 		{"member/datadir/testdisk.go", "", diskFile},
 	}
 

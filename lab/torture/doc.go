@@ -5,4 +5,7 @@
 // It stays within the delivery guarantees: any number of processes, links, clocks
 // and full disks can fail at the same time, but only one disk is damaged or wiped
 // at a time, and only when all members have all content.
+//
+// An episode has only one fault, which leaves a member half alive for a long time.
+// It also checks that mail flows meanwhile, and that the status tells the truth.
 package torture

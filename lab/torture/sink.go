@@ -24,6 +24,9 @@ type sink struct {
 	l     net.Listener // nil while it is stopped
 	conns map[net.Conn]bool
 	got   map[string][]delivery // by marker of the message
+
+	heldHost string // the deliveries of this host wait until released is closed
+	released chan struct{}
 }
 
 // delivery records one delivery.
@@ -64,6 +67,25 @@ func (s *sink) stop() {
 	s.l = nil
 	for c := range s.conns {
 		c.Close()
+	}
+}
+
+// hold lets the deliveries of a host wait before their content is sent. release may be called more than once.
+func (s *sink) hold(host string) (release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	released := make(chan struct{})
+	s.heldHost, s.released = host, released
+	return sync.OnceFunc(func() { close(released) })
+}
+
+func (s *sink) awaitRelease(c net.Conn) {
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	s.mu.Lock()
+	isHeld, released := host == s.heldHost, s.released
+	s.mu.Unlock()
+	if isHeld {
+		<-released
 	}
 }
 
@@ -114,6 +136,7 @@ func (s *sink) serve(c net.Conn) {
 		case "RCPT":
 			recipients++
 		case "DATA":
+			s.awaitRelease(c)
 			reply("354 end data with <CR><LF>.<CR><LF>")
 			text, err := t.ReadDotBytes() // converts line ends to LF
 			if err != nil {

@@ -24,6 +24,15 @@ const (
 	every    = 250 * time.Millisecond // interval between the messages of a session
 )
 
+// shortTimes has the parameters with which the boundary reacts to faults that last only for seconds.
+var shortTimes = map[string]string{
+	"shadow-resubmit-time-span":    "5s",
+	"shadow-heartbeat-frequency":   "1s",
+	"failover-after":               "3s",
+	"unresponsive-primary-timeout": "5s",
+	"resubmit-rate":                "200/s",
+}
+
 // Options configure a run.
 type Options struct {
 	Exe  string // a mailraft binary with build.Clock and build.Disk
@@ -72,9 +81,8 @@ type event struct {
 // Run injects faults into a new boundary and checks its guarantees. It returns an
 // error if the test could not run. The report lists the violations.
 func Run(ctx context.Context, o Options) (Result, error) {
-	r := &run{Options: o, ctx: ctx, ledger: ledger.New(), began: time.Now(), damagedAt: map[int]time.Time{}, mayStop: map[int]bool{}}
-	r.report = Result{Faults: map[Fault]int{}, Duplicates: map[string]int{}}
-	if err := r.setUp(); err != nil {
+	r := newRun(ctx, o)
+	if err := r.setUp(shortTimes, "a", "b"); err != nil {
 		return r.report, err
 	}
 	defer r.b.Stop()
@@ -102,6 +110,12 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	return r.report, r.finish()
 }
 
+func newRun(ctx context.Context, o Options) *run {
+	r := &run{Options: o, ctx: ctx, ledger: ledger.New(), began: time.Now(), damagedAt: map[int]time.Time{}, mayStop: map[int]bool{}}
+	r.report = Result{Faults: map[Fault]int{}, Duplicates: map[string]int{}}
+	return r
+}
+
 func (r *run) log(format string, a ...any) {
 	fmt.Fprintf(r.Out, "%7.1fs  %s\n", time.Since(r.began).Seconds(), fmt.Sprintf(format, a...))
 }
@@ -113,7 +127,7 @@ func (r *run) violation(format string, a ...any) {
 }
 
 // setUp starts the network, the disks, the mailbox servers and the boundary.
-func (r *run) setUp() (err error) {
+func (r *run) setUp(params map[string]string, copies ...string) (err error) {
 	if r.net, err = newNetwork(); err != nil {
 		return err
 	}
@@ -128,19 +142,13 @@ func (r *run) setUp() (err error) {
 		Wait:    time.Minute,
 		Edit:    r.editConfig,
 		Wrap:    r.wrapCommand,
-		Params: map[string]string{
-			"shadow-resubmit-time-span":    "5s",
-			"shadow-heartbeat-frequency":   "1s",
-			"failover-after":               "3s",
-			"unresponsive-primary-timeout": "5s",
-			"resubmit-rate":                "200/s",
-		},
+		Params:  params,
 	}
 	if r.net != nil {
 		o.Host = hostAddr
 	}
 	for i := range members {
-		for _, file := range []string{r.clockFile(i), r.diskFile(i)} {
+		for _, file := range []string{r.clockFile(i), r.diskFile(i), r.logDiskFile(i)} {
 			if err := os.WriteFile(file, nil, 0o600); err != nil {
 				return fmt.Errorf("make %s: %w", file, err)
 			}
@@ -152,7 +160,7 @@ func (r *run) setUp() (err error) {
 	if r.b, err = loopback.Start(r.ctx, o); err != nil {
 		return err
 	}
-	if err := r.addMailboxServers(); err != nil {
+	if err := r.addMailboxServers(copies); err != nil {
 		return err
 	}
 	r.baseline = r.measure()
@@ -160,12 +168,18 @@ func (r *run) setUp() (err error) {
 	return nil
 }
 
-func (r *run) clockFile(i int) string { return filepath.Join(r.Dir, fmt.Sprintf("clock%d", i+1)) }
-func (r *run) diskFile(i int) string  { return filepath.Join(r.Dir, fmt.Sprintf("disk%d", i+1)) }
+func (r *run) clockFile(i int) string   { return filepath.Join(r.Dir, fmt.Sprintf("clock%d", i+1)) }
+func (r *run) diskFile(i int) string    { return filepath.Join(r.Dir, fmt.Sprintf("disk%d", i+1)) }
+func (r *run) logDiskFile(i int) string { return r.diskFile(i) + "-log" }
 
 // wrapCommand returns the command in front of the command of member i.
 func (r *run) wrapCommand(i int) []string {
-	words := []string{"env", "MAILRAFT_TEST_CLOCK=" + r.clockFile(i), "MAILRAFT_TEST_DISK=" + r.diskFile(i)}
+	words := []string{
+		"env",
+		"MAILRAFT_TEST_CLOCK=" + r.clockFile(i),
+		"MAILRAFT_TEST_DISK=" + r.diskFile(i),
+		"MAILRAFT_TEST_LOG_DISK=" + r.logDiskFile(i),
+	}
 	if r.net != nil {
 		words = append([]string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)}, words...)
 	}
@@ -173,17 +187,18 @@ func (r *run) wrapCommand(i int) []string {
 }
 
 // editConfig changes the configuration of a member so that it checks its disk continuously,
-// and finds damage during the run.
+// and finds damage during the run. The clients are exempt from the limits.
 func (r *run) editConfig(_ int, text string) string {
 	text = strings.Replace(text, `space-min = "256MiB"`, `space-min = "`+spaceMin+`"`, 1)
+	text = strings.Replace(text, "exempt-networks = [", `exempt-networks = ["10.78.0.0/16", `, 1)
 	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-every = \"5s\"\n"
 }
 
-// addMailboxServers starts two mailbox servers as copies of database DB2, and routes all mail
+// addMailboxServers starts a mailbox server for each copy of database DB2, and routes all mail
 // there.
-func (r *run) addMailboxServers() error {
+func (r *run) addMailboxServers(copies []string) error {
 	args := []string{"database", "add", "DB2"}
-	for i, name := range []string{"a", "b"} {
+	for i, name := range copies {
 		addr := fmt.Sprintf("%s:%d", mailboxHost, 2400+i)
 		if r.net == nil {
 			var err error
@@ -258,12 +273,7 @@ func describeSecond(f Fault) string {
 	return ", and " + string(f)
 }
 
-func (r *run) pause(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-r.ctx.Done():
-	}
-}
+func (r *run) pause(d time.Duration) { sleep(r.ctx, d) }
 
 // cli runs a command on the first member that answers.
 func (r *run) cli(words ...string) (string, error) {

@@ -12,10 +12,10 @@ import (
 
 var errTestDisk = errors.New("write error caused by MAILRAFT_TEST_DISK")
 
-// testDisk returns a file system that is slow or fails, as configured in the file
-// MAILRAFT_TEST_DISK.
-func testDisk() vfs.FS {
-	path := os.Getenv("MAILRAFT_TEST_DISK")
+// testDisk returns a file system that is slow, freezes or fails, as configured in the file
+// that an environment variable names.
+func testDisk(variable string) vfs.FS {
+	path := os.Getenv(variable)
 	if path == "" {
 		return vfs.Default
 	}
@@ -27,9 +27,13 @@ type badDisk struct {
 	path string // of the file with the configured fault
 }
 
-// disturb delays a sync, or returns the error that a write must fail with.
+// disturb delays a write or a sync, or returns the error that a write must fail with.
 func (d *badDisk) disturb(sync bool) error {
 	b, err := os.ReadFile(d.path)
+	for err == nil && string(b) == "freeze" {
+		time.Sleep(200 * time.Millisecond)
+		b, err = os.ReadFile(d.path)
+	}
 	text := strings.TrimSpace(string(b))
 	switch {
 	case err != nil:

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"text/tabwriter"
+	"time"
+
+	"mailraft/lab/build"
+	"mailraft/lab/torture"
+
+	"github.com/urfave/cli/v2"
+)
+
+// Each episode needs a network of its own, so "partial" runs each one in a new process, with the command "episode".
+
+// outcomeFile is the file in which the process of an episode leaves its result.
+const outcomeFile = "outcome.json"
+
+func partialCommand() *cli.Command {
+	var names []string
+	for _, e := range torture.Episodes() {
+		names = append(names, e.Fault)
+	}
+	return &cli.Command{
+		Name:      "partial",
+		Usage:     "measure how soon mail flows again while one member is half alive, and check what status says meanwhile",
+		ArgsUsage: "[FAULT[:leader|:follower]...]",
+		Description: `Each episode gives one fault to one member of a new boundary. Without arguments, all episodes run. Requires root.
+Exit code: 0 if every check passed, 1 if one failed. Then the data directories and logs stay.
+The faults are: ` + strings.Join(slices.Compact(names), ", "),
+		Flags: []cli.Flag{
+			&cli.DurationFlag{Name: "time", Value: 70 * time.Second, Usage: "how long a fault lasts at least; it stays until mail flows"},
+			&cli.IntFlag{Name: "parallel", Value: 7, Usage: "number `N` of episodes that run at the same time"},
+			&cli.StringFlag{Name: "exe", Usage: "`PATH` of a binary with build.Clock and build.Disk; default: compiled from the source"},
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` for data and logs; default: a temporary one"},
+		},
+		Action: runPartial,
+	}
+}
+
+func runPartial(c *cli.Context) error {
+	episodes, err := chooseEpisodes(c.Args().Slice())
+	if err != nil {
+		return err
+	}
+	if os.Getuid() != 0 {
+		fmt.Fprintln(c.App.Writer, "partial faults are skipped, because they require root")
+		return nil
+	}
+	dir, err := makeDir(c, "mailraft-partial-")
+	if err != nil {
+		return err
+	}
+	exe := c.String("exe")
+	if exe == "" {
+		exe = filepath.Join(dir, "mailraft")
+		if err := build.Mailraft(exe, slices.Concat(build.Clock, build.Disk)...); err != nil {
+			return err
+		}
+	}
+	outcomes := make([]torture.Outcome, len(episodes))
+	slots := make(chan struct{}, max(c.Int("parallel"), 1))
+	var running sync.WaitGroup
+	for i, e := range episodes {
+		slots <- struct{}{}
+		fmt.Fprintln(c.App.Writer, "beginning", e)
+		running.Go(func() {
+			defer func() { <-slots }()
+			o := torture.Options{Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Time: c.Duration("time")}
+			if err := startEpisode(c.Context, o, e, &outcomes[i]); err != nil {
+				outcomes[i] = torture.Outcome{Episode: e, Violations: []string{"the episode did not run: " + err.Error()}}
+			}
+		})
+	}
+	running.Wait()
+	printOutcomes(c.App.Writer, outcomes)
+	if slices.ContainsFunc(outcomes, func(o torture.Outcome) bool { return len(o.Violations) > 0 }) {
+		return fmt.Errorf("some episodes have failed; data and logs are in %s", dir)
+	}
+	if c.IsSet("dir") {
+		return nil
+	}
+	return os.RemoveAll(dir)
+}
+
+// chooseEpisodes returns the episodes that the arguments name, or all of them if there are no arguments.
+func chooseEpisodes(names []string) (chosen []torture.Episode, err error) {
+	all := torture.Episodes()
+	if len(names) == 0 {
+		return all, nil
+	}
+	for _, name := range names {
+		before := len(chosen)
+		for _, e := range all {
+			if name == e.Fault || name == e.String() {
+				chosen = append(chosen, e)
+			}
+		}
+		if len(chosen) == before {
+			return nil, fmt.Errorf("there is no episode %q; see --help", name)
+		}
+	}
+	return chosen, nil
+}
+
+// startEpisode runs an episode in a new process, and reads its outcome.
+func startEpisode(ctx context.Context, o torture.Options, e torture.Episode, outcome *torture.Outcome) error {
+	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
+		return err
+	}
+	log, err := os.Create(filepath.Join(o.Dir, "episode.log"))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	var problem strings.Builder
+	// An episode needs little processor time, but must get it promptly, also if the machine is busy. So it has
+	// a higher priority, and a session of its own, because Linux may divide the time among sessions first.
+	cmd := exec.CommandContext(ctx, "nice", "-n", "-10", os.Args[0], "episode")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+	cmd.Args = append(cmd.Args, "--exe", o.Exe, "--dir", o.Dir, "--time", o.Time.String(), e.Fault, string(e.On))
+	cmd.Stdout, cmd.Stderr = log, &problem
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%w: %s", err, strings.TrimSpace(problem.String()))
+	}
+	text, err := os.ReadFile(filepath.Join(o.Dir, outcomeFile))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, outcome)
+}
+
+func episodeCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "episode",
+		Hidden:    true,
+		Usage:     `run one episode for the command "partial"`,
+		ArgsUsage: "FAULT ROLE",
+		Flags:     []cli.Flag{&cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
+		Action:    runEpisode,
+	}
+}
+
+func runEpisode(c *cli.Context) error {
+	if ran, err := torture.RunInNamespaces(); ran {
+		return exitLike(err)
+	}
+	o := torture.Options{Exe: c.String("exe"), Dir: c.String("dir"), Time: c.Duration("time"), Out: c.App.Writer}
+	outcome, err := torture.RunEpisode(c.Context, o, torture.Episode{Fault: c.Args().Get(0), On: torture.Role(c.Args().Get(1))})
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(outcome)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(o.Dir, outcomeFile), text, 0o600)
+}
+
+func printOutcomes(out io.Writer, outcomes []torture.Outcome) {
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "\nFAULT\tON\tHEALTHY MEMBERS ACCEPT NO MAIL FOR\tLONGEST WAIT FOR DELIVERY\tCHECK WARNS AFTER\tELECTIONS")
+	for _, o := range outcomes {
+		warned := "-"
+		if o.Warned {
+			warned = o.WarnedAt.Round(time.Second).String()
+		}
+		outage := fmt.Sprintf("%.0fs", o.Outage.Seconds())
+		if o.Outage == 0 {
+			outage = "under " + torture.PromptLimit.String()
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%.0fs\t%s\t%d\n", o.Fault, o.On, outage, o.Wait.Seconds(), warned, o.Elections)
+	}
+	w.Flush()
+	for _, o := range outcomes {
+		for _, v := range o.Violations {
+			fmt.Fprintf(out, "VIOLATION: %s: %s\n", o.Episode, v)
+		}
+	}
+}
