@@ -79,6 +79,20 @@ func TestAuthenticatedClientMayRelay(t *testing.T) {
 	}
 }
 
+func TestSessionEndsWhenItsPasswordIsChanged(t *testing.T) {
+	q := &queue{}
+	_, addrs := serve(t, testConfig(q), Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired})
+	p := dialRaw(t, addrs[0]).secure()
+	p.want("220")
+	p.send(hello + "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00anna\x00secret")) + "\r\n")
+	p.want("250", "235")
+	q.mu.Lock()
+	q.usersErr = users.ErrDenied
+	q.mu.Unlock()
+	p.send("MAIL FROM:<a@b.example>\r\n")
+	p.want("421 4.7.0 " + reply.AuthOutdated.Text)
+}
+
 // After too many failures, attempts from an address are rejected, but a stranger cannot lock
 // out a user everywhere. An address from which the user has logged in before has a count of its own.
 func TestGuesses(t *testing.T) {

@@ -132,7 +132,12 @@ func (q *queue) Authenticate(_ context.Context, l users.Login) (users.User, erro
 	case l.Name != "anna" || l.Password != "secret":
 		return users.User{}, users.ErrDenied
 	}
-	return users.User{Name: l.Name, Senders: []string{"sales@example.org"}}, nil
+	recheck := func(context.Context) error {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		return q.usersErr
+	}
+	return users.User{Name: l.Name, Senders: []string{"sales@example.org"}, Recheck: recheck}, nil
 }
 
 func (q *queue) take() []message {

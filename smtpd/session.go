@@ -110,11 +110,18 @@ func (s *session) findCharged(mayRelay bool) mail.Client {
 	return mail.Client{Kind: mail.StrangerClient, Name: network.String()}
 }
 
-// checkMaySend returns an error if the client must authenticate first, has reached a
+// checkMaySend returns an error if the client must authenticate first or again, has reached a
 // limit, or announces a message that is too large.
 func (s *Server) checkMaySend(cl *client, size int64) error {
 	if cl.listener.Auth == AuthRequired && cl.user == nil {
 		return reply.AuthRequired.Reply()
+	}
+	// A client that a front end has handed over has no Recheck, because the front end checks its password.
+	if cl.user != nil && cl.user.Recheck != nil {
+		if err := cl.user.Recheck(s.ctx); err != nil {
+			s.log.Info("login is no longer valid, closing the session", "session", cl.session, "user", cl.user.Name, "error", err)
+			return reply.AuthOutdated.Reply()
+		}
 	}
 	if err := s.checkMessageLimits(cl); err != nil {
 		return err

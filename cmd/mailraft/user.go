@@ -107,7 +107,7 @@ func listUsers(c *cli.Context) error {
 	}
 	items := []listedUser{}
 	for _, u := range list {
-		items = append(items, listedUser(u))
+		items = append(items, listedUser{Name: u.Name, Senders: u.Senders})
 	}
 	w := c.App.Writer
 	switch c.String("output") {

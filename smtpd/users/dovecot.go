@@ -28,10 +28,29 @@ const (
 	dovecotLineMax  = 8 << 10
 	dovecotLinesMax = 100              // in the handshake
 	dovecotTimeout  = 20 * time.Second // for a login; Dovecot delays a refusal by two seconds
+	// dovecotTrustTime is for how long an answer counts, so that Dovecot need not compute a hash for each message.
+	dovecotTrustTime = 5 * time.Second
 )
 
 // Authenticate checks a login. It returns ErrDenied if the login is wrong.
+// Dovecot does not report changes, so Recheck of the result repeats the login.
 func (d Dovecot) Authenticate(ctx context.Context, l Login) (User, error) {
+	user, err := d.logIn(ctx, l)
+	confirmed := time.Now()
+	user.Recheck = func(ctx context.Context) error {
+		if time.Since(confirmed) < dovecotTrustTime {
+			return nil
+		}
+		_, err := d.logIn(ctx, l)
+		if err == nil {
+			confirmed = time.Now()
+		}
+		return err
+	}
+	return user, err
+}
+
+func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
 	if !isValidName(l.Name) || len(l.Password) > passwordMax || strings.Contains(l.Password, "\x00") {
 		return User{}, ErrDenied
 	}

@@ -8,6 +8,7 @@ import (
 	"hash/fnv"
 	"net/netip"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -213,7 +214,15 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	if !e.hash.Matches(l.Password) || !known { // in this order, so that the hash is always computed
 		return User{}, ErrDenied
 	}
-	return e.user, nil
+	user := e.user
+	user.Recheck = func(context.Context) error {
+		current, known := findEntry(f.currentEntries(), l.Name)
+		if !known || !reflect.DeepEqual(current, e) {
+			return ErrDenied
+		}
+		return nil
+	}
+	return user, nil
 }
 
 // awaitTurn waits until the hash of a login can be computed. The caller must call release

@@ -6,6 +6,7 @@
 package users
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"strings"
@@ -32,6 +33,9 @@ type User struct {
 	// Senders lists the sender addresses that the user may use besides its own one: an
 	// address, "@domain" for all addresses of a domain, or "*" for all addresses.
 	Senders []string
+	// Recheck returns ErrDenied if the password of the login was changed since, or the user was removed. A session
+	// lasts longer than a stolen password should. Only the result of a login has this function.
+	Recheck func(context.Context) error
 }
 
 // ErrDenied means that the user does not exist or that the password is wrong. The error

@@ -99,6 +99,11 @@ var (
 		Text: "Authentication required",
 		When: "this listener accepts mail only after AUTH (RFC 4954 §6)",
 	})
+	AuthOutdated = define(Entry{
+		Code: 421, Enhanced: "4.7.0", At: MailFrom,
+		Text: "Connect and authenticate again, closing connection",
+		When: "the user was changed or removed since the login, or Dovecot does not confirm the password any more",
+	})
 	SenderDenied = define(Entry{
 		Code: 553, Enhanced: "5.7.1", At: MailFrom,
 		Text: "You may not send as this address",
