@@ -122,17 +122,47 @@ func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
 }
 
 // planFrontend plans to remove a front end or a client of the API, after which its certificate is refused.
-func planFrontend(r *http.Request, v *tables.View, order api.Order) (p plan, err error) {
+func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan, err error) {
 	f, ok := v.Peer(r.PathValue("name"))
 	if !ok {
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
+	}
+	if order.Stolen && f.Role == tables.RoleClient {
+		p.warnf(theftWarning)
 	}
 	p.add(api.ChangeItem{Kind: ops.Frontend, Name: f.Name, Action: pathOp(r), From: f.Serial})
 	p.addStep(command.KindFrontend, command.FrontendChange{
 		Op:     ops.Remove,
 		Name:   f.Name,
+		Stolen: order.Stolen,
 		By:     order.By,
 		Reason: order.Reason,
 	})
 	return p, nil
+}
+
+const theftWarning = "all tokens and all clients of the role client are removed too; " +
+	"find out what the thief has added or changed with: mailraft boundary events"
+
+// openTokens returns the tokens with which a host can still join.
+func openTokens(v *tables.View) iter.Seq[api.TokenInfo] {
+	var list []api.TokenInfo
+	for k := range v.Tokens() {
+		if k.Uses > 0 && v.Tables.Applied().Time < k.Until {
+			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.Uses, Until: k.Until, By: k.By})
+		}
+	}
+	return slices.Values(list)
+}
+
+// planRevocation plans to delete a token. Hosts that have joined with it keep their access.
+func planRevocation(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
+	for k := range v.Tokens() {
+		if k.ID() == r.PathValue("id") {
+			p.add(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)})
+			p.addStep(command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
+			return p, nil
+		}
+	}
+	return p, api.NotFoundf("there is no token %q; see: mailraft boundary tokens", r.PathValue("id"))
 }

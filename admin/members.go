@@ -102,6 +102,10 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 // says otherwise.
 func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Member, order api.MemberOrder) (p plan, err error) {
 	p.warnings = warnTooFewMembers(v, m)
+	if order.Stolen {
+		order.Now = true
+		p.warnf(theftWarning)
+	}
 	// With "dead" the member must be down, which planContentLoss checks. With "now" it is removed without checks.
 	isDead := !order.Now
 	if m.Up {
@@ -115,7 +119,7 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 	if err != nil {
 		return p, err
 	}
-	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, By: order.By, Reason: order.Reason}
+	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.add(api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Remove})
 	p.addStep(command.KindMemberRemove, remove)
 	return p, nil

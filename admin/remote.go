@@ -116,7 +116,7 @@ func renewCertificate(w http.ResponseWriter, r *http.Request, c Clients) {
 }
 
 // isReadOnly reports whether clients with the role tables.RoleReader may send a request: it
-// changes nothing, and does not return the content of mail.
+// changes nothing, does not return the content of mail, and does not make a member read mailboxes.
 func isReadOnly(method, path string) bool {
-	return method == http.MethodGet && !strings.HasSuffix(path, "/content")
+	return method == http.MethodGet && !strings.HasSuffix(path, "/content") && !strings.HasSuffix(path, "/verify")
 }

@@ -136,7 +136,7 @@ func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, a
 // another name.
 func setRequester(o *api.Order, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
-		o.By = r.TLS.PeerCertificates[0].Subject.CommonName
+		o.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 }
 

@@ -126,6 +126,8 @@ func (s *Server) boundaryRoutes() []route {
 			nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),
 		orderRoute(s, "POST /v1/tokens", "Create a token with which a member, front end or client can join", s.createToken),
+		listRoute(s, "GET /v1/tokens", "List the tokens that can still be used", listObjects(openTokens)),
+		changeRoute(s, "POST /v1/tokens/{id}/revoke", "Revoke a token", nil, planRevocation),
 		listRoute(s, "GET /v1/frontends", "List front ends", listObjects(frontends)),
 		listRoute(s, "GET /v1/clients", "List clients of the API", listObjects(apiClients)),
 		changeRoute(s, "POST /v1/frontends/{name}/{op}", "Remove a front end or client", []ops.Op{ops.Remove}, planFrontend),

@@ -84,6 +84,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	}
 	b.Boundary = c.Boundary
 	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
+	b.Theft = nil    // a thief of the old boundary does not have the new CA
 	b.Opened = false // the new boundary must reach min-voters before it accepts mail
 	if c.Name != "" {
 		b.Name = c.Name

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail/ops"
@@ -16,6 +18,9 @@ import (
 //
 // A step would shut out a member that has not completed the one before, so it is refused unless c.Now is
 // set. A pin is the hash of the public key of a CA.
+//
+// A thief of the old CA must get nothing from the new one. So the new key has a new secret, which only the present
+// members can decrypt, and no token and no API client from the time of the old CA remains.
 func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	b, _ := t.Boundary()
 	r := b.Rotation // the exchange that is under way, or nil
@@ -30,6 +35,10 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	case c.Op == ops.Rotate && !isUsableCA:
 		return command.Refuse(501, "5.5.4", "a new CA needs a certificate, a key and a pin of its own")
 	case c.Op == ops.Rotate:
+		if a := distributeSecret(t, c.Secrets); a.Refused != nil {
+			return a
+		}
+		t.DeleteTokens() // a member that joins from now on gets the new secret
 		b.Rotation = &tables.CARotation{
 			Pin:         c.Pin,
 			PreviousPin: c.PreviousPin,
@@ -52,9 +61,10 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 			return command.Refuse(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
 		}
 		if c.Op == ops.Finish {
-			b.Rotation = nil
+			finishRotation(t, &b)
 			break
 		}
+		t.DeleteTokens() // the tokens name the old CA
 		// The two CAs change places. The old key is deleted, because it must not sign anything any more.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
@@ -62,4 +72,34 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	}
 	t.PutBoundary(b)
 	return command.Answer{Count: 1}
+}
+
+// distributeSecret stores the secret of a new CA in the row of each member. It refuses if a member has joined since the
+// command was made, because that member could not sign certificates with the new CA.
+func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Answer {
+	members := slices.Collect(t.Members())
+	for _, m := range members {
+		if m.Retired == 0 && secrets[m.Key] == nil {
+			return command.Refuse(450, "4.3.2", "%s has just joined; try again", m.Name)
+		}
+	}
+	for _, m := range members {
+		m.NewSecret = secrets[m.Key]
+		t.PutMember(m)
+	}
+	return command.Answer{}
+}
+
+// finishRotation drops the old CA from b, and removes the API clients that have joined under it.
+func finishRotation(t *tables.Tx, b *tables.Boundary) {
+	pin := b.Rotation.Pin
+	b.Rotation = nil
+	if b.Theft != nil && b.Theft.KnownPin != pin {
+		b.Theft = nil
+	}
+	for _, peer := range slices.Collect(t.Peers()) {
+		if peer.IsClient() && peer.SigningCA != pin {
+			removePeer(t, peer)
+		}
+	}
 }

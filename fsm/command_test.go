@@ -417,11 +417,16 @@ func (s *script) discard(a args) string {
 
 func (s *script) token(a args) string {
 	return s.apply(command.KindToken, command.TokenAdd{Hash: [32]byte{1: a.word(0)[0]}, Role: tables.Role(a.get("role", "member")),
-		Until: s.now.Add(s.span(a.get("life", "1h"))), Uses: s.int(a.get("uses", "1")), Replace: a.get("replace", "")})
+		Until: s.now.Add(s.span(a.get("life", "1h"))), Uses: s.int(a.get("uses", "1")), Replace: a.get("replace", ""),
+		By: a.get("by", ""), Revoke: a.has("revoke")})
 }
 
 func (s *script) memberAdd(a args) string {
 	m := tables.Member{ID: s.member(a.word(0)), Name: a.get("name", a.word(0)), Addr: a.get("address", "at-"+a.word(0)), Site: a.get("site", "")}
+	m.Key = a.get("key", "")
+	if a.has("secret") {
+		m.NewSecret = []byte(a.get("secret", ""))
+	}
 	return s.apply(command.KindMemberAdd, command.MemberAdd{Member: m, Token: [32]byte{1: a.get("token", "x")[0]}})
 }
 
@@ -451,7 +456,8 @@ func (s *script) votersAbort(a args) string {
 }
 
 func (s *script) memberRemove(a args) string {
-	return s.apply(command.KindMemberRemove, command.MemberRemove{Member: s.member(a.word(0)), Now: a.word(1) == "now", Reason: a.get("reason", "")})
+	return s.apply(command.KindMemberRemove, command.MemberRemove{Member: s.member(a.word(0)), Now: a.word(1) == "now",
+		Stolen: a.has("stolen"), Reason: a.get("reason", "")})
 }
 
 func (s *script) drain(a args) string {
@@ -499,6 +505,7 @@ func (s *script) changeCA(a args) string {
 	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
 	if c.Op == ops.Rotate && c.Pin != "" {
 		c.CA, c.CAKey = []byte("ca "+c.Pin), []byte("key "+c.Pin)
+		c.Secrets = map[string][]byte{"": []byte("secret " + c.Pin)} // for all members that have joined without key=
 	}
 	return s.apply(command.KindCA, c)
 }
@@ -507,6 +514,7 @@ func (s *script) changeCA(a args) string {
 func (s *script) changeFrontend(a args) string {
 	c := command.FrontendChange{Op: ops.Op(a.word(0)), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")}
 	c.Token[1] = a.get("token", "x")[0]
+	c.Key, c.Stolen = a.get("key", ""), a.has("stolen")
 	return s.apply(command.KindFrontend, c)
 }
 

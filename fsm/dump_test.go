@@ -255,6 +255,9 @@ func (s *script) dumpCA(v *tables.View, _ args) string {
 	if r := b.Rotation; r != nil {
 		out += fmt.Sprintf(" pin=%s was=%s other=%q sealed=%q used=%v since=%s", r.Pin, r.PreviousPin, r.CA, r.CAKey, r.NewCASigns, clock(r.Since))
 	}
+	if b.Theft != nil {
+		out += " stolen=" + b.Theft.Member
+	}
 	for m := range v.Members() {
 		out += fmt.Sprintf("\n%s believes=%s signer=%s", name(m.ID), m.TrustedCA, m.SigningCA)
 	}

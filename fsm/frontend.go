@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -27,7 +29,10 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no front end %q", c.Name)
 	case c.Op == ops.Remove:
-		t.DeletePeer(peer)
+		removePeer(t, peer)
+		if c.Stolen && peer.Role == tables.RoleClient { // the other roles cannot create tokens
+			stopInvitations(t)
+		}
 		return command.Answer{Count: 1}
 	case c.Op == ops.Renew && c.Serial == "",
 		!peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
@@ -37,7 +42,7 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	default: // ops.Renew; the presented certificate stays valid, because the answer with the new one may get lost
 		peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 		peer.Renewed = t.Now()
-		if t.Settings().Boundary.Rotation != nil { // the certificate authority (CA) is being replaced
+		if t.Settings().Boundary.Rotation != nil && !peer.IsClient() { // the certificate authority (CA) is being replaced
 			peer.SigningCA, peer.TrustedCA = "", "" // unknown until the front end reports them with ops.Trust
 		}
 	}
@@ -45,12 +50,33 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 	return command.Answer{Count: 1}
 }
 
+// removePeer deletes a peer, and the tokens that it has created.
+func removePeer(t *tables.Tx, peer tables.Peer) {
+	t.DeletePeer(peer)
+	for _, k := range slices.Collect(t.Tokens()) {
+		if tables.SameName(k.By, tables.ClientPrefix+peer.Name) {
+			t.DeleteToken(k)
+		}
+	}
+}
+
+// stopInvitations deletes all tokens, and all API clients that can create tokens. A thief may have enrolled further clients
+// under any name, and would enroll new ones faster than an operator can remove them one by one.
+func stopInvitations(t *tables.Tx) {
+	t.DeleteTokens()
+	for _, peer := range slices.Collect(t.Peers()) {
+		if peer.Role == tables.RoleClient {
+			t.DeletePeer(peer)
+		}
+	}
+}
+
 // joinFrontend adds a peer that shows a token, the secret invitation of an administrator. A peer that did
-// not get the answer can repeat the command without using up the token, until it has renewed its
+// not get the answer can repeat the command with the same key without using up the token, until it has renewed its
 // certificate or the token has expired. If known is true, peer is the existing row with this name.
 func joinFrontend(t *tables.Tx, c command.FrontendChange, peer tables.Peer, known bool) command.Answer {
 	token, ok := t.Token(c.Token)
-	joinedWithToken := known && peer.Token == c.Token && peer.Renewed == 0
+	joinedWithToken := known && peer.Token == c.Token && peer.Key == c.Key && peer.Renewed == 0
 	isRepeated := joinedWithToken && ok && t.Now() < token.Until
 	switch {
 	case c.Name == "" || c.Serial == "":
@@ -74,7 +100,7 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, peer tables.Peer, know
 	if !isRepeated {
 		token.Uses--
 		t.PutToken(token)
-		peer = tables.Peer{Joined: t.Now()}
+		peer = tables.Peer{Joined: t.Now(), Key: c.Key, InvitedBy: token.By}
 		if c.Client {
 			peer.Role = token.Role
 		}

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -18,6 +19,19 @@ import (
 // addToken applies TokenAdd. It also removes expired tokens.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
+	if c.Revoke {
+		t.DeleteToken(row)
+		return command.Answer{Count: 1}
+	}
+	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
+		// A member has the key of the CA, so a client must not be able to become one.
+		if c.Role == tables.RoleMember {
+			return command.Refuse(550, "5.7.1", "a client cannot create a token for a member; run this command on a member")
+		}
+		if _, known := t.Peer(name); !known { // removed while its request was under way
+			return command.Refuse(550, "5.7.1", "%s is not an enrolled client", name)
+		}
+	}
 	if c.Replace != "" {
 		if c.Role != tables.RoleMember {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
@@ -63,7 +77,7 @@ func describeToken(c command.TokenAdd) string {
 // addMember applies MemberAdd. A host that did not get the answer repeats the command, so its row may exist already.
 // Such a repetition is accepted until the member has started for the first time. It still needs a token that has not
 // expired, because otherwise anybody could get a certificate of this member, whose ID and name are not secret. With
-// the same token as before, the repetition does not count as another use.
+// the same token and key as before, the repetition does not count as another use.
 func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	if c.Member.ID == 0 || c.Member.Name == "" {
 		return command.Refuse(501, "5.5.4", "a member needs an id and a name")
@@ -72,7 +86,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	old, known := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
 	isRepeated := known && old.Name == c.Member.Name && notStarted
-	sameToken := isRepeated && old.Token != nil && *old.Token == c.Token
+	sameToken := isRepeated && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
 	isUsable := ok && (k.Uses >= 1 || sameToken)
 	switch {
 	case !isUsable:
@@ -81,6 +95,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
 	case k.Role != tables.RoleMember:
 		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
+	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
+		return command.Refuse(450, "4.3.2", "the member that was asked does not know the new CA yet; try again")
 	}
 	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
 	if sameToken || isRepeated && !replacesOther {
@@ -108,6 +124,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		SMTP:       c.Member.SMTP,
 		Host:       c.Member.Host,
 		Serial:     c.Member.Serial,
+		Key:        c.Member.Key,
+		NewSecret:  c.Member.NewSecret,
 		JoinedFrom: c.Member.JoinedFrom,
 		Since:      t.Now(),
 		Joined:     t.Now(),
@@ -130,6 +148,7 @@ func updateNewMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k table
 		m.Token = &c.Token
 	}
 	m.Addr, m.Serial = c.Member.Addr, c.Member.Serial
+	m.Key, m.NewSecret = c.Member.Key, c.Member.NewSecret
 	m.SMTP, m.Host, m.Site = c.Member.SMTP, c.Member.Host, c.Member.Site
 	t.PutMember(m)
 	return command.Answer{}

@@ -33,8 +33,8 @@ func TestNewMemberSetsOnlyItsOwnProperties(t *testing.T) {
 	defer v.Close()
 	got, _ := v.Member(sent.ID)
 	want := tables.Member{ID: sent.ID, Name: "sent", Site: "sent", Addr: "sent", SMTP: "sent", Host: "sent", Serial: "sent",
-		JoinedFrom: "sent", // the member that admits the host sets it
-		Since:      m.now, Joined: m.now, Token: &[32]byte{2}}
+		JoinedFrom: "sent", Key: "sent", // the member that admits the host sets them
+		Since: m.now, Joined: m.now, Token: &[32]byte{2}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("the row is\n%+v, want\n%+v", got, want)
 	}

@@ -82,7 +82,21 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		By:     cmp.Or(c.By, m.By),
 		Reason: cmp.Or(c.Reason, m.Reason),
 	})
+	if c.Stolen {
+		recordTheft(t, m)
+	}
 	return command.Answer{Count: 1}
+}
+
+// recordTheft notes that a thief has the disk of a member, and keeps the thief from inviting further hosts.
+func recordTheft(t *tables.Tx, m tables.Member) {
+	b, _ := t.Boundary()
+	b.Theft = &tables.Theft{Member: m.Name}
+	if b.Rotation != nil {
+		b.Theft.KnownPin = b.Rotation.Pin
+	}
+	t.PutBoundary(b)
+	stopInvitations(t)
 }
 
 // checkRemaining refuses to remove a voter if the running voters would not be a

@@ -492,7 +492,9 @@ func (w *world) generation() {
 	w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{7}, Role: "frontend", Until: begin.Add(24 * time.Hour * 365), Uses: 2})
 	w.do(command.KindFrontend, command.FrontendChange{Op: []ops.Op{ops.Join, ops.Renew, ops.Trust, ops.Remove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
 		Serial: serials[w.rng.IntN(4)], PreviousSerial: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
-	w.do(command.KindCA, command.CAChange{Op: []ops.Op{ops.Rotate, ops.Use, ops.Finish}[w.rng.IntN(3)], Pin: []string{"old", "new"}[w.rng.IntN(2)], CA: []byte{1}, CAKey: []byte{2}, Now: w.chance(2)})
+	w.do(command.KindCA, command.CAChange{Op: []ops.Op{ops.Rotate, ops.Use, ops.Finish}[w.rng.IntN(3)],
+		Pin: []string{"old", "new"}[w.rng.IntN(2)],
+		CA:  []byte{1}, CAKey: []byte{2}, Now: w.chance(2), Secrets: map[string][]byte{"": {3}}})
 }
 
 func (w *world) memberRow(id mail.MemberID) (tables.Member, bool) {

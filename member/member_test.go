@@ -435,7 +435,12 @@ func TestJoinCanBeRepeated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, csr, err := pki.NewRequest(rand.Reader)
+	keyPEM, readErr := os.ReadFile(filepath.Join(datadir.IdentityDir(c.Dir), "pending-key.pem"))
+	key, err := pki.ParseKey(keyPEM)
+	if err = errors.Join(readErr, err); err != nil {
+		t.Fatal(err)
+	}
+	csr, err := pki.RequestFor(key, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}

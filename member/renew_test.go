@@ -6,6 +6,8 @@ import (
 	"crypto"
 	"crypto/rand"
 	"crypto/x509"
+	"errors"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"mailraft/cluster/port"
 	"mailraft/fsm/command"
 	"mailraft/internal/files"
+	"mailraft/internal/mail/ops"
 	"mailraft/member/datadir"
 )
 
@@ -24,8 +27,9 @@ func (h *testBoundary) ca() *pki.CA {
 	v := m.fsm.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	ca, err := pki.OpenCA(b.CA, b.CAKey, m.id.Secret())
-	if err != nil {
+	secret, readErr := os.ReadFile(m.id.Path(datadir.FileSecret))
+	ca, err := pki.OpenCA(b.CA, b.CAKey, secret)
+	if err = errors.Join(readErr, err); err != nil {
 		h.t.Fatal(err)
 	}
 	return ca
@@ -136,5 +140,39 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 			}
 			return strings.Contains(err.Error(), "was removed")
 		})
+	}
+}
+
+// A member is away while a rotation of the CA begins, and while another member joins and becomes the leader. The member
+// must accept this leader, which it does not know. Both must get the secret of the new CA, although the rotation has
+// reached neither of them directly.
+func TestAbsentAndNewMembersGetTheNewSecret(t *testing.T) {
+	const away = 2
+	h := newTestBoundary(t, 3)
+	h.stop(away)
+	rotation, err := h.members[0].authority.NewCA()
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.propose(command.KindCA, rotation)
+	newcomer := h.configure()
+	h.join(newcomer)
+	leader := h.members[newcomer].id.ID
+	h.until("the new member leads", func() bool {
+		id, err := h.members[0].TransferLeader(h.ctx, leader)
+		return err == nil && id == leader
+	})
+	h.start(away)
+	h.until("all members have a certificate from the new CA", func() bool {
+		v := h.members[0].fsm.View()
+		defer v.Close()
+		_, isBehind := v.BehindCA(ops.Finish, rotation.Pin)
+		return !isBehind
+	})
+	for _, m := range h.members {
+		secret, readErr := os.ReadFile(m.id.Path(datadir.FileSecret))
+		if _, err := pki.OpenCA(rotation.CA, rotation.CAKey, secret); err != nil {
+			t.Errorf("the secret on the disk of %s does not open the new CA: %v", m.cfg.Name, errors.Join(readErr, err))
+		}
 	}
 }

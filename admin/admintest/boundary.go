@@ -259,7 +259,8 @@ func (b *Boundary) Reports(context.Context) api.Reports {
 func (b *Boundary) Ready() []api.Check { return b.Checks }
 
 func (b *Boundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: ops.Rotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: ops.Rotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key"),
+		Secrets: map[string][]byte{"": []byte("secret")}}, nil // the members of tests have no keys
 }
 
 func (b *Boundary) CAEnd(der []byte) (string, mail.Time) { return string(der), b.CAExpires }

@@ -85,6 +85,15 @@ type MemberOrder struct {
 	Dead    bool   `json:"dead,omitempty"`
 	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that messages are lost with it
 	Address string `json:"address,omitempty"` // set: new cluster address
+	// remove: a thief has its disk; implies now, and also removes all tokens and all clients of the role client
+	Stolen bool `json:"stolen,omitempty"`
+}
+
+// PeerOrder is the body of POST /v1/frontends/{name}/{op}.
+type PeerOrder struct {
+	Order
+	// a thief has its key; for the role client, this also removes all tokens and all other clients of that role
+	Stolen bool `json:"stolen,omitempty"`
 }
 
 // LeaderOrder is the body of POST /v1/leader.
@@ -126,6 +135,15 @@ type Token struct {
 	Lifetime mail.Duration `json:"lifetime"`
 	// cluster address of the member that replies, where the new host can join
 	Address string `json:"address,omitempty"`
+}
+
+// TokenInfo describes a token that can still be used. It does not contain the token.
+type TokenInfo struct {
+	ID    string    `json:"id"`
+	Role  TokenRole `json:"role"`
+	Uses  int       `json:"uses"` // how often it can still be used
+	Until mail.Time `json:"until"`
+	By    string    `json:"by"` // operator who created it
 }
 
 // Hashes is the reply of POST /v1/state/hash.

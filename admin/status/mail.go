@@ -111,9 +111,17 @@ func (j *judgement) judgeBoundary() {
 			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}},
 		})
 	}
+	replaceCA := api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"}
+	showRotation := api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"}
+	if b.StolenMember != "" {
+		remedy := replaceCA
+		if b.CARotationSince != 0 {
+			remedy = showRotation
+		}
+		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), remedy)
+	}
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires),
-			api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"})
+		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
 	}
 	for _, f := range j.frontends { // a front end with an expired certificate cannot connect, and so cannot report it
 		if isFrontend := f.Role == ""; isFrontend && j.now.Sub(max(f.Joined, f.Renewed)) > frontendLife {
@@ -123,8 +131,7 @@ func (j *judgement) judgeBoundary() {
 		}
 	}
 	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
-		j.warn("a rotation of the CA is not finished, and the old CA is still trusted",
-			api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"})
+		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)
 	}
 }
 

@@ -147,6 +147,9 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	if v.Tables.Applied().Time < b.GraceUntil {
 		info.GraceUntil = b.GraceUntil
 	}
+	if b.Theft != nil {
+		info.StolenMember = b.Theft.Member
+	}
 	if b.Rotation != nil {
 		info.CARotationSince = b.Rotation.Since
 	}

@@ -22,6 +22,8 @@ const (
 	FileKey  = "key.pem"
 	FileCert = "cert.pem"
 	FileCA   = "ca.pem"
+
+	filePendingKey = "pending-key.pem" // of a host that has asked to join, until it has its certificate
 )
 
 // Credentials are the key, the certificate and the trusted CAs of a member, a front end or a client of
@@ -33,9 +35,10 @@ type Credentials struct {
 }
 
 // Join gets a certificate for a new key from the member at addr, and stores the credentials in dir.
-// It sets r.CSR. A join can be repeated with another key, because the boundary does not record keys.
+// It sets r.CSR. The old credentials in dir stay if the member refuses.
 func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Response, error) {
-	key, csr, err := pki.NewRequest(rand.Reader)
+	pending := filepath.Join(dir, filePendingKey)
+	key, csr, err := pendingRequest(pending)
 	if err != nil {
 		return Response{}, err
 	}
@@ -51,7 +54,24 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 	if response.OtherCA != nil {
 		issued.CAs = append(issued.CAs, response.OtherCA)
 	}
-	return response, writeRenewal(dir, issued)
+	if err := writeRenewal(dir, issued); err != nil {
+		return response, err
+	}
+	return response, os.Remove(pending)
+}
+
+// pendingRequest returns the key with which this host asks to join, and a certificate request for it. The key is saved
+// at path first. If the answer gets lost, the boundary accepts the used token again only with the same key.
+func pendingRequest(path string) (key, csr []byte, err error) {
+	key, _ = os.ReadFile(path) // ParseKey fails if the file is missing
+	if signer, err := pki.ParseKey(key); err == nil {
+		csr, err = pki.RequestFor(signer, rand.Reader)
+		return key, csr, err
+	}
+	if key, csr, err = pki.NewRequest(rand.Reader); err != nil {
+		return nil, nil, err
+	}
+	return key, csr, files.WriteFile(path, key)
 }
 
 // Open reads the credentials in a directory.

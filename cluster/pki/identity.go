@@ -42,9 +42,10 @@ type Identity struct {
 	Member   mail.MemberID // 0 unless the role is RoleMember
 	Name     string
 	Serial   string // serial number of the certificate, 32 hexadecimal digits
+	Key      string // public key of the certificate, as text
 }
 
-// String returns the identity as a URI, without the serial number.
+// String returns the identity as a URI, without the serial number and the key.
 func (id Identity) String() string { return id.uri().String() }
 
 func (id Identity) uri() *url.URL {
@@ -126,5 +127,6 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 		return Identity{}, err
 	}
 	id.Serial = fmt.Sprintf("%032x", cert.SerialNumber)
+	id.Key = text.EncodeToString(cert.RawSubjectPublicKeyInfo)
 	return id, nil
 }

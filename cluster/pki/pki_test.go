@@ -63,7 +63,7 @@ func TestCertificateContainsTheIdentity(t *testing.T) {
 		if len(got.Serial) != 32 {
 			t.Errorf("serial %q", got.Serial)
 		}
-		got.Serial = ""
+		got.Serial, got.Key = "", ""
 		if got != id {
 			t.Errorf("got %+v, want %+v", got, id)
 		}

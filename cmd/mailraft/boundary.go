@@ -24,12 +24,23 @@ func boundaryCommand() *cli.Command {
 			boundaryEventsCommand(),
 			boundaryInitCommand(),
 			boundaryTokenCommand(),
+			{Name: "tokens", Usage: "list the tokens that can be used", Flags: memberFlags(), Action: askMember(noArguments, listTokens)},
+			{
+				Name:      "revoke",
+				Usage:     "make a token invalid; hosts that have joined with it keep their access",
+				ArgsUsage: "ID",
+				Flags:     memberChangeFlags(),
+				Action: askMember(oneArgument, func(s *session) error {
+					return s.sendChange(apiPath("tokens", s.Args().First(), "revoke"), nil, s.newOrder())
+				}),
+			},
 			boundaryJoinCommand(),
 			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
 				nowFlag("two other members that can accept mail")),
 			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
 			memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
 				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
+				boolFlag("stolen", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
 				boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
 				consentFlag("member", "content is lost that only this member has")),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
@@ -145,6 +156,17 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 	if token.Role == api.TokenMailbox {
 		fmt.Fprintln(w, "\nFor a pair of Dovecot servers, paste it when \"mailraft dovecot setup\" asks for it instead.")
 	}
+}
+
+func listTokens(s *session) error {
+	return printList(s, apiPath("tokens"), nil, listing[api.TokenInfo]{
+		noun:   "token",
+		header: "id\trole\tuses left\tvalid until\tcreated by",
+		id:     func(k api.TokenInfo) string { return k.ID },
+		row: func(_ mail.Time, k api.TokenInfo) []string {
+			return []string{k.ID, string(k.Role), fmt.Sprint(k.Uses), formatTime(k.Until), orDash(k.By)}
+		},
+	})
 }
 
 func countTimes(n int) string {

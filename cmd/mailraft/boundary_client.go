@@ -128,11 +128,11 @@ func boundaryClientCommand() *cli.Command {
 	return accessCommand("client", "command line client", func(s *session) error {
 		return printList(s, apiPath("clients"), nil, listing[api.FrontendInfo]{
 			noun:   "client",
-			header: "client\trole\tjoined\tserial number",
+			header: "client\trole\tjoined\tserial number\tinvited by",
 			id:     func(f api.FrontendInfo) string { return f.Name },
 			row: func(now mail.Time, f api.FrontendInfo) []string {
-				return []string{f.Name, string(f.Role), formatAge(now, f.Joined), f.Serial}
+				return []string{f.Name, string(f.Role), formatAge(now, f.Joined), f.Serial, orDash(f.InvitedBy)}
 			},
 		})
-	})
+	}, boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role"))
 }

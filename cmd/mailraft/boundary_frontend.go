@@ -13,10 +13,10 @@ func boundaryFrontendCommand() *cli.Command {
 	return accessCommand("frontend", "front end", func(s *session) error {
 		return printList(s, apiPath("frontends"), nil, listing[api.FrontendInfo]{
 			noun:   "front end",
-			header: "front end\tsite\tjoined\trenewed\tserial number",
+			header: "front end\tsite\tjoined\trenewed\tserial number\tinvited by",
 			id:     func(f api.FrontendInfo) string { return f.Name },
 			row: func(now mail.Time, f api.FrontendInfo) []string {
-				return []string{f.Name, orDash(f.Site), formatAge(now, f.Joined), formatAge(now, f.Renewed), f.Serial}
+				return []string{f.Name, orDash(f.Site), formatAge(now, f.Joined), formatAge(now, f.Renewed), f.Serial, orDash(f.InvitedBy)}
 			},
 		})
 	})
@@ -24,7 +24,7 @@ func boundaryFrontendCommand() *cli.Command {
 
 // accessCommand returns the commands for one kind of host that has access to the boundary without being a member:
 // front ends, or command line clients. The API removes both kinds by the same route.
-func accessCommand(name, host string, list func(*session) error) *cli.Command {
+func accessCommand(name, host string, list func(*session) error, removeFlags ...cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name:  name,
 		Usage: "list " + host + "s, or end their access",
@@ -39,9 +39,10 @@ func accessCommand(name, host string, list func(*session) error) *cli.Command {
 				Name:      "remove",
 				Usage:     "end the access of a " + host + " immediately; it needs a new token to return",
 				ArgsUsage: "NAME",
-				Flags:     memberChangeFlags(),
+				Flags:     memberChangeFlags(removeFlags...),
 				Action: askMember(oneArgument, func(s *session) error {
-					return s.sendChange(apiPath("frontends", s.Args().First(), "remove"), nil, s.newOrder())
+					order := api.PeerOrder{Order: s.newOrder(), Stolen: s.Bool("stolen")}
+					return s.sendChange(apiPath("frontends", s.Args().First(), "remove"), nil, order)
 				}),
 			},
 		},

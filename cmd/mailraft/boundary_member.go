@@ -31,6 +31,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			order := api.MemberOrder{
 				Order:   s.newOrder(),
 				Now:     s.Bool("now"),
+				Stolen:  s.Bool("stolen"),
 				Dead:    s.Bool("dead"),
 				Consent: s.String("consent"),
 				Address: s.String("address"),

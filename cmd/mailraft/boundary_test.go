@@ -281,7 +281,8 @@ func (b *testBoundary) Ready() []api.Check {
 
 // NewCA returns a CA whose certificate consists of its pin. See CAExpires.
 func (b *testBoundary) NewCA() (command.CAChange, error) {
-	return command.CAChange{Op: ops.Rotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key")}, nil
+	return command.CAChange{Op: ops.Rotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key"),
+		Secrets: map[string][]byte{"": []byte("secret")}}, nil // the members of tests have no keys
 }
 
 func (b *testBoundary) CAEnd(der []byte) (string, mail.Time) {

@@ -26,6 +26,8 @@ type CAChange struct {
 	Now         bool   `cbor:"6,keyasint,omitempty"` // do not wait for members that have not completed the previous step
 	By          string `cbor:"7,keyasint,omitempty"`
 	Reason      string `cbor:"8,keyasint,omitempty"`
+	// Secrets has, for rotate, the secret that opens CAKey. It is encrypted for each member, and listed by Member.Key.
+	Secrets map[string][]byte `cbor:"9,keyasint,omitempty"`
 }
 
 // MemberCert records that a member has renewed its certificate, and which CA it
@@ -54,6 +56,8 @@ type FrontendChange struct {
 	// SigningCA and TrustedCA: see MemberCert. Only join and trust set them.
 	SigningCA string `cbor:"10,keyasint,omitempty"`
 	TrustedCA string `cbor:"11,keyasint,omitempty"`
+	Key       string `cbor:"12,keyasint,omitempty"` // join: public key of the certificate
+	Stolen    bool   `cbor:"13,keyasint,omitempty"` // remove: a thief has its key
 }
 
 // What returns "client" or "front end", for messages to the operator.

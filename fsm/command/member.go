@@ -19,6 +19,7 @@ type TokenAdd struct {
 	Replace string `cbor:"5,keyasint,omitempty"`
 	By      string `cbor:"6,keyasint,omitempty"` // operator who has created it
 	Reason  string `cbor:"7,keyasint,omitempty"` // only for the events of the boundary
+	Revoke  bool   `cbor:"8,keyasint,omitempty"` // delete the token with this hash instead
 }
 
 // MemberAdd adds a member that has presented a token. The member is down until
@@ -83,6 +84,7 @@ type MemberRemove struct {
 	Now    bool          `cbor:"2,keyasint,omitempty"`
 	By     string        `cbor:"3,keyasint,omitempty"`
 	Reason string        `cbor:"4,keyasint,omitempty"`
+	Stolen bool          `cbor:"5,keyasint,omitempty"` // with Now: a thief has its disk
 }
 
 // VotersChange announces a new set of voters, with one voter more or less, before the

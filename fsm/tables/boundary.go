@@ -66,6 +66,15 @@ type Boundary struct {
 	// nil.
 	Rollback *Rollback `cbor:"29,keyasint,omitempty"`
 	Format   uint64    `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
+	Theft    *Theft    `cbor:"50,keyasint,omitempty"` // nil unless a thief has the key of a CA that is still trusted
+}
+
+// Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates
+// until a rotation is finished that has begun after the removal of the member.
+type Theft struct {
+	Member string `cbor:"1,keyasint"` // name
+	// KnownPin identifies the new CA of a rotation that was under way. The thief has the key of this CA too.
+	KnownPin string `cbor:"2,keyasint,omitempty"`
 }
 
 // Boundary returns the row about the boundary. ok is false before the boundary was

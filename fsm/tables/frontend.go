@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"encoding/hex"
 	"iter"
 	"slices"
 	"strings"
@@ -12,8 +13,7 @@ import (
 // hosts may join. Both are replicated, so that every member admits and refuses the same hosts.
 
 // Peer is a front end (an SMTP proxy), or a client of the admin API, that may connect. Its certificate
-// must have one of the serial numbers in this row, so removing the row shuts it out at once. Members need
-// no such row, because former members are recorded instead.
+// must have the key and one of the serial numbers in this row, so removing the row shuts it out at once.
 type Peer struct {
 	Name   string `cbor:"1,keyasint" json:"name"`
 	Site   string `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
@@ -30,7 +30,13 @@ type Peer struct {
 	// newest CA that it trusts. For an API client both are from when it joined.
 	SigningCA string `cbor:"9,keyasint,omitempty" json:"signing_ca,omitempty"`
 	TrustedCA string `cbor:"10,keyasint,omitempty" json:"trusted_ca,omitempty"`
+	Key       string `cbor:"11,keyasint,omitempty" json:"-"`                    // public key in all its certificates
+	InvitedBy string `cbor:"12,keyasint,omitempty" json:"invited_by,omitempty"` // operator who created its token
 }
+
+// ClientPrefix stands before the name of an API client wherever the client is recorded as the operator. The name of a
+// Unix user cannot contain a colon, so a client cannot pass for a user on a member.
+const ClientPrefix = "client:"
 
 // Role is what a host may do after it has joined with a token.
 type Role string
@@ -96,6 +102,9 @@ type Token struct {
 	Replace mail.MemberID `cbor:"5,keyasint,omitempty"` // member that may join again with an empty disk
 	By      string        `cbor:"6,keyasint,omitempty"` // operator who has created it
 }
+
+// ID returns a short name for the token, from which its secret cannot be computed.
+func (k *Token) ID() string { return hex.EncodeToString(k.Hash[:6]) }
 
 // Token returns a token by the hash of its secret.
 func (t Tables) Token(hash [32]byte) (k Token, ok bool) {

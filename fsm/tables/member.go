@@ -60,6 +60,10 @@ type Member struct {
 	JoinedFrom     string `cbor:"30,keyasint,omitempty"` // network address from which it joined
 	InvitedBy      string `cbor:"31,keyasint,omitempty"` // operator who created its token
 	TakenOver      int    `cbor:"32,keyasint,omitempty"` // active messages that got another owner in the current or last takeover
+	// Key is the public key in all certificates of the member. A certificate with its ID and another key is forged.
+	Key string `cbor:"33,keyasint,omitempty"`
+	// NewSecret opens the key of the CA from the last rotation. It is encrypted for Key.
+	NewSecret []byte `cbor:"34,keyasint,omitempty"`
 }
 
 // InService reports whether the member can be given messages: it is up, and is not being

@@ -114,7 +114,7 @@ var outageControls = []control{
 		[]string{"TestOnePeerCannotStopAMajority"}, "the image of a drill stops a working majority"},
 	{build.Edit{File: "member/peering/condition.go", Old: "p.knowsMore && !self.served", New: "p.knowsMore"},
 		[]string{"TestOnePeerCannotStopAMajority"}, "one peer ends the votes of a working majority"},
-	{build.Edit{File: "member/peering/greeter.go", Old: " && !p.isFormer", New: ""},
+	{build.Edit{File: "member/peering/greeter.go", Old: " && !p.isSuspect", New: ""},
 		[]string{"TestDecide"}, "a removed member makes the others wait for an operator"},
 	{build.Edit{File: "cluster/repair/supply.go", Old: "absent[id] = c.ID", New: "_ = id"},
 		[]string{"TestSupply"}, "salvage skips the only copy of a message"},

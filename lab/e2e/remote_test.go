@@ -50,10 +50,11 @@ func (b *boundary) checkClientRights() (tokens []string) {
 	want("looks", 77, "neither changes nor reading mail", "config", "set", "failover-after=31s")
 	want("looks", 77, "neither changes nor reading mail", "boundary", "token")
 	want("looks", 77, "neither changes nor reading mail", "snapshot", "save", filepath.Join(dir, "all"))
+	want("looks", 77, "neither changes nor reading mail", "database", "verify", "DB1")
 	want("changes", 0, "", "config", "set", "failover-after=31s", "--reason", "from afar")
 	b.eventually("the log names the client that made the change", func() error {
 		text, err := os.ReadFile(filepath.Join(b.Members[0].Dir, "mailraft.log"))
-		if err == nil && !strings.Contains(string(text), `"by":"changes"`) {
+		if err == nil && !strings.Contains(string(text), `"by":"client:changes"`) {
 			err = errNotYet
 		}
 		return err

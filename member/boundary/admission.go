@@ -63,11 +63,18 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 		return enroll.Response{}, datadir.ErrTooOld
 	}
 	who := pki.Identity{Role: pki.RoleMember, Member: req.Member.ID, Name: req.Member.Name}
-	cert, serial, err := auth.issue(&b, req.CSR, who, auth.certTime())
+	cert, issued, err := auth.issue(&b, req.CSR, who, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
-	req.Member.Serial = serial
+	req.Member.Serial, req.Member.Key = issued.Serial, issued.Key
+	response := newJoinResponse(&b, at, cert)
+	if _, response.Secret, err = auth.openCA(&b); err != nil {
+		return enroll.Response{}, err
+	}
+	if req.Member.NewSecret, err = auth.shareNewSecret(&b, issued.Key); err != nil {
+		return enroll.Response{}, err
+	}
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
@@ -83,9 +90,19 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 		return enroll.Response{}, errors.New(a.Refused.Text)
 	}
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
-	response := newJoinResponse(&b, at, cert)
-	response.Secret = auth.Identity.Secret()
 	return response, nil
+}
+
+// shareNewSecret encrypts the secret of the new CA for a member that joins during a rotation. It returns nil at other times.
+func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, error) {
+	if b.Rotation == nil {
+		return nil, nil
+	}
+	secret, err := auth.openNewSecret()
+	if err != nil {
+		return nil, err
+	}
+	return pki.SealSecret(secret, key)
 }
 
 // newJoinResponse returns what every new member, front end and client receives. b is the boundary at the log index at.
@@ -112,7 +129,7 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 	if req.Client != "" {
 		name, role = req.Client, pki.RoleClient
 	}
-	cert, serial, err := auth.issue(&b, req.CSR, pki.Identity{Role: role, Name: name}, auth.certTime())
+	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: role, Name: name}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
@@ -123,7 +140,8 @@ func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error
 		Op:        ops.Join,
 		Name:      name,
 		Site:      req.Site,
-		Serial:    serial,
+		Serial:    issued.Serial,
+		Key:       issued.Key,
 		Token:     token.Hash(),
 		Client:    req.Client != "",
 		SigningCA: signer,

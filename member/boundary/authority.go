@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"mailraft/cluster"
@@ -32,7 +33,8 @@ import (
 // During a rotation, two CAs are trusted: Boundary.CA, which signs, and Boundary.Rotation.CA.
 type Authority struct {
 	AuthorityConfig
-	ctx context.Context // ends when the member stops
+	ctx      context.Context // ends when the member stops
+	secretMu sync.Mutex      // held while the secret of Identity is read or replaced
 }
 
 // AuthorityConfig contains what an Authority needs from its member.
@@ -50,10 +52,11 @@ func NewAuthority(ctx context.Context, c AuthorityConfig) *Authority {
 	return &Authority{AuthorityConfig: c, ctx: ctx}
 }
 
-// NewCA creates a new CA for the boundary. Its key is encrypted with the secret that
-// all members have.
+// NewCA creates a new CA for the boundary. Its key is encrypted with a new secret, and
+// that secret is encrypted for each present member.
 func (auth *Authority) NewCA() (c command.CAChange, err error) {
-	b := auth.State.Settings().Boundary
+	settings := auth.State.Settings()
+	b := settings.Boundary
 	if b.CA == nil {
 		return c, errors.New("the state has no CA yet")
 	}
@@ -61,9 +64,19 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if err != nil {
 		return c, err
 	}
-	sealed, err := ca.Seal(auth.Identity.Secret())
+	secret := pki.NewSecret()
+	sealed, err := ca.Seal(secret)
 	if err != nil {
 		return c, err
+	}
+	secrets := map[string][]byte{}
+	for _, m := range settings.Members {
+		if m.Retired != 0 {
+			continue
+		}
+		if secrets[m.Key], err = pki.SealSecret(secret, m.Key); err != nil {
+			return c, err
+		}
 	}
 	return command.CAChange{
 		Op:          ops.Rotate,
@@ -71,7 +84,34 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 		PreviousPin: pki.Pin(b.CA),
 		CA:          ca.Cert(),
 		CAKey:       sealed,
+		Secrets:     secrets,
 	}, nil
+}
+
+// openCA returns the CA that signs in the boundary b, and the secret that opens its key. When a new CA has begun to sign,
+// openCA replaces the secret on disk.
+func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, err error) {
+	auth.secretMu.Lock()
+	defer auth.secretMu.Unlock()
+	secret = auth.Identity.Secret()
+	if ca, err = pki.OpenCA(b.CA, b.CAKey, secret); err == nil {
+		return ca, secret, nil
+	}
+	if secret, err = auth.openNewSecret(); err != nil {
+		return nil, nil, err
+	}
+	if ca, err = pki.OpenCA(b.CA, b.CAKey, secret); err != nil {
+		return nil, nil, err
+	}
+	return ca, secret, auth.Identity.SetSecret(secret)
+}
+
+// openNewSecret decrypts the secret that the last rotation has stored for this member.
+func (auth *Authority) openNewSecret() ([]byte, error) {
+	v := auth.State.View()
+	defer v.Close()
+	self, _ := v.Member(auth.Identity.ID)
+	return pki.OpenSecret(self.NewSecret, auth.Identity.Credentials().Cert.PrivateKey)
 }
 
 // CAEnd returns the pin of a CA certificate, which is a hash that identifies the CA, and when the certificate expires.
@@ -111,31 +151,31 @@ func (auth *Authority) certTime() time.Time {
 }
 
 // issue signs a certificate request with the current CA of the boundary b. It sets who.Boundary.
-func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, now time.Time) (cert []byte, serial string, err error) {
-	ca, err := pki.OpenCA(b.CA, b.CAKey, auth.Identity.Secret())
+func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, now time.Time) ([]byte, pki.Identity, error) {
+	ca, _, err := auth.openCA(b)
 	if err != nil {
-		return nil, "", err
+		return nil, who, err
 	}
 	who.Boundary = b.Boundary
 	return issueCertificate(ca, csr, who, now)
 }
 
-// issueCertificate signs a certificate request. The state records the serial number of the certificate.
-func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (cert []byte, serial string, err error) {
+// issueCertificate signs a certificate request. It also returns who with the serial number and the key, which the state records.
+func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (cert []byte, issued pki.Identity, err error) {
 	life := pki.CertLife
 	if who.Role == pki.RoleClient {
 		life = pki.ClientLife
 	}
 	cert, err = ca.Issue(csr, who, now, life)
 	if err != nil {
-		return nil, "", err
+		return nil, who, err
 	}
 	parsed, err := x509.ParseCertificate(cert)
 	if err != nil {
-		return nil, "", fmt.Errorf("read certificate: %w", err)
+		return nil, who, fmt.Errorf("read certificate: %w", err)
 	}
-	issued, err := pki.IdentityOf(parsed)
-	return cert, issued.Serial, err
+	issued, err = pki.IdentityOf(parsed)
+	return cert, issued, err
 }
 
 // memberIdentity returns what the certificate of a member says about the member.

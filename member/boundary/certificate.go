@@ -77,14 +77,14 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 	if err != nil {
 		return err
 	}
-	cert, serial, err := auth.issue(&b, req.CSR, memberIdentity(auth.Identity), now)
+	cert, issued, err := auth.issue(&b, req.CSR, memberIdentity(auth.Identity), now)
 	if err != nil {
 		return err
 	}
 	if err := auth.Identity.SetCertificate(cert); err != nil {
 		return err
 	}
-	auth.Logger.Info("certificate renewed", "serial", serial, "expires", auth.Identity.Credentials().Cert.Leaf.NotAfter)
+	auth.Logger.Info("certificate renewed", "serial", issued.Serial, "expires", auth.Identity.Credentials().Cert.Leaf.NotAfter)
 	return nil
 }
 

@@ -82,13 +82,15 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
-	cert, serial, err := issueCertificate(ca, csr, memberIdentity(id), cluster.WallTime())
+	cert, issued, err := issueCertificate(ca, csr, memberIdentity(id), cluster.WallTime())
 	if err != nil {
 		return nil, err
 	}
+	row := memberRow(&c, id.ID)
+	row.Serial, row.Key = issued.Serial, issued.Key
 	return &Founder{
 		Identity: id,
-		Row:      memberRow(&c, id.ID, serial),
+		Row:      row,
 		CA:       ca.Cert(),
 		CAKey:    sealed,
 		Files: map[string][]byte{
@@ -126,15 +128,14 @@ func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
 }
 
 // memberRow returns the row that describes this member in the replicated state.
-func memberRow(c *config.Config, id mail.MemberID, serial string) tables.Member {
+func memberRow(c *config.Config, id mail.MemberID) tables.Member {
 	return tables.Member{
-		ID:     id,
-		Name:   c.Name,
-		Site:   c.Site,
-		Addr:   c.Cluster.Advertise,
-		SMTP:   c.SMTP.MX(),
-		Host:   c.Hostname,
-		Serial: serial,
+		ID:   id,
+		Name: c.Name,
+		Site: c.Site,
+		Addr: c.Cluster.Advertise,
+		SMTP: c.SMTP.MX(),
+		Host: c.Hostname,
 	}
 }
 
@@ -187,8 +188,7 @@ func newCA(boundary string) (ca *pki.CA, sealed, secret []byte, err error) {
 	if ca, err = pki.NewCA(boundary, cluster.WallTime(), rand.Reader); err != nil {
 		return nil, nil, nil, err
 	}
-	secret = make([]byte, 32)
-	_, _ = rand.Read(secret)
+	secret = pki.NewSecret()
 	sealed, err = ca.Seal(secret)
 	return ca, sealed, secret, err
 }

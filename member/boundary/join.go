@@ -36,7 +36,7 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	if err != nil {
 		return nil, err
 	}
-	request := enroll.Request{Member: memberRow(&c, id.ID, ""), Format: fsm.Format}
+	request := enroll.Request{Member: memberRow(&c, id.ID), Format: fsm.Format}
 	a, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
 	if err != nil {
 		return nil, err

@@ -18,7 +18,8 @@ import (
 var ErrFormer = errors.New("is no longer a member of this boundary")
 
 // Peers decides which members, front ends and API clients may connect to this member. A valid certificate is not
-// enough, because it stays valid after its owner was removed. So Peers also looks the owner up in the replicated state.
+// enough, because it stays valid after its owner was removed. And the thief of a member's disk can sign
+// certificates with any name. So the replicated state must list the owner, with the key of the certificate.
 type Peers struct {
 	state  *fsm.FSM
 	accept func(mail.MemberID) error
@@ -32,8 +33,9 @@ func NewPeers(state *fsm.FSM, accept func(mail.MemberID) error) *Peers {
 
 // Allow returns an error if the other side of a connection on the cluster port must not use a
 // protocol. The port calls it in every handshake, whichever side opened the connection.
-// Removed members can still open Raft connections, because they learn there why they are
-// refused.
+//
+// Members that the state does not list can still open Raft connections, where package peering decides. A removed
+// member learns there why it is refused. An unknown member may be a leader that has joined while this one was away.
 func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	switch {
 	case peer.Role == pki.RoleFrontend:
@@ -41,19 +43,31 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	case peer.Role == pki.RoleClient:
 		_, err := p.ClientRole(peer)
 		return err
-	case protocol == port.Raft:
+	}
+	settings := p.state.Settings()
+	row := settings.Member(peer.Member)
+	if row != nil && row.Key != peer.Key {
+		return fmt.Errorf("the certificate does not have the key with which %s has joined", row.Name)
+	}
+	if protocol == port.Raft {
 		return nil
 	}
-	// The peer is a member. For the admin API it is enough that it was not removed. For content and requests, accept
-	// must agree too, which refuses for example a member whose history differs from ours.
-	if err := p.checkMember(peer); err != nil || protocol == port.API {
+	if err := p.checkFormer(peer); err != nil {
 		return err
 	}
+	hasState := settings.Boundary.Boundary != "" // a new member knows no other member yet
+	if row == nil && hasState {
+		return fmt.Errorf("%s (%s) is not a member of this boundary, or not yet", peer.Name, peer.Member)
+	}
+	if protocol == port.API {
+		return nil
+	}
+	// For content and requests, accept must agree too, which refuses for example a member whose history differs from ours.
 	return p.accept(peer.Member)
 }
 
-// checkMember returns ErrFormer if a member was removed or replaced.
-func (p *Peers) checkMember(peer pki.Identity) error {
+// checkFormer returns ErrFormer if a member was removed or replaced.
+func (p *Peers) checkFormer(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
 	if f, isFormer := v.Former(peer.Member); isFormer {
@@ -66,7 +80,7 @@ func (p *Peers) checkMember(peer pki.Identity) error {
 // isRemoved reports whether a peer must lose its open connections.
 func (p *Peers) isRemoved(peer pki.Identity) bool {
 	if peer.Role == pki.RoleMember {
-		return p.checkMember(peer) != nil
+		return p.checkFormer(peer) != nil
 	}
 	return p.Allow(peer, port.API) != nil
 }
@@ -108,7 +122,7 @@ func (p *Peers) allowFrontend(peer pki.Identity) error {
 	v := p.state.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	if !ok || f.IsClient() || !f.HasSerial(peer.Serial) {
+	if !ok || f.IsClient() || !isListed(f, peer) {
 		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; "+
 			"join again with: mailraft boundary token --role frontend", peer.Name)
 	}
@@ -121,9 +135,14 @@ func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.state.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	if !ok || !f.IsClient() || !f.HasSerial(peer.Serial) {
+	if !ok || !f.IsClient() || !isListed(f, peer) {
 		return "", fmt.Errorf("client %s is not enrolled, or was removed; "+
 			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil
+}
+
+// isListed reports whether the row of a front end or API client names a certificate.
+func isListed(row tables.Peer, cert pki.Identity) bool {
+	return row.Key == cert.Key && row.HasSerial(cert.Serial)
 }

@@ -21,11 +21,11 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
 	}
 	b, _ := auth.boundaryAt()
-	cert, serial, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
+	cert, issued, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
 		return r, err
 	}
-	change := command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: serial, PreviousSerial: peer.Serial}
+	change := command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: issued.Serial, PreviousSerial: peer.Serial}
 	if err := auth.changeFrontend(ctx, change); err != nil {
 		return r, err
 	}

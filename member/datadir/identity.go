@@ -86,6 +86,15 @@ func (id *Identity) Credentials() port.Credentials { return id.credentials.Curre
 // have the same.
 func (id *Identity) Secret() []byte { return id.secret }
 
+// SetSecret replaces the secret. The caller must ensure that Secret is not called at the same time.
+func (id *Identity) SetSecret(secret []byte) error {
+	if err := files.WriteFile(id.Path(FileSecret), secret); err != nil {
+		return err
+	}
+	id.secret = secret
+	return nil
+}
+
 // OpenIdentity reads the identity in a data directory, and counts this start.
 func OpenIdentity(dir string) (*Identity, error) {
 	id, err := ReadIdentity(dir)

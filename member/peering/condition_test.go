@@ -24,7 +24,7 @@ func TestDecide(t *testing.T) {
 		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), Serving: true}, denies: "m1 was lost", name: "m2"}
 	}
 	drill, removed := recovered(2), recovered(2)
-	drill.Serving, removed.isFormer = false, true
+	drill.Serving, removed.isSuspect = false, true
 	working := member{id: m1, served: true, voters: five}
 	for _, c := range []struct {
 		name   string
@@ -67,7 +67,7 @@ func TestOnePeerCannotStopAMajority(t *testing.T) {
 	for range 20_000 {
 		self := member{id: 1, generation: 2, served: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
 		claims := greeting{Generation: rng.Uint64N(4), OtherVoters: make([]string, rng.IntN(3)), Serving: maybe(), Served: maybe()}
-		p := peer{greeting: claims, denies: maybeText(), refused: maybeText(), waits: maybeText(), knowsMore: maybe(), isFormer: maybe()}
+		p := peer{greeting: claims, denies: maybeText(), refused: maybeText(), waits: maybeText(), knowsMore: maybe(), isSuspect: maybe()}
 		id := mail.MemberID(1 + rng.IntN(6))
 		if got := decide(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
 			t.Fatalf("%+v believes member %v: %s\n%+v", self, id, got.reason, p)

@@ -81,13 +81,14 @@ type peer struct {
 	// knowsMore means that the peer has the same history, and knows that this member once had more
 	// log entries than it has now. So the disk of this member was set back.
 	knowsMore bool
-	isFormer  bool // the peer was removed or replaced, according to the state of this member
+	// isSuspect means that a thief may speak: the peer was removed or replaced, or it is unknown while the CA is stolen.
+	isSuspect bool
 }
 
 // wasRecovered reports whether the peer says that the boundary was recovered without this member, whose
-// generation is given. A former member is not believed, because its disk may be stolen.
+// generation is given. A suspect peer is not believed.
 func (p peer) wasRecovered(generation uint64) bool {
-	return p.denies != "" && p.Generation > generation && !p.isFormer
+	return p.denies != "" && p.Generation > generation && !p.isSuspect
 }
 
 // isRival reports whether the peer says that it belongs to a recovered boundary with several voters and a quorum.
@@ -325,8 +326,16 @@ func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict
 		p.denies, p.refused = "this member has another history", "it has another history"
 	}
 	v := g.State.View()
-	_, p.isFormer = v.Former(who.Member)
+	_, isFormer := v.Former(who.Member)
+	_, isListed := v.Member(who.Member)
+	b, _ := v.Boundary()
 	v.Close()
+	p.isSuspect = isFormer || !isListed && b.Theft != nil
+	// A member with a lease knows its leader, so it needs no entries from an unknown member. This is no denial, because a
+	// member that has just joined is unknown for a moment too, and denials would put its data directory out of use.
+	if !isListed && p.refused == "" && g.isServing() {
+		return fmt.Errorf("%s is not a member of this boundary, or not yet", who.Name)
+	}
 	own := g.newGreeting()
 	p.knowsMore = p.agrees() && back.Commit > own.Last
 	if p.refused == "" {

@@ -1,0 +1,337 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"net/smtp"
+	"net/textproto"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/cluster/enroll"
+	"mailraft/cluster/pki"
+	"mailraft/cluster/port"
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/page"
+)
+
+// Each test in this file plays a thief, runs the steps of docs/security.md, and then tries every door with what was stolen.
+// thief_test.go has the thief's tools.
+
+// followSteps runs the block of docs/security.md that contains a text. After a command, it calls the function of the
+// operator for this command, if there is one. That function does what the comment of the command asks for.
+func (b *boundary) followSteps(with string, operator map[string]func(output string)) {
+	b.t.Helper()
+	pending := maps.Clone(operator)
+	for line := range strings.Lines(page.Read(b.t, "security").Block(with)) {
+		command, _, _ := strings.Cut(strings.TrimPrefix(line, "mailraft "), "#")
+		command = strings.TrimSpace(command)
+		output := b.cli(strings.Fields(command)...)
+		if react := pending[command]; react != nil {
+			react(output)
+			delete(pending, command)
+		}
+	}
+	for command := range pending {
+		b.t.Fatalf("the steps lack the command %q", command)
+	}
+}
+
+// undoIfShown returns an operator who runs a command if the output shows what the thief has left.
+func (b *boundary) undoIfShown(trace string, command ...string) func(string) {
+	return func(output string) {
+		if !strings.Contains(output, trace) {
+			b.t.Fatalf("the operator cannot see %q in:\n%s", trace, output)
+		}
+		b.cli(command...)
+	}
+}
+
+// awaitTheftWarning waits until "check" on each member is degraded because of the theft, or until it no longer mentions it.
+func (b *boundary) awaitTheftWarning(want bool) {
+	b.t.Helper()
+	for _, m := range b.Members {
+		b.eventually(fmt.Sprintf("check on %s reports the theft: %t", m.Name, want), func() error {
+			out, err := b.Ask(b.ctx, m, "check")
+			if warns := err != nil && strings.Contains(out, "the thief of"); out == "" || warns != want {
+				return fmt.Errorf("%s: %v", out, err)
+			}
+			return nil
+		})
+	}
+}
+
+func TestThiefOfMemberIsLockedOut(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{FrontEnd: true, Params: slowTakeover})
+	b.makeLeader(b.Members[0])
+	sender := b.newSender(0, 2, 100*time.Millisecond)
+	sender.Targets = []string{b.Members[0].SMTP, b.FrontEnd.SMTP}
+	stopSending := b.sendInBackground(sender)
+
+	// While inside, the thief can do all that root can do on a member.
+	m3 := b.Members[2]
+	keys := map[string]tls.Certificate{
+		"the stolen member":   b.loadKey(filepath.Join(m3.Dir, "identity")),
+		"a planted client":    b.loadKey(b.enrollClient("planted-client", b.newToken("client"))),
+		"a planted reader":    b.loadKey(b.enrollClient("planted-reader", b.newToken("reader"))),
+		"a planted front end": b.plantFrontEnd("planted-front", b.newToken("frontend")),
+	}
+	tokens := []string{b.newToken("member"), b.newToken("frontend"), b.newToken("client")}
+	b.cli("directory", "domain", "add", "planted.test", "--next-hop", "smtp://127.0.0.1:1")
+	b.dropMember(m3)
+	state, secret := b.readDisk(m3)
+	ca, err := pki.OpenCA(state.CA, state.CAKey, secret)
+	if err != nil {
+		t.Fatal(err)
+	}
+	forged := map[string]tls.Certificate{
+		"an invented member":    b.forgeMember(ca, 0x1111, "x1"),
+		"another invented one":  b.forgeMember(ca, 0x2222, "x2"),
+		"a copy of m1":          b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[0].Dir, "identity"))),
+		"a copy of m2":          b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[1].Dir, "identity"))),
+		"a copy of a front end": b.forgeCopy(ca, b.loadKey(b.FrontEnd.Dir)),
+		"a copy of a monitor":   b.forgeCopy(ca, b.loadKey(b.enrollClient("nagios", b.newToken("monitor")))),
+	}
+	b.awaitOpenDoors(keys["the stolen member"], port.Raft, port.API)
+
+	b.followSteps("remove m3 --stolen", map[string]func(string){
+		"boundary remove m3 --stolen": func(string) {
+			b.awaitTheftWarning(true)
+			b.checkTokensRefused(tokens)
+			forged["the stolen member"], forged["a planted client"] = keys["the stolen member"], keys["a planted client"]
+			for _, key := range forged {
+				b.claimRecovery(key)
+			}
+			b.checkLockedOut(forged)
+		},
+		"boundary frontend list": b.undoIfShown("planted-front", "boundary", "frontend", "remove", "planted-front"),
+		"boundary events":        b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
+		"boundary ca show": func(string) {
+			b.awaitRenewal(len(b.Members))
+			b.awaitTheftWarning(true)
+		},
+	})
+
+	b.awaitTheftWarning(false)
+	maps.Copy(keys, forged)
+	b.checkLockedOut(keys)
+	b.checkTokensRefused(tokens)
+	b.awaitReady()
+	b.restartFrontEnd()
+	stopSending()
+	b.audit(sender.Ledger)
+
+	m1 := b.Members[0]
+	b.dropMember(m1)
+	state, newSecret := b.readDisk(m1)
+	if _, err := pki.OpenCA(state.CA, state.CAKey, secret); err == nil {
+		t.Error("the stolen secret opens the key of the new CA")
+	}
+	if _, err := pki.OpenCA(state.CA, state.CAKey, newSecret); err != nil {
+		t.Errorf("the secret on the disk of m1 does not open the key of the new CA: %v", err)
+	}
+}
+
+func TestThiefOfFrontEndIsLockedOut(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
+	token := b.newToken("frontend", "--uses", "1")
+	key := b.plantFrontEnd("fe1", token)
+	if err := b.joinAs(enroll.Request{Frontend: "fe1"}, t.TempDir(), token); err == nil {
+		t.Error("the used token gives another key the name of the front end")
+	}
+	b.awaitOpenDoors(key, port.Front, port.SMTP)
+	held := b.holdConnection(key, port.SMTP)
+
+	b.followSteps("frontend remove fe1", nil)
+
+	b.checkClosed(held)
+	b.checkLockedOut(map[string]tls.Certificate{"the stolen front end": key})
+	b.checkTokensRefused([]string{token})
+	b.checkMailArrives()
+}
+
+func TestThiefOfClientIsLockedOut(t *testing.T) {
+	t.Parallel()
+	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
+	addr := b.clusterAddr(b.Members[0])
+	runAs := func(dir string, args ...string) string {
+		out, code := b.runRemote(dir, "", append(args, "--addr", addr)...)
+		if code != 0 {
+			t.Fatalf("%v: %s", args, out)
+		}
+		return strings.TrimSpace(out)
+	}
+	invite := func(dir, role string) string {
+		return runAs(dir, "boundary", "token", "--role", role, "--uses", "9", "-o", "id")
+	}
+	stolen := b.enrollClient("anna@laptop", b.newToken("client", "--uses", "1"))
+	if out, _ := b.runRemote(stolen, "", "boundary", "token", "--addr", addr); !strings.Contains(out, "cannot create a token for a member") {
+		t.Errorf("a client asks for the token of a member: %s", out)
+	}
+
+	// The thief enrolls a client through another one, and removes that one to hide the way.
+	between := b.enrollClient("between", invite(stolen, "client"))
+	root := b.enrollClient("root", invite(between, "client"))
+	runAs(stolen, "boundary", "client", "remove", "between")
+	tokens := []string{invite(stolen, "client"), invite(root, "client"), invite(root, "frontend")}
+	keys := map[string]tls.Certificate{
+		"the stolen client":   b.loadKey(stolen),
+		"a planted client":    b.loadKey(root),
+		"a planted reader":    b.loadKey(b.enrollClient("planted-reader", invite(root, "reader"))),
+		"a planted front end": b.plantFrontEnd("planted-front", invite(root, "frontend")),
+	}
+	runAs(root, "directory", "domain", "add", "planted.test", "--next-hop", "smtp://127.0.0.1:1")
+	if out := b.cli("boundary", "events", "--made-by", "client:root"); !strings.Contains(out, "planted.test") {
+		t.Errorf("the events do not tell the client root from the user root:\n%s", out)
+	}
+	b.awaitOpenDoors(keys["the stolen client"], port.API)
+	held := b.holdConnection(keys["a planted client"], port.API)
+
+	b.followSteps("client remove anna@laptop", map[string]func(string){
+		"boundary client list":   b.undoIfShown("client:root", "boundary", "client", "remove", "planted-reader"),
+		"boundary frontend list": b.undoIfShown("client:root", "boundary", "frontend", "remove", "planted-front"),
+		"boundary events":        b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
+	})
+
+	b.checkClosed(held)
+	b.checkLockedOut(keys)
+	b.checkTokensRefused(tokens)
+	b.checkMailArrives()
+
+	// A token that was stolen before its use is revoked.
+	token := b.newToken("client")
+	b.cli("boundary", "revoke", b.cli("boundary", "tokens", "-o", "id"))
+	b.checkTokensRefused([]string{token})
+}
+
+// The thief has open sessions at a member and at a front end, which have a file of users, and at a front end that asks Dovecot.
+func TestThiefOfPasswordIsLockedOut(t *testing.T) {
+	t.Parallel()
+	dir, err := os.MkdirTemp("", "theft-") // short, because it will contain Unix sockets
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	writeSelfSigned(t, dir, "mx", month)
+	dovecot, users := newDovecotAuth(t, dir), filepath.Join(dir, "users")
+	runWithPassword(t, "stolen", exe, "user", "add", "--file", users, "anna@example.org")
+	configure := func(source, path, addr string) string {
+		return fmt.Sprintf("\n[smtp.auth]\n%s = %q\n[[smtp.listener]]\nlisten = %q\nrole = \"submission\"\ntls-cert = %q\ntls-key = %q\n",
+			source, path, addr, filepath.Join(dir, "mx.pem"), filepath.Join(dir, "mx.key"))
+	}
+	member, frontEnd, withDovecot := freePort(t), freePort(t), freePort(t)
+	edit := func(_ int, text string) string { return text + configure("users", users, member) }
+	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover, Edit: edit})
+	startFrontEnd(t, "fe1", configure("users", users, frontEnd), b)
+	startFrontEnd(t, "fe2", configure("dovecot", dovecot.socket, withDovecot), b)
+	logins := []login{
+		{addr: member, user: "anna@example.org", sender: "anna@example.org", password: "stolen"},
+		{addr: frontEnd, user: "anna@example.org", sender: "anna@example.org", password: "stolen"},
+		{addr: withDovecot, user: "bob", sender: "bob@example.test", password: "d0vecot"},
+	}
+	sessions := make([]*smtp.Client, len(logins))
+	for i, l := range logins {
+		b.eventually("the thief can send at "+l.addr, func() (err error) {
+			if sessions[i], err = l.open(t); err != nil {
+				return err
+			}
+			return l.begin(sessions[i])
+		})
+	}
+
+	step, _, _ := strings.Cut(page.Read(t, "security").Replace("/etc/mailraft/users", users).Block("user passwd"), "#")
+	runWithPassword(t, "replaced", exe, strings.Fields(step)[1:]...)
+	if err := os.WriteFile(filepath.Join(dir, "passwd"), []byte("bob:{PLAIN}replaced\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+
+	for i, l := range logins {
+		refusal := l.begin(sessions[i])
+		if l.addr == withDovecot && refusal == nil { // its last answer counts for some seconds
+			b.eventually("Dovecot is asked again", func() error {
+				if refusal = l.begin(sessions[i]); refusal == nil {
+					return errNotYet
+				}
+				return nil
+			})
+		}
+		if reply := (*textproto.Error)(nil); !errors.As(refusal, &reply) || !strings.Contains(reply.Msg, "authenticate again") {
+			t.Errorf("the open session at %s gets %v", l.addr, refusal)
+		}
+		if _, err := l.open(t); err == nil {
+			t.Errorf("the thief can log in at %s", l.addr)
+		}
+	}
+	owner := logins[0]
+	owner.password = "replaced"
+	b.eventually("the owner can send", func() error {
+		session, err := owner.open(t)
+		if err != nil {
+			return err
+		}
+		return owner.begin(session)
+	})
+}
+
+// login is a user with a password at a submission port.
+type login struct{ addr, user, sender, password string }
+
+// open returns an authenticated session, which ends with the test.
+func (l login) open(t *testing.T) (*smtp.Client, error) {
+	c, err := smtp.Dial(l.addr)
+	if err != nil {
+		return nil, err
+	}
+	t.Cleanup(func() { c.Close() })
+	if err := c.StartTLS(&tls.Config{InsecureSkipVerify: true}); err != nil {
+		return nil, err
+	}
+	return c, c.Auth(smtp.PlainAuth("", l.user, l.password, "127.0.0.1"))
+}
+
+// begin returns nil if the session can begin a message. It does not send one.
+func (l login) begin(session *smtp.Client) error {
+	if err := session.Mail(l.sender); err != nil {
+		return err
+	}
+	return session.Reset()
+}
+
+func (b *boundary) checkMailArrives() {
+	b.t.Helper()
+	sender := b.newSender(3, 1, 0)
+	sender.Run(b.ctx)
+	b.audit(sender.Ledger)
+}
+
+// checkTokensRefused checks that no token lets any kind of host join, not even with the pin of the present CA put into it.
+func (b *boundary) checkTokensRefused(tokens []string) {
+	b.t.Helper()
+	pin := b.caInfo().Pin
+	for _, token := range tokens {
+		member := enroll.Request{}
+		member.Member.ID, member.Member.Name, member.Member.Addr = 0x3333, "x3", "127.0.0.1:1"
+		for _, request := range []enroll.Request{member, {Frontend: "fe1"}, {Client: rand.Text()}} {
+			b.eventually("the boundary judges an old token", func() error {
+				err := b.joinAs(request, b.t.TempDir(), b.replacePin(token, pin))
+				if err == nil {
+					b.t.Fatalf("an old token works for %+v", request)
+				}
+				if strings.Contains(err.Error(), "unknown or used up") {
+					return nil
+				}
+				return err
+			})
+		}
+	}
+}
