@@ -53,17 +53,19 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 	wasSpare := false // at some time, the other members could have done without this one
 	hasFailed := false
 	lastQuorum := time.Now()
+	var clock boundaryClock
 	for {
 		st, err := status(ctx)
 		hasQuorum := err == nil && st.Member.Leader != 0
 		if hasQuorum {
 			lastQuorum = time.Now()
 			hasFailed = hasRecentFailure(st)
+			clock.observe(st.Time)
 		}
 		isSpare := hasQuorum && canSpare(st)
 		wasSpare = wasSpare || isSpare
 		switch {
-		case isSpare && hasTurn(st):
+		case isSpare && hasTurn(st, clock):
 			return nil
 		case !wasSpare && time.Since(lastQuorum) > noQuorumTime:
 			return nil // this member accepts no mail now either
@@ -112,14 +114,31 @@ func hasRecentFailure(st api.Status) bool {
 	})
 }
 
+// boundaryClock continues the time of the boundary between two log entries. The status of an idle boundary has a time
+// that is many seconds old, with which a member would begin to restart at the end of its turn.
+type boundaryClock struct {
+	last    mail.Time // of the last status
+	changed time.Time // when last has changed; zero until then, because the age of the first time is unknown
+}
+
+func (c *boundaryClock) observe(at mail.Time) {
+	if c.last != 0 && at != c.last {
+		c.changed = time.Now()
+	}
+	c.last = at
+}
+
 // hasTurn reports whether the turn of the member that sent the status has just begun.
-func hasTurn(st api.Status) bool {
+func hasTurn(st api.Status, clock boundaryClock) bool {
+	if clock.changed.IsZero() {
+		return false
+	}
 	var ids []mail.MemberID
 	for _, m := range st.Members {
 		ids = append(ids, m.ID)
 	}
 	slices.Sort(ids)
-	now := time.Duration(st.Time) * time.Millisecond
+	now := time.Duration(clock.last)*time.Millisecond + time.Since(clock.changed)
 	owner := int(now/turnTime) % len(ids)
 	return now%turnTime < turnBegin && owner == slices.Index(ids, st.Member.ID)
 }

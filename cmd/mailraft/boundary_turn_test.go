@@ -52,6 +52,27 @@ func TestMembersRestartOneAfterTheOther(t *testing.T) {
 	}
 }
 
+// The time in the status of an idle boundary changes only with a tick.
+func TestIdleMemberRestartsAtTheBeginningOfItsTurn(t *testing.T) {
+	for _, tick := range []time.Duration{20 * time.Second, 21 * time.Second} {
+		for id := mail.MemberID(1); id <= 3; id++ {
+			synctest.Test(t, func(t *testing.T) {
+				first := time.Now() // the turn of member 1 begins
+				time.Sleep(turnBegin + turnPoll)
+				err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) {
+					st := statusOf(id)
+					st.Time = mail.At(first.Add(time.Since(first).Truncate(tick)))
+					return st, nil
+				})
+				late := time.Since(first)%(3*turnTime) - time.Duration(id-1)*turnTime
+				if err != nil || late < 0 || late > turnBegin {
+					t.Errorf("ticks every %s: member %d restarts %s after the beginning of its turn: %v", tick, id, late, err)
+				}
+			})
+		}
+	}
+}
+
 func TestTurnWithMissingMembers(t *testing.T) {
 	noQuorum := api.Status{Member: api.MemberStatus{ID: 1}}
 	for _, c := range []struct {
