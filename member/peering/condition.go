@@ -11,6 +11,7 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/cluster/port"
+	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
@@ -316,7 +317,12 @@ func (g *Greeter) hasAsked(voters []raft.Server, began time.Time, own greeting) 
 	}
 	isOnlyVoter := len(g.State.Settings().Boundary.Voters) < 2
 	hasEnoughAnswers := answers >= len(voters)-len(voters)/2
-	wasDownBriefly := g.started.Sub(own.Time.Std()).Abs() < restartTime
+	// The log knows better when this member was last running, because an idle member rarely syncs its state.
+	var logTime mail.Time
+	if _, last := g.readLastEntry(); last.Type == raft.LogCommand {
+		_, logTime, _, _ = command.Header(last.Data) // zero if the log is empty
+	}
+	wasDownBriefly := g.started.Sub(max(own.Time, logTime).Std()).Abs() < restartTime
 	return isOnlyVoter || hasEnoughAnswers || wasDownBriefly || time.Since(g.started) > patience
 }
 

@@ -3,6 +3,7 @@ package peering
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
@@ -11,6 +12,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/store/state"
 )
@@ -72,6 +74,32 @@ func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
 		verdict := newGreeterWith(t, len(c.own), c.own...).judge(pki.Identity{Member: 2}, &theirs)
 		if isFork := verdict.Denied != ""; isFork != c.isFork {
 			t.Errorf("%s: denied with %q, want a denial: %v", c.name, verdict.Denied, c.isFork)
+		}
+	}
+}
+
+// After a crash, the state of an idle member may be a minute older than its log.
+func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
+	for downFor, want := range map[time.Duration]bool{5 * time.Second: true, restartTime + 5*time.Second: false} {
+		g := newGreeterWith(t, 1, loggedTerm{term: 1, nonce: 10, entries: 1})
+		var configuration raft.Configuration
+		for id := mail.MemberID(1); id <= 3; id++ {
+			configuration.Servers = append(configuration.Servers, raft.Server{ID: raft.ServerID(id.String())})
+		}
+		g.State.Replay(slices.Values([]*raft.Log{
+			{Index: 3, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(configuration)},
+		}))
+		g.started = time.Now()
+		tick, err := command.Encode(command.KindTick, command.Tick{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		command.Stamp(tick, mail.At(g.started.Add(-downFor)))
+		if err := g.Log.(raft.LogStore).StoreLog(&raft.Log{Index: 4, Term: 1, Type: raft.LogCommand, Data: tick}); err != nil {
+			t.Fatal(err)
+		}
+		if got := g.hasAsked(configuration.Servers, g.started, greeting{}); got != want {
+			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
 		}
 	}
 }
