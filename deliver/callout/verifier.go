@@ -131,10 +131,13 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		}
 		return reply.NoMailbox.Reply()
 	}
+	// Only a full mailbox is passed on as permanent. Other refusals may be about our null reverse-path or our address,
+	// even if the server has accepted postmaster, which is exempt from most rules.
+	const mailboxFull = "5.2.2"
 	switch {
 	case !q.isDone() || q.reply.Code == 0 || interpret(q.reply) != unclear: // no reply, or one that is late or not believed
 		return reply.NotVerified.Reply()
-	case q.isConfirmed && !r.wasAccepted():
+	case q.isConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
 		return reply.ServerRefuses.Reply(q.reply.String())
 	}
 	return reply.ServerDefers.Reply(q.reply.String())

@@ -184,7 +184,7 @@ func TestServerDecides(t *testing.T) {
 		s.replies["grey@asked.example"] = "450 4.2.0 greylisted"
 		for address, want := range map[string]int{
 			"anna@asked.example": 250, "anna+lists@asked.example": 250, `"a b"@asked.example`: 250, "unknown@asked.example": 550,
-			"full@asked.example": 550, "policy@asked.example": 550, "grey@asked.example": 450, "x@listed.example": 250,
+			"full@asked.example": 550, "policy@asked.example": 450, "grey@asked.example": 450, "x@listed.example": 250,
 		} {
 			wantRcpt(t, v, address, want)
 		}
@@ -490,6 +490,15 @@ func TestRefusalOfAllRecipientsIsNotPermanent(t *testing.T) {
 		s.replies = map[string]string{"*": "554 5.7.1 blocked"}
 		wantReply(t, v, "anna@asked.example", reply.ServerDefers.Reply("554 5.7.1 blocked"))
 	})
+}
+
+func TestRefusalOfTheQuestionIsNotPermanent(t *testing.T) {
+	for _, refusal := range []string{"554 5.7.1 blocked", "550 5.1.7 null-sender", "554 5.3.5 misconfigured"} {
+		run(t, func(t *testing.T, s *site, v *Verifier) {
+			s.replies = map[string]string{"*": refusal, "postmaster@asked.example": ""}
+			wantReply(t, v, "anna@asked.example", reply.ServerDefers.Reply(refusal))
+		})
+	}
 }
 
 func TestAnswerCountsOnlyForTheAddressThatWasAsked(t *testing.T) {

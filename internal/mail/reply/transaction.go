@@ -168,7 +168,7 @@ var (
 	ServerRefuses = define(Entry{
 		Code: 550, Enhanced: "5.2.0", At: RcptTo,
 		Text: "the mailbox server refuses this recipient: %s",
-		When: "the domain is verified, and the mailbox server refuses a new recipient twice for another reason than its name, such as a full mailbox, and accepts another one",
+		When: "the domain is verified, and the mailbox server refuses a new recipient twice because its mailbox is full, and accepts another one",
 	})
 	ServerDefers = define(Entry{
 		Code: 450, Enhanced: "4.2.0", At: RcptTo,
