@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 )
@@ -91,6 +93,29 @@ func TestSessionEndsWhenItsPasswordIsChanged(t *testing.T) {
 	q.mu.Unlock()
 	p.send("MAIL FROM:<a@b.example>\r\n")
 	p.want("421 4.7.0 " + reply.AuthOutdated.Text)
+}
+
+func TestUserIsChargedUnlessItsHostIsExempt(t *testing.T) {
+	for exempt, want := range map[string]mail.Client{
+		"192.0.2.0/24": {Kind: mail.UserClient, Name: "anna"},
+		"127.0.0.0/8":  {Kind: mail.ListedClient, Name: "127.0.0.1"},
+	} {
+		q := &queue{}
+		cfg := testConfig(q)
+		cfg.Limits.Exempt = []netip.Prefix{netip.MustParsePrefix(exempt)}
+		_, addrs := serve(t, cfg, Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired})
+		p := dialRaw(t, addrs[0]).secure()
+		p.want("220")
+		p.send(hello + "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("anna\x00anna\x00secret")) + "\r\n")
+		p.want("250", "235")
+		p.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<c@far.example>\r\nDATA\r\n")
+		p.want("250", "250", "354")
+		p.send("x\r\n.\r\n")
+		p.want("250")
+		if got := q.take()[0].Trace.Client; got != want {
+			t.Errorf("with the exempt network %s, %+v is charged, want %+v", exempt, got, want)
+		}
+	}
 }
 
 // After too many failures, attempts from an address are rejected, but a stranger cannot lock

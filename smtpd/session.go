@@ -101,7 +101,7 @@ func (s *session) findCharged(mayRelay bool) mail.Client {
 		addr, isExempt = cl.origin.Address, cl.origin.Exempt
 	}
 	switch {
-	case cl.user != nil:
+	case cl.user != nil && !isExempt: // an exempt host may be a gateway that logs in to bring the mail of many senders
 		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
 	case mayRelay || isExempt:
 		return mail.Client{Kind: mail.ListedClient, Name: addr.String()}

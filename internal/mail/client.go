@@ -19,7 +19,7 @@ const (
 	// ListedClient may relay without a password, or is exempt from limits. Its name is its address. It may be a gateway
 	// with the mail of many senders, so it is never deferred before other clients.
 	ListedClient ClientKind = 1
-	// UserClient has authenticated. Its name is that of the user.
+	// UserClient has authenticated, and is not exempt. Its name is that of the user.
 	UserClient ClientKind = 2
 	// StrangerClient is any other client. Its name is its IPv4 /24 or IPv6 /48, because one customer of a provider may
 	// have all these addresses.
