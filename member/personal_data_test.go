@@ -78,6 +78,10 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 		found, err := h.any().tracker.SearchAll(h.ctx, api.TrackingQuery{ID: id, Limit: 1})
 		return err == nil && len(found.Items) == 1
 	})
+	// A search also finds messages in the state, so the tracker may not have stored the record yet.
+	if err := h.any().tracker.Follow(h.ctx); err != nil {
+		t.Fatal(err)
+	}
 	before := h.askEachRoute(clients, id)
 	h.stop(0) // writes the tracking records to their files
 	if err := h.readFiles(before); err != nil {
