@@ -67,6 +67,11 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 			addGap(g)
 		}
 	}
+	// r has not kept an operator from releasing the mail that its scan had passed.
+	passed := tables.Request{Database: r.Database, Start: unsent, End: r.Position()}
+	for _, g := range releasedGaps(t, passed, HeldSince(t, now)) {
+		addGap(g)
+	}
 }
 
 // cutGaps returns the gaps without the interval [from, to).
