@@ -96,7 +96,7 @@ func TestDamagedContentIsRepaired(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	size := len(bytes.TrimRight(b, "\x00")) // without the zeros at the end, which were written in advance
+	size := len(b)
 	flip(t, segments[0], size/3, size/2)
 	if err := os.Truncate(segments[0], int64(size-100_000)); err != nil {
 		t.Fatal(err)

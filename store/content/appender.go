@@ -162,9 +162,6 @@ func (a *appender) flushGathered() {
 func (a *appender) writeRecords(b []byte) {
 	err := a.failed()
 	if err == nil {
-		err = a.file.zeroAhead(len(b), a.SegmentSize)
-	}
-	if err == nil {
 		err = a.file.write(b)
 	}
 	if err != nil && !isDiskFull(err) {

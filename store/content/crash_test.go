@@ -296,32 +296,3 @@ func failAt(t *testing.T, k int64, stored bool) bool {
 	checkAfterCrash(t, mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rng}), l.clone())
 	return failed.Load() != nil
 }
-
-// Short contents overwrite zeros instead of making the file longer. After a crash, the
-// remaining zeros must not count as an incomplete record.
-func TestShortContentsOverwriteZeros(t *testing.T) {
-	mem := vfs.NewCrashableMem()
-	s := mustOpen(t, Options{FS: mem})
-	defer s.Close()
-	size := func() int { return len(readFile(t, mem, fileNames(t, mem, segmentSuffix)[0])) }
-	for n := 1; n < shortMin; n++ {
-		mustPut(t, s, n, 1000)
-	}
-	end := size()
-	mustPut(t, s, shortMin, 1000)
-	before := size()
-	for n := shortMin + 1; n < 50; n++ {
-		mustPut(t, s, n, 1000)
-	}
-	if after := size(); end != segmentHeaderLen+(shortMin-1)*(headerLen+1000) || before != end+zeroedStep || after != before {
-		t.Errorf("the file has %d bytes before zeros are written, %d with them, and %d after the last short content", end, before, after)
-	}
-	for n := 50; n < 80; n++ { // longer contents, which begin after the zeros
-		mustPut(t, s, n, 10_000)
-	}
-	again := mustOpen(t, Options{FS: mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})})
-	defer again.Close()
-	if st := again.Stats(); st.Torn != 0 || st.Damages != 0 || st.Contents != 79 {
-		t.Errorf("after a crash: %+v", st)
-	}
-}

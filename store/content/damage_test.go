@@ -62,7 +62,7 @@ func writeFile(t testing.TB, fs vfs.FS, name string, b []byte) {
 }
 
 // newSegmentFile returns a segment with the contents in order, and its index if the store
-// was closed (sealed) rather than crashed. The zeros after the last record are removed.
+// was closed (sealed) rather than crashed.
 func newSegmentFile(t testing.TB, sealed bool, contents map[int]int, order []int) (segment, index string, seg, idx []byte) {
 	t.Helper()
 	mem := vfs.NewCrashableMem()
@@ -77,27 +77,11 @@ func newSegmentFile(t testing.TB, sealed bool, contents map[int]int, order []int
 	s.Close()
 	segment = fileNames(t, fs, segmentSuffix)[0]
 	seg = readFile(t, fs, segment)
-	seg = seg[:lastRecordEnd(t, fs, segment)]
 	if sealed {
 		index = fileNames(t, fs, indexSuffix)[0]
 		idx = readFile(t, fs, index)
 	}
 	return segment, index, seg, idx
-}
-
-func lastRecordEnd(t testing.TB, fs vfs.FS, segment string) int64 {
-	t.Helper()
-	f, err := fs.Open(segment)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	n, _, _ := parseName(fs.PathBase(segment))
-	c, err := scanSegment(f, n)
-	if err != nil || len(c.gaps) > 0 {
-		t.Fatalf("scan: %+v, %v", c.gaps, err)
-	}
-	return c.end
 }
 
 // countIntact returns how many contents can be read, and fails the test if one of them has

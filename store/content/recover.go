@@ -269,9 +269,6 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 		h, ok := readAnyRecord(f, segID, off, b)
 		if !ok {
 			next := findRecord(f, segID, off+1, scanned.size, b)
-			if next == scanned.size && isZero(f, off, next) {
-				break // no damage: zeroAhead writes zeros after the last record, to make syncs faster
-			}
 			scanned.gaps = append(scanned.gaps, gap{from: off, to: next})
 			off = next
 			continue
@@ -282,19 +279,6 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 		scanned.end = off
 	}
 	return scanned, nil
-}
-
-// isZero reports whether there are only zeros between two offsets.
-func isZero(f vfs.File, off, to int64) bool {
-	b, none := make([]byte, page), make([]byte, page)
-	for off < to {
-		k, err := f.ReadAt(b[:min(page, to-off)], off)
-		if k == 0 && err != nil || !bytes.Equal(b[:k], none[:k]) {
-			return false
-		}
-		off += int64(k)
-	}
-	return true
 }
 
 // addRecord adds a valid record to the scan. A small content is one record, and gets an index entry at once.

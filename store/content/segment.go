@@ -65,9 +65,6 @@ type file struct {
 	segmentID
 	f      vfs.File
 	end    int64 // offset for the next record
-	zeroed int64 // offset up to which zeros were written after end; see zeroAhead
-	zeros  [page]byte
-	short  int   // number of short writes since the last long one
 	synced int64 // offset up to which the file is synced
 }
 
@@ -101,43 +98,6 @@ func (f *file) write(b []byte) error {
 		return fmt.Errorf("write segment %s at %d: %w", f.segmentID, f.end, err)
 	}
 	f.end += int64(len(b))
-	return nil
-}
-
-const (
-	zeroedStep = 256 << 10 // bytes of zeros that are written at a time
-	zeroedMax  = 32 << 10  // longest write that counts as short
-	shortMin   = 4         // number of short writes in sequence before zeros are written
-
-	// Zeros are written in single pages, because some kernels later write a larger unit as a whole.
-	page = 4 << 10
-)
-
-// zeroAhead prepares the file for a write of n bytes. If the last writes were short, it
-// writes zeros beyond the end, up to limit, and the records overwrite them later. This
-// makes syncs faster: when a file becomes longer, the file system must also sync its own
-// journal.
-//
-// Long writes gain nothing from it. On a full disk no zeros are written.
-func (f *file) zeroAhead(n int, limit int64) error {
-	f.short++
-	if n > zeroedMax {
-		f.short = 0
-	}
-	if f.short < shortMin || f.end+int64(n) <= f.zeroed {
-		return nil
-	}
-	at := max(f.end, f.zeroed)
-	for to := min(at+zeroedStep, limit); at < to; f.zeroed = at {
-		piece := min(to-at, page-at%page)
-		clear(f.zeros[:]) // a file system may modify the buffer while it writes
-		if _, err := f.f.WriteAt(f.zeros[:piece], at); isDiskFull(err) {
-			return nil
-		} else if err != nil {
-			return fmt.Errorf("write segment %s at %d: %w", f.segmentID, at, err)
-		}
-		at += piece
-	}
 	return nil
 }
 
