@@ -123,7 +123,6 @@ func (t *Tracking) write(ctx context.Context, dir string, from, n int) error {
 		if t.searches == nil {
 			t.chooseSearches(r)
 		}
-		r.IsFirst = true
 		if batch = append(batch, r); len(batch) == 200 || i == n-1 {
 			if err := s.Write(batch, []byte{}); err != nil {
 				return err

@@ -180,7 +180,6 @@ func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error 
 		if err != nil {
 			return err
 		}
-		r.IsFirst = own == nil
 		records = append(records, r)
 	}
 	if err := t.Store.Write(records, nil); err != nil {

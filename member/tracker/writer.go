@@ -87,7 +87,6 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	if r, w.err = kept.record(w.subjects); w.err != nil {
 		return nil
 	}
-	r.IsFirst = isFirst
 	w.batch = append(w.batch, r)
 	if len(w.batch) >= batchMax {
 		w.write(at)

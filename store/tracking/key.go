@@ -14,15 +14,11 @@ import (
 // finds the records of messages by terms such as addresses. All keys of a day begin with its number, so
 // that deleting a day is one operation:
 //
-//	day 'r' ref           a record; ref is a short form of its ID
-//	day 't' hash ref...   a term, and one or more records that have this term
+//	day 'r' ref        a record; ref is a short form of its ID
+//	day 't' hash ref   a term, and a record that has this term
 //
 // The hash of a term has five bytes. Two terms of a day can have the same hash, so Search may
 // return a record that does not have the term.
-//
-// Mail that arrives in a burst has most terms in common. So records of the same slot, a period of 256
-// milliseconds, share the key of a term, which reduces the work for each record under load. The references
-// are in the key and not in the value, so that no write replaces the references of an earlier write.
 type key []byte
 
 // keyPosition is the key of Store.Position. It is greater than all keys of days.
@@ -47,12 +43,9 @@ func dayIn(k key) day { return day(binary.BigEndian.Uint16(k)) }
 // recordsOf returns the beginning of the keys of all records of a day.
 func recordsOf(d day) key { return append(d.key(), 'r') }
 
-// term is the beginning of the keys of a term in a day. It is an array, so that it can be the key of a map.
-type term [2 + 1 + 5]byte // day, 't', hash
-
-func termOf(d day, text string) (t term) {
-	binary.BigEndian.PutUint64(t[:], uint64(d)<<48|'t'<<40|xxhash.Sum64String(text)>>24)
-	return t
+// termOf returns the beginning of the keys of a term in a day.
+func termOf(d day, text string) key {
+	return binary.BigEndian.AppendUint64(make(key, 0, 24), uint64(d)<<48|'t'<<40|xxhash.Sum64String(text)>>24)
 }
 
 // ref appends a reference to a copy of k.
@@ -68,11 +61,6 @@ func refOf(id mail.ID) (r ref) {
 	copy(r[4:], id[10:])
 	return r.invert()
 }
-
-// slot is the beginning that all references of the same 256 milliseconds have in common.
-type slot [3]byte
-
-func (r ref) slot() slot { return slot(r[:]) }
 
 func compareRefs(a, b ref) int { return bytes.Compare(a[:], b[:]) }
 

@@ -1,7 +1,6 @@
 package tracking
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -167,49 +166,23 @@ func readRecords(view *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
 // noRef is greater than the references of all records.
 var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// list iterates over the references of the records of one day that have a term, or over those of all its
-// records. It reads one slot at a time: the references of 256 milliseconds.
+// list iterates over the references of the records of one day that have a term, or over those of all its records.
 type list struct {
-	rows   *pebble.Iterator // at the first key after the slot that was read last
-	prefix key
-	// refs has the remaining references of that slot, sorted. It is nil before the first slot is read, and has only
-	// noRef at the end of the list.
-	refs []ref
+	rows     *pebble.Iterator
+	prefix   key
+	hasBegun bool // seek was called
+	at       ref  // the present reference, or noRef at the end of the list
 }
 
-// seek moves the list to the first reference that is not before target, which is then refs[0].
+// seek moves the list to the first reference that is not before target.
 func (l *list) seek(target ref) error {
-	for {
-		i, _ := slices.BinarySearchFunc(l.refs, target, compareRefs)
-		if i < len(l.refs) {
-			l.refs = l.refs[i:]
-			return nil
-		}
-		if err := l.readSlot(target.slot()); err != nil {
-			return err
-		}
+	if l.hasBegun && compareRefs(l.at, target) >= 0 {
+		return nil
 	}
-}
-
-// readSlot reads the next slot with references that is not before from. It sorts the references, because a slot
-// can have several keys whose references overlap, for example if a record was written again.
-func (l *list) readSlot(from slot) error {
-	begin := append(slices.Clip(l.prefix), from[:]...)
-	if l.refs == nil || l.rows.Valid() && bytes.Compare(l.rows.Key(), begin) < 0 {
-		l.rows.SeekGE(begin)
+	l.hasBegun, l.at = true, noRef
+	if l.rows.SeekGE(l.prefix.ref(target)) {
+		l.at = ref(l.rows.Key()[len(l.prefix):])
 	}
-	if !l.rows.Valid() {
-		l.refs = []ref{noRef}
-		return l.rows.Error()
-	}
-	copy(begin, l.rows.Key())
-	l.refs = nil
-	for ; l.rows.Valid() && bytes.HasPrefix(l.rows.Key(), begin); l.rows.Next() {
-		for r := range slices.Chunk(l.rows.Key()[len(l.prefix):], len(ref{})) {
-			l.refs = append(l.refs, ref(r))
-		}
-	}
-	slices.SortFunc(l.refs, compareRefs)
 	return l.rows.Error()
 }
 
@@ -235,8 +208,7 @@ func openLists(view *pebble.Snapshot, d day, terms [][]string) (c conditions, er
 	for _, alternatives := range terms {
 		c = append(c, nil)
 		for _, text := range alternatives {
-			prefix := termOf(d, text)
-			l, err := open(prefix[:])
+			l, err := open(termOf(d, text))
 			if err != nil {
 				return c, err
 			}
@@ -277,8 +249,8 @@ func (c conditions) seek(target ref) (ref, error) {
 			if err := l.seek(target); err != nil {
 				return noRef, err
 			}
-			if compareRefs(l.refs[0], first) < 0 {
-				first = l.refs[0]
+			if compareRefs(l.at, first) < 0 {
+				first = l.at
 			}
 		}
 		met++ // conditions in a row that target meets

@@ -36,10 +36,6 @@ type Record struct {
 	ID    mail.ID  // the records are sorted by the time in it
 	Terms []string // Search finds the record by each of them; they may be repeated
 	Body  []byte
-	// IsFirst means that no record with this ID was written before. It makes writing faster, because one key
-	// then serves all records of a burst that have the same term. A wrong value costs only space or time:
-	// such shared keys are never replaced, so each repeated write would add new ones.
-	IsFirst bool
 }
 
 // Store has the records of one member. All methods may be called concurrently.
@@ -166,31 +162,13 @@ func addRecords(b *pebble.Batch, records []Record) error {
 	return nil
 }
 
-// makeTermKeys returns the keys by which Search finds the records: a term, followed by references to
-// records. New records of the same slot, a period of 256 milliseconds, share one key for a term. The keys
-// are sorted, because Pebble inserts a key faster if it is near the previous key.
+// makeTermKeys returns the keys by which Search finds the records. The keys are sorted, because Pebble inserts
+// a key faster if it is near the previous key.
 func makeTermKeys(records []Record) (keys []key) {
-	type place struct {
-		term term
-		slot slot
-	}
-	shared := make(map[place]int, 2*len(records)) // position in keys
-	for i := range records {
-		r := &records[i]
+	for _, r := range records {
 		day, at := dayOf(r.ID), refOf(r.ID)
 		for _, text := range r.Terms {
-			p := place{term: termOf(day, text), slot: at.slot()}
-			n, ok := shared[p]
-			if !ok || !r.IsFirst {
-				n = len(keys)
-				keys = append(keys, append(make(key, 0, len(p.term)+len(at)), p.term[:]...))
-			}
-			if !ok && r.IsFirst {
-				shared[p] = n
-			}
-			if !bytes.HasSuffix(keys[n], at[:]) { // a record can repeat a term
-				keys[n] = append(keys[n], at[:]...)
-			}
+			keys = append(keys, append(termOf(day, text), at[:]...))
 		}
 	}
 	slices.SortFunc(keys, func(a, b key) int { return bytes.Compare(a, b) })

@@ -125,7 +125,7 @@ func TestSearchFindsAllRecordsOfDistantDays(t *testing.T) {
 	}
 }
 
-// Records that are written together share keys. Later writes of some of them overlap with these.
+// Some records are written again with a further term.
 func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	s := mustOpen(t, vfs.NewMem())
 	defer s.Close()
@@ -135,17 +135,16 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	for i := range records {
 		at += mail.Time(rng.IntN(1 + rng.IntN(40)))
 		records[i] = Record{
-			ID:      mail.NewID(at, uint64(1+i), 0),
-			Terms:   []string{randomTerm(), randomTerm(), randomTerm()},
-			Body:    fmt.Append(nil, i),
-			IsFirst: true,
+			ID:    mail.NewID(at, uint64(1+i), 0),
+			Terms: []string{randomTerm(), randomTerm(), randomTerm()},
+			Body:  fmt.Append(nil, i),
 		}
 	}
 	batches := slices.Collect(slices.Chunk(slices.Clone(records), 70))
 	for range 30 {
 		var again []Record
 		for i := rng.IntN(len(records)); i < len(records) && len(again) < 20; i += 1 + rng.IntN(3) {
-			records[i].Terms, records[i].IsFirst = append(slices.Clip(records[i].Terms), randomTerm()), rng.IntN(2) == 0
+			records[i].Terms = append(slices.Clip(records[i].Terms), randomTerm())
 			again = append(again, records[i])
 		}
 		batches = append(batches, again)
@@ -165,18 +164,6 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 		}
 		if got := search(t, s, Query{Terms: [][]string{{a}, {b, c}}, Before: records[before].ID}); !slices.Equal(got, want) {
 			t.Fatalf("%s and (%s or %s) before record %d: %s, expected %s", a, b, c, before, got, want)
-		}
-	}
-}
-
-func TestOnlyFirstWritesShareKeys(t *testing.T) {
-	for isFirst, want := range map[bool]int{true: 1, false: 3} {
-		var records []Record
-		for i := range uint64(3) {
-			records = append(records, Record{ID: mail.NewID(monday, 1+i, 0), Terms: []string{"all", "all"}, IsFirst: isFirst})
-		}
-		if keys := makeTermKeys(records); len(keys) != want {
-			t.Errorf("IsFirst %t: %d keys, expected %d", isFirst, len(keys), want)
 		}
 	}
 }
