@@ -111,7 +111,9 @@ func hasKey(ks []Key, k Key) bool {
 
 // Reduce removes from the row what its key says already: the ID, and the creation
 // time, which most events have. This keeps rows small, because a resubmission writes
-// many of them. restoreReduced is the reverse.
+// many of them. Reduce also removes what a member of a group has in common with the one
+// before it, because the row is written again after each hundred deliveries.
+// restoreReduced is the reverse.
 func (m *Message) Reduce() {
 	made := m.ID.Time()
 	m.ID = mail.ID{}
@@ -121,6 +123,12 @@ func (m *Message) Reduce() {
 	for i := range m.Events {
 		if m.Events[i].At == made {
 			m.Events[i].At = 0
+		}
+	}
+	for i := len(m.Recipients) - 1; i > 0; i-- {
+		if r := &m.Recipients[i]; r.isLike(&m.Recipients[i-1]) {
+			r.makeLike(&Recipient{})
+			r.LikePrevious = true
 		}
 	}
 }
@@ -144,6 +152,12 @@ func (m *Message) restoreReduced(id mail.ID) {
 	for i := range m.Events {
 		if m.Events[i].At == 0 {
 			m.Events[i].At = made
+		}
+	}
+	for i := 1; i < len(m.Recipients); i++ {
+		if r := &m.Recipients[i]; r.LikePrevious {
+			r.makeLike(&m.Recipients[i-1])
+			r.LikePrevious = false
 		}
 	}
 }

@@ -59,6 +59,21 @@ type Recipient struct {
 	// Doubt has nothing to do with InDoubt. It says why a server's refusal of the recipient, in Reply, is not
 	// believed yet, so that the recipient is still Pending.
 	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"`
+
+	// LikePrevious is only set in a stored row. It stands for the fields that the members of a group have in common,
+	// which are those of the recipient before this one; see Message.Reduce.
+	LikePrevious bool `cbor:"28,keyasint,omitempty"`
+}
+
+// isLike reports whether both recipients were found through the same groups, and were last tried at the same server.
+func (r *Recipient) isLike(other *Recipient) bool {
+	isSameGroup := len(r.Via) > 0 && slices.Equal(r.Via, other.Via) && r.Original == other.Original
+	return isSameGroup && r.Remote == other.Remote && r.Copy == other.Copy
+}
+
+// makeLike copies the fields that isLike compares.
+func (r *Recipient) makeLike(other *Recipient) {
+	r.Via, r.Original, r.Remote, r.Copy = other.Via, other.Original, other.Remote, other.Copy
 }
 
 // RecipientState is the outcome for a recipient. The numbers are stored: never

@@ -22,6 +22,7 @@ import (
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
+	reduced.Recipients = slices.Clone(m.Recipients)
 	reduced.Reduce()
 	row, err := tables.Enc.Marshal(&reduced)
 	if err != nil {
