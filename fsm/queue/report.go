@@ -43,8 +43,8 @@ const refusedPause = 10 * time.Second
 // only from the primary server while it is up, because after a takeover another member
 // delivers the message.
 func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.MemberID) *mail.Reply {
-	m, ok := t.Member(by)
-	owner := ok && m.Up && e.Primary == by
+	m := t.Settings().Member(by)
+	owner := m != nil && m.Up && e.Primary == by
 	var dsn admission
 	var refusal *mail.Reply
 	if owner || r.Fault != nil { // a member that has crashed may have lost its messages to another one
@@ -147,7 +147,7 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 // isOutdated reports whether an outcome is from a database copy that is no longer the active
 // one. Without a destination, no copy was tried.
 func isOutdated(t *tables.Tx, database string, o mail.Outcome) bool {
-	d, ok := t.Database(database)
+	d, ok := t.SharedDatabase(database)
 	return database != "" && ok && o.Queue != mail.UnroutedQueue && o.Activation < d.Activation
 }
 

@@ -100,13 +100,22 @@ func (t Tables) Database(name string) (d Database, ok bool) {
 	return d, ok
 }
 
+// SharedDatabase is like Database, but usually reads no row. All callers share the result, and must not change it.
+func (t Tables) SharedDatabase(name string) (d Database, ok bool) {
+	if t.CachedSettings == nil {
+		return t.Database(name)
+	}
+	read := func() (Database, bool) { return t.Database(name) }
+	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Databases, name, read)
+}
+
 // Databases iterates over the mailbox databases by name.
 func (t Tables) Databases() iter.Seq[Database] { return Rows[Database](t, Tab(tabDatabase)) }
 
 // PutDatabase writes a database. If it begins or ceases to be verified, its domains change as well.
 func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
-		t.CachedSettings, t.DirectoryChanged = nil, true
+		t.DirectoryChanged = true
 	}
 	t.Put(Tab(tabDatabase).Text(strings.ToLower(d.Name)), d)
 }

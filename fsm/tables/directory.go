@@ -175,8 +175,14 @@ func (t Tables) Groups() iter.Seq[directory.Group] {
 
 // NextHop returns the settings for exactly this address, or false if it has none.
 func (t Tables) NextHop(address string) (h directory.NextHop, ok bool) {
-	ok = t.Load(directoryKey(dirNextHop).Text(directory.NextHopKey(address)), &h)
-	return h, ok
+	read := func() (h directory.NextHop, ok bool) {
+		ok = t.Load(directoryKey(dirNextHop).Text(directory.NextHopKey(address)), &h)
+		return h, ok
+	}
+	if t.CachedSettings == nil {
+		return read()
+	}
+	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.NextHops, address, read)
 }
 
 // PutNextHop writes the settings of a next hop.

@@ -8,14 +8,17 @@ import (
 
 // directoryCache remembers the results of lookups in the directory of domains, mailboxes and groups. Each
 // recipient needs several lookups, and most mail is for few domains, and for addresses that had mail
-// before. For groups the cache only remembers which addresses are none.
+// before. For groups the cache only remembers which addresses are none. Each delivery also needs its database
+// and its next hop.
 //
-// The cache is part of Settings, which are replaced when the directory changes, so it is never stale.
+// The cache is part of Settings, which are replaced when one of these rows changes, so it is never stale.
 type directoryCache struct {
 	Mu        sync.Mutex
 	Domains   map[string]cached[directory.Domain]
 	Mailboxes map[string]cached[directory.Mailbox]
 	Groups    map[string]struct{} // addresses that are not groups
+	Databases map[string]cached[Database]
+	NextHops  map[string]cached[directory.NextHop]
 }
 
 type cached[T any] struct {

@@ -56,13 +56,15 @@ func (m *Message) Indexes() []Key {
 	if m.Request != 0 { // it repeats the delivered message Origin
 		ks = append(ks, Tab(TabOrigin).Id(m.Origin).Id(m.ID))
 	}
+	var expiring mail.Time // the last delivery time that has a key; the recipients of one attempt have the same
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		if r.Held() { // the delivery can still be repeated
 			ks = append(ks, m.DeliveryKey(i))
 			// A delivery expires by itself, unless the whole message is kept for longer.
-			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 {
+			if m.Status != StatusShadowOnly && m.KeptForRequest == 0 && r.Done != expiring {
 				ks = append(ks, Tab(TabExpiry).Time(r.Done).Id(m.ID))
+				expiring = r.Done
 			}
 		}
 	}
@@ -94,7 +96,7 @@ func (m *Message) dueKeys() []Key {
 			next[d] = r.Next
 		}
 	}
-	for i := range m.Recipients { // not over the map, because the order must be the same on all members
+	for i := 0; len(next) > 0; i++ { // not over the map, because the order must be the same on all members
 		d := m.Recipients[i].Destination()
 		if t, ok := next[d]; ok {
 			ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(d).Time(t).Id(m.ID))

@@ -83,11 +83,12 @@ func (t *Tx) DeleteRange(low, high Key) {
 func (t *Tx) forgetSettings(k Key) {
 	switch k[1] { // the second byte of a key names its table, and in the directory the third names the kind of row
 	case tabDirectory:
-		if k[2] == dirGroupVersion || k[2] == dirNextHop || k[2] == dirRefusal { // these parts are not cached
+		if k[2] == dirGroupVersion || k[2] == dirRefusal { // these parts are not cached
 			return
 		}
-		t.CachedSettings, t.DirectoryChanged = nil, true
-	case tabParam, tabBoundary, tabMember, tabQueueStop:
+		t.CachedSettings = nil
+		t.DirectoryChanged = t.DirectoryChanged || k[2] != dirNextHop
+	case tabParam, tabBoundary, tabMember, tabQueueStop, tabDatabase:
 		t.CachedSettings = nil
 	}
 }

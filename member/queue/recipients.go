@@ -49,7 +49,7 @@ func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool
 	}
 	r = callout.Recipient{Address: to.Address, Server: to.NextHop, Destination: to.NextHop}
 	if to.Kind == directory.ToMailbox {
-		d, _ := v.Database(to.Database)
+		d, _ := v.SharedDatabase(to.Database)
 		r.Destination = d.Name
 		if c := d.ActiveCopy(); c != nil {
 			r.Server = c.Addr

@@ -64,9 +64,9 @@ func (s *Schedule) Due(
 	if s.starts == nil || early != s.early || len(s.starts) > startsMax {
 		s.starts, s.early = tables.Starts{}, early
 	}
+	_, stateTime := s.state.Applied() // before the view, so that no key that the view lacks has an earlier time
 	v := s.state.View()
 	defer v.Close()
-	stateTime := v.Tables.Applied().Time
 	if s.since == 0 {
 		s.since = stateTime
 	}
@@ -80,7 +80,6 @@ func (s *Schedule) Due(
 		taken:     taken,
 		params:    v.Params(),
 	}
-	q.retry = q.params.Schedule()
 	settings := v.Settings()
 	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
 	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
@@ -136,7 +135,7 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	if key.Database() == "" {
 		return to, true
 	}
-	d, ok := v.Database(key.Database())
+	d, ok := v.SharedDatabase(key.Database())
 	if !ok || d.ActiveCopy() == nil {
 		return to, false
 	}
@@ -158,7 +157,7 @@ type dueQuery struct {
 	now       mail.Time
 	taken     func(mail.ID, deliver.Destination) bool // reports whether the deliverer has this job already
 	params    params.Params
-	retry     []time.Duration
+	retry     []time.Duration // nil before the first job, because most queries find none
 	jobs      []deliver.Job
 	next      mail.Time // when the next message becomes due; zero if none was seen
 	moved     []mail.ID // messages that must be rerouted first
@@ -204,6 +203,9 @@ func (q *dueQuery) needsReroute(m *tables.Message, j *deliver.Job) bool {
 // newJob returns the job that delivers a message to those of its recipients that are
 // due at the destination.
 func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job {
+	if q.retry == nil {
+		q.retry = q.params.Schedule()
+	}
 	j := deliver.Job{
 		ID:          m.ID,
 		Content:     m.Content,
