@@ -1,0 +1,202 @@
+package fsm
+
+import (
+	"errors"
+	"io"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/params"
+	"mailraft/internal/mail"
+	"mailraft/store/state"
+
+	"github.com/cockroachdb/pebble/v2/batchrepr"
+	"github.com/cockroachdb/pebble/v2/wal"
+	"github.com/hashicorp/raft"
+)
+
+// Every member applies every command, so the work for one message limits the speed of the boundary. These tests count
+// that work, because a count does not depend on the machine. Raise a limit only if the change is worth its cost.
+
+// cost is the work of applying some commands.
+type cost struct {
+	reads       int // lookups of single rows
+	writes      int // rows and index keys that were set or deleted
+	bytes       int // of these writes
+	allocations int
+}
+
+// meter applies commands to a machine, and adds up their cost.
+type meter struct {
+	*machine
+	cost
+}
+
+// lookupCounter counts the lookups of a transaction.
+type lookupCounter struct {
+	state.Reader
+	reads *int
+}
+
+func (r lookupCounter) Get(key []byte) ([]byte, bool) {
+	*r.reads++
+	return r.Reader.Get(key)
+}
+
+// apply applies and commits one command, as ApplyBatch does.
+func (m *meter) apply(k command.Kind, body any) command.Answer {
+	m.t.Helper()
+	entry, err := command.Encode(k, body)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	command.Stamp(entry, m.now)
+	l := &raft.Log{Type: raft.LogCommand, Index: uint64(len(m.log)) + 1, Term: m.term, Data: entry}
+	m.log = append(m.log, l)
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	tx := m.f.begin()
+	tx.Reader = lookupCounter{Reader: tx.Reader, reads: &m.reads}
+	tx.At.Index, tx.At.Term = l.Index, l.Term
+	a, _ := applyLog(tx, l)
+	m.f.commit(tx)
+	runtime.ReadMemStats(&after)
+	m.allocations += int(after.Mallocs - before.Mallocs)
+	if a.Refused != nil || m.fatal != nil {
+		m.t.Fatalf("kind %d: refused: %v, fatal: %v", k, a.Refused, m.fatal)
+	}
+	return a
+}
+
+// readWritten returns the number and the size of all writes so far. They are in Pebble's write-ahead logs, because
+// these tests write too little for a flush.
+func (m *meter) readWritten() (writes, bytes int) {
+	m.t.Helper()
+	m.f.Sync()
+	logs, err := wal.Scan(wal.Dir{FS: m.fs, Dirname: "state"})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	for _, log := range logs {
+		for _, batch := range m.readBatches(log) {
+			header, _ := batchrepr.ReadHeader(batch)
+			writes += int(header.Count)
+			bytes += len(batch)
+		}
+	}
+	return writes, bytes
+}
+
+func (m *meter) readBatches(log wal.LogicalLog) (batches [][]byte) {
+	m.t.Helper()
+	records := log.OpenForRead()
+	defer records.Close()
+	for {
+		record, _, err := records.NextRecord()
+		if errors.Is(err, io.EOF) {
+			return batches
+		}
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		batch, err := io.ReadAll(record)
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		batches = append(batches, batch)
+	}
+}
+
+// measure returns the cost of the commands that f applies.
+func (m *meter) measure(f func()) cost {
+	writes, bytes := m.readWritten()
+	m.cost = cost{}
+	f()
+	m.writes, m.bytes = m.readWritten()
+	m.writes -= writes
+	m.bytes -= bytes
+	if m.writes <= 0 {
+		m.t.Fatal("the write-ahead logs do not have the writes")
+	}
+	return m.cost
+}
+
+// live takes a message from Accept to the end of its hold time. Each Report has up to 100 recipients.
+func (m *meter) live(n byte, to string) {
+	s := m.submission(n, m1, m1, m2)
+	s.Envelope.Recipients = []string{to}
+	s.Fields.MessageID = "<1@example.org>"
+	s.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+	id := m.apply(command.KindAccept, command.Accept{Submission: s}).ID
+	var outcomes []mail.Outcome
+	for i := range m.row(id).Recipients {
+		saved := mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "Saved"}
+		outcomes = append(outcomes,
+			mail.Outcome{Recipient: i, Result: mail.Delivered, Reply: saved, Remote: "mbx1.example.test:24", Copy: "a", Activation: 1})
+	}
+	for attempt := range slices.Chunk(outcomes, 100) {
+		m.now = m.now.Add(time.Millisecond)
+		m.apply(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: id, Outcomes: attempt}}})
+	}
+	m.apply(command.KindDiscard, command.Discard{Member: m2, IDs: []mail.ID{id}})
+
+	// The time is set without entries, so that ticks are not counted, and the step is not an outage.
+	m.now = m.now.Add(params.Standard.SafetyNetHoldTime + time.Minute)
+	m.f.applied.Time = m.now
+	m.apply(command.KindExpire, command.Limit{Rows: 100})
+	if m.row(id) != nil {
+		m.t.Fatal("the message has not expired")
+	}
+}
+
+// groupSize is that of big@example.test. Its members fit into one row.
+const groupSize = 900
+
+// measureLife returns the cost of a message. An earlier message has filled the caches.
+func measureLife(t *testing.T, to string) cost {
+	m := &meter{machine: newMachine(t)}
+	m.boundary()
+	group := largeGroup()
+	group.Groups[0].Members = group.Groups[0].Members[:groupSize]
+	m.must(command.KindDirectory, group)
+	m.live(1, "alice@example.test")
+	c := m.measure(func() { m.live(2, to) })
+	t.Logf("%+v", c)
+	return c
+}
+
+func TestMessageNeedsFewReadsAndWrites(t *testing.T) {
+	c := measureLife(t, "alice@example.test")
+	if limit := 31; c.writes > limit { // includes the position of the state, once for each of the four commits
+		t.Errorf("%d writes, want at most %d", c.writes, limit)
+	}
+	if limit := 9; c.reads > limit {
+		t.Errorf("%d reads, want at most %d", c.reads, limit)
+	}
+}
+
+func TestMessageNeedsFewAllocations(t *testing.T) {
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		t.Skip("the race detector changes the number of allocations")
+	}
+	// The least of some runs counts, because other goroutines allocate too, and the collector empties pools.
+	least := measureLife(t, "alice@example.test").allocations
+	for range 4 {
+		least = min(least, measureLife(t, "alice@example.test").allocations)
+	}
+	if limit := 390; least > limit {
+		t.Errorf("%d allocations, want at most %d", least, limit)
+	}
+}
+
+func TestMemberOfGroupNeedsFewBytes(t *testing.T) {
+	c := measureLife(t, "big@example.test")
+	if got, limit := c.bytes/groupSize, 750; got > limit {
+		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
+	}
+}
