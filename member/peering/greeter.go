@@ -3,6 +3,7 @@ package peering
 import (
 	"context"
 	"crypto/rand"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"math"
@@ -81,7 +82,7 @@ type peer struct {
 	// knowsMore means that the peer has the same history, and knows that this member once had more
 	// log entries than it has now. So the disk of this member was set back.
 	knowsMore bool
-	// isSuspect means that a thief may speak: the peer was removed or replaced, or it is unknown while the CA is stolen.
+	// isSuspect means that a thief may speak: the peer was removed or replaced, or it is unknown and its CA may be stolen.
 	isSuspect bool
 }
 
@@ -123,7 +124,7 @@ func (g *Greeter) Dialled(c net.Conn) error {
 	if err := sendMessage(c, mine); err != nil {
 		return err
 	}
-	return g.conclude(who, theirs.Greeting, mine, theirs.Verdict)
+	return g.conclude(c, theirs.Greeting, mine, theirs.Verdict)
 }
 
 // exchange sends a greeting and returns the answer.
@@ -162,7 +163,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	if err := readMessage(c, &back); err != nil {
 		return err
 	}
-	return g.conclude(who, theirs, mine, back)
+	return g.conclude(c, theirs, mine, back)
 }
 
 // newGreeting describes this member. It reads the end of the log before the state, because an
@@ -312,7 +313,8 @@ func (g *Greeter) ask(ctx context.Context, addr string, id mail.MemberID) (greet
 
 // conclude remembers the result of a conversation. It returns an error if the two members
 // must not exchange messages.
-func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict) error {
+func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) error {
+	who := identityOf(c)
 	theirs.sender = who.Member
 	p := peer{
 		greeting: theirs,
@@ -330,7 +332,9 @@ func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
 	v.Close()
-	p.isSuspect = isFormer || !isListed && b.Theft != nil
+	// The port accepts a stolen CA for a moment longer than the state records the theft.
+	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
+	p.isSuspect = isFormer || !isListed && mayBeForged
 	// A member with a lease knows its leader, so it needs no entries from an unknown member. This is no denial, because a
 	// member that has just joined is unknown for a moment too, and denials would put its data directory out of use.
 	if !isListed && p.refused == "" && g.isServing() {
@@ -359,6 +363,13 @@ func (g *Greeter) conclude(who pki.Identity, theirs greeting, mine, back verdict
 		return fmt.Errorf("%s waits for an operator: %s", who.Name, back.Waiting)
 	}
 	return nil
+}
+
+// hasOtherCA reports whether the other side of a connection has a certificate that the given CA has not signed.
+func hasOtherCA(c net.Conn, caDER []byte) bool {
+	conn, ok := c.(interface{ PeerCertificates() []*x509.Certificate })
+	ca, err := x509.ParseCertificate(caDER) // fails on a new member, which has no state yet
+	return ok && err == nil && conn.PeerCertificates()[0].CheckSignatureFrom(ca) != nil
 }
 
 func identityOf(c net.Conn) pki.Identity {

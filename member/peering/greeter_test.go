@@ -1,6 +1,8 @@
 package peering
 
 import (
+	"crypto/x509"
+	"net"
 	"slices"
 	"testing"
 	"time"
@@ -10,8 +12,10 @@ import (
 	"github.com/hashicorp/raft"
 
 	"mailraft/cluster/pki"
+	"mailraft/cluster/port/porttest"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/store/state"
@@ -100,6 +104,38 @@ func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
 		}
 		if got := g.hasAsked(configuration.Servers, g.started, greeting{}); got != want {
 			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
+		}
+	}
+}
+
+// certifiedConn is a connection whose other side has shown a certificate.
+type certifiedConn struct {
+	net.Conn
+	cert *x509.Certificate
+}
+
+func (c certifiedConn) Peer() pki.Identity                    { return pki.Identity{Member: 9} }
+func (c certifiedConn) PeerCertificates() []*x509.Certificate { return []*x509.Certificate{c.cert} }
+
+// When a rotation is finished, the state forgets the theft at once, but the port accepts the stolen CA for another second.
+// A thief who greets without a pause could claim a recovery in this second, and so stop the member until an operator acts.
+func TestUnknownMemberIsBelievedOnlyWithThePresentCA(t *testing.T) {
+	present, stolen := porttest.New(t, "b1"), porttest.New(t, "b1")
+	found, err := command.Encode(command.KindFound, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for signer, want := range map[*porttest.Boundary]kind{present: waiting, stolen: normal} {
+		g := newGreeterWith(t, 1, loggedTerm{term: 1, nonce: 10, entries: 1})
+		g.State.Replay(slices.Values([]*raft.Log{{Index: 3, Term: 1, Type: raft.LogCommand, Data: found}}))
+		g.peers = map[mail.MemberID]peer{}
+		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLife).Cert.Leaf}
+		recovered := greeting{Generation: 7, Serving: true}
+		if g.conclude(c, recovered, verdict{Denied: "it was recovered alone"}, verdict{Denied: "it was lost"}) == nil {
+			t.Fatal("a refused member may exchange messages")
+		}
+		if got := decide(member{id: 1, generation: 1}, g.peers).kind; got != want {
+			t.Errorf("with the present CA: %t; the condition is %d, want %d", signer == present, got, want)
 		}
 	}
 }
