@@ -124,10 +124,13 @@ func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
 // planFrontend plans to remove a front end or a client of the API, after which its certificate is refused.
 func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan, err error) {
 	f, ok := v.Peer(r.PathValue("name"))
-	if !ok {
+	switch {
+	case !ok && !order.Stolen:
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
-	}
-	if order.Stolen && f.Role == tables.RoleClient {
+	case !ok: // a thief must not escape by changing names faster than the operator types them
+		f.Name = r.PathValue("name")
+		p.warnf("there is no client %q, but %s", f.Name, theftWarning)
+	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
 	p.add(api.ChangeItem{Kind: ops.Frontend, Name: f.Name, Action: pathOp(r), From: f.Serial})

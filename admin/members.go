@@ -41,6 +41,9 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 // planMember plans to drain a member, to end its draining, or to remove it.
 func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrder) (p plan, err error) {
 	m, err := findMember(v, r.PathValue("name"))
+	if err != nil && order.Stolen && pathOp(r) == ops.Remove {
+		return planLateTheft(v, r.PathValue("name"), order)
+	}
 	if err != nil {
 		return p, err
 	}
@@ -66,6 +69,19 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 		p.addStep(command.KindDrain, drain)
 	}
 	return p, nil
+}
+
+// planLateTheft plans to record the theft of a member that was already removed, replaced or lost.
+func planLateTheft(v *tables.View, name string, order api.MemberOrder) (p plan, err error) {
+	for f := range v.Formers() {
+		if strings.EqualFold(f.Name, name) || f.ID.String() == name {
+			p.warnf(theftWarning)
+			p.add(api.ChangeItem{Kind: ops.Member, Name: f.Name, Action: ops.Remove})
+			p.addStep(command.KindMemberRemove, command.MemberRemove{Member: f.ID, Stolen: true, By: order.By, Reason: order.Reason})
+			return p, nil
+		}
+	}
+	return p, api.NotFoundf("there is no member or former member %q", name)
 }
 
 // findMovedMember makes this member look for another member at a new address. It needs no quorum, because

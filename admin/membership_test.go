@@ -111,3 +111,26 @@ func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
 		}
 	}
 }
+
+// A thief can remove the stolen member or client first, and an operator may notice a theft only after a removal.
+func TestTheftCountsAfterRemoval(t *testing.T) {
+	for path, wantStolen := range map[string]string{"/v1/members/m3/remove": "m3", "/v1/frontends/gone/remove": ""} {
+		b := admintest.New(t)
+		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, Now: true})
+		c := newClient(t, b)
+		if err := c.Post(t.Context(), path, nil, api.Order{}, new(api.Change)); err == nil {
+			t.Errorf("%s succeeds without a theft", path)
+		}
+		if err := c.Post(t.Context(), path, nil, api.PeerOrder{Stolen: true}, new(api.Change)); err != nil {
+			t.Fatalf("%s: %v", path, err)
+		}
+		v := b.View()
+		if tokens := slices.Collect(v.Tokens()); len(tokens) > 0 {
+			t.Errorf("%s leaves %d tokens", path, len(tokens))
+		}
+		v.Close()
+		if got := newServer(b).Status(t.Context()).Boundary.StolenMember; got != wantStolen {
+			t.Errorf("%s: the status names %q as stolen, want %q", path, got, wantStolen)
+		}
+	}
+}

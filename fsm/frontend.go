@@ -26,6 +26,9 @@ func changeFrontend(t *tables.Tx, c command.FrontendChange) command.Answer {
 		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
 	}
 	switch {
+	case !known && c.Stolen: // the thief may have enrolled another client, and removed this one
+		stopInvitations(t)
+		return command.Answer{Count: 1}
 	case !known:
 		return command.Refuse(550, "5.1.0", "there is no front end %q", c.Name)
 	case c.Op == ops.Remove:

@@ -58,14 +58,15 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 // later MemberRemove. With c.Now it is retired at once. Removing a removed member is no error.
 func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	m, ok := t.Member(c.Member)
+	former, isFormer := t.Former(c.Member)
 	switch {
-	case !ok:
-		if _, was := t.Former(c.Member); was {
-			return command.Answer{}
-		}
-		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
-	case m.Retired != 0:
+	case isFormer && c.Stolen: // the theft was noticed after the removal, or the thief has removed the member
+		recordTheft(t, former.Name)
+		return command.Answer{Count: 1}
+	case isFormer:
 		return command.Answer{}
+	case !ok:
+		return command.Refuse(550, "5.1.0", "there is no member %s", c.Member)
 	}
 	if a := checkRemaining(t, m, c.Now); a.Refused != nil {
 		return a
@@ -83,15 +84,15 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		Reason: cmp.Or(c.Reason, m.Reason),
 	})
 	if c.Stolen {
-		recordTheft(t, m)
+		recordTheft(t, m.Name)
 	}
 	return command.Answer{Count: 1}
 }
 
 // recordTheft notes that a thief has the disk of a member, and keeps the thief from inviting further hosts.
-func recordTheft(t *tables.Tx, m tables.Member) {
+func recordTheft(t *tables.Tx, name string) {
 	b, _ := t.Boundary()
-	b.Theft = &tables.Theft{Member: m.Name}
+	b.Theft = &tables.Theft{Member: name}
 	if b.Rotation != nil {
 		b.Theft.KnownPin = b.Rotation.Pin
 	}
