@@ -1,6 +1,7 @@
 package member
 
 import (
+	"net"
 	"slices"
 	"strings"
 
@@ -74,6 +75,8 @@ func (m *Member) openMail() error {
 		Gate:          m.queue,
 		SizeMax:       func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
 		Limits:        m.cfg.SMTP.Limits.Bounds(),
+		Resolver:      net.DefaultResolver,
+		SpoolDir:      m.cfg.Dir,
 		Own:           m.isMember,
 		Rejected:      m.recordRejection,
 		Logger:        log,

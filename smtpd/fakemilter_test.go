@@ -159,6 +159,10 @@ func (m *fakeMilter) change(c net.Conn, word, rest string) {
 	if !ok {
 		m.t.Errorf("the script has an unknown action %q", word)
 	}
+	if word == "body" {
+		m.send(c, code, strings.NewReplacer(`\r`, "\r", `\n`, "\n").Replace(rest))
+		return
+	}
 	var index string
 	if word == "insert" || word == "change" {
 		n, more, _ := strings.Cut(rest, " ")

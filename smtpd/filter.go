@@ -22,34 +22,32 @@ import (
 
 // startFilters starts a session with the milters of the listener. If the connection is from
 // a front end (a proxy), the milters are told the address of the front end's client.
-func (s *Server) startFilters(c *wire.Conn, cl *client) *milter.Session {
-	info := milter.Client{Session: cl.session, Hostname: s.cfg.Hostname}
-	if cl.frontEnd {
-		info.Addr = netip.AddrPortFrom(cl.origin.Address, 0)
-	} else if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
+func (s *session) startFilters() *milter.Session {
+	cfg := &s.srv.cfg
+	info := milter.Client{Session: s.client.session, Hostname: cfg.Hostname, DefaultDomain: cfg.DefaultDomain, SpoolDir: cfg.SpoolDir}
+	info.Name, info.NameFailed = s.name.await()
+	if s.client.frontEnd {
+		info.Addr = netip.AddrPortFrom(s.client.origin.Address, 0)
+	} else if ap, err := netip.ParseAddrPort(s.conn.RemoteAddr().String()); err == nil {
 		info.Addr = netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
 	}
-	if ap, err := netip.ParseAddrPort(c.LocalAddr().String()); err == nil {
+	if ap, err := netip.ParseAddrPort(s.conn.LocalAddr().String()); err == nil {
 		info.Port = ap.Port()
 	}
-	return milter.Begin(s.ctx, cl.listener.Milters, info)
+	return milter.Begin(s.srv.ctx, s.client.listener.Milters, info)
 }
 
 // filterMail passes an accepted MAIL command to the milters.
 func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
-	helo := s.helo()
-	// A front end sends the mail of many clients on one connection, and counts a handover for each
-	// change of client. The milters need a new session then, because a session describes one client.
-	if s.client.frontEnd {
-		helo = s.client.origin.Helo
-		if s.filteredClient != s.client.handovers {
-			s.filter.Close()
-			s.filter = s.srv.startFilters(s.conn, s.client)
-			s.filteredClient = s.client.handovers
-		}
+	if len(s.client.listener.Milters) == 0 {
+		return nil
 	}
 	if s.filter == nil {
-		return nil
+		s.filter = s.startFilters()
+	}
+	helo := s.helo()
+	if s.client.frontEnd {
+		helo = s.client.origin.Helo
 	}
 	return s.filter.Mail(milter.Sender{
 		Helo:   mail.CleanText(helo, heloMax),
@@ -93,8 +91,8 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 	return len(env.Recipients) > 0, nil
 }
 
-// changeRecipients applies the changes of one milter. A recipient is added only if the
-// client could have named it, too.
+// changeRecipients applies the changes of one milter. A milter is set up by the administrator, so it
+// may add any recipient that one of our own clients could name, such as an archive in another domain.
 //
 // A milter redirects a message by removing its recipients and adding others. If none of
 // the new recipients is acceptable, changeRecipients returns an error, because the message
@@ -136,6 +134,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			continue
 		}
 		addRecipient(env, c.Addr.String(), mail.DSNParams{})
+		env.Relay = true // the recipients of the client were verified with the rights of the client
 		added = true
 	}
 	if removed && refused != nil && !added {
@@ -147,7 +146,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 
 var errTooManyRecipients = errors.New("the message already has the maximum number of recipients")
 
-// checkAddedRecipient returns an error if the client could not have named the recipient.
+// checkAddedRecipient returns an error if mail for the recipient is not accepted.
 func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, addr mail.Address) error {
 	switch {
 	case len(env.Recipients) >= s.srv.cfg.Limits.Recipients:
@@ -155,7 +154,7 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 	case addr.UTF8() && !env.UTF8:
 		return reply.UTF8NotRequested.Reply()
 	}
-	return s.srv.cfg.Directory.Verify(ctx, addr, env.Relay, s.tx.charged)
+	return s.srv.cfg.Directory.Verify(ctx, addr, true, s.tx.charged)
 }
 
 // discardMessage counts and logs a message that is not stored because of a milter. It
@@ -167,9 +166,4 @@ func (s *session) discardMessage(env mail.Envelope, fields mail.Fields, by strin
 		"sender", env.ReversePath, "recipients", strings.Join(env.Recipients, " "),
 		"size", size, "remote", s.client.address)
 	return reply.Discarded.Reply(s.filter.ID())
-}
-
-// overlayHas8Bit reports whether the milters have added a byte above 127 to the header.
-func overlayHas8Bit(o *mail.Overlay) bool {
-	return o != nil && slices.ContainsFunc(o.Edits, func(e mail.Edit) bool { return has8Bit([]byte(e.Text)) })
 }

@@ -72,21 +72,16 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 }
 
 // overlay returns the changes of the header that are applied whenever the content is read.
-// The stored content itself stays as it was received. Besides the changes of the mail
-// filters, the overlay leaves out omittedFields, and inserts an empty line between header
-// and body if there is none. Without that line, the text would become part of the header as
-// soon as a field is put on top.
-func (h *header) overlay(filters *mail.Overlay) *mail.Overlay {
+// The overlay leaves out omittedFields, and inserts an empty line between header and body if
+// there is none. Without that line, the text would become part of the header as soon as a field
+// is put on top. The result is nil if nothing must be changed.
+func (h *header) overlay() *mail.Overlay {
 	if !h.scan.Unseparated && h.omitted == 0 {
-		return filters
+		return nil
 	}
 	o := mail.Overlay{Omit: h.scan.Omit, Grown: -h.omitted}
 	if h.scan.Unseparated {
 		o.Grown += int64(len("\r\n"))
-	}
-	if filters != nil {
-		o.Edits = filters.Edits
-		o.Grown += filters.Grown
 	}
 	return &o
 }

@@ -31,7 +31,8 @@ func (s *session) Data(io.Reader) error {
 }
 
 // receiveMessage stores the message in the queue while the client sends it, and returns
-// the reply if it is committed or discarded.
+// the reply if it is committed or discarded. With mail filters, the message is stored after they have
+// changed it, so that the members have the content that will be delivered.
 //
 // Nothing may be accepted that is incomplete. So Commit is called only after copyMessage
 // has reached the end of the message. After any error before that, the upload is aborted.
@@ -51,39 +52,40 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, err
 	}
 	s.announceSubmission(m, up)
-	head := header{isMember: s.srv.cfg.Own, scan: mail.FieldScanner{Omit: omittedFields(&s.tx.env)}}
-	body8Bit, err := s.copyMessage(m, up, &head)
-	if err != nil {
+	stored := s.newInspector(up)
+	arriving := stored
+	if s.filter != nil {
+		arriving = s.newInspector(s.filter)
+	}
+	if err := copyMessage(arriving, m); err != nil {
 		return nil, err
 	}
 	ended := time.Now()
-	verdict, err := s.filter.End()
+	missing := s.completeFields(&arriving.fields)
+	verdict, err := s.filter.End(missing)
 	if err != nil {
 		return nil, err
 	}
-	// The content is stored as it was received. Changes of the header go into the Overlay, which is
-	// applied whenever the content is read.
-	sub := mail.Submission{
-		Envelope:   s.tx.copyEnvelope(),
-		Trace:      s.newTrace(),
-		Fields:     head.fields,
-		Overlay:    head.overlay(verdict.Overlay),
-		Quarantine: verdict.Quarantine,
-		Filtered:   verdict.Filtered,
-	}
+	sub := mail.Submission{Envelope: s.tx.copyEnvelope(), Trace: s.newTrace(), Quarantine: verdict.Quarantine, Filtered: verdict.Filtered}
 	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &sub.Envelope, verdict)
 	if err != nil {
 		return nil, fmt.Errorf("apply the changes of mail filters to the envelope: %w", err)
 	}
 	if verdict.Discarded != "" || !hasRecipients {
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
-		return s.discardMessage(s.tx.copyEnvelope(), head.fields, by, m.Size()), nil
+		return s.discardMessage(s.tx.copyEnvelope(), arriving.fields, by, m.Size()), nil
 	}
-	if sub.Envelope.Relay { // the client is one of our own, which may send to any domain
-		s.addMissingFields(&sub)
+	if s.filter != nil {
+		if err := s.filter.CopyMessage(stored); err != nil {
+			return nil, err
+		}
+		missing = nil // the fields are in the content now
 	}
-	header8Bit := head.has8Bit || overlayHas8Bit(sub.Overlay)
-	dropUnusedExtensions(&sub.Envelope, header8Bit, body8Bit)
+	sub.Fields, sub.Overlay = stored.fields, stored.overlay()
+	if len(missing) > 0 {
+		sub.Overlay = sub.Overlay.WithFields(strings.Join(missing, ""))
+	}
+	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.body8Bit)
 	if took := time.Since(ended); took > filterTimeMax {
 		return nil, fmt.Errorf("the mail filters took %v after the end of the message, "+
 			"so the client may have given up; it must send the message again", took)
@@ -101,25 +103,21 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	return reply.Queued.Reply(id), nil
 }
 
-// addMissingFields adds the Date and Message-ID fields that one of our own clients has left out
-// (RFC 6409 §8.2, §8.3), because other servers reject mail without them. It adds nothing
-// if a filter has signed the message.
-func (s *session) addMissingFields(sub *mail.Submission) {
-	fields := ""
-	if sub.Overlay.Adds("DKIM-Signature") {
-		return
+// completeFields fills in the Date and Message-ID that one of our own clients has left out (RFC 6409
+// §8.2, §8.3), because other servers reject mail without them. It returns the fields to add to the header.
+func (s *session) completeFields(fields *mail.Fields) (missing []string) {
+	if !s.tx.env.Relay {
+		return nil
 	}
-	if sub.Fields.Date == "" && !sub.Overlay.Adds("Date") {
-		sub.Fields.Date = time.Now().Format(time.RFC1123Z)
-		fields += "Date: " + sub.Fields.Date + "\r\n"
+	if fields.Date == "" {
+		fields.Date = time.Now().Format(time.RFC1123Z)
+		missing = append(missing, "Date: "+fields.Date+"\r\n")
 	}
-	if sub.Fields.MessageID == "" && !sub.Overlay.Adds("Message-ID") {
-		sub.Fields.MessageID = fmt.Sprintf("<%s@%s>", s.srv.newSessionID(), s.srv.cfg.Hostname)
-		fields += "Message-ID: " + sub.Fields.MessageID + "\r\n"
+	if fields.MessageID == "" {
+		fields.MessageID = fmt.Sprintf("<%s@%s>", s.srv.newSessionID(), s.srv.cfg.Hostname)
+		missing = append(missing, "Message-ID: "+fields.MessageID+"\r\n")
 	}
-	if fields != "" {
-		sub.Overlay = sub.Overlay.WithFields(fields)
-	}
+	return missing
 }
 
 // filterTimeMax limits the time between the end of a message and its commit. It is
@@ -141,32 +139,46 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	s.srv.log.Info("received", args...)
 }
 
-// copyMessage copies the message to the upload and to the filters while the client sends
-// it. err is nil only if the client has sent the complete message. has8BitBytes reports
-// whether the message contains a byte above 127.
-func (s *session) copyMessage(m *wire.Message, up io.Writer, head *header) (has8BitBytes bool, err error) {
+// inspector passes a message on to the upload or to the filters, and examines it on the way.
+type inspector struct {
+	header
+	next     io.Writer
+	limits   *Limits
+	body8Bit bool // the message has a byte above 127
+}
+
+func (s *session) newInspector(next io.Writer) *inspector {
+	head := header{isMember: s.srv.cfg.Own, scan: mail.FieldScanner{Omit: omittedFields(&s.tx.env)}}
+	return &inspector{header: head, next: next, limits: &s.srv.cfg.Limits}
+}
+
+// Write implements io.Writer. It refuses a message that is in a loop.
+func (in *inspector) Write(p []byte) (int, error) {
+	in.body8Bit = in.body8Bit || has8Bit(p)
+	in.readPiece(p)
+	if in.hops > in.limits.Hops {
+		return 0, reply.TooManyHops.Reply()
+	}
+	if in.ownHops > in.limits.OwnHops {
+		return 0, reply.TooManyOwnHops.Reply()
+	}
+	return in.next.Write(p)
+}
+
+// copyMessage copies the message while the client sends it. It returns nil only if the client
+// has sent the complete message.
+func copyMessage(to *inspector, m *wire.Message) error {
 	for {
 		p, err := m.Next()
 		if err == io.EOF {
-			head.finish()
-			return has8BitBytes, nil
+			to.finish()
+			return nil
 		}
 		if err != nil {
-			return has8BitBytes, err
+			return err
 		}
-		has8BitBytes = has8BitBytes || has8Bit(p)
-		head.readPiece(p)
-		if head.hops > s.srv.cfg.Limits.Hops {
-			return has8BitBytes, reply.TooManyHops.Reply()
-		}
-		if head.ownHops > s.srv.cfg.Limits.OwnHops {
-			return has8BitBytes, reply.TooManyOwnHops.Reply()
-		}
-		if _, err := up.Write(p); err != nil {
-			return has8BitBytes, fmt.Errorf("store message: %w", err)
-		}
-		if _, err := s.filter.Write(p); err != nil {
-			return has8BitBytes, err
+		if _, err := to.Write(p); err != nil {
+			return fmt.Errorf("store message: %w", err)
 		}
 	}
 }

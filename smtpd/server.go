@@ -107,6 +107,9 @@ type Config struct {
 	Relay     Relay // used instead of Queue and Directory, if it is set
 	Users     Users // checks passwords; may be nil if no listener offers AUTH
 
+	Resolver Resolver // finds the names of clients; nil if they are not looked up
+	SpoolDir string   // has large messages while milters check them; default os.TempDir()
+
 	// Own reports whether a host in a Received field is a member of our cluster, so that mail
 	// loops are detected early. It may be nil.
 	Own func(host string) bool

@@ -24,11 +24,12 @@ type session struct {
 	conn   *wire.Conn
 	client *client
 	helo   func() string   // returns the name that the client gave in EHLO or HELO
-	filter *milter.Session // nil if the listener has no milters (external mail filters)
-	// filteredClient is the value of client.handovers when filter was started. If the two
-	// differ, the front end has switched to another client, which needs a new filter session.
-	filteredClient int
-	tx             *transaction // nil outside a transaction
+	filter *milter.Session // nil before the first MAIL, and if the listener has no milters (external mail filters)
+	name   *nameLookup     // of the client
+	// handovers is the value of client.handovers when filter and name were started. If the two
+	// differ, the front end has switched to another client.
+	handovers int
+	tx        *transaction // nil outside a transaction
 }
 
 // transaction has the data of the MAIL and RCPT commands.
@@ -52,13 +53,31 @@ func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 	if s.cfg.Relay != nil {
 		return &relaySession{srv: s, conn: conn, client: cl, helo: c.Hostname}, nil
 	}
-	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, filter: s.startFilters(conn, cl)}, nil
+	started := &session{srv: s, conn: conn, client: cl, helo: c.Hostname}
+	if !cl.frontEnd {
+		addr, _ := ipAddress(conn.RemoteAddr())
+		started.name = s.lookUpName(addr, nameTimeout)
+	}
+	return started, nil
+}
+
+// followHandover forgets the previous client if a front end has switched to another one. A front end
+// sends the mail of many clients on one connection, but a session with the milters describes one client.
+func (s *session) followHandover() {
+	if s.handovers == s.client.handovers {
+		return
+	}
+	s.handovers = s.client.handovers
+	s.filter.Close()
+	s.filter = nil
+	s.name = s.srv.lookUpName(s.client.origin.Address, handedOverNameTimeout)
 }
 
 // Mail implements smtp.Session.
 func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	tx, err := s.beginTransaction(from, opts)
 	if err == nil {
+		s.followHandover()
 		err = s.filterMail(tx, opts)
 	}
 	if err != nil {
@@ -245,6 +264,7 @@ func (s *session) newTrace() mail.Trace {
 	}
 	return mail.Trace{
 		Helo:     mail.CleanText(helo, heloMax),
+		Name:     s.name.peek(),
 		Address:  s.client.address,
 		By:       s.srv.cfg.Hostname,
 		Protocol: used.name(),

@@ -193,6 +193,9 @@ func (f *filters) policyFilter() (*exec.Cmd, string, string) {
 	return exec.Command(debianPython, "testdata/filter.py", port), "tcp", f.addr
 }
 
+// startTime limits the start of a program. Rspamd needs seconds even on an idle machine.
+const startTime = 3 * time.Minute
+
 // start runs a filter until the test ends, and waits until it accepts connections.
 func (f *filters) start(cmd *exec.Cmd, network, address string) *exec.Cmd {
 	f.t.Helper()
@@ -201,8 +204,13 @@ func (f *filters) start(cmd *exec.Cmd, network, address string) *exec.Cmd {
 	if err := cmd.Start(); err != nil {
 		f.t.Fatal(err)
 	}
-	f.t.Cleanup(func() { f.stop(cmd) })
-	for end := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
+	f.t.Cleanup(func() {
+		f.stop(cmd)
+		if f.t.Failed() {
+			f.t.Logf("%s:\n%s", cmd, &out)
+		}
+	})
+	for end := time.Now().Add(startTime); ; time.Sleep(50 * time.Millisecond) {
 		c, err := net.Dial(network, address)
 		if err == nil {
 			c.Close()

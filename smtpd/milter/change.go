@@ -1,16 +1,18 @@
 package milter
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/smtpd/wire"
 )
 
 // At the end of a message, a mail filter can ask for changes: other recipients, another sender,
-// edits of the header, or quarantine. This file checks these requests and collects them in the
-// Result, from which the SMTP server changes the message before it stores it.
+// edits of the header, a new body, or quarantine. This file collects these requests, and applies
+// them when the filter has accepted the message. So a filter that fails halfway changes nothing.
 
 // change is a packet with which a filter requests a change.
 type change struct {
@@ -18,13 +20,20 @@ type change struct {
 	data []byte
 }
 
-// changesMax limits the changes that one filter may request for a message, in bytes.
-const changesMax = 256 << 10
+// Limits for one filter and one message, in bytes.
+const (
+	changesMax = 1 << 20  // all changes except a new body
+	growthMax  = 64 << 20 // by which a new body may exceed the received message
+	textMax    = 300      // a text that is stored with the message
+)
 
-// textMax limits the texts of a filter that are stored with the message, in bytes.
-const textMax = 300
+// errNotApplied means that the work of a filter cannot be applied to one message. A sender may be able
+// to provoke this. So the message is deferred whatever Config.WhenAway says, and the filter is not away.
+var errNotApplied = errors.New("cannot apply the filter to this message")
 
-// isChange reports whether a packet requests a change, supported or not.
+var errTooManyChanges = fmt.Errorf("%w: the changes are too large", errNotApplied)
+
+// isChange reports whether a packet requests a change.
 func isChange(code byte) bool {
 	switch code {
 	case rspAddRcpt, rspAddRcptArgs, rspDeleteRcpt, rspChangeSender,
@@ -35,62 +44,78 @@ func isChange(code byte) bool {
 	return false
 }
 
-// applyChanges adds the changes of the filter p to the result. If one of the changes is
-// invalid, it applies none and returns an error. The filter then counts as failed,
-// because it has not approved the message with only a part of its changes.
-func (s *Session) applyChanges(p *peer, changes []change) error {
-	if len(changes) == 0 {
-		return nil
+// changeList collects the changes that one filter requests.
+type changeList struct {
+	changes []change
+	size    int // of their packets
+
+	spool   *spool
+	body    *span // the new body; nil if there is none
+	bodyMax int64
+	cleaner wire.Cleaner // a new body must be as safe for the next server as a received one
+}
+
+func (l *changeList) add(c change) error {
+	l.size += packetHeadSize
+	if c.code == rspReplaceBody {
+		l.body = cmp.Or(l.body, &span{})
+		if err := l.spool.extend(l.body, l.cleaner.Add(c.data)); err != nil {
+			return fmt.Errorf("%w: %w", errNotApplied, err)
+		}
+	} else {
+		l.changes = append(l.changes, c)
+		l.size += len(c.data)
 	}
-	// Work on copies, which are dropped after an error.
-	result := s.result
-	quarantine := s.quarantine
-	edited := s.edited.clone(s.fields)
+	if l.size > changesMax || l.body != nil && l.body.size > l.bodyMax {
+		return errTooManyChanges
+	}
+	return nil
+}
+
+// applyChanges applies the changes of the filter p. After an error, the message must not be accepted.
+func (s *Session) applyChanges(p *peer, list *changeList) error {
 	headerChanges := 0
 	var applied []string // descriptions for administrators
-	for _, c := range changes {
+	for _, c := range list.changes {
 		var err error
 		text := cutString(c.data)
 		switch c.code {
 		case rspAddRcpt, rspAddRcptArgs:
-			err = result.addRecipient(p, text)
+			err = s.changeRecipient(RecipientChange{Filter: p.filter.Name()}, text)
 			applied = append(applied, "recipient added: "+text)
 		case rspDeleteRcpt:
-			result.removeRecipient(p, text)
+			_ = s.changeRecipient(RecipientChange{Filter: p.filter.Name(), Remove: true}, text) // no recipient has an invalid address
 			applied = append(applied, "recipient removed: "+text)
 		case rspChangeSender:
-			err = result.changeSender(text)
+			err = s.changeSender(text)
 			applied = append(applied, "sender changed to "+text)
 		case rspQuarantine:
-			if quarantine == "" {
-				quarantine = mail.CleanText(p.filter.Name()+": "+text, textMax)
-			}
+			s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(p.filter.Name()+": "+text, textMax))
+			p.filter.countVerdict("quarantine")
 			applied = append(applied, "quarantine")
-		case rspAddHeader, rspInsertHeader, rspChangeHeader:
-			err = edited.apply(p, c)
-			headerChanges++
 		default:
-			err = fmt.Errorf("change %q is not supported: %w", c.code, errProtocol)
+			err = s.changeHeader(c, p.wantsLeadingSpace())
+			headerChanges++
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if headerChanges > 0 {
-		if err := edited.overlay().Check(); err != nil {
-			return err
-		}
-		s.edited = edited
 		applied = append(applied, fmt.Sprintf("header changes: %d", headerChanges))
 	}
-	summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
-	result.Filtered = append(result.Filtered, summary)
-	s.result = result
-	if s.quarantine != quarantine {
-		s.quarantine = quarantine
-		p.filter.countVerdict("quarantine")
+	if list.body != nil {
+		if err := s.spool.extend(list.body, list.cleaner.Finish()); err != nil {
+			return err
+		}
+		s.body = *list.body
+		applied = append(applied, "body replaced")
 	}
-	p.filter.countVerdict("change")
+	if len(applied) > 0 {
+		summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
+		s.result.Filtered = append(s.result.Filtered, summary)
+		p.filter.countVerdict("change")
+	}
 	return nil
 }
 
@@ -99,40 +124,34 @@ func trimBrackets(s string) string {
 	return strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "<"), ">")
 }
 
-func (r *Result) addRecipient(p *peer, text string) error {
-	addr, err := mail.ParseAddress(trimBrackets(text))
-	if err != nil {
-		return fmt.Errorf("add recipient %.100q: %w", text, err)
+// parseMailbox parses an address that a filter has named. As in Postfix, the domain may be missing.
+func (s *Session) parseMailbox(text string) (mail.Address, error) {
+	text = trimBrackets(text)
+	if !strings.Contains(text, "@") {
+		text += "@" + s.client.DefaultDomain
 	}
-	r.appendRecipient(RecipientChange{Filter: p.filter.Name(), Addr: addr})
+	return mail.ParseAddress(text)
+}
+
+// changeRecipient adds c to the result, with the address in text.
+func (s *Session) changeRecipient(c RecipientChange, text string) (err error) {
+	if c.Addr, err = s.parseMailbox(text); err != nil {
+		return fmt.Errorf("recipient %.100q: %w", text, err)
+	}
+	s.result.Recipients = append(s.result.Recipients, c)
 	return nil
 }
 
-// removeRecipient ignores an invalid address, because no recipient of the message can
-// have it.
-func (r *Result) removeRecipient(p *peer, text string) {
-	if addr, err := mail.ParseAddress(trimBrackets(text)); err == nil {
-		r.appendRecipient(RecipientChange{Filter: p.filter.Name(), Remove: true, Addr: addr})
-	}
-}
-
-// appendRecipient copies the list, because applyChanges works on a copy of the
-// result, which it drops after an error.
-func (r *Result) appendRecipient(c RecipientChange) {
-	r.Recipients = append(slices.Clip(r.Recipients), c)
-}
-
-func (r *Result) changeSender(text string) error {
-	text = trimBrackets(text)
-	r.SenderChanged = true
-	r.Sender = ""
-	if text == "" {
+func (s *Session) changeSender(text string) error {
+	s.result.SenderChanged = true
+	s.result.Sender = ""
+	if trimBrackets(text) == "" {
 		return nil
 	}
-	addr, err := mail.ParseAddress(text)
+	addr, err := s.parseMailbox(text)
 	if err != nil {
-		return fmt.Errorf("change sender to %.100q: %w", text, err)
+		return fmt.Errorf("sender %.100q: %w", text, err)
 	}
-	r.Sender = addr.String()
+	s.result.Sender = addr.String()
 	return nil
 }

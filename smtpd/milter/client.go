@@ -23,6 +23,10 @@ type Client struct {
 	Name     string // verified host name; empty if there is none
 	Hostname string // our host name, also used as the name of the daemon, with which Rspamd signs its results
 	Port     uint16 // our port
+
+	NameFailed    bool   // the resolver gave no answer, so the client may have a name although Name is empty
+	DefaultDomain string // of addresses that a filter names without one
+	SpoolDir      string // for large messages; empty for the system's temporary directory
 }
 
 // Sender describes the sender of a message, as known at the MAIL command.

@@ -56,10 +56,10 @@ const (
 	rspReply        = 'y'
 )
 
-// offeredActions are the changes that a filter may request. Replacing the body
-// (0x02) is not among them, because the content is stored as it was received.
-// Neither is choosing macros (0x100): a filter always gets all of them.
+// offeredActions are the changes that a filter may request. Choosing macros (0x100)
+// is not among them, because a filter always gets all macros.
 const offeredActions = 0x01 | // add header fields
+	0x02 | // replace the body
 	0x04 | // add recipients
 	0x08 | // remove recipients
 	0x10 | // change and remove header fields
@@ -87,8 +87,8 @@ var commandFlags = map[byte]struct{ unwanted, unanswered uint32 }{
 	cmdData:    {unwanted: 0x200, unanswered: 0x10000},
 }
 
-// packetMax limits the size of one packet from a filter, in bytes.
-const packetMax = 128 << 10
+// packetHeadSize is the size of the length and the code, in bytes.
+const packetHeadSize = 5
 
 // chunkMax is the largest piece of the body that the protocol allows in one packet.
 const chunkMax = 65535
@@ -106,6 +106,7 @@ type conn struct {
 	out       []byte      // packets to send with the next flush
 	stopWatch func() bool // cancels the closing of nc at the end of the context
 	slot      *slot       // this connection's share of the connection limit; nil for Filter.Probe
+	bodyLeft  int64       // unread bytes of a packet with a new body
 
 	// What the filter has chosen in the negotiation.
 	version uint32
@@ -140,10 +141,6 @@ func (c *conn) negotiate(timeout time.Duration) error {
 		return err
 	}
 	code, data, err := c.receive(timeout)
-	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("the filter closed the connection; "+
-			"it may require an action that is not supported, such as replacing the body: %w", err)
-	}
 	if err != nil {
 		return err
 	}
@@ -204,22 +201,29 @@ func (c *conn) receive(timeout time.Duration) (code byte, data []byte, err error
 	}
 }
 
+// readPacket returns the next packet. Rspamd sends a new body of any size in one packet, so readPacket
+// returns such a packet in pieces.
 func (c *conn) readPacket() (code byte, data []byte, err error) {
-	var head [5]byte
-	if _, err := io.ReadFull(c.r, head[:]); err != nil {
-		return 0, nil, err
-	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n == 0 || n > packetMax {
-		return 0, nil, fmt.Errorf("packet of %d bytes: %w", n, errProtocol)
-	}
-	if n > 1 {
-		data = make([]byte, n-1)
-		if _, err := io.ReadFull(c.r, data); err != nil {
+	code, size := rspReplaceBody, c.bodyLeft
+	if size == 0 {
+		var head [packetHeadSize]byte
+		if _, err := io.ReadFull(c.r, head[:]); err != nil {
 			return 0, nil, err
 		}
+		code, size = head[4], int64(binary.BigEndian.Uint32(head[:]))-1 // the length includes the code
 	}
-	return head[4], data, nil
+	switch {
+	case code == rspReplaceBody && size > 0:
+		c.bodyLeft = max(size-chunkMax, 0)
+		size -= c.bodyLeft
+	case size > changesMax && isChange(code):
+		return 0, nil, errTooManyChanges
+	case size > changesMax || size < 0:
+		return 0, nil, fmt.Errorf("packet of %d bytes: %w", size+1, errProtocol)
+	}
+	data = make([]byte, size)
+	_, err = io.ReadFull(c.r, data)
+	return code, data, err
 }
 
 // quit tells the filter that the session ends, and closes the connection.

@@ -5,11 +5,11 @@
 // A Filter is one filter program, shared by all SMTP sessions. A Session is one
 // SMTP client's session at all filters of a listener.
 //
-// Memory use does not depend on the message size: a session buffers one header
-// field, one piece of the body, and the changes that the filters request.
+// Memory use does not depend on the message size: a session keeps the header and
+// the changes that a filter requests in memory, and a large body in a file.
 //
 // The package does not know the queue, the directory or the configuration file.
-// It returns the requested changes as a Result. The caller decides, for example,
+// It returns the changes of the envelope as a Result. The caller decides, for example,
 // whether a recipient may be added. DESIGN.md of smtpd explains why this is not
 // go-milter.
 package milter

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,6 +22,7 @@ import (
 type fakeFilter struct {
 	answer  func(cmd byte) []byte
 	options []byte      // answer to the negotiation
+	changes []string    // packets before the answer to the end of a message
 	refuse  atomic.Bool // connections
 	open    atomic.Int32
 	opened  atomic.Int32
@@ -65,7 +67,11 @@ func (f *fakeFilter) serve(c net.Conn) {
 		case head[4] != cmdOptions:
 			answer = f.answer(head[4])
 		}
-		for _, packet := range strings.SplitAfter(string(answer), string(rspProgress)) {
+		packets := strings.SplitAfter(string(answer), string(rspProgress))
+		if head[4] == cmdEnd {
+			packets = slices.Concat(f.changes, packets)
+		}
+		for _, packet := range packets {
 			if packet == string(rspProgress) {
 				time.Sleep(20 * time.Second)
 			}
@@ -107,7 +113,24 @@ func sendMessage(s *Session, text string) (Result, error) {
 			return Result{}, err
 		}
 	}
-	return s.End()
+	return s.End(nil)
+}
+
+// copyMessage returns the message as the filters have left it.
+func copyMessage(t *testing.T, s *Session) string {
+	t.Helper()
+	var text strings.Builder
+	if err := s.CopyMessage(&text); err != nil {
+		t.Fatal(err)
+	}
+	return text.String()
+}
+
+// newChangingFilter returns a filter that requests the given changes at the end of each message.
+func newChangingFilter(changes ...string) *fakeFilter {
+	f := newFakeFilter(answerContinue)
+	f.changes = changes
+	return f
 }
 
 // replyCode returns the code of the reply to the client, 0 without an error, and -1

@@ -2,7 +2,9 @@ package milter
 
 import (
 	"context"
-	"io"
+	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -17,12 +19,9 @@ func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {
 	if s != nil {
 		t.Error("a session without filters is not nil")
 	}
-	r, err := sendMessage(s, sampleMessage)
-	if err != nil {
+	_, endErr := s.End(nil)
+	if err := errors.Join(s.Mail(Sender{}), s.Rcpt("a@b.example", nil), s.Data(), endErr); err != nil {
 		t.Error(err)
-	}
-	if r.Overlay != nil {
-		t.Error("the header was changed")
 	}
 	if id := s.ID(); id != "" {
 		t.Errorf("the message has the id %q", id)
@@ -45,7 +44,7 @@ func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
 		"some progress":    {cmdEnd, "ppp", 90 * time.Second}, // 3 × 20 s, then the timeout
 		"endless progress": {cmdEnd, strings.Repeat("p", 1000), progressMax},
 		"unknown answer":   {cmdEnd, "\x00", 0},
-		"oversized packet": {cmdEnd, "h" + strings.Repeat("x", packetMax), 0},
+		"oversized packet": {cmdEnd, "y" + strings.Repeat("x", changesMax+1), 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -226,20 +225,83 @@ func TestMemoryDoesNotGrowWithMessage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := cap(s.body); n > 2*chunkMax {
-		t.Errorf("the buffer of the body has %d bytes", n)
+	if _, err := s.End(nil); err != nil {
+		t.Fatal(err)
+	}
+	if n := cap(s.spool.tail); n > 3*tailMax {
+		t.Errorf("the buffer of the spool has %d bytes", n)
 	}
 	if n := cap(s.peers[0].conn.out); n > 4*chunkMax {
 		t.Errorf("the buffer of the connection has %d bytes", n)
 	}
-	if _, err := s.End(); err != nil {
-		t.Fatal(err)
-	}
 	if want := int64(size+chunkMax-1) / chunkMax; pieces.Load() != want {
 		t.Errorf("the body was sent in %d pieces, want %d", pieces.Load(), want)
 	}
-	if s.body != nil {
-		t.Error("the buffer is kept after the end of the message")
+	file := s.spool.file
+	if _, err := os.Stat(file.Name()); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the spool has a name in the file system: %v", err)
+	}
+	s.Abort()
+	if err := file.Close(); !errors.Is(err, os.ErrClosed) {
+		t.Error("the spool stays open after the message")
+	}
+}
+
+// Rspamd sends a new body in one packet, and libmilter in many.
+func TestLargeBodyIsReplaced(t *testing.T) {
+	large := strings.Repeat("a line of the new body\r\n", 100_000)
+	for name, packets := range map[string][]string{
+		"one packet":    {"b" + large},
+		"three packets": {"b" + large[:23], "b" + large[23:70_000], "b" + large[70_000:]}, // the first ends between CR and LF
+	} {
+		s := beginSession(t.Context(), newChangingFilter(packets...).filter(t, Config{}))
+		if _, err := sendMessage(s, sampleMessage); err != nil {
+			t.Fatal(err)
+		}
+		if got := copyMessage(t, s); got != "Subject: x\r\n\r\n"+large {
+			t.Errorf("%s: the message has %d bytes", name, len(got))
+		}
+		s.Abort()
+		s.Close()
+	}
+}
+
+// A sender may be able to provoke such changes. That must neither switch the filter off nor get the message past it.
+func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
+	long := "hA\x00" + strings.Repeat("x", changesMax/2) + "\x00"
+	for name, packets := range map[string][]string{
+		"field name":   {"hA B\x00c\x00"},
+		"recipient":    {"+<a@@>\x00"},
+		"sender":       {"e<a@@>\x00"},
+		"large packet": {long + long},
+		"many packets": {long, long},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			fake := newChangingFilter(packets...)
+			f := fake.filter(t, Config{WhenAway: Accept})
+			s := beginSession(t.Context(), f)
+			defer s.Close()
+			if _, err := sendMessage(s, sampleMessage); replyCode(err) != 451 {
+				t.Errorf("%s: got %v, want 451", name, err)
+			}
+			if f.State().Away {
+				t.Errorf("%s: the filter is reported as away", name)
+			}
+			synctest.Wait()
+			fake.changes = nil
+			if _, err := sendMessage(s, sampleMessage); err != nil {
+				t.Errorf("%s: the next message got %v", name, err)
+			}
+		})
+	}
+}
+
+func TestMessageIsRefusedIfSpoolFails(t *testing.T) {
+	f := newFakeFilter(answerContinue).filter(t, Config{WhenAway: Accept})
+	s := Begin(t.Context(), []*Filter{f}, Client{SpoolDir: filepath.Join(t.TempDir(), "missing")})
+	defer s.Close()
+	if _, err := sendMessage(s, sampleMessage+strings.Repeat("x", tailMax)); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("got %v, want the error of the file system", err)
 	}
 }
 
@@ -295,27 +357,19 @@ func TestLongFields(t *testing.T) {
 		added string
 		cut   bool
 	}{{"X-Checked", false}, {"DKIM-Signature", true}, {"ARC-Message-Signature", true}} {
-		s, ok := scanMessage([]byte(text))
-		if !ok {
-			t.Fatal("the header is refused")
-		}
-		if err := s.applyChanges(newTestPeer("a"), []change{{rspAddHeader, []byte(tt.added + "\x00v\x00")}}); err != nil {
+		s := beginSession(t.Context(), newChangingFilter("h"+tt.added+"\x00v\x00").filter(t, Config{}))
+		if _, err := sendMessage(s, text); err != nil {
 			t.Fatal(err)
 		}
-		overlay := s.edited.overlay()
-		got, err := io.ReadAll(overlay.Apply(strings.NewReader(text)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		got := copyMessage(t, s)
+		s.Abort()
+		s.Close()
 		want := to
 		if tt.cut {
 			want = to[:strings.LastIndex(to[:fieldMax], "\r\n")] + "\r\n"
 		}
-		if want += "Subject: x\r\n" + tt.added + ": v\r\n\r\nbody\r\n"; string(got) != want {
+		if want += "Subject: x\r\n" + tt.added + ": v\r\n\r\nbody\r\n"; got != want {
 			t.Errorf("%s: got %d bytes, want %d", tt.added, len(got), len(want))
-		}
-		if size := overlay.Size(int64(len(text))); size != int64(len(got)) {
-			t.Errorf("%s: the size is given as %d, but is %d", tt.added, size, len(got))
 		}
 	}
 }

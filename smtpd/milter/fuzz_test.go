@@ -1,16 +1,13 @@
 package milter
 
 import (
-	"bytes"
-	"io"
 	"strings"
 	"testing"
 
 	"mailraft/internal/mail"
 )
 
-// FuzzChanges requests random changes from two filters. The resulting overlay must be
-// valid, must change the size as announced, and must not change the body.
+// FuzzChanges requests random changes. Each field must stay one field, and the body must stay the body.
 func FuzzChanges(f *testing.F) {
 	f.Add("Subject: x\r\nTo: y\r\n\r\nbody\r\n", []byte("m\x00\x00\x00\x01Subject\x00new\x00"), []byte("i\x00\x00\x00\x02A\x00b\n\tc\x00"))
 	f.Add("no header", []byte("hA\x00b\nEvil: x\x00"), []byte("m\x00\x00\x00\x00To\x00\x00"))
@@ -24,66 +21,32 @@ func FuzzChanges(f *testing.F) {
 		if len(one) == 0 || len(two) == 0 {
 			return
 		}
-		s, ok := scanMessage([]byte(text))
-		if !ok {
+		s := &Session{message: message{header: make(header, 1)}}
+		defer s.Abort()
+		if _, err := s.Write([]byte(text)); err != nil {
 			return
 		}
-		a, b := newTestPeer("a"), newTestPeer("b")
-		for _, p := range []*peer{a, b, a} {
-			_ = s.applyChanges(p, []change{{one[0], one[1:]}, {two[0], two[1:]}}) // invalid changes are refused
-		}
-		var overlay *mail.Overlay
-		if s.edited != nil {
-			overlay = s.edited.overlay()
-		}
-		if err := overlay.Check(); err != nil {
+		var body strings.Builder
+		if err := s.spool.copySpan(&body, s.body); err != nil {
 			t.Fatal(err)
 		}
-		got, err := io.ReadAll(overlay.Apply(strings.NewReader(text)))
-		if err != nil {
-			t.Fatal(err)
+		p := &peer{filter: &Filter{counts: counts{verdicts: map[string]int64{}}}}
+		if s.applyChanges(p, &changeList{changes: []change{{one[0], one[1:]}, {two[0], two[1:]}}}) != nil {
+			return
 		}
-		want := overlay.Size(int64(len(text)))
-		if overlay != nil && s.scanner.Unseparated {
-			want += 2 // the overlay inserts an empty line
+		got := copyMessage(t, s)
+		var scanner mail.FieldScanner
+		rest := []byte(got)
+		for scanner.InHeader() && len(rest) > 0 {
+			_, _, rest = scanner.Next(rest)
 		}
-		if int64(len(got)) != want {
-			t.Fatalf("%q has %d bytes, want %d", got, len(got), want)
+		if want := len(s.header) - 1; scanner.Fields != want {
+			t.Fatalf("%q has %d fields, want %d", got, scanner.Fields, want)
 		}
-		header := 0
-		for _, f := range s.fields {
-			header += f.size
-		}
-		body := text[header:]
-		if !s.scanner.Unseparated {
-			_, body, _ = strings.Cut("\r\n"+text, "\r\n\r\n")
-		}
-		if s.edited != nil && !bytes.HasSuffix(got, []byte(body)) {
-			t.Fatalf("%q does not end with the body of %q", got, text)
+		if string(rest) != body.String() {
+			t.Fatalf("%q does not have the body of %q", got, text)
 		}
 	})
-}
-
-// scanMessage returns a session that has read the message. It returns false if the
-// header is too large.
-func scanMessage(text []byte) (*Session, bool) {
-	s := new(Session)
-	for len(text) > 0 {
-		var kind mail.FieldPart
-		var part []byte
-		kind, part, text = s.scanner.Next(text)
-		if s.addPart(kind, part) != nil {
-			return nil, false
-		}
-	}
-	if s.addPart(s.scanner.End()) != nil || s.sendField() != nil {
-		return nil, false
-	}
-	return s, true
-}
-
-func newTestPeer(name string) *peer {
-	return &peer{filter: &Filter{cfg: Config{Name: name}, counts: counts{verdicts: map[string]int64{}}}}
 }
 
 // FuzzReply checks that any reply of a filter becomes one line with a 4xx or 5xx code.

@@ -1,192 +1,33 @@
 package milter
 
 import (
-	"bytes"
-	"strings"
+	"fmt"
+	"io"
+	"slices"
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
 
-// This file passes the content of a message to the mail filters while the client sends it. The
-// SMTP server writes arbitrary pieces, but the milter protocol wants each header field in its
-// own packet, then the end of the header, then the body in chunks. Only one field or one chunk
-// is buffered, so memory does not depend on the size of the message.
-
-// Limits of the header that filters get, in bytes. Longer fields are shortened, because
-// libmilter closes the connection after a packet above 64 KiB. Postfix shortens them, too.
-const (
-	fieldMax  = 60 << 10
-	headerMax = 256 << 10
-)
+// A filter must see the changes of the filters before it: OpenDMARC believes the results that OpenDKIM
+// has left in the header, and a signer must sign the footer that another filter has added. So this file
+// collects a message while the client sends it (Write), shows it to one filter after the other (End),
+// and returns the changed message, which the server stores (CopyMessage).
 
 // message is the message that the filters currently check.
 type message struct {
-	id          string      // see Session.ID
-	discardedBy string      // filter that wants the message to be discarded
-	quarantine  string      // reason for the quarantine; empty if there is none
-	away        *mail.Reply // reply after a filter has failed; nil if all work
-
-	scanner     mail.FieldScanner
-	field       []byte          // current header field, not sent yet, up to fieldMax
-	fieldSize   int             // its size as received
-	fields      []receivedField // sent
-	headerSize  int             // without the parts of fields that were left out
-	headerEnded bool            // the filters know that the header is complete
-	body        []byte          // not sent yet
-	size        int64           // bytes written so far
-
+	id     string      // see Session.ID
+	away   *mail.Reply // reply after a filter has failed; nil if all work
 	result Result
-	edited *editedHeader // nil if no filter has changed the header
-}
 
-// receivedField is a header field of the message as it was received.
-type receivedField struct {
-	name string
-	size int // in bytes, with the line end
-	cut  int // bytes that the filters got, without the line end; 0 if they got the whole field
-}
+	scanner    mail.FieldScanner
+	size       int64 // bytes received
+	headerSize int   // bytes of the received header that are in memory
 
-// isDone reports whether all filters have decided or were skipped, so that none needs more of
-// the message.
-func (s *Session) isDone() bool {
-	for _, p := range s.peers {
-		if !p.done {
-			return false
-		}
-	}
-	return true
-}
-
-// Write sends the next part of the message to the filters. It implements io.Writer.
-func (s *Session) Write(data []byte) (int, error) {
-	n := len(data)
-	if s == nil || s.isDone() {
-		return n, nil
-	}
-	s.size += int64(n)
-	for _, p := range s.peers {
-		if !p.done && p.filter.isTooLarge(s.size) {
-			p.skipLarge()
-		}
-	}
-	for len(data) > 0 {
-		kind, part, rest := s.scanner.Next(data)
-		if err := s.addPart(kind, part); err != nil {
-			return 0, err
-		}
-		data = rest
-	}
-	return n, nil
-}
-
-// addPart adds a part of the message. Header fields and pieces of the body are sent
-// to the filters as soon as they are complete.
-func (s *Session) addPart(kind mail.FieldPart, part []byte) error {
-	switch kind {
-	case mail.PartNone, mail.PartOmitted:
-		return nil
-	case mail.PartField:
-		if err := s.sendField(); err != nil {
-			return err
-		}
-		return s.addToField(part)
-	case mail.PartMore:
-		return s.addToField(part)
-	}
-	if !s.headerEnded {
-		if err := s.sendHeaderEnd(); err != nil {
-			return err
-		}
-	}
-	if kind == mail.PartSeparator {
-		return nil
-	}
-	return s.addToBody(part)
-}
-
-func (s *Session) addToField(part []byte) error {
-	s.fieldSize += len(part)
-	part = part[:min(len(part), fieldMax-len(s.field))]
-	s.field = append(s.field, part...)
-	s.headerSize += len(part)
-	if s.headerSize > headerMax {
-		return reply.FilterHeader.Reply()
-	}
-	return nil
-}
-
-// sendField sends the current header field to the filters, if there is one. The
-// protocol separates the lines of a field by LF, not CRLF.
-func (s *Session) sendField() error {
-	if len(s.field) == 0 {
-		return nil
-	}
-	cut := 0
-	if s.fieldSize > len(s.field) {
-		s.field = shortenField(s.field)
-		cut = len(s.field)
-	}
-	name, value, _ := bytes.Cut(s.field, []byte(":"))
-	f := receivedField{name: string(bytes.TrimRight(name, " \t")), size: s.fieldSize, cut: cut}
-	s.fields = append(s.fields, f)
-	text := strings.ReplaceAll(strings.TrimRight(string(value), "\r\n"), "\r\n", "\n")
-	s.field, s.fieldSize = s.field[:0], 0
-	return s.askAll(func(p *peer) error {
-		if p.wantsLeadingSpace() {
-			return p.ask(cmdHeader, encodeStrings(f.name, text), nil)
-		}
-		return p.ask(cmdHeader, encodeStrings(f.name, strings.TrimPrefix(text, " ")), nil)
-	})
-}
-
-// shortenField removes the last line of a field, which is incomplete. It keeps a part of the
-// line if the line is most of the field.
-func shortenField(field []byte) []byte {
-	if end := bytes.LastIndex(field, []byte("\r\n")); end > len(field)/2 {
-		return field[:end]
-	}
-	return bytes.TrimRight(field, " \t\r\n")
-}
-
-func (s *Session) sendHeaderEnd() error {
-	if err := s.sendField(); err != nil {
-		return err
-	}
-	s.headerEnded = true
-	s.field = nil
-	return s.askAll(func(p *peer) error { return p.ask(cmdEOH, nil, []string{"i", s.id}) })
-}
-
-// addToBody collects the body into pieces of the maximum size, because each piece
-// costs a round trip to each filter.
-func (s *Session) addToBody(data []byte) error {
-	for len(data) > 0 {
-		n := min(len(data), chunkMax-len(s.body))
-		s.body = append(s.body, data[:n]...)
-		data = data[n:]
-		if len(s.body) == chunkMax {
-			if err := s.sendBody(); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// sendBody sends the collected piece of the body to the filters.
-func (s *Session) sendBody() error {
-	piece := s.body
-	s.body = s.body[:0]
-	if len(piece) == 0 {
-		return nil
-	}
-	return s.askAll(func(p *peer) error {
-		if p.skipsBody {
-			return nil
-		}
-		return p.ask(cmdBody, piece, nil)
-	})
+	header   header
+	isSigned bool // a filter has added a signature of the header
+	body     span
+	spool    spool
 }
 
 // Result describes what to do with a message that the filters have not refused.
@@ -196,7 +37,6 @@ type Result struct {
 	SenderChanged bool
 	Sender        string            // new sender, if SenderChanged; empty for the null reverse-path
 	Recipients    []RecipientChange // in the order of the requests
-	Overlay       *mail.Overlay     // changes of the header; nil if there are none
 	Filtered      []string          // for each filter that has changed something, a description of its changes
 }
 
@@ -207,47 +47,125 @@ type RecipientChange struct {
 	Addr   mail.Address
 }
 
-// End tells the filters that the message is complete, and returns their result.
-func (s *Session) End() (Result, error) {
+// Write collects the next part of the message. It implements io.Writer. The lines must end in CRLF.
+func (s *Session) Write(data []byte) (int, error) {
+	s.size += int64(len(data))
+	err := s.askAll(func(p *peer) error {
+		if p.filter.isTooLarge(s.size) {
+			p.skipLarge()
+			return nil
+		}
+		defer p.unlockConn()
+		return p.lockConn() // the client is not idle, so other sessions must not take its connection
+	})
+	for rest := data; len(rest) > 0 && err == nil; {
+		var kind mail.FieldPart
+		var part []byte
+		kind, part, rest = s.scanner.Next(rest)
+		err = s.addPart(kind, part)
+	}
+	if err != nil {
+		return 0, err
+	}
+	return len(data), nil
+}
+
+// addPart adds a part of the received message to its header or body.
+func (m *message) addPart(kind mail.FieldPart, part []byte) error {
+	switch kind {
+	case mail.PartNone, mail.PartOmitted, mail.PartSeparator:
+		return nil
+	case mail.PartBody:
+		return m.spool.extend(&m.body, part)
+	case mail.PartField:
+		m.header = append(m.header, field{name: newField(part).name})
+	}
+	f := &m.header[len(m.header)-1]
+	n := min(len(part), fieldMax+1-len(f.text))
+	f.text = append(f.text, part[:n]...)
+	m.headerSize += n
+	if m.headerSize > headerMax {
+		return reply.FilterHeader.Reply()
+	}
+	return m.spool.extend(&f.overflow, part[n:])
+}
+
+// End shows the complete message to the filters, and returns their result. Before that, it adds the given
+// fields at the top, each of which ends in CRLF.
+func (s *Session) End(fields []string) (Result, error) {
 	if s == nil {
 		return Result{}, nil
 	}
-	if !s.isDone() {
-		if err := s.finishMessage(); err != nil {
-			return Result{}, err
-		}
+	if err := s.addPart(s.scanner.End()); err != nil {
+		return Result{}, err
 	}
-	s.body = nil
-	r := s.result
-	r.Discarded, r.Quarantine = s.discardedBy, s.quarantine
-	if s.edited != nil {
-		r.Overlay = s.edited.overlay()
+	for i, text := range fields {
+		s.header = slices.Insert(s.header, 1+i, newField([]byte(text)))
 	}
-	return r, nil
+	err := s.askAll(s.checkMessage)
+	return s.result, err
 }
 
-// finishMessage sends the rest of the message and its end, and collects the changes
-// that the filters request.
-func (s *Session) finishMessage() error {
-	if err := s.addPart(s.scanner.End()); err != nil {
-		return err
-	}
-	if !s.headerEnded {
-		if err := s.sendHeaderEnd(); err != nil {
+// checkMessage sends the message to one filter, and applies the changes that the filter requests.
+func (s *Session) checkMessage(p *peer) error {
+	for _, f := range s.header {
+		if f.name == "" { // our own Received field
+			continue
+		}
+		if err := p.ask(cmdHeader, f.encode(p.wantsLeadingSpace()), nil); err != nil || p.done {
 			return err
 		}
 	}
-	if err := s.sendBody(); err != nil {
+	macros := []string{"i", s.id}
+	if err := p.ask(cmdEOH, nil, macros); err != nil || p.done {
 		return err
 	}
-	return s.askAll(func(p *peer) error {
-		changes, err := p.askFinal([]string{"i", s.id})
-		if err != nil {
+	if err := s.sendBody(p); err != nil || p.done {
+		return err
+	}
+	changes := changeList{spool: &s.spool, bodyMax: s.size + growthMax}
+	if err := p.askFinal(macros, changes.add); err != nil || p.discards {
+		return err
+	}
+	if err := s.applyChanges(p, &changes); err != nil {
+		return fmt.Errorf("%w: %w", errNotApplied, err)
+	}
+	return nil
+}
+
+// sendBody sends the body in pieces of the maximum size, because each piece costs a round trip.
+func (s *Session) sendBody(p *peer) error {
+	buffer := make([]byte, min(s.body.size, chunkMax))
+	for sent := int64(0); sent < s.body.size && !p.done && !p.skipsBody; sent += chunkMax {
+		piece := buffer[:min(s.body.size-sent, chunkMax)]
+		if _, err := s.spool.ReadAt(piece, s.body.start+sent); err != nil {
+			return fmt.Errorf("%w: read the message: %w", errNotApplied, err)
+		}
+		if err := p.ask(cmdBody, piece, nil); err != nil {
 			return err
 		}
-		if p.discards {
-			return nil
+	}
+	return nil
+}
+
+// CopyMessage writes the message with the changes of all filters to w. Call it after End.
+//
+// If a filter has signed the header, long fields are shortened as they were for the filter. Otherwise
+// the signature would be invalid.
+func (s *Session) CopyMessage(w io.Writer) error {
+	for _, f := range s.header {
+		if s.isSigned {
+			f = field{text: f.shortened()}
 		}
-		return s.applyChanges(p, changes)
-	})
+		if _, err := w.Write(f.text); err != nil {
+			return err
+		}
+		if err := s.spool.copySpan(w, f.overflow); err != nil {
+			return err
+		}
+	}
+	if _, err := io.WriteString(w, "\r\n"); err != nil {
+		return err
+	}
+	return s.spool.copySpan(w, s.body)
 }

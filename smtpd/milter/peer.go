@@ -126,36 +126,32 @@ func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	return p.handleAnswer(cmd, code, answer)
 }
 
-// askFinal sends the end of the message. It returns the changes that the filter
-// requests, and the same errors as ask.
-func (p *peer) askFinal(macros []string) ([]change, error) {
+// askFinal sends the end of the message, and passes the changes that the filter requests to collect.
+// It returns the same errors as ask, and those of collect.
+func (p *peer) askFinal(macros []string, collect func(change) error) error {
 	if err := p.lockConn(); err != nil {
-		return nil, err
+		return err
 	}
 	defer p.unlockConn()
 	p.conn.addPacket(cmdMacro, append([]byte{cmdEnd}, encodeStrings(macros...)...))
 	p.conn.addPacket(cmdEnd, nil)
 	begun := time.Now()
 	if err := p.conn.flush(p.filter.cfg.Content); err != nil {
-		return nil, fmt.Errorf("send the end of the message: %w", err)
+		return fmt.Errorf("send the end of the message: %w", err)
 	}
-	var changes []change
-	size := 0
 	for {
 		code, data, err := p.conn.receive(p.filter.cfg.Content)
 		if err != nil {
-			return nil, fmt.Errorf("answer to the end of the message: %w", err)
+			return fmt.Errorf("answer to the end of the message: %w", err)
 		}
 		if !isChange(code) {
 			p.filter.recordAnswer()
 			p.took += time.Since(begun)
-			return changes, p.handleAnswer(cmdEnd, code, data)
+			return p.handleAnswer(cmdEnd, code, data)
 		}
-		size += len(data)
-		if size > changesMax {
-			return nil, fmt.Errorf("more than %d bytes of changes: %w", changesMax, errProtocol)
+		if err := collect(change{code: code, data: data}); err != nil {
+			return err
 		}
-		changes = append(changes, change{code: code, data: data})
 	}
 }
 

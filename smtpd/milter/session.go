@@ -19,10 +19,10 @@ import (
 //
 // The methods Mail, Rcpt, Data, Write and End return nil if the message can
 // continue, and otherwise a *mail.Reply for the client. They return another error
-// only if the server is stopping.
+// only if the server is stopping, or cannot keep the message in its spool.
 //
-// A nil Session has no filters: all its methods do nothing. A Session must not be
-// used by several goroutines at the same time.
+// A nil Session has no filters: its methods do nothing, and Write and CopyMessage
+// must not be called. A Session must not be used by several goroutines at the same time.
 type Session struct {
 	ctx      context.Context
 	client   Client
@@ -59,6 +59,8 @@ func (s *Session) Mail(sender Sender) error {
 	s.message = message{
 		id:      s.client.Session + "." + strconv.Itoa(s.messages),
 		scanner: mail.FieldScanner{Omit: sender.Omit},
+		header:  make(header, 1),
+		spool:   spool{dir: s.client.SpoolDir},
 	}
 	for _, p := range s.peers {
 		p.startMessage()
@@ -113,6 +115,7 @@ func (s *Session) Abort() {
 	for _, p := range s.peers {
 		p.abort()
 	}
+	s.spool.close()
 	s.message = message{id: s.id}
 }
 
@@ -139,8 +142,8 @@ func (s *Session) askAll(ask func(*peer) error) error {
 				return err
 			}
 		}
-		if p.discards && s.discardedBy == "" {
-			s.discardedBy = p.filter.Name()
+		if p.discards && s.result.Discarded == "" {
+			s.result.Discarded = p.filter.Name()
 			for _, other := range s.peers {
 				other.abort()
 				other.done = true
@@ -157,7 +160,17 @@ func (s *Session) askAll(ask func(*peer) error) error {
 func (s *Session) replyTo(p *peer, err error) error {
 	var refusal *mail.Reply
 	if errors.As(err, &refusal) {
+		// The filter may have refused only because the name of the client is missing, which is not the client's fault.
+		if refusal.Permanent() && s.client.NameFailed {
+			return reply.FilterLacksName.Reply(refusal.Text)
+		}
 		return refusal
+	}
+	if errors.Is(err, errNotApplied) {
+		p.filter.log.Warn("message deferred because the changes of a milter cannot be applied",
+			"session", s.client.Session, "message", s.id, "error", err)
+		p.quit() // the filter may still be sending changes
+		return reply.FilterChangesInvalid.Reply(p.filter.Name())
 	}
 	if errors.Is(err, errDisconnected) && s.away != nil {
 		return s.away // the message gets the same reply as at the first failure
@@ -185,7 +198,7 @@ func (s *Session) replyTo(p *peer, err error) error {
 	case Quarantine:
 		p.done = true
 		reason := fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err)
-		s.quarantine = cmp.Or(s.quarantine, mail.CleanText(reason, textMax))
+		s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(reason, textMax))
 		return nil
 	}
 	p.filter.log.Info("message deferred because a milter failed",

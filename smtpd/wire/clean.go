@@ -2,14 +2,14 @@ package wire
 
 import "bytes"
 
-// cleaner makes the content of a message safe to send to the next server. Servers disagree
+// Cleaner makes the content of a message safe to send to the next server. Servers disagree
 // on whether a bare CR or LF (one outside a CRLF pair) ends a line. An attacker could use
 // that to hide a second message, with a false end of the first one ("SMTP smuggling"). So a
 // bare LF becomes CRLF, and a bare CR becomes a space. The input can be split at any byte.
 //
 // NUL becomes a space, too. It is not allowed in mail (RFC 5321 §2.3.8, RFC 6152 §3), and if
 // the next server removes it, CRLF NUL "." CRLF becomes the end of the message there.
-type cleaner struct {
+type Cleaner struct {
 	policy       Bare   // tells Message whether to reject a text that had to be changed
 	bare         bool   // the text has NUL, or a bare CR or LF
 	heldCR       bool   // the last byte was a CR, which is held back until the next byte shows whether it is bare
@@ -17,8 +17,8 @@ type cleaner struct {
 	tmp          []byte // output for a part that had to be changed
 }
 
-// add returns the next part of the clean text. It is valid until the next call.
-func (c *cleaner) add(p []byte) []byte {
+// Add returns the next part of the clean text. It is valid until the next call.
+func (c *Cleaner) Add(p []byte) []byte {
 	if len(p) == 0 {
 		return p
 	}
@@ -36,7 +36,7 @@ func (c *cleaner) add(p []byte) []byte {
 	return c.noteEnd(c.tmp)
 }
 
-func (c *cleaner) addByte(b byte) {
+func (c *Cleaner) addByte(b byte) {
 	if c.heldCR {
 		c.heldCR = false
 		if b == '\n' {
@@ -59,22 +59,22 @@ func (c *cleaner) addByte(b byte) {
 	}
 }
 
-func (c *cleaner) addLoneCR() {
+func (c *Cleaner) addLoneCR() {
 	c.bare = true
 	c.tmp = append(c.tmp, ' ')
 }
 
 // noteEnd records whether the text ends in CRLF, and returns it.
-func (c *cleaner) noteEnd(p []byte) []byte {
+func (c *Cleaner) noteEnd(p []byte) []byte {
 	if len(p) > 0 {
 		c.unterminated = !bytes.HasSuffix(p, crlf)
 	}
 	return p
 }
 
-// finish returns the end of the text. If the message does not end in CRLF, this adds one:
+// Finish returns the end of the text. If the message does not end in CRLF, this adds one:
 // BDAT does not require it, but DATA cannot transmit a message without it.
-func (c *cleaner) finish() []byte {
+func (c *Cleaner) Finish() []byte {
 	c.tmp = c.tmp[:0]
 	if c.heldCR {
 		c.heldCR = false

@@ -18,7 +18,7 @@ import (
 type Message struct {
 	c       *Conn
 	pace    pace
-	clean   cleaner
+	clean   Cleaner
 	sizeMax int64
 	size    int64 // bytes returned by Next
 	err     error // last error of Next; further calls return it again
@@ -38,7 +38,7 @@ type Message struct {
 // Session.Data. The reply 354, which lets the client send the content, is held back until the
 // first call of Next. So if Session.Data fails before, its error is the reply to DATA.
 func (c *Conn) Begin() *Message {
-	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.sizeMax(), clean: cleaner{policy: c.cfg.Bare}}
+	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.sizeMax(), clean: Cleaner{policy: c.cfg.Bare}}
 	if c.verb == "BDAT" {
 		m.chunked = true
 		m.beginChunk(c.chunk, c.last)
@@ -66,10 +66,10 @@ func (m *Message) Next() ([]byte, error) {
 	for m.err == nil {
 		p, err := m.readPiece()
 		if err == io.EOF {
-			p = m.clean.finish()
+			p = m.clean.Finish()
 			err = m.flushReplies()
 		} else if err == nil {
-			p = m.clean.add(p)
+			p = m.clean.Add(p)
 		}
 		m.err = err
 		m.size += int64(len(p))

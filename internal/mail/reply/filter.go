@@ -22,6 +22,11 @@ var (
 		Text: "A mail filter asks to try again later",
 		When: "a filter rejects the message for now; also to MAIL and RCPT",
 	})
+	FilterLacksName = define(Entry{
+		Code: 451, Enhanced: "4.7.1", At: Message,
+		Text: "Cannot look up your host name now, and a mail filter says: %s",
+		When: "a filter rejects the message while the resolver gives no answer about the client; also to MAIL and RCPT",
+	})
 	FilterShutdown = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Message,
 		Text: "A mail filter ends the session",

@@ -39,7 +39,6 @@ class Filter(Milter.Base):
             self.chgheader("X-Old", i, "")
         if "archive" in self.subject:
             self.addrcpt("<archive@example.test>")
-            self.addrcpt("<spy@elsewhere.example>")
         if "quarantine" in self.subject:
             self.quarantine("suspicious: " + self.subject)
         return Milter.ACCEPT

@@ -1,0 +1,99 @@
+package smtpd
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/internal/mail/reply"
+	"mailraft/smtpd/milter"
+)
+
+// fakeResolver gives every address the name mx.client.example, which leads back to 192.0.2.7 only. But 192.0.2.9
+// has no name, the lookup of 192.0.2.10 fails, and that of 192.0.2.11 gets no answer.
+type fakeResolver struct{}
+
+func (fakeResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
+	switch addr {
+	case "192.0.2.9":
+		return nil, &net.DNSError{IsNotFound: true}
+	case "192.0.2.10":
+		return nil, &net.DNSError{IsTemporary: true}
+	case "192.0.2.11":
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return []string{"mx.client.example."}, nil
+}
+
+func (fakeResolver) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
+	return []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.7")}, nil
+}
+
+func TestClientOfFrontEndGetsConfirmedName(t *testing.T) {
+	fake := newFakeMilter(t, 0)
+	fake.rules = []rule{{"rcpt", "trap", "reject"}}
+	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + fake.l.Addr().String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q := &queue{}
+	cfg := testConfig(q)
+	cfg.Resolver = fakeResolver{}
+	_, addr := serveHandedOver(t, cfg, f)
+	p := dial(t, addr)
+	p.send(hello)
+	p.want("250")
+	for _, c := range []struct{ address, name, refusal string }{
+		{address: "192.0.2.7", name: "mx.client.example", refusal: "550 5.7.1"},
+		{address: "192.0.2.8", refusal: "550 5.7.1"},
+		{address: "192.0.2.9", refusal: "550 5.7.1"},
+		{address: "192.0.2.10", refusal: reply.FilterLacksName.Reply("Rejected").String()},
+	} {
+		p.send("XCLIENT ID=1 ADDR=" + c.address + "\r\n" + envelope + "RCPT TO:<trap@example.org>\r\n")
+		p.want("250", "250", "250")
+		if got := p.reply(); !strings.HasPrefix(got, c.refusal) {
+			t.Errorf("%s: the refusal of the filter became %q", c.address, got)
+		}
+		p.send("BDAT 2 LAST\r\n\r\n")
+		p.want("250")
+		if got := q.take()[0].Trace.Name; got != c.name {
+			t.Errorf("%s: the Received field has the name %q, want %q", c.address, got, c.name)
+		}
+		if err := fake.waitSeen("connect", `"connect `+cmp.Or(c.name, "["+c.address+"]")+" 4 "+c.address+`"`); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Config{Resolver: fakeResolver{}})
+		begun := time.Now()
+		lookup := s.lookUpName(netip.MustParseAddr("192.0.2.11"), nameTimeout)
+		lookup.peek()
+		if waited := time.Since(begun); waited != 0 {
+			t.Errorf("the Received field waited %v", waited)
+		}
+		if _, failed := lookup.await(); !failed {
+			t.Error("the client counts as one without a name")
+		}
+		if waited := time.Since(begun); waited != nameTimeout {
+			t.Errorf("the filters waited %v, want %v", waited, nameTimeout)
+		}
+	})
+}
+
+func TestLoopbackClientIsNotLookedUp(t *testing.T) {
+	s := New(Config{Resolver: fakeResolver{}})
+	for _, addr := range []string{"127.0.0.9", "::1"} {
+		if s.lookUpName(netip.MustParseAddr(addr), nameTimeout) != nil {
+			t.Errorf("%s is looked up", addr)
+		}
+	}
+}
