@@ -258,11 +258,11 @@ func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 	id := b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
 		Content:  mail.Content{ID: mail.ContentID{15: 9}, Size: 28, NotAfter: b.Now.Add(10 * time.Minute)},
 		Envelope: mail.Envelope{Recipients: []string{"eve@example.test"}}, Primary: admintest.M1, Holders: []mail.MemberID{admintest.M1, admintest.M2},
-		Overlay:    &mail.Overlay{Edits: []mail.Edit{{At: 1, Text: "X-Spam: yes\r\nX-Score: 9\r\n"}}, Omit: []string{"Bcc"}, Grown: 17},
+		Overlay:    &mail.Overlay{Added: "X-Spam: yes\r\nX-Score: 9\r\n", Omit: []string{"Bcc"}, Grown: 17},
 		Quarantine: "looks odd", Filtered: []string{"rspamd: 2 header changes"},
 	}}).ID
 	m := get[api.OneMessage](t, c, "/v1/messages/"+id.String())
-	if m.State != api.StateSuspended || m.Reason != "quarantine: looks odd" || m.Detail.Quarantine != "looks odd" || m.Detail.Changes != 2 {
+	if m.State != api.StateSuspended || m.Reason != "quarantine: looks odd" || m.Detail.Quarantine != "looks odd" {
 		t.Errorf("got %+v %+v", m.Message, m.Detail)
 	}
 	if list := get[api.List[api.Message]](t, c, "/v1/messages", "reason_match", "odd").Items; len(list) != 1 || list[0].ID != id {
@@ -273,7 +273,7 @@ func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 		t.Fatal(err)
 	}
 	defer body.Close()
-	if got, err := io.ReadAll(body); err != nil || strings.Contains(string(got), "Bcc") || !strings.HasSuffix(string(got), "\r\nSubject: x\r\nX-Spam: yes\r\nX-Score: 9\r\n\r\nbody\r\n") {
+	if got, err := io.ReadAll(body); err != nil || strings.Contains(string(got), "Bcc") || !strings.HasSuffix(string(got), "\r\nX-Spam: yes\r\nX-Score: 9\r\nSubject: x\r\n\r\nbody\r\n") {
 		t.Errorf("content %q, %v", got, err)
 	}
 }

@@ -68,7 +68,7 @@ func findMessage(r *http.Request, v *tables.View) (*tables.Message, error) {
 }
 
 // serveContent sends the content of a message as it is delivered: with our Received field and the
-// changes of milters. With raw=true it sends the content as it was received.
+// corrections of its header. With raw=true it sends the content as it is stored.
 func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 	var m *tables.Message
 	err := s.readView(r.Context(), func(v *tables.View, _ api.AsOf) (err error) {
@@ -85,7 +85,7 @@ func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer content.Close()
-	// The stored content never changes. Our fields go on top of it, and the overlay has the changes of milters.
+	// The stored content never changes. Our fields go on top of it, and the overlay corrects its header.
 	top, overlay := m.Top(), m.Overlay
 	if isTrue(r.URL.Query(), "raw") {
 		top, overlay = nil, nil

@@ -21,7 +21,7 @@ type Job struct {
 	Return      mail.Return // RET (RFC 3461 §4.3)
 	Trace       mail.Trace
 	Fields      mail.Fields
-	Overlay     *mail.Overlay // changes of the header by filters; nil: none
+	Overlay     *mail.Overlay // corrections of the header; nil if there are none
 	Accepted    mail.Time
 	Expires     mail.Time
 	Retry       []time.Duration // waits between attempts, see retryWait; nil: the default

@@ -20,7 +20,7 @@ type Transport interface {
 // Attempt is a job that is being delivered by a Transport.
 type Attempt struct {
 	Job
-	// Open returns the content from its beginning, with the header changes of filters.
+	// Open returns the content from its beginning, with the corrections of its header.
 	// Overlay.Size returns its length.
 	Open func() (io.ReadSeekCloser, error)
 	// Final checks that this member may still deliver the message. It must be called

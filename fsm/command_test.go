@@ -257,7 +257,7 @@ func (s *script) upload(a args) string {
 	}
 	sub.Fields.MessageID = a.get("message-id", "")
 	if add := a.get("add-field", ""); add != "" {
-		sub.Overlay = &mail.Overlay{Edits: []mail.Edit{{Text: add + "\r\n"}, {At: 2, Drop: true}}}
+		sub.Overlay = &mail.Overlay{Added: add + "\r\n"}
 	}
 	sub.Quarantine = a.get("quarantine", "")
 	if f := a.get("filtered", ""); f != "" {

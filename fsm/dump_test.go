@@ -86,21 +86,12 @@ func (s *script) line(m *tables.Message) string {
 	return out + "\n"
 }
 
-// overlay shows header changes: the numbers of the fields, "-" for a removed one,
-// and new text.
+// overlay shows the fields that are added to the header.
 func overlay(m *tables.Message) string {
-	var edits []string
 	if m.Overlay == nil {
 		return ""
 	}
-	for _, e := range m.Overlay.Edits {
-		drop := ""
-		if e.Drop {
-			drop = "-"
-		}
-		edits = append(edits, fmt.Sprintf("%s%d:%s", drop, e.At, strings.TrimSpace(e.Text)))
-	}
-	return strings.Join(edits, ",")
+	return strings.TrimSpace(m.Overlay.Added)
 }
 
 // recipients shows up to eight recipients, and the number of the others.

@@ -30,7 +30,7 @@ var (
 	}
 	goldenFiltered = func() mail.Submission {
 		s := goldenSub
-		s.Overlay = &mail.Overlay{Grown: -7, Edits: []mail.Edit{{Text: "X-Spam: no\r\n"}, {At: 3, Drop: true}, {At: 5, Drop: true, Text: "Subject: \xfc\r\n"}}}
+		s.Overlay = &mail.Overlay{Grown: 12, Added: "Subject: \xfc\r\n"}
 		s.Quarantine, s.Filtered = "virus", []string{"rspamd: 3 header changes", "clamav: quarantine"}
 		return s
 	}()

@@ -74,12 +74,12 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 // overlay returns the changes of the header that are applied whenever the content is read.
 // The overlay leaves out omittedFields, and inserts an empty line between header and body if
 // there is none. Without that line, the text would become part of the header as soon as a field
-// is put on top. The result is nil if nothing must be changed.
-func (h *header) overlay() *mail.Overlay {
-	if !h.scan.Unseparated && h.omitted == 0 {
+// is put on top. It also adds the given fields. The result is nil if nothing must be changed.
+func (h *header) overlay(added string) *mail.Overlay {
+	if !h.scan.Unseparated && h.omitted == 0 && added == "" {
 		return nil
 	}
-	o := mail.Overlay{Omit: h.scan.Omit, Grown: -h.omitted}
+	o := mail.Overlay{Omit: h.scan.Omit, Added: added, Grown: int64(len(added)) - h.omitted}
 	if h.scan.Unseparated {
 		o.Grown += int64(len("\r\n"))
 	}

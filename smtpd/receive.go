@@ -81,10 +81,8 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		}
 		missing = nil // the fields are in the content now
 	}
-	sub.Fields, sub.Overlay = stored.fields, stored.overlay()
-	if len(missing) > 0 {
-		sub.Overlay = sub.Overlay.WithFields(strings.Join(missing, ""))
-	}
+	sub.Fields = stored.fields
+	sub.Overlay = stored.overlay(strings.Join(missing, ""))
 	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.body8Bit)
 	if took := time.Since(ended); took > filterTimeMax {
 		return nil, fmt.Errorf("the mail filters took %v after the end of the message, "+

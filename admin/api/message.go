@@ -50,7 +50,6 @@ type MessageDetail struct {
 	UTF8        bool           `json:"smtputf8,omitempty"`       // the client used SMTPUTF8
 	Poison      *tables.Hold   `json:"poison,omitempty"`         // why and since when the message is set aside as poison
 	Quarantine  string         `json:"quarantine,omitempty"`     // why a milter put the message into quarantine
-	Changes     int            `json:"header_changes,omitempty"` // header fields that milters added, changed or removed
 	Envelope    []string       `json:"envelope_recipients"`      // recipients as the client gave them
 	Holders     []string       `json:"holders"`                  // members that had the content when the message was accepted
 	Resubmitted []mail.ID      `json:"resubmitted_as,omitempty"` // messages that were made from this one by resubmit requests

@@ -109,7 +109,6 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		EightBit:   m.Envelope.EightBit,
 		UTF8:       m.Envelope.UTF8,
 		Quarantine: m.Quarantine(),
-		Changes:    m.Overlay.Changes(),
 		Envelope:   append([]string{}, m.Envelope.Recipients...),
 		Holders:    n.Names(m.Holders),
 		Recipients: []api.Recipient{},

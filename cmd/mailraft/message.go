@@ -21,7 +21,7 @@ import (
 // messageCommand lets an administrator look at single messages and intervene in their delivery. A message is either in the
 // queue or, after its delivery, in the Safety Net, which keeps it for some time so that it can be sent again.
 func messageCommand() *cli.Command {
-	raw := boolFlag("raw", "print the content as it was received, without the added Received field and the changes of mail filters")
+	raw := boolFlag("raw", "print the content as it is stored, without the fields that are added at delivery")
 	return &cli.Command{
 		Name:  "message",
 		Usage: "manage single messages, in the queue and in the Safety Net",
@@ -178,9 +178,6 @@ func printMessage(w io.Writer, m *api.Message) {
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
 	line("Quarantine", truncateText(detail.Quarantine, 100))
-	if detail.Changes > 0 {
-		line("Header", fmt.Sprintf("%d fields were added, changed or removed by mail filters", detail.Changes))
-	}
 	line("Size", fmt.Sprintf("%s (%d bytes)", formatSize(m.Size), m.Size))
 	from := orDash(detail.Client)
 	if detail.User != "" {

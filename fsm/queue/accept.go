@@ -82,16 +82,13 @@ func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mai
 }
 
 // CheckShape refuses a submission that has no recipients, or more than fit into one
-// message, or invalid header changes.
+// message.
 func CheckShape(s mail.Submission) *mail.Reply {
 	switch n := len(s.Envelope.Recipients); {
 	case n == 0:
 		return reply.MessageWithoutRecipients.Reply()
 	case n > command.RecipientsPerRow:
 		return reply.RecipientsAboveLimit.Reply(n, command.RecipientsPerRow)
-	}
-	if err := s.Overlay.Check(); err != nil {
-		return reply.FilterChangesInvalid.Reply(err)
 	}
 	return nil
 }
@@ -152,7 +149,8 @@ func findDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 // For a DSN, origin is the message that it reports on, otherwise zero.
 func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
 	e := t.Create(s.Content)
-	e.Envelope, e.Trace, e.Fields = s.Envelope, s.Trace, s.Fields
+	e.Envelope, e.Trace = s.Envelope, s.Trace
+	e.Fields, e.Overlay = s.Fields, s.Overlay
 	e.Primary, e.Shadow = s.Primary, a.shadow
 	e.Holders, e.Risks = s.Holders, a.lacks
 	e.Origin = origin
@@ -184,10 +182,9 @@ func describeClient(t mail.Trace) string {
 // filterEventsMax is the number of filter results that the history of a message keeps.
 const filterEventsMax = 8
 
-// addFilterResults stores the header changes that mail filters made, and suspends the
+// addFilterResults notes the changes that mail filters made, and suspends the
 // message if a filter asked for quarantine.
 func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
-	m.Overlay = s.Overlay
 	for _, text := range s.Filtered[:min(len(s.Filtered), filterEventsMax)] {
 		m.Note(tables.Event{Kind: tables.EventFilter, At: t.Now(), Member: m.Primary, Text: text})
 	}

@@ -22,7 +22,7 @@ type Message struct {
 	Envelope mail.Envelope `cbor:"3,keyasint"`
 	Trace    mail.Trace    `cbor:"4,keyasint"`
 	Fields   mail.Fields   `cbor:"5,keyasint"`
-	// Overlay has the changes that filters made to the header. The stored content is as received.
+	// Overlay has the corrections of the header that the stored content lacks.
 	Overlay  *mail.Overlay `cbor:"26,keyasint,omitempty"`
 	Accepted mail.Time     `cbor:"6,keyasint,omitempty"`
 

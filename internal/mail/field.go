@@ -2,16 +2,13 @@ package mail
 
 import (
 	"bytes"
-	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// This file finds the fields in the header of a message, and checks the fields that are added to it.
-// Changes to a header (see Overlay) refer to fields by their numbers. So the code that receives a message
-// and the code that delivers it must agree on what a field is, even if the header is malformed.
+// This file finds the fields in the header of a message. The code that receives a message and the code that
+// delivers it (see Overlay) must agree on what a field is, even if the header is malformed.
 
 // FieldPart is the kind of a part of a message, see FieldScanner.
 type FieldPart uint8
@@ -27,11 +24,9 @@ const (
 )
 
 // FieldScanner splits a message that arrives in pieces into header fields and body
-// (RFC 5322 §2.1). It buffers at most the beginning of one line. All code that numbers
-// the fields of a stored header uses it, because an Overlay refers to these numbers.
+// (RFC 5322 §2.1). It buffers at most the beginning of one line.
 type FieldScanner struct {
 	Omit        []string // names of fields to leave out, in upper or lower case
-	Fields      int      // fields found so far, without those left out
 	Unseparated bool     // the body has begun without an empty line before it
 
 	lineStart []byte    // beginning of a line whose kind is not known yet
@@ -100,7 +95,6 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 			return PartOmitted
 		}
 		s.more = PartMore
-		s.Fields++
 		return PartField
 	case s.more == PartNone && mboxLine.Match(line): // only above the first field
 		return PartOmitted
@@ -160,44 +154,3 @@ func fieldNameLength(line []byte) int {
 }
 
 func isNameByte(c byte) bool { return c > ' ' && c < 0x7f && c != ':' }
-
-// ErrField means that a text is not a valid header field.
-var ErrField = errors.New("invalid header field")
-
-// addedLineMax is the length of the longest line in an added field (RFC 5322 §2.1.1).
-const addedLineMax = 998
-
-// FormatField returns a header field with CRLF. Lines of the value may end in LF or CRLF. It
-// returns an error if a part of the value would become another field or the body (RFC 5322
-// §2.2.3).
-func FormatField(name, value string) (string, error) {
-	value = strings.TrimRight(strings.ReplaceAll(value, "\r\n", "\n"), "\n")
-	text := name + ":" + strings.ReplaceAll(value, "\n", "\r\n") + "\r\n"
-	hasValidLength := len(name) > 0 && len(name) <= lineStartMax/2
-	if !hasValidLength || fieldNameLength([]byte(text)) != len(name) || text[len(name)] != ':' {
-		return "", fmt.Errorf("name %.40q: %w", name, ErrField)
-	}
-	if n, err := countFields(text); err != nil || n != 1 {
-		return "", fmt.Errorf("value of %.40q: %w", name, ErrField)
-	}
-	return text, nil
-}
-
-// countFields returns the number of fields in a text, and an error if it contains anything
-// else.
-func countFields(text string) (n int, err error) {
-	for len(text) > 0 {
-		line, rest, ok := strings.Cut(text, "\r\n")
-		switch {
-		case !ok || len(line) > addedLineMax || strings.ContainsAny(line, "\r\n\x00"):
-			return n, ErrField
-		case n > 0 && line != "" && isBlank(line[0]) && strings.Trim(line, " \t") != "": // continues a field
-		case fieldNameLength([]byte(line)) > 0:
-			n++
-		default:
-			return n, ErrField
-		}
-		text = rest
-	}
-	return n, nil
-}

@@ -2,66 +2,18 @@ package mail
 
 import (
 	"errors"
-	"fmt"
 	"io"
-	"math"
-	"slices"
-	"strings"
 )
 
-// Overlay has the changes to the header of a message, such as those that mail filters have requested.
-// They cannot be made in the stored content, because the members store the content while it arrives,
-// and it never changes afterwards. Instead, the overlay is applied whenever the message is delivered,
-// resubmitted, exported or quoted in a report.
+// Overlay has our own corrections of the header of a message. They cannot be made in the stored content,
+// because the members store the content while it arrives, and it never changes afterwards. Instead, the
+// overlay is applied whenever the message is delivered, resubmitted, exported or quoted in a report.
 //
-// An overlay also inserts the empty line between header and body if the content
-// has none. A message that needs nothing else has an overlay without edits.
+// An overlay also inserts the empty line between header and body if the content has none.
 type Overlay struct {
-	Edits []Edit `cbor:"1,keyasint"`           // ordered by position, at most one at each position
-	Grown int64  `cbor:"2,keyasint,omitempty"` // bytes that the overlay adds; negative if it removes more
-
-	// Omit names the fields that are left out, in upper or lower case. Edit.At does not count these fields.
-	Omit []string `cbor:"3,keyasint,omitempty"`
-}
-
-// Edit is a change at one position of the header.
-type Edit struct {
-	// At is the number of a received field, from 0. The number of all fields means below the last field.
-	At   int    `cbor:"1,keyasint,omitempty"`
-	Drop bool   `cbor:"2,keyasint,omitempty"` // the field is left out
-	Text string `cbor:"3,keyasint,omitempty"` // whole fields with CRLF, inserted before the field or in its place
-	Cut  int    `cbor:"4,keyasint,omitempty"` // if not 0, the field is shortened to this many bytes and CRLF
-}
-
-// OverlayMax is the maximum size of an overlay in bytes. It is small, because overlays are part of
-// the replicated state.
-const OverlayMax = 64 << 10
-
-// editSize is added to the size of an overlay for each edit.
-const editSize = 16
-
-// ErrOverlay means that header changes are invalid.
-var ErrOverlay = errors.New("invalid header changes")
-
-// Check returns an error if the texts are not complete fields, if the edits are not in order, or
-// if the overlay is larger than OverlayMax.
-func (o *Overlay) Check() error {
-	if o == nil {
-		return nil
-	}
-	size, last := 0, -1
-	for _, e := range o.Edits {
-		size += editSize + len(e.Text)
-		isCutValid := e.Cut == 0 || e.Cut > 0 && !e.Drop
-		if e.At <= last || size > OverlayMax || !isCutValid {
-			return fmt.Errorf("%d bytes at field %d: %w", size, e.At, ErrOverlay)
-		}
-		if _, err := countFields(e.Text); err != nil {
-			return fmt.Errorf("at field %d: %w: %w", e.At, ErrOverlay, err)
-		}
-		last = e.At
-	}
-	return nil
+	Grown int64    `cbor:"2,keyasint,omitempty"` // bytes that the overlay adds; negative if it removes more
+	Omit  []string `cbor:"3,keyasint,omitempty"` // names of the fields that are left out, in upper or lower case
+	Added string   `cbor:"4,keyasint,omitempty"` // whole fields with CRLF, which go above all others
 }
 
 // Size returns the size of a message whose content has n bytes.
@@ -72,60 +24,13 @@ func (o *Overlay) Size(n int64) int64 {
 	return n + o.Grown
 }
 
-// Changes returns the number of fields that were added, changed or removed.
-func (o *Overlay) Changes() (n int) {
-	if o == nil {
-		return 0
-	}
-	for _, e := range o.Edits {
-		added, _ := countFields(e.Text)
-		if e.Drop && added == 0 || e.Cut > 0 { // removed or shortened; a replaced field was counted by its new text
-			added++
-		}
-		n += added
-	}
-	return n
-}
-
-// Adds reports whether the overlay adds a field with this name.
-func (o *Overlay) Adds(name string) bool {
-	if o == nil {
-		return false
-	}
-	for _, e := range o.Edits {
-		for line := range strings.Lines(e.Text) {
-			if n, _, ok := strings.Cut(line, ":"); ok && strings.EqualFold(strings.TrimRight(n, " \t"), name) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// WithFields returns a copy of the overlay that also adds fields above all others. They are whole
-// lines with CRLF.
-func (o *Overlay) WithFields(fields string) *Overlay {
-	var over Overlay
-	if o != nil {
-		over = *o
-		over.Edits = slices.Clone(o.Edits)
-	}
-	over.Grown += int64(len(fields))
-	if len(over.Edits) > 0 && over.Edits[0].At == 0 {
-		over.Edits[0].Text = fields + over.Edits[0].Text
-	} else {
-		over.Edits = slices.Insert(over.Edits, 0, Edit{Text: fields})
-	}
-	return &over
-}
-
 // Apply returns a reader for the content with the changes of the overlay. It can seek to the
 // beginning only. If o is nil, Apply returns the content itself.
 func (o *Overlay) Apply(content io.ReadSeeker) io.ReadSeeker {
 	if o == nil {
 		return content
 	}
-	return &overlayReader{source: content, overlay: o, edits: o.Edits, scanner: FieldScanner{Omit: o.Omit}}
+	return &overlayReader{source: content, overlay: o, out: []byte(o.Added), scanner: FieldScanner{Omit: o.Omit}}
 }
 
 // overlayReader applies an overlay while the message is read, so that the message need not be in memory.
@@ -133,11 +38,7 @@ type overlayReader struct {
 	source  io.ReadSeeker
 	overlay *Overlay
 
-	edits   []Edit // not applied yet
 	scanner FieldScanner
-	drop    bool // the rest of the present field is left out
-	cut     int  // bytes after which the present field is cut; 0 if it is not
-	inLine  bool // the present line has not ended
 
 	buf []byte
 	in  []byte // part of buf that was not scanned yet
@@ -168,7 +69,7 @@ func (r *overlayReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads the next bytes of the source. At the end of the source, it also completes the header.
+// fill reads the next bytes of the source. At the end of the source, it also scans the rest of the header.
 func (r *overlayReader) fill() {
 	if r.buf == nil {
 		r.buf = make([]byte, overlayBufferSize)
@@ -182,13 +83,7 @@ func (r *overlayReader) fill() {
 	for len(r.in) > 0 && r.scanner.InHeader() {
 		r.scanPart()
 	}
-	if kind, part := r.scanner.End(); kind != PartNone {
-		r.addPart(kind, part)
-	}
-	if r.scanner.InHeader() { // the message has no body
-		r.endLine()
-		r.applyEdits(math.MaxInt)
-	}
+	r.addPart(r.scanner.End())
 }
 
 func (r *overlayReader) scanPart() {
@@ -198,48 +93,13 @@ func (r *overlayReader) scanPart() {
 	r.addPart(kind, part)
 }
 
-// addPart adds a part of the message to the result, after the edits that belong before it.
+// addPart adds a part of the header, or the first part below it, to the result.
 func (r *overlayReader) addPart(kind FieldPart, part []byte) {
-	switch kind {
-	case PartNone, PartOmitted:
-		return
-	case PartField:
-		r.drop, r.cut = r.applyEdits(r.scanner.Fields - 1)
-	case PartMore:
-	case PartSeparator, PartBody:
-		r.applyEdits(math.MaxInt)
-		r.drop, r.cut = false, 0
-		if kind == PartBody { // without an empty line, readers would take this text for header fields
-			r.out = append(r.out, '\r', '\n')
-		}
-	}
-	r.inLine = !endsLine(part)
-	switch {
-	case r.drop:
-	case r.cut > 0 && r.cut <= len(part):
-		r.out = append(append(r.out, part[:r.cut]...), '\r', '\n')
-		r.drop = true // the field is cut here, so its remaining parts are left out
-	default:
-		r.out = append(r.out, part...)
-		r.cut = max(r.cut-len(part), 0)
-	}
-}
-
-// applyEdits adds the texts of the edits up to the field with the number at. It returns whether that field
-// is dropped, and where it is cut. math.MaxInt stands for the end of the header.
-func (r *overlayReader) applyEdits(at int) (drop bool, cut int) {
-	for len(r.edits) > 0 && r.edits[0].At <= at {
-		r.out = append(r.out, r.edits[0].Text...)
-		drop, cut = r.edits[0].Drop, r.edits[0].Cut
-		r.edits = r.edits[1:]
-	}
-	return drop, cut
-}
-
-// endLine adds the missing end of the last line if the message ends within a header line.
-func (r *overlayReader) endLine() {
-	if r.inLine && !r.drop {
+	if kind == PartBody { // without an empty line, readers would take this text for header fields
 		r.out = append(r.out, '\r', '\n')
+	}
+	if kind != PartOmitted {
+		r.out = append(r.out, part...)
 	}
 }
 
@@ -254,7 +114,7 @@ func (r *overlayReader) Seek(offset int64, whence int) (int64, error) {
 	*r = overlayReader{
 		source:  r.source,
 		overlay: r.overlay,
-		edits:   r.overlay.Edits,
+		out:     []byte(r.overlay.Added),
 		scanner: FieldScanner{Omit: r.overlay.Omit},
 		buf:     r.buf,
 	}

@@ -73,8 +73,9 @@ type Submission struct {
 	Primary  MemberID   `cbor:"5,keyasint"` // the member that will deliver the message
 	Holders  []MemberID `cbor:"6,keyasint"` // members that have confirmed the synced content
 
+	Overlay *Overlay `cbor:"7,keyasint,omitempty"` // corrections of the header
+
 	// Results of mail filters:
-	Overlay    *Overlay `cbor:"7,keyasint,omitempty"` // changes of the header
 	Quarantine string   `cbor:"8,keyasint,omitempty"` // reason why the message is accepted, but suspended
 	Filtered   []string `cbor:"9,keyasint,omitempty"` // descriptions for the history of the message
 }

@@ -37,11 +37,15 @@ func FuzzChanges(f *testing.F) {
 		got := copyMessage(t, s)
 		var scanner mail.FieldScanner
 		rest := []byte(got)
+		fields := 0
 		for scanner.InHeader() && len(rest) > 0 {
-			_, _, rest = scanner.Next(rest)
+			var kind mail.FieldPart
+			if kind, _, rest = scanner.Next(rest); kind == mail.PartField {
+				fields++
+			}
 		}
-		if want := len(s.header) - 1; scanner.Fields != want {
-			t.Fatalf("%q has %d fields, want %d", got, scanner.Fields, want)
+		if want := len(s.header) - 1; fields != want {
+			t.Fatalf("%q has %d fields, want %d", got, fields, want)
 		}
 		if string(rest) != body.String() {
 			t.Fatalf("%q does not have the body of %q", got, text)

@@ -117,11 +117,6 @@ var (
 		Text: "the clocks of the members differ too much; try again later",
 		When: "the content would be kept for too long without a log entry",
 	})
-	FilterChangesInvalid = define(Entry{
-		Code: 451, Enhanced: "4.3.0", At: Message,
-		Text: "cannot store the header changes of a mail filter: %v",
-		When: "the changes are invalid or too large",
-	})
 	MessageWithoutRecipients = define(Entry{
 		Code: 554, Enhanced: "5.5.1", At: Message,
 		Text: "no recipients",

@@ -47,6 +47,11 @@ var (
 		Text: "The mail filters of this server are busy, try another server",
 		When: "`connections-max` connections to a filter are in use, whatever `when-away` is. A client that sends nothing for ten seconds within a message loses its connection if another client needs it",
 	})
+	FilterChangesInvalid = define(Entry{
+		Code: 451, Enhanced: "4.3.0", At: Message,
+		Text: "cannot apply the changes of the mail filter %s",
+		When: "the changes are invalid or too large, whatever `when-away` is. The log has the reason",
+	})
 	FilterHeader = define(Entry{
 		Code: 552, Enhanced: "5.3.4", At: Message,
 		Text: "Header is too large for the mail filters",
