@@ -195,7 +195,15 @@ func (s *system) storedBytes() (bytes int64) {
 func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 	ctx, cancel := context.WithTimeout(ctx, scenarioTime)
 	defer cancel()
-	if _, err := b.CLI(ctx, "config", "set", "shadow-heartbeat-frequency=1s", "safety-net-hold-time=1s", "--consent", "dev"); err != nil {
+	// The shadow servers discard first, as they would have done during the real hold time. A message that they have not
+	// discarded in time also waits for message-expiration-timeout.
+	if _, err := b.CLI(ctx, "config", "set", "shadow-heartbeat-frequency=1s"); err != nil {
+		return err
+	}
+	time.Sleep(time.Second)
+	awaitCalm(ctx)
+	_, err := b.CLI(ctx, "config", "set", "safety-net-hold-time=1s", "message-expiration-timeout=1s", "--consent", "dev")
+	if err != nil {
 		return err
 	}
 	for {
@@ -210,7 +218,7 @@ func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 			break
 		}
 	}
-	_, err := b.CLI(ctx, "config", "set", "shadow-heartbeat-frequency=", "safety-net-hold-time=")
+	_, err = b.CLI(ctx, "config", "set", "shadow-heartbeat-frequency=", "safety-net-hold-time=", "message-expiration-timeout=")
 	return err
 }
 
