@@ -11,7 +11,12 @@ import (
 // IsControl reports whether a character can control a terminal or change the direction of the
 // text around it. Hosts that we do not trust must not write such characters to logs or
 // terminals.
-func IsControl(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) }
+func IsControl(r rune) bool {
+	if r <= unicode.MaxLatin1 { // saves a search for nearly every character of every log line
+		return unicode.IsControl(r)
+	}
+	return unicode.Is(unicode.Bidi_Control, r)
+}
 
 // EscapingWriter makes text from other hosts safe for logs and terminals. It writes control characters as
 // escapes such as \u009b, which are valid in JSON. Tabs and line ends stay. Each call of Write must
