@@ -24,12 +24,13 @@ const (
 )
 
 // FieldScanner splits a message that arrives in pieces into header fields and body
-// (RFC 5322 §2.1). It buffers at most the beginning of one line.
+// (RFC 5322 §2.1). It buffers at most the beginnings of two lines.
 type FieldScanner struct {
 	Omit        []string // names of fields to leave out, in upper or lower case
 	Unseparated bool     // the body has begun without an empty line before it
 
 	lineStart []byte    // beginning of a line whose kind is not known yet
+	fromLine  []byte    // first line "From …", which is held back until the next line shows whether a header follows
 	inLine    bool      // within a line whose kind is known
 	more      FieldPart // kind of further lines of the present field; PartNone before the first field
 	inBody    bool
@@ -55,9 +56,13 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 		s.inLine = !endsLine(line)
 		return s.more, line, p[len(line):]
 	}
+	if s.fromLine != nil {
+		return s.releaseFromLine(line, p)
+	}
 	// A new line begins. If this piece has too little of it to tell its kind, collect it in lineStart.
 	if len(s.lineStart) == 0 && (endsLine(line) || isDecided(line)) {
-		return s.beginLine(line), line, p[len(line):]
+		kind, part = s.beginOrHold(line)
+		return kind, part, p[len(line):]
 	}
 	n := min(len(line), lineStartMax-len(s.lineStart))
 	s.lineStart = append(s.lineStart, line[:n]...)
@@ -66,11 +71,48 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 		return PartNone, nil, nil
 	}
 	s.lineStart = s.lineStart[:0]
-	return s.beginLine(line), line, p[n:]
+	kind, part = s.beginOrHold(line)
+	return kind, part, p[n:]
+}
+
+// beginOrHold returns the kind of a line and the line, or PartNone if it holds the line back. A first line "From …"
+// without the usual date may be the separator of an mbox file, or the beginning of a text without a header.
+func (s *FieldScanner) beginOrHold(line []byte) (FieldPart, []byte) {
+	isFirstLine := s.more == PartNone && endsLine(line) && len(line) <= lineStartMax
+	if isFirstLine && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
+		s.fromLine = bytes.Clone(line)
+		return PartNone, nil
+	}
+	return s.beginLine(line), line
+}
+
+// releaseFromLine returns the line that was held back, as soon as the next line is known. p begins with that line.
+func (s *FieldScanner) releaseFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
+	next := slices.Concat(s.lineStart, line[:min(len(line), lineStartMax-len(s.lineStart))])
+	switch {
+	case !endsLine(next) && !isDecided(next):
+		s.lineStart = next
+		return PartNone, nil, nil
+	case fieldNameLength(next) == 0:
+		kind, part = s.End()
+		return kind, part, p
+	}
+	part, s.fromLine = s.fromLine, nil
+	return PartOmitted, part, p
+}
+
+func beginsWithFrom(line []byte) bool {
+	return bytes.HasPrefix(bytes.TrimLeft(line, ">"), []byte("From "))
 }
 
 // End returns the last part, which may have been buffered. Call it at the end of the message.
 func (s *FieldScanner) End() (kind FieldPart, part []byte) {
+	if s.fromLine != nil { // no field follows, so the line is text
+		part = slices.Concat(s.fromLine, s.lineStart)
+		s.fromLine, s.lineStart = nil, nil
+		s.inBody, s.Unseparated = true, true
+		return PartBody, part
+	}
 	if len(s.lineStart) == 0 {
 		return PartNone, nil
 	}
@@ -121,7 +163,7 @@ func isDecided(line []byte) bool {
 	if len(line) >= lineStartMax || isBlank(line[0]) {
 		return true
 	}
-	if bytes.HasPrefix(bytes.TrimLeft(line, ">"), []byte("From ")) {
+	if beginsWithFrom(line) {
 		return false // mboxLine needs the whole line
 	}
 	i := 0

@@ -22,6 +22,8 @@ func TestOverlay(t *testing.T) {
 		{"nothing added, indented text", "  a: b\r\n", "", "\r\n  a: b\r\n"},
 		{"nothing added, header without an empty line", "Subject: x\r\nThe scan: done\r\n", "", "Subject: x\r\n\r\nThe scan: done\r\n"},
 		{"mbox line", "From a@b  Mon Dec  1 05:52:15 2026\r\nSubject: x\r\n\r\nb\r\n", "", "Subject: x\r\n\r\nb\r\n"},
+		{"mbox line without a date", "From a@b\r\nSubject: x\r\n\r\nb\r\n", "", "Subject: x\r\n\r\nb\r\n"},
+		{"two lines of text that begin like an mbox line", "From a@b\r\nwith love\r\n", "", "\r\nFrom a@b\r\nwith love\r\n"},
 		{"text that begins like an mbox line", "From Monday on: closed at 13:05\r\n", "", "\r\nFrom Monday on: closed at 13:05\r\n"},
 		{"fields above the first", content, "A: 1\r\nB: 2\r\n\tb\r\n", "A: 1\r\nB: 2\r\n\tb\r\n" + content},
 		{"empty line without a header", "\r\nbody\r\n", "A: 1\r\n", "A: 1\r\n\r\nbody\r\n"},
@@ -116,6 +118,8 @@ func FuzzOverlay(f *testing.F) {
 	f.Add("From a Mon Dec 21 05:52:15 2026\r\nSubject: x\r\n\r\n", uint8(9))
 	f.Add("a: b\r\n\r\r\n", uint8(1))
 	f.Add("a:b", uint8(1))
+	f.Add("From a\r\nSubject: x\r\n\r\n", uint8(2))
+	f.Add("From a\r\nSubject", uint8(0))
 	f.Fuzz(func(t *testing.T, content string, n uint8) {
 		o := &Overlay{Added: "A: 1\r\n"}
 		whole := splitFields(content, len(content)+1)
