@@ -94,6 +94,10 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 	if next.Validate() == nil {
 		d.changes = append(d.changes, c)
 	}
+	if domain := d.findHome(next.Address); next.IsCatchAll() && !domain.RefusesUnlisted() {
+		d.plan.warnf("the catch-all %s gets no mail while its domain has --any-mailbox or --verify, "+
+			"because the directory does not know which addresses exist", next.Address)
+	}
 	return isChange(c.item)
 }
 
@@ -137,6 +141,13 @@ func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
 	return m, true
 }
 
+// findHome returns the domain of an address as it is after the plan, or the zero value if there is none.
+func (d *directoryPlan) findHome(address string) api.Domain {
+	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
+	domain, _ := fsm.DomainsAfter(d.v.Tables, d.domains)(key)
+	return domain
+}
+
 // warnImported warns an administrator who changes an imported object.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
@@ -159,6 +170,10 @@ func (d *directoryPlan) checkAddresses() {
 			if err := directory.CheckHome(domains, k); err != nil && isChange(c.item) {
 				d.failObject(c.item.Kind, c.item.Name, err.Error())
 			}
+		}
+		_, isMailbox := d.findMailbox(c.key)
+		if c.item.Kind == ops.Group && isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}] {
+			kept[c.key] = true // the mailbox stays when its forwarding ends; mailboxes are planned before groups
 		}
 	}
 	for _, conflict := range fsm.AddressConflicts(d.v.Tables, all) {
@@ -187,8 +202,7 @@ func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[
 	rejected := map[string][]string{} // removed addresses, with the groups that contain them
 	for _, k := range d.removed {
 		domain, ok := domains(k[strings.LastIndexByte(k, '@')+1:])
-		rejectsUnlisted := domain.Kind == api.Accepted && !domain.AnyMailbox && !domain.Verify
-		if ok && rejectsUnlisted {
+		if ok && domain.RefusesUnlisted() {
 			rejected[k] = nil
 		}
 	}

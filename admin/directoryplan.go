@@ -30,7 +30,9 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 	d.addNextHops(order.NextHops, order.Remove)
 	d.addDomains(order.Domains, order.Remove)
 	for _, m := range order.Mailboxes {
-		d.putMailbox(m)
+		if m, ok := d.completeMailbox(m); ok {
+			d.putMailbox(m)
+		}
 	}
 	for _, g := range order.Groups {
 		d.putGroup(g)

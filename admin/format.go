@@ -21,6 +21,12 @@ func formatDomain(d api.Domain) string {
 	if d.Verify {
 		s += " verify"
 	}
+	if d.HasList {
+		s += " has-list"
+	}
+	if d.Delimiters != "" {
+		s += " delimiters=" + d.Delimiters
+	}
 	if d.Database != "" {
 		s += " database=" + d.Database
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm"
@@ -76,14 +75,17 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 			d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members})
 		}
 	} else {
-		d.importAddresses(doc, order.Source)
+		if order.ListsRecipients && d.countImported(order.Source) == 0 {
+			d.startLists(doc.Mailboxes)
+		}
+		d.importAddresses(d.dropForeign(doc, order.SkipForeign), order.Source)
 	}
 	return d.finishPlan()
 }
 
 // completeMailbox chooses the database for a mailbox that names none. An existing mailbox stays in its
-// database. A new mailbox gets the database of the import, or else of its domain. If there is none,
-// completeMailbox notes a problem and returns false.
+// database. A new mailbox gets the database of the import, or else of its domain, or none in a relay domain. If its
+// domain cannot have mailboxes, completeMailbox notes a problem and returns false.
 func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	if m.Database != "" {
 		return m, true
@@ -92,17 +94,14 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 		m.Database = old.Database
 		return m, true
 	}
-	domains, key := fsm.DomainsAfter(d.v.Tables, d.domains), m.Key()
-	domain, _ := domains(key[strings.LastIndexByte(key, '@')+1:])
-	if m.Database = cmp.Or(d.database, domain.Database); m.Database != "" {
-		return m, true
+	if err := directory.CheckHome(fsm.DomainsAfter(d.v.Tables, d.domains), m.Address); err != nil {
+		d.failObject(ops.Mailbox, m.Address, err.Error())
+		return m, false
 	}
-	err := directory.CheckHome(domains, m.Address)
-	if err == nil {
-		err = fmt.Errorf("its database is missing; use --database NAME, or set the database of domain %s", domain.Name)
+	if domain := d.findHome(m.Address); domain.Kind == api.Accepted {
+		m.Database = cmp.Or(d.database, domain.Database)
 	}
-	d.failObject(ops.Mailbox, m.Address, err.Error())
-	return m, false
+	return m, true
 }
 
 // keepAliases returns the mailboxes of a document. A mailbox without a list of aliases keeps its

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -60,6 +61,47 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 		}
 	}
 	d.imported, d.source = known, source
+}
+
+// startLists gives a list to the relay domains of the mailboxes, so that their other addresses are refused. Only the
+// first import of a source does this, because an administrator watches it. Later the author of the file could cut off
+// the mail of a whole domain.
+func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
+	for _, m := range mailboxes {
+		if domain := d.findHome(m.Address); domain.Kind == api.Relay && !domain.HasList {
+			domain.HasList = true
+			d.addDomains([]api.Domain{domain}, nil)
+			d.plan.warnf("domain %s now has a list of recipients; mail for its other addresses is not relayed unchecked any more", domain.Name)
+		}
+	}
+}
+
+// dropForeign returns the document without the addresses of other people's domains, such as contacts. They can still be
+// members of groups. Each dropped address is a warning if skip is set, and otherwise a problem.
+func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
+	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
+	isForeign := func(kind ops.Object, name, address string) bool {
+		err := directory.CheckHome(domains, address)
+		switch {
+		case err != nil && skip:
+			d.plan.warnf("%s is left out, because the directory does not list the addresses of its domain", address)
+		case err != nil:
+			d.failObject(kind, name, err.Error()+"; to leave out the addresses of other people's domains, use --skip-unsupported")
+		}
+		return err != nil
+	}
+	var mailboxes []api.DocumentMailbox
+	for _, m := range doc.Mailboxes {
+		m.Aliases = slices.DeleteFunc(m.Aliases, func(alias string) bool { return isForeign(ops.Mailbox, m.Address, alias) })
+		if !isForeign(ops.Mailbox, m.Address, m.Address) {
+			mailboxes = append(mailboxes, m)
+		} else if len(m.Aliases) > 0 {
+			d.plan.warnf("%s: left out together with the mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
+		}
+	}
+	doc.Mailboxes = mailboxes
+	doc.Groups = slices.DeleteFunc(doc.Groups, func(g api.DocumentGroup) bool { return isForeign(ops.Group, g.Address, g.Address) })
+	return doc
 }
 
 // countImported returns the number of addresses that a source has added.
@@ -119,6 +161,11 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 // importGroup plans to add or change a group of a source. A group that an administrator or another source has
 // set is shared if its members are the same, and otherwise replaced only with "force".
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
+	// The standard /etc/aliases has a line for postmaster, whom the administrator has usually given a mailbox already.
+	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasAliasByHand(group.Address) {
+		d.plan.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
+		return
+	}
 	d.checkMembers(group, used)
 	old, exists := d.v.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
@@ -139,18 +186,27 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 
 // checkMembers warns of members that do not exist, because mail for the group would be accepted and then
 // bounce. It is no error, because another import may still add these members. used has the keys of all
-// addresses in the document.
+// addresses in the document. checkMembers also warns of members at other providers.
 func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
+	var outside []string
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
 		if err != nil || used[tables.AddressKey(member)] {
 			continue // writeGroup reports invalid addresses
 		}
 		var r *mail.Reply
-		if errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent() {
+		switch {
+		case d.findHome(member).Name == "":
+			outside = append(outside, member)
+		case a.Local == directory.Wildcard: // the target of an alias domain
+		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
 			d.plan.warnf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)",
 				x.Address, member, r)
 		}
+	}
+	if len(outside) > 0 {
+		d.plan.warnf("%s forwards to %s; providers that check SPF may refuse this mail, unless your relay rewrites senders (SRS)",
+			x.Address, mail.Truncate(strings.Join(outside, ", "), namesMax))
 	}
 }
 

@@ -59,7 +59,7 @@ type Recipient struct {
 	Index    int            // in the message
 	Address  string         // where to deliver
 	Original string         // as given in the envelope
-	Detail   string         // of user+detail@domain, if Address is the mailbox of user
+	Detail   string         // "+detail" of user+detail@domain, if Address is the mailbox of user
 	Attempts int            // before this one
 	Doubt    mail.Doubt     // why the server's refusal in the last attempt was not believed; unrelated to InDoubt
 	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)

@@ -74,7 +74,7 @@ func checkObjects(t *tables.Tx, c command.Directory) *mail.Reply {
 		if err := m.Validate(); err != nil {
 			return mail.Replyf(501, "5.5.4", "mailbox %s: %v", m.Address, err)
 		}
-		if _, ok := t.Database(m.Database); !ok {
+		if _, ok := t.Database(m.Database); m.Database != "" && !ok {
 			return mail.Replyf(501, "5.5.4", "mailbox %s: there is no database %q", m.Address, m.Database)
 		}
 	}
@@ -102,6 +102,7 @@ type AddressConflict struct {
 }
 
 // AddressConflicts returns a conflict for each address that would belong to two objects after a command.
+// Only a group that keeps a copy may have the main address of a mailbox.
 func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []AddressConflict) {
 	byKey := func(kind ops.Object, address string) command.ObjectName {
 		return command.ObjectName{Kind: kind, Name: directory.Mailbox{Address: address}.Key()}
@@ -117,15 +118,19 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 		released[byKey(ops.Group, g.Address)] = true
 	}
 	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
-	claim := func(object command.ObjectName, key string) {
+	// sharesWith is the kind of object whose main address may be the same. It is empty if there is none.
+	claim := func(object command.ObjectName, key string, sharesWith ops.Object) {
 		owner, isClaimed := owners[key]
 		mailbox, isMailbox := t.Mailbox(key)
 		group, isGroup := t.Group(key, 0)
+		partner := command.ObjectName{Kind: sharesWith, Name: key}
+		isMailbox = isMailbox && byKey(ops.Mailbox, mailbox.Address) != partner
+		isGroup = isGroup && (sharesWith != ops.Group || !group.KeepsCopy())
 		var reason string
 		switch {
 		case isClaimed && byKey(owner.Kind, owner.Name) == byKey(object.Kind, object.Name):
 			reason = "it is in the list twice"
-		case isClaimed:
+		case isClaimed && byKey(owner.Kind, owner.Name) != partner:
 			reason = fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name)
 		case isMailbox && !released[byKey(ops.Mailbox, mailbox.Address)]:
 			reason = key + " belongs to mailbox " + mailbox.Address
@@ -138,12 +143,18 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 		conflicts = append(conflicts, AddressConflict{Object: object, Reason: reason})
 	}
 	for _, m := range c.Mailboxes {
-		for _, key := range m.Keys() {
-			claim(command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, key)
+		object, keys := command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, m.Keys()
+		claim(object, keys[0], ops.Group)
+		for _, alias := range keys[1:] {
+			claim(object, alias, "")
 		}
 	}
 	for _, g := range c.Groups {
-		claim(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key())
+		var sharesWith ops.Object
+		if g.KeepsCopy() {
+			sharesWith = ops.Mailbox
+		}
+		claim(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
 	}
 	return conflicts
 }

@@ -38,7 +38,7 @@ func checkUse(t *tables.Tx, c command.Directory) *mail.Reply {
 	return nil
 }
 
-// checkHomes refuses mailboxes and groups whose domain is not an accepted one after the change. Force does not
+// checkHomes refuses mailboxes and groups whose domain cannot have addresses after the change. Force does not
 // override this.
 func checkHomes(t *tables.Tx, c command.Directory) *mail.Reply {
 	domains := DomainsAfter(t.Tables, c)
@@ -95,8 +95,8 @@ func DomainsInUse(t tables.Tables, c command.Directory) (used []string) {
 				"domain %s: mail is queued for its next hop %s, and would wait until the domain is there again",
 				name, old.NextHop))
 		}
-		becomesRelay := exists && old.Kind == directory.Accepted && next.Kind == directory.Relay
-		if lost[key] == nil && (!remains || becomesRelay) {
+		losesList := old.HasAddresses() && !next.HasAddresses()
+		if lost[key] == nil && (!remains || losesList) {
 			lost[key] = new(addressCount)
 			names = append(names, name)
 		}

@@ -130,4 +130,8 @@ type ImportOrder struct {
 	// Also remove more than 5 % of these addresses, or addresses that are members of groups, and
 	// replace what others have added.
 	Force bool `json:"force,omitempty"`
+	// The document has all recipients of its domains. If they are relay domains, the first import of the source sets has_list.
+	ListsRecipients bool `json:"lists_recipients,omitempty"`
+	// An import with a source leaves out addresses whose domains cannot have any, and warns of them.
+	SkipForeign bool `json:"skip_foreign,omitempty"`
 }

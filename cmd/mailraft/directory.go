@@ -168,6 +168,8 @@ func domainKind() objectKind[api.Domain] {
 			stringFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "ask the mailbox server or next hop whether a recipient exists that the directory does not list"),
+			boolFlag("has-list", "relay only the mail for recipients that the directory lists, as a backup MX should"),
+			stringFlag("delimiters", "`CHARACTERS` that separate a user from a detail, such as +-; + if not set"),
 			stringFlag("next-hop",
 				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},
@@ -176,15 +178,18 @@ func domainKind() objectKind[api.Domain] {
 				d.Name, d.Kind = name, api.Accepted
 			}
 			if s.IsSet("next-hop") {
-				*d = api.Domain{Name: d.Name, Kind: api.Relay, NextHop: s.String("next-hop"), Verify: d.Verify}
+				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
+				d.Database, d.AnyMailbox = "", false
 			}
 			if s.IsSet("database") {
 				d.Kind = api.Accepted
-				d.NextHop = ""
+				d.NextHop, d.HasList = "", false
 				d.Database = s.String("database")
 			}
 			setFromFlag(s, "any-mailbox", &d.AnyMailbox)
 			setFromFlag(s, "verify", &d.Verify)
+			setFromFlag(s, "has-list", &d.HasList)
+			setFromFlag(s, "delimiters", &d.Delimiters)
 			hasMailboxes := s.IsSet("database") || s.Bool("any-mailbox")
 			if s.IsSet("next-hop") && hasMailboxes {
 				return usageError("--next-hop is for domains of other mail systems, and cannot be combined with --database or --any-mailbox")
@@ -200,7 +205,7 @@ func domainKind() objectKind[api.Domain] {
 				if d.AnyMailbox {
 					boxes = "any"
 				}
-				if d.Kind == api.Relay {
+				if !d.HasAddresses() {
 					boxes = "-"
 				}
 				if d.Verify {
@@ -221,7 +226,7 @@ func mailboxKind() objectKind[api.Mailbox] {
 		argument: "ADDRESS",
 		example:  "anna@example.org --database DB1 --alias a.smith@example.org",
 		flags: []cli.Flag{
-			stringFlag("database", "`NAME` of the mailbox database"),
+			stringFlag("database", "`NAME` of the mailbox database, if not that of the domain"),
 			listFlag("alias", "`ADDRESS` of an alias; can be repeated; \"set\" replaces all aliases"),
 			listFlag("add-alias", "`ADDRESS` of an additional alias"),
 			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),
@@ -231,9 +236,6 @@ func mailboxKind() objectKind[api.Mailbox] {
 				m.Address = name
 			}
 			setFromFlag(s, "database", &m.Database)
-			if m.Database == "" {
-				return usageError("missing --database NAME, the database of the mailbox")
-			}
 			m.Aliases = editAddresses(s, m.Aliases, "alias")
 			return nil
 		},
@@ -242,7 +244,7 @@ func mailboxKind() objectKind[api.Mailbox] {
 			header: "mailbox\tdatabase\taliases",
 			id:     func(m api.Mailbox) string { return m.Address },
 			row: func(_ mail.Time, m api.Mailbox) []string {
-				return []string{m.Address, m.Database, truncateText(strings.Join(m.Aliases, " "), 80)}
+				return []string{m.Address, orDash(m.Database), truncateText(strings.Join(m.Aliases, " "), 80)}
 			},
 		},
 		into: func(o *api.DirectoryOrder, m api.Mailbox) { o.Mailboxes = append(o.Mailboxes, m) },
@@ -255,7 +257,9 @@ func groupKind() objectKind[api.AddressGroup] {
 		plural:   "distribution groups",
 		api:      "groups",
 		argument: "ADDRESS",
-		example:  "sales@example.org --member anna@example.org --member bob@example.org",
+		usage: "A group that contains its own address keeps a copy in that mailbox. The group *@DOMAIN is a catch-all. " +
+			"If its only member is *@OTHER, DOMAIN is an alias domain of OTHER.",
+		example: "sales@example.org --member anna@example.org --member bob@example.org",
 		flags: []cli.Flag{
 			listFlag("member",
 				"`ADDRESS` of a member, which may be a mailbox, a group or an external address; can be repeated; \"set\" replaces all members"),

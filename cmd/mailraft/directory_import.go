@@ -37,7 +37,7 @@ func directoryImportCommand() *cli.Command {
 			},
 			stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
 			stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
-			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as aliases that start programs"),
+			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as programs and addresses in other domains"),
 			stringFlag("source",
 				"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
 			forceFlag("many addresses or members of groups would be removed, or settings of others replaced"),
@@ -98,7 +98,12 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 	for _, p := range file.Skipped {
 		s.printWarnings([]string{fmt.Sprintf("%s: %v; left out", name, p)})
 	}
+	for _, p := range file.Warnings {
+		s.printWarnings([]string{fmt.Sprintf("%s: %v", name, p)})
+	}
 	order.Document = file.Document
+	order.ListsRecipients = format == addressfile.Recipients
+	order.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
 		return explainProblems(name, file, s.sendChange(apiPath("import"), nil, order))
 	}

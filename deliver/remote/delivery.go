@@ -59,6 +59,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 	d.named, d.accepted = nil, nil
 	d.reused = d.transactions > 0
 	d.transactions++
+	d.encodeDomains()
 	if r := d.findUnsupported(); r != nil {
 		d.answerRemaining(*r, false)
 		return true, nil

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"mailraft/deliver/dsn"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -36,14 +37,34 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 			d.answers[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
 			continue
 		}
-		if withDetail && r.Detail != "" {
-			to.Local += "+" + r.Detail
+		if withDetail {
+			to.Local += r.Detail
 		}
 		d.to[i] = to.String()
 		d.utf8 = d.utf8 || to.UTF8()
 		anyValid = true
 	}
 	return anyValid
+}
+
+// encodeDomains writes international domains in their ASCII form if the server does not offer SMTPUTF8
+// (RFC 6531 §3.2). A local part has no such form.
+func (d *delivery) encodeDomains() {
+	if !d.utf8 || d.offers("SMTPUTF8") {
+		return
+	}
+	encode := func(address string) string {
+		a, err := mail.ParseAddress(address)
+		if err != nil || mail.IsASCII(a.Domain) {
+			return address
+		}
+		a.Domain = directory.DomainKey(a.Domain)
+		return a.String()
+	}
+	d.from = encode(d.from)
+	for i := range d.to {
+		d.to[i] = encode(d.to[i])
+	}
 }
 
 // findUnsupported returns the refusal of a message that the server does not support, or nil.

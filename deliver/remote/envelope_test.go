@@ -17,7 +17,7 @@ func TestDetailIsSentOnlyIfConfigured(t *testing.T) {
 		tr := newTransport(t)
 		tr.Hop = func(addr string) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: keep} }
 		a := newAttempt("lmtp://"+f.listen(t), "bob@x.test", "eve@x.test")
-		a.Recipients[0].Detail = "Lists go"
+		a.Recipients[0].Detail = "+Lists go"
 		wantAnswers(t, send(t, tr, a), "250 250")
 		if got := f.messages()[0].to; !slices.Equal(got, []string{want, "eve@x.test"}) {
 			t.Errorf("KeepDetail %t: recipients %q", keep, got)
@@ -87,6 +87,13 @@ func TestOnlyUTF8RecipientIsRefusedWithoutSMTPUTF8(t *testing.T) {
 	f.wantRecipients(t, "[1]")
 }
 
+func TestInternationalDomainIsSentInASCIIWithoutSMTPUTF8(t *testing.T) {
+	f := &fakeServer{extensions: "8BITMIME"}
+	a := newAttempt("smtp://"+f.listen(t), "anna@bücher.example")
+	a.ReversePath = "shop@bücher.example"
+	wantAnswers(t, send(t, newTransport(t), a), "250")
+}
+
 func TestMessageThatServerDoesNotSupport(t *testing.T) {
 	eightBit := func(a *deliver.Attempt) { a.EightBit = true }
 	utf8 := func(a *deliver.Attempt) { a.UTF8 = true }
@@ -128,7 +135,7 @@ func TestRepliesAndRedirectsAreSuppressedOnlyAfterADelivery(t *testing.T) {
 	tr.Hop = func(addr string) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: true} }
 	a := newAttempt("lmtp://"+f.listen(t), "ann@x.test", "bob@x.test", "eve@x.test")
 	a.Recipients[0].DeliveredBefore = true
-	a.Recipients[1].DeliveredBefore, a.Recipients[1].Detail = true, "lists"
+	a.Recipients[1].DeliveredBefore, a.Recipients[1].Detail = true, "+lists"
 	a.Recipients[2].InDoubt = true
 	wantAnswers(t, send(t, tr, a), "250 250 250")
 	f.wantMessages(t, 3)

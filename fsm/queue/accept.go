@@ -206,6 +206,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 	for _, r := range resolved {
 		rc := tables.Recipient{
 			Address:     r.Address,
+			Detail:      r.Detail,
 			Database:    r.Database,
 			NextHop:     r.NextHop,
 			Next:        t.Now(),

@@ -116,6 +116,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	r := &m.Recipients[i]
 	to := tables.Recipient{
 		Address:        r.Address,
+		Detail:         r.Detail,
 		Original:       r.Original,
 		Database:       target.Database,
 		NextHop:        target.NextHop,
@@ -129,7 +130,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		to.Original = r.Address
 	}
 	if target.Address != "" {
-		to.Address = target.Address
+		to.Address, to.Detail = target.Address, target.Detail
 	}
 	m.Recipients = append(m.Recipients, to)
 	return len(m.Recipients) - 1, false

@@ -64,8 +64,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 	}
 	// An address whose own domain was in the directory must not fall back to the default route.
 	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.HasDomainRoute)
-	isMailbox := ok && now.Kind == directory.ToMailbox
-	renamed := isMailbox && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
+	renamed := ok && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
 	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {
 	case !ok && to.Unrouted: // there is still no destination
@@ -86,7 +85,7 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		if to.Original == "" {
 			to.Original = to.Address
 		}
-		to.Address = now.Address
+		to.Address, to.Detail = now.Address, now.Detail
 	}
 	to.Database, to.NextHop, to.HasDomainRoute = now.Database, now.NextHop, now.Listed
 	return to, true

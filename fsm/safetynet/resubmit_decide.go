@@ -285,6 +285,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 			// The database may have been renamed since: use its present name.
 			c.addRecipient(tables.Recipient{
 				Address:  rc.Address,
+				Detail:   rc.Detail,
 				Original: rc.Original,
 				Database: database,
 				Via:      rc.Via,
@@ -358,7 +359,7 @@ func (d *decider) originalEnvelope(c *choice) []string {
 
 // resubmissionTo returns the recipient of a new message for a mailbox that the directory has found.
 func resubmissionTo(x directory.Resolved) tables.Recipient {
-	rc := tables.Recipient{Address: x.Address, Database: x.Database, Via: x.Via, Resubmitted: true}
+	rc := tables.Recipient{Address: x.Address, Detail: x.Detail, Database: x.Database, Via: x.Via, Resubmitted: true}
 	if x.Original != x.Address {
 		rc.Original = x.Original
 	}

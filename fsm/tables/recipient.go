@@ -63,6 +63,8 @@ type Recipient struct {
 	// LikePrevious is only set in a stored row. It stands for the fields that the members of a group have in common,
 	// which are those of the recipient before this one; see Message.Reduce.
 	LikePrevious bool `cbor:"28,keyasint,omitempty"`
+
+	Detail string `cbor:"29,keyasint,omitempty"` // "+detail" that the mailbox server may get with Address
 }
 
 // isLike reports whether both recipients were found through the same groups, and were last tried at the same server.

@@ -1,6 +1,8 @@
 package directory
 
 import (
+	"cmp"
+
 	"mailraft/internal/mail"
 )
 
@@ -31,6 +33,7 @@ type GroupRef struct {
 	Next     int    `cbor:"3,keyasint,omitempty"` // position of the next member, or the constant expanded
 	Original string `cbor:"4,keyasint"`           // recipient in the envelope
 	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has led to a recipient
+	Detail   string `cbor:"6,keyasint,omitempty"` // "+detail" of the address that has led to the group; its mailboxes inherit it
 }
 
 // expanded is the value of GroupRef.Next after the last member.
@@ -44,7 +47,7 @@ func (g GroupRef) Expanded() bool { return g.Next < 0 }
 // message already has a recipient with this Resolved.Key. If left is empty, the message is
 // complete.
 //
-// Each group is expanded only once for a message, so a group may contain itself. A recipient of the
+// Each group is expanded only once for a message, so groups may contain each other. A recipient of the
 // envelope fails (5.4.6) if it leads only to such groups.
 func Expand(l Lookup, rest []GroupRef, limit int, seen func(key string) bool) (now []Resolved, left []GroupRef) {
 	return newExpansion(l, rest, seen).run(limit)
@@ -137,7 +140,7 @@ func (x *expansion) expandTop(limit int) int {
 		m := members[ref.Next]
 		ref.Next++
 		count++
-		if x.addMember(m, ref.Original, via) {
+		if x.addMember(m, *ref, via) {
 			return count
 		}
 	}
@@ -150,23 +153,36 @@ func (x *expansion) expandTop(limit int) int {
 
 // addMember adds a member of a group to the recipients. If it is a group itself, addMember puts it
 // on the stack and returns true.
-func (x *expansion) addMember(text, original string, via []string) bool {
-	r := Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
-	if a, err := mail.ParseAddress(text); err == nil {
-		if owner, ok := x.begun[Key(a)]; ok { // checked before the lookup, which would read all members
-			x.noteRepeated(original, owner)
+func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
+	original := parent.Original
+	var r Resolved
+	var g *Group
+	a, err := mail.ParseAddress(text)
+	key := Key(a)
+	owner, isBegun := x.begun[key] // checked before the lookup, which would read all members
+	switch {
+	case err != nil:
+		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
+	case key == parent.Address: // the group keeps a copy, if there is a mailbox with its address
+		if r = findListed(x.lookup, a).findDestination(x.lookup); r.Kind == Failed {
 			return false
 		}
-		var g *Group
-		if r, g = resolveAddress(x.lookup, a); g != nil {
-			if len(x.begun) < groupsMax {
-				x.stack = append(x.stack, GroupRef{Address: g.Key(), Version: g.Version, Original: original})
-				x.lists[g.Key()] = g.Members
-				return true
-			}
-			r = Resolved{Address: g.Key(), Kind: Failed,
-				Reply: mail.Replyf(550, "5.2.4", "the message reaches more than %d groups", groupsMax)}
-		}
+	case isBegun:
+		x.noteRepeated(original, owner)
+		return false
+	default:
+		r, g = resolveAddress(x.lookup, a)
+	}
+	switch {
+	case g != nil && len(x.begun) < groupsMax:
+		detail := cmp.Or(r.Detail, parent.Detail)
+		x.stack = append(x.stack, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: detail})
+		x.lists[g.Key()] = g.Members
+		return true
+	case g != nil:
+		r = Resolved{Address: g.Key(), Kind: Failed, Reply: mail.Replyf(550, "5.2.4", "the message reaches more than %d groups", groupsMax)}
+	case r.Kind == ToMailbox && r.Detail == "":
+		r.Detail = checkDetail(x.lookup, r.Address, parent.Detail)
 	}
 	r.Original, r.Via = original, via
 	x.reached[original] = true

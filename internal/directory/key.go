@@ -24,9 +24,10 @@ var lookupProfile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.Transiti
 // New versions of Go know more characters. So members with different versions may compute
 // different keys for characters that one of them does not know.
 func Key(a mail.Address) string {
-	local := norm.NFC.String(strings.ToLower(norm.NFC.String(a.Local)))
-	return mail.Address{Local: local, Domain: DomainKey(a.Domain)}.String()
+	return mail.Address{Local: localKey(a.Local), Domain: DomainKey(a.Domain)}.String()
 }
+
+func localKey(local string) string { return norm.NFC.String(strings.ToLower(norm.NFC.String(local))) }
 
 // DomainKey returns a domain name in lower case and as A-labels (RFC 5890 §2.3.2.1), without a dot
 // at the end. If the name is invalid, it returns the name in lower case, which is never found.

@@ -73,9 +73,19 @@ type Domain struct {
 	// Verify means that the mailbox server, or the next hop, is asked whether a recipient exists that
 	// the directory does not list. The domain then needs no list.
 	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
+	// HasList means that the directory lists the recipients of a relay domain, as a backup MX needs it.
+	HasList bool `cbor:"7,keyasint,omitempty" json:"has_list,omitempty"`
+	// Delimiters are the characters that separate a user from a detail. If there are none, "+" does.
+	Delimiters string `cbor:"8,keyasint,omitempty" json:"delimiters,omitempty"`
 }
 
-// Mailbox is a mailbox in the directory. Its domain is accepted.
+// HasAddresses reports whether the domain can have mailboxes and groups in the directory.
+func (d Domain) HasAddresses() bool { return d.Kind == Accepted || d.HasList }
+
+// RefusesUnlisted reports whether the directory alone knows which addresses of the domain exist.
+func (d Domain) RefusesUnlisted() bool { return d.HasAddresses() && !d.AnyMailbox && !d.Verify }
+
+// Mailbox is a mailbox in the directory. If its domain is a relay domain, its mail goes to the next hop, and it needs no database.
 type Mailbox struct {
 	Address  string   `cbor:"1,keyasint" json:"address"` // address to which its mail is delivered
 	Database string   `cbor:"2,keyasint" json:"database"`
@@ -105,6 +115,10 @@ func (d Domain) Validate() error {
 		return errors.New("kind: the default route is a relay")
 	case d.Name != DefaultRoute && !isValidDomain(d.Name):
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
+	case d.HasList && (d.Kind != Relay || d.Name == DefaultRoute):
+		return errors.New("has_list: it is only for a named domain with a next hop")
+	case strings.Trim(d.Delimiters, "+-_.=") != "":
+		return fmt.Errorf("delimiters: %q has characters other than + - _ . =", d.Delimiters)
 	}
 	switch d.Kind {
 	case Accepted:
@@ -156,6 +170,9 @@ func (m Mailbox) Validate() error {
 		}
 		known[textKey(a)] = true
 	}
+	if m.Database == "" {
+		return nil // the domain decides
+	}
 	return checkName("database", m.Database)
 }
 
@@ -180,7 +197,7 @@ func (g Group) Validate() error {
 }
 
 // CheckHome returns an error if a mailbox or a group cannot have an address, because its domain does
-// not exist or belongs to another mail system. find returns a domain by its key.
+// not exist, or belongs to another mail system and has no list. find returns a domain by its key.
 func CheckHome(find func(key string) (Domain, bool), address string) error {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
@@ -190,8 +207,9 @@ func CheckHome(find func(key string) (Domain, bool), address string) error {
 	case !ok || a.Domain == DefaultRoute:
 		return fmt.Errorf("%s is not a domain of this boundary; add it first: %s",
 			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
-	case d.Kind == Relay:
-		return fmt.Errorf("mail for domain %s is relayed to %s, so it has no mailboxes and groups here", d.Name, d.NextHop)
+	case !d.HasAddresses():
+		return fmt.Errorf("mail for all addresses of %s is relayed to %s; to accept only those in the directory, run: %s",
+			d.Name, d.NextHop, mail.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
 	}
 	return nil
 }

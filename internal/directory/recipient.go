@@ -34,9 +34,9 @@ func RecipientKey(a mail.Address) string {
 // ReplaceDetail returns the address of the same user with another detail. It returns false if the address
 // has no detail.
 func ReplaceDetail(a mail.Address, detail string) (mail.Address, bool) {
-	base, ok := removeDetail(a)
-	if ok {
-		a.Local = base.Local + "+" + detail
+	user, old := Domain{}.cutDetail(a) // a server is asked separately for each address with another delimiter
+	if old != "" {
+		a.Local = user.Local + "+" + detail
 	}
-	return a, ok
+	return a, old != ""
 }

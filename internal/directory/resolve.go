@@ -2,10 +2,8 @@ package directory
 
 import (
 	"slices"
-	"strings"
 
 	"mailraft/internal/mail"
-	"mailraft/internal/mail/reply"
 )
 
 // This file finds the destination of each recipient when a message is accepted: a mailbox database, the
@@ -14,8 +12,9 @@ import (
 //
 // The domain of an address decides:
 //
-//  1. An accepted domain has its mailboxes and groups here. See resolveAccepted.
-//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system.
+//  1. An accepted domain has its mailboxes and groups here. See match.go.
+//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system. If the domain
+//     has a list, match.go applies to it as well.
 //  3. Any other domain uses the default route, which is the relay domain named "*", if there is one.
 //
 // A domain or an address is "listed" if the directory has an entry for it.
@@ -56,6 +55,7 @@ type Resolved struct {
 	Address  string // address of the mailbox, or the address in another domain as given
 	Kind     Kind
 	Database string      // ToMailbox
+	Detail   string      // ToMailbox: "+detail" as the sender or a group has written it, if Address lacks it
 	NextHop  string      // ToRelay
 	Listed   bool        // ToRelay: the directory has the domain, so the next hop is not that of the default route
 	Reply    *mail.Reply // Failed: the reason
@@ -82,6 +82,7 @@ func (r Resolved) Key() string {
 // Each recipient is returned once. If it is in the envelope and in a group, it belongs to the
 // envelope. If it is in several groups, it belongs to the first group.
 func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
+	l = &groupCache{Lookup: l}
 	x := newExpansion(l, nil, nil)
 	var groups []GroupRef
 	named := map[string]bool{} // keys of the groups that the envelope has named so far
@@ -90,11 +91,6 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 		if err != nil {
 			x.add(Resolved{Original: original, Address: original, Kind: Failed,
 				Reply: mail.Replyf(553, "5.1.3", "invalid address")})
-			continue
-		}
-		// Groups are large, so each is read only once, however many addresses group+detail a client invents.
-		base, hasDetail := removeDetail(a)
-		if named[Key(a)] || hasDetail && named[Key(base)] && !isListed(l, a) {
 			continue
 		}
 		r, g := resolveAddress(l, a)
@@ -106,11 +102,11 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 			x.add(r)
 			continue
 		}
-		if named[g.Key()] { // by another "+detail"
+		if named[g.Key()] { // by another address
 			continue
 		}
 		named[g.Key()] = true
-		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original})
+		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: r.Detail})
 	}
 	slices.Reverse(groups) // the last one is expanded first
 	x.makeMaps(groups)
@@ -118,52 +114,36 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 	return x.run(limit)
 }
 
-// resolveAddress returns the destination of an address, without Original and Via, or its group.
+// groupCache reads each group only once, because groups are large, and a client can invent any number of addresses
+// that lead to the same group.
+type groupCache struct {
+	Lookup
+	current map[string]Group
+}
+
+// Group implements Lookup.
+func (c *groupCache) Group(key string, version uint64) (Group, bool) {
+	if g, ok := c.current[key]; ok && version == CurrentVersion {
+		return g, true
+	}
+	g, ok := c.Lookup.Group(key, version)
+	if ok && version == CurrentVersion {
+		if c.current == nil {
+			c.current = map[string]Group{}
+		}
+		c.current[key] = g
+	}
+	return g, ok
+}
+
+// resolveAddress returns the destination of an address, without Original and Via. If the address leads to a group,
+// it returns the group, and a Resolved that has only the Detail.
 func resolveAddress(l Lookup, a mail.Address) (Resolved, *Group) {
-	d, listed := findDomain(l, a)
-	ok := listed
-	if !listed {
-		d, ok = l.Domain(DefaultRoute)
+	m := findMatch(l, a)
+	if m.group != nil {
+		return Resolved{Detail: m.detail}, m.group
 	}
-	switch {
-	case !ok || d.Kind != Accepted && d.Kind != Relay:
-		return Resolved{Address: a.String(), Kind: Failed,
-			Reply: mail.Replyf(550, "5.4.4", "no route to domain %s", DomainKey(a.Domain))}, nil
-	case d.Kind == Relay:
-		return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopOf(a), Listed: listed}, nil
-	}
-	return resolveAccepted(l, a, d)
-}
-
-// resolveAccepted resolves an address in an accepted domain. In this order, it looks for a mailbox
-// or alias, a group, the mailbox, alias or group without "+detail", and a mailbox that need not be
-// listed.
-func resolveAccepted(l Lookup, a mail.Address, d Domain) (Resolved, *Group) {
-	keys := []string{Key(a)}
-	if base, ok := removeDetail(a); ok {
-		keys = append(keys, Key(base))
-	}
-	for _, key := range keys {
-		if m, ok := l.Mailbox(key); ok {
-			return newMailboxResult(mail.NormalizeAddress(m.Address), m.Database), nil
-		}
-		if g, ok := l.Group(key, CurrentVersion); ok {
-			return Resolved{}, &g
-		}
-	}
-	// The address is not listed, but there are three reasons to deliver it to the domain's database anyway.
-	// With AnyMailbox, every address counts as a mailbox. With Verify, the mailbox server was asked at RCPT
-	// whether the address exists. And every domain must accept mail for postmaster (RFC 5321 §4.5.1).
-	if d.AnyMailbox || d.Verify || isPostmaster(a) {
-		return newMailboxResult(keys[0], d.Database), nil
-	}
-	return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}, nil
-}
-
-func isPostmaster(a mail.Address) bool { return strings.EqualFold(a.Local, "postmaster") }
-
-func newMailboxResult(address, database string) Resolved {
-	return Resolved{Address: address, Kind: ToMailbox, Database: database}
+	return m.findDestination(l), nil
 }
 
 // findDomain returns the domain of an address. It never returns the default route.
@@ -175,63 +155,34 @@ func findDomain(l Lookup, a mail.Address) (Domain, bool) {
 	return l.Domain(key)
 }
 
-// removeDetail returns user@domain for user+detail@domain (RFC 5233). It returns false if there is
-// no detail.
-func removeDetail(a mail.Address) (mail.Address, bool) {
-	i := strings.IndexByte(a.Local, '+')
-	if i <= 0 {
-		return a, false
-	}
-	return mail.Address{Local: a.Local[:i], Domain: a.Domain}, true
-}
-
-// Detail returns the "detail" of an address user+detail@domain, so that a delivery can pass it on to the
-// mailbox server, which may choose a folder by it. mailbox is the address to which the mail is delivered.
-// The result is "" unless all of these hold:
-//
-//   - user@domain is the address or an alias of that mailbox.
-//   - user+detail@domain is not itself the address or an alias of a mailbox.
-//   - Neither is the mailbox's address with the detail added, because that mailbox would get the mail.
-func Detail(l Lookup, address, mailbox string) string {
-	a, err := mail.ParseAddress(address)
-	to, err2 := mail.ParseAddress(mailbox)
-	base, ok := removeDetail(a)
-	if err != nil || err2 != nil || !ok {
-		return ""
-	}
-	detail := a.Local[len(base.Local):]
-	owner, isBaseListed := l.Mailbox(Key(base))
-	_, isAddressListed := l.Mailbox(Key(a))
-	_, isResultListed := l.Mailbox(Key(mail.Address{Local: to.Local + detail, Domain: to.Domain}))
-	if !isBaseListed || isAddressListed || isResultListed || owner.Key() != Key(to) {
-		return ""
-	}
-	return detail[1:]
-}
-
 // Relocate returns the destination that the directory has now for the address of a recipient that was
 // resolved before. It returns false if there is none, or if the address belongs to a group now. If
 // listed is true, the domain was in the directory, and Relocate does not use the default route: mail of
 // a domain that was removed by mistake must not leave the boundary.
+//
+// The copy that a forwarding keeps is not forwarded again, and a catch-all does not get the mail of a removed mailbox.
 func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return r, false
 	}
-	if _, found := findDomain(l, a); listed && !found {
+	m := findListed(l, a)
+	switch {
+	case listed && !m.hasDomain:
+		return r, false
+	case m.domain.Kind == Relay: // the next hop decides about accepted mail, even if the list has changed since
+		return m.domain.relay(a), true
+	case m.group != nil && !m.group.KeepsCopy():
 		return r, false
 	}
-	r, g := resolveAddress(l, a)
-	return r, g == nil && r.Kind != Failed
+	r = m.findDestination(l)
+	return r, r.Kind != Failed
 }
 
 // FindDatabase returns the database of the mailbox with an address. It returns false if the address
 // does not belong to a mailbox.
 func FindDatabase(l Lookup, address string) (database string, ok bool) {
-	a, err := mail.ParseAddress(address)
-	if err != nil {
-		return "", false
-	}
-	r, g := resolveAddress(l, a)
-	return r.Database, g == nil && r.Kind == ToMailbox
+	const listed = true
+	r, ok := Relocate(l, address, listed)
+	return r.Database, ok && r.Kind == ToMailbox
 }

@@ -328,30 +328,6 @@ func TestKey(t *testing.T) {
 	}
 }
 
-func TestDetail(t *testing.T) {
-	l := example()
-	l.mailbox(Mailbox{Address: "own+plus@corp.example", Database: "DB1"})
-	l.mailbox(Mailbox{Address: "own@corp.example", Database: "DB1"})
-	l.mailbox(Mailbox{Address: "anna+own@corp.example", Database: "DB1"})
-	for _, tt := range []struct{ address, mailbox, want string }{
-		{"bob@corp.example", "bob@corp.example", ""},
-		{"Bob+Lists+Go@corp.example", "bob@corp.example", "Lists+Go"},
-		{"sales+x@corp.example", "Anna@corp.example", "x"},  // an alias
-		{"sales+own@corp.example", "anna@corp.example", ""}, // anna+own is another mailbox
-		{"bob+x@corp.example", "eve@corp.example", ""},      // redirected
-		{"bob+x@corp.example", "bob+x@corp.example", ""},    // accepted before bob was listed
-		{"bob+@corp.example", "bob@corp.example", ""},
-		{"own+plus@corp.example", "own+plus@corp.example", ""}, // its own mailbox
-		{"other+x@any.example", "other+x@any.example", ""},     // not listed, so this is the address of the mailbox
-		{"two+x@corp.example", "anna@corp.example", ""},        // a group
-		{"", "", ""},
-	} {
-		if got := Detail(l, tt.address, tt.mailbox); got != tt.want {
-			t.Errorf("%s to %s: %q, want %q", tt.address, tt.mailbox, got, tt.want)
-		}
-	}
-}
-
 func TestFindUnlisted(t *testing.T) {
 	l := example()
 	l.domain(Domain{Name: "asked.example", Kind: Accepted, Verify: true, Database: "DB2"})
@@ -359,7 +335,7 @@ func TestFindUnlisted(t *testing.T) {
 	l.mailbox(Mailbox{Address: "listed@asked.example", Database: "DB1", Aliases: []string{"alias@asked.example"}})
 	l.group("team@asked.example", "new@asked.example")
 	for address, want := range map[string]string{
-		"New+Lists@asked.example":  "new+lists@asked.example DB2",
+		"New+Lists@asked.example":  "new+Lists@asked.example DB2",
 		`"a b"@asked.example`:      `"a b"@asked.example DB2`,
 		"Case@hop.example":         "Case@hop.example smtp://exchange:25",
 		"listed@asked.example":     "",

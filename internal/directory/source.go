@@ -99,6 +99,11 @@ func (m Mailbox) IsByHand() bool {
 	return len(m.Sources) == 0 || slices.ContainsFunc(m.Sources, func(s Source) bool { return s.Name == "" })
 }
 
+// HasAliasByHand reports whether an administrator has given the mailbox this alias.
+func (m Mailbox) HasAliasByHand(alias string) bool {
+	return containsAddress(m.Aliases, alias) && !isImported(m.Sources, alias)
+}
+
 // mergeAliases returns the aliases of a mailbox after its sources have changed: those that an
 // administrator has added, and those of all sources.
 func mergeAliases(old Mailbox, sources []Source) (aliases []string) {

@@ -17,8 +17,8 @@ import (
 //  1. A domain that is not in the directory needs relay, and a default route (the next hop for all such domains).
 //  2. Without relay, a local part that hides another address is refused (see isRouted), unless it is
 //     exactly the address of one of our mailboxes or groups.
-//  3. All other addresses of a relay domain, whose mail goes to another mail system, are accepted.
-//  4. In our own domains, the address must lead to a mailbox or a group.
+//  3. All other addresses of a relay domain without a list are accepted.
+//  4. In the other domains, the address must lead to a mailbox or a group.
 func Verify(l Lookup, a mail.Address, relay bool) error {
 	d, ok := findDomain(l, a)
 	switch {
@@ -26,10 +26,8 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 		return verifyOutside(l, a)
 	case !ok:
 		return newRelayDenial(a)
-	case !relay && isRouted(a) && (d.Kind == Relay || !isListed(l, a)):
+	case !relay && isRouted(a) && (!d.HasAddresses() || !isListed(l, a)):
 		return reply.RouteInAddress.Reply()
-	case d.Kind == Relay:
-		return nil
 	}
 	if r, g := resolveAddress(l, a); g == nil && r.Kind == Failed {
 		return r.Reply
@@ -41,19 +39,14 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 // exists. It returns false if the directory knows the answer, because the recipient has a mailbox, an
 // alias or a group there, or is postmaster. It also returns false unless the domain has the option
 // Domain.Verify, with which an administrator chooses to ask the server instead of listing all recipients.
+// For an address of an alias domain, the result has the address in the other domain.
 func FindUnlisted(l Lookup, a mail.Address) (r Resolved, ok bool) {
-	d, ok := findDomain(l, a)
-	if !ok || !d.Verify {
+	m := findMatch(l, a)
+	isOurPostmaster := m.domain.Kind == Accepted && isPostmaster(a)
+	if !m.domain.Verify || m.isListed() || isOurPostmaster {
 		return r, false
 	}
-	if d.Kind == Accepted {
-		base, _ := removeDetail(a)
-		if isPostmaster(a) || isListed(l, a) || isListed(l, base) {
-			return r, false
-		}
-	}
-	r, _ = resolveAddress(l, a)
-	return r, true
+	return m.findDestination(l), true
 }
 
 func newRelayDenial(a mail.Address) *mail.Reply {
@@ -78,8 +71,6 @@ func isRouted(a mail.Address) bool { return strings.ContainsAny(a.Local, "%!@") 
 // this address. A mailbox with a "+detail" is not enough, because its server may get the
 // detail too (NextHop.KeepDetail).
 func isListed(l Lookup, a mail.Address) bool {
-	key := Key(a)
-	_, mailbox := l.Mailbox(key)
-	_, group := l.Group(key, CurrentVersion)
-	return mailbox || group
+	mailbox, group := findEntries(l, a)
+	return mailbox != nil || group != nil
 }

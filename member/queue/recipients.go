@@ -55,7 +55,8 @@ func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool
 			r.Server = c.Addr
 		}
 	}
-	r.Known, _ = v.KnownRecipient(directory.RecipientKey(a))
+	asked, _ := mail.ParseAddress(to.Address) // differs from a in an alias domain
+	r.Known, _ = v.KnownRecipient(directory.RecipientKey(asked))
 	return r, true
 }
 

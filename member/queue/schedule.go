@@ -258,10 +258,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		dr.Repeated = m.Accepted <= q.since || m.MayHaveArrived(r)
 		dr.InDoubt = r.InDoubt
 		dr.DeliveredBefore = r.DeliveredBefore
-		// The detail of user+detail@domain is passed on only to a mailbox that was not reached through a group.
-		if r.Database != "" && len(r.Via) == 0 {
-			dr.Detail = directory.Detail(q.v, r.Original, r.Address)
-		}
+		dr.Detail = r.Detail
 		dr.Doubt = r.Doubt                              // why the last refusal was not believed; unrelated to InDoubt
 		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only bounces, with this reply
 			dr.Refused, dr.Returned = *r.Reply, r.BouncedByOperator

@@ -4,16 +4,19 @@ import (
 	"bytes"
 	"encoding/csv"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
 )
 
 // csvColumns has the names that spreadsheets and other mail systems use for the columns of a list of addresses.
-// Other columns are ignored.
+// record.go has the rules for other columns.
 var csvColumns = map[string][]string{
 	"address":  {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
 	"aliases":  {"aliases", "alias"},
+	"proxies":  {"emailaddresses", "proxyaddresses"}, // all addresses, as Exchange writes them
+	"class":    {"recipienttype", "recipienttypedetails"},
 	"database": {"database"},
 	"members":  {"members", "member"},
 }
@@ -21,11 +24,15 @@ var csvColumns = map[string][]string{
 // readCSV reads a table whose first row has the names of the columns. A row with members is a
 // group. If the first row names no column for the address, it is data, and the first column has the addresses.
 func (r *reader) readCSV(content []byte) {
+	if bytes.HasPrefix(content, []byte("#TYPE ")) { // PowerShell writes this line above the names
+		content = content[max(bytes.IndexByte(content, '\n'), 0):] // the line end stays, so that the numbers of lines are right
+	}
 	c := csv.NewReader(bytes.NewReader(content))
 	c.Comma = findSeparator(content)
 	c.FieldsPerRecord = -1 // rows may differ in length
 	c.TrimLeadingSpace = true
 	var columns map[string]int // nil until the first row is read
+	var names []string         // of all columns; nil if the first row is data
 	for {
 		row, err := c.Read()
 		var syntax *csv.ParseError
@@ -43,6 +50,7 @@ func (r *reader) readCSV(content []byte) {
 		if columns == nil {
 			columns = findColumns(row)
 			if _, ok := columns["address"]; ok {
+				names = row
 				continue
 			}
 			if !strings.Contains(row[0], "@") {
@@ -51,52 +59,72 @@ func (r *reader) readCSV(content []byte) {
 			}
 			columns["address"] = 0
 		}
-		r.addRow(line, columns, row)
+		r.addRow(line, columns, names, row)
 	}
 }
 
 // addRow adds the mailbox or group of a row. Without a column for aliases, a mailbox keeps those that it has.
-func (r *reader) addRow(line int, columns map[string]int, row []string) {
-	cell := func(name string) string {
-		if i, ok := columns[name]; ok && i < len(row) {
-			return strings.TrimSpace(row[i])
-		}
-		return ""
-	}
+func (r *reader) addRow(line int, columns map[string]int, names, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
-	address, ok := r.parseAddress(line, cell("address"))
+	cells := map[string]string{} // of the known columns
+	rest := slices.Clone(row)
+	for column, i := range columns {
+		if i < len(row) {
+			cells[column], rest[i] = strings.TrimSpace(row[i]), ""
+		}
+	}
+	address, ok := r.parseAddress(line, cells["address"])
 	if !ok {
 		return
 	}
-	if members := r.parseList(line, cell("members")); len(members) > 0 {
-		r.addTargets(line, address, members)
-		return
+	// Addresses of other systems may contain spaces, so the words without "@" are no aliases.
+	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
+	if len(proxies) == 0 && cells["proxies"] != "" {
+		r.fail(line, "%s has %q instead of its addresses; export them joined by spaces", address, cells["proxies"])
 	}
-	var aliases []string // nil keeps the present aliases, while an empty list removes them
-	if _, ok := columns["aliases"]; ok {
-		aliases = r.parseList(line, cell("aliases"))
+	x := record{
+		line:      line,
+		addresses: r.parseAddresses(line, slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
+		targets:   r.parseAddresses(line, splitCell(cells["members"])),
+		class:     cells["class"],
+		others:    map[string][]string{},
 	}
-	r.addMailbox(line, address, cell("database"), aliases)
+	for i, text := range rest {
+		name := fmt.Sprint("column ", i+1)
+		if i < len(names) {
+			name = strings.ToLower(names[i])
+		}
+		x.others[name] = append(x.others[name], splitCell(text)...)
+	}
+	_, hasAliases := columns["aliases"]
+	_, hasProxies := columns["proxies"]
+	switch {
+	case !r.isUnderstood(x):
+	case len(x.targets) > 0:
+		r.addForwarding(x)
+	case hasAliases || hasProxies:
+		r.addMailbox(line, address, cells["database"], x.addresses[1:])
+	default:
+		r.addMailbox(line, address, cells["database"], nil)
+	}
 }
 
-// parseList returns the addresses in a cell. The result is never nil.
-func (r *reader) parseList(line int, text string) []string {
-	list := []string{}
-	for _, word := range strings.FieldsFunc(text, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;|", c) }) {
-		if a, ok := r.parseAddress(line, word); ok {
-			list = append(list, a)
-		}
-	}
-	return list
+// splitCell returns the words of a list in a cell.
+func splitCell(text string) []string {
+	return strings.FieldsFunc(text, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;|", c) })
 }
 
 // findColumns returns the position of each known column in the first row. The first match counts.
 func findColumns(row []string) map[string]int {
 	columns := map[string]int{}
+	isExchange := containsFold(row, "PrimarySmtpAddress")
 	for i, name := range row {
 		name = strings.ToLower(strings.TrimSpace(name))
+		if isExchange && name == "alias" {
+			continue // a nickname, which is no address
+		}
 		for column, names := range csvColumns {
 			if _, isKnown := columns[column]; !isKnown && slices.Contains(names, name) {
 				columns[column] = i
@@ -109,7 +137,7 @@ func findColumns(row []string) map[string]int {
 // findSeparator returns the separator that is most frequent in the first line. Spreadsheets of some
 // countries write semicolons.
 func findSeparator(content []byte) rune {
-	first, _, _ := bytes.Cut(content, []byte("\n"))
+	first, _, _ := bytes.Cut(bytes.TrimLeft(content, "\r\n"), []byte("\n"))
 	best := ','
 	for _, c := range ";\t" {
 		if bytes.Count(first, []byte(string(c))) > bytes.Count(first, []byte(string(best))) {

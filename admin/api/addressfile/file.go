@@ -9,13 +9,16 @@ package addressfile
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf16"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -45,14 +48,20 @@ type Options struct {
 type File struct {
 	Document api.Document
 	Problems []Problem
-	Skipped  []Problem         // entries that were left out because of Options.Skip
-	objects  map[string]object // by address in lower case
+	Skipped  []Problem // entries that were left out because of Options.Skip
+	Warnings []Problem // entries that may mean more than the document says
+	objects  map[objectName]object
+}
+
+// objectName names a mailbox or group. A mailbox that forwards mail and keeps a copy is both.
+type objectName struct {
+	kind    ops.Object
+	address string // in lower case
 }
 
 // object is a mailbox or group where the file first lists it.
 type object struct {
 	line   int
-	kind   ops.Object
 	values []string // database and aliases of a mailbox, or members of a group
 }
 
@@ -82,9 +91,9 @@ func (p Problem) String() string {
 
 // Parse reads a file. Document is complete only if there are no problems.
 func Parse(content []byte, o Options) *File {
-	f := &File{objects: map[string]object{}}
+	f := &File{objects: map[objectName]object{}}
 	r := reader{File: f, Options: o}
-	content = bytes.TrimPrefix(content, []byte("\ufeff")) // Windows programs write it
+	content = decodeText(content)
 	switch o.Format {
 	case Recipients:
 		r.readRecipients(content)
@@ -104,13 +113,22 @@ func Parse(content []byte, o Options) *File {
 	return f
 }
 
+// decodeText returns the content in UTF-8. Windows programs write a byte order mark, and often UTF-16.
+func decodeText(content []byte) []byte {
+	if !bytes.HasPrefix(content, []byte("\xff\xfe")) {
+		return bytes.TrimPrefix(content, []byte("\ufeff"))
+	}
+	var units []uint16
+	for i := 2; i+1 < len(content); i += 2 {
+		units = append(units, binary.LittleEndian.Uint16(content[i:]))
+	}
+	return []byte(string(utf16.Decode(units)))
+}
+
 // Line returns the line of a mailbox or group, or 0, so that the caller can tell where an object is that the
 // import has refused.
 func (f *File) Line(kind ops.Object, address string) int {
-	if o := f.objects[strings.ToLower(address)]; o.kind == kind {
-		return o.line
-	}
-	return 0
+	return f.objects[objectName{kind: kind, address: strings.ToLower(address)}].line
 }
 
 var (
@@ -162,6 +180,10 @@ func (r *reader) fail(line int, format string, a ...any) {
 	r.Problems = append(r.Problems, newProblem(line, format, a...))
 }
 
+func (r *reader) warn(line int, format string, a ...any) {
+	r.Warnings = append(r.Warnings, newProblem(line, format, a...))
+}
+
 // refuse reports an entry that is valid, but asks for something that mailraft cannot do. Unlike a mistake in the
 // file (fail), such an entry is only left out if Options.Skip is set.
 func (r *reader) refuse(line int, format string, a ...any) {
@@ -192,36 +214,34 @@ func (r *reader) parseAddress(line int, text string) (string, bool) {
 
 // addMailbox adds a mailbox. Without a list of aliases, the existing ones stay.
 func (r *reader) addMailbox(line int, address, database string, aliases []string) {
-	if r.isNew(address, object{line: line, kind: ops.Mailbox, values: append([]string{database}, aliases...)}) {
+	if r.isNew(ops.Mailbox, address, object{line: line, values: append([]string{database}, aliases...)}) {
 		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
 		r.Document.Mailboxes = append(r.Document.Mailboxes, mailbox)
 	}
 }
 
-// addTargets adds an address whose mail goes to the targets, as a group. If the only target is the address
-// itself, it adds a mailbox.
+// addTargets adds an address whose mail goes to the targets, as a group. If the address is one of its own targets,
+// it is a mailbox.
 func (r *reader) addTargets(line int, address string, targets []string) {
-	others := slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return strings.EqualFold(t, address) })
-	switch {
-	case len(targets) == 0: // the problems of all targets have been reported
-	case len(others) == 0:
+	isMailbox := containsFold(targets, address) && !strings.HasPrefix(address, directory.Wildcard+"@")
+	if isMailbox {
 		r.addMailbox(line, address, "", nil)
-	case len(others) < len(targets):
-		r.refuse(line, "%s forwards its mail and keeps a copy; do this on the mailbox server", address)
-	case r.isNew(address, object{line: line, kind: ops.Group, values: others}):
-		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: others})
+	}
+	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })
+	if hasOthers && r.isNew(ops.Group, address, object{line: line, values: targets}) {
+		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
 	}
 }
 
-// isNew reports whether the file lists an address for the first time, and then remembers its object. A file
+// isNew reports whether the file lists an object for the first time, and then remembers it. A file
 // may repeat an object, but the same address with other values is a problem.
-func (r *reader) isNew(address string, o object) bool {
-	key := strings.ToLower(address)
-	first, isKnown := r.objects[key]
+func (r *reader) isNew(kind ops.Object, address string, o object) bool {
+	name := objectName{kind: kind, address: strings.ToLower(address)}
+	first, isKnown := r.objects[name]
 	switch {
 	case !isKnown:
-		r.objects[key] = o
-	case first.kind != o.kind || !slices.Equal(first.values, o.values):
+		r.objects[name] = o
+	case !slices.Equal(first.values, o.values):
 		r.fail(o.line, "%s is already in line %d, with another value", address, first.line)
 	}
 	return !isKnown

@@ -28,6 +28,9 @@ func describe(f *File) string {
 	for _, p := range f.Skipped {
 		fmt.Fprintln(&b, "skipped", p)
 	}
+	for _, p := range f.Warnings {
+		fmt.Fprintln(&b, "warning", p)
+	}
 	return b.String()
 }
 
@@ -46,8 +49,12 @@ line 3: bob has no domain; use --domain NAME
 line 4: regular expressions are not possible; to leave out such entries, use --skip-unsupported
 `},
 		{"postfix virtual", Options{Format: Virtual, Domain: "x.test", Skip: true}, "x.test anything\ninfo@x.test ann@x.test, bob\n  cy@y.test\nann@x.test ANN@x.test\n@x.test ann@x.test\nbob@x.test bob@x.test cy@y.test\n",
-			"4 ann@x.test\n2 info@x.test -> ann@x.test,bob@x.test,cy@y.test\nskipped line 5: @x.test sends all other addresses of a domain to ann@x.test, which is not possible\n" +
-				"skipped line 6: bob@x.test forwards its mail and keeps a copy; do this on the mailbox server\n"},
+			"4 ann@x.test\n6 bob@x.test\n2 info@x.test -> ann@x.test,bob@x.test,cy@y.test\n5 *@x.test -> ann@x.test\n" +
+				"6 bob@x.test -> bob@x.test,cy@y.test\n"},
+		{"alias domain", Options{Format: Virtual}, "@old.test @x.test\nann@y.test @x.test\n",
+			"1 *@old.test -> *@x.test\n2 ann@y.test -> ann@x.test\n"},
+		{"postfix transport", Options{Format: Recipients, Domain: "x.test", Skip: true}, "ann OK\ny.test smtp:[mx]\n",
+			"1 ann@x.test\nskipped line 2: y.test has a route, not a mailbox; add each domain with --next-hop or --database\n"},
 		{"users with a dot in postfix virtual", Options{Format: Virtual, Domain: "x.test"}, "x.test anything\njohn.smith js@x.test\n", "2 john.smith@x.test -> js@x.test\n"},
 		{"aliases", Options{Format: Aliases, Domain: "x.test", Skip: true}, `postmaster: root
 "big team" : ann,
@@ -100,7 +107,7 @@ search: 2
 result: 0 Success
 `, "5 ann@x.test [a@x.test aa@x.test]\n13 bob@x.test []\n20 all@x.test -> ann@x.test,bob@x.test,far@y.test\n"},
 		{"ldif that is not complete", Options{Format: LDIF}, "dn: cn=all\nmail: all@x.test\nmember;range=0-1: cn=ann\n\nsearch: 2\nresult: 4 Size limit exceeded\n", `line 1: the member cn=ann of all@x.test is not in the file, or has no mail address; to leave out such entries, use --skip-unsupported
-line 1: the group all@x.test has no members with a mail address; to leave out such entries, use --skip-unsupported
+line 1: all@x.test is no mailbox, and has no members with a mail address; to leave out such entries, use --skip-unsupported
 line 3: the list of member is incomplete: it has only values 0 to 1
 line 5: the search was not complete: 4 Size limit exceeded
 `},
@@ -111,6 +118,53 @@ line 5: the search was not complete: 4 Size limit exceeded
 				t.Errorf("got\n%s\nwant\n%s", got, tt.want)
 			}
 		})
+	}
+}
+
+func TestEntryOfLDIFKeepsItsMeaningOrIsNamed(t *testing.T) {
+	for entry, want := range map[string]string{
+		"objectClass: group|mail: g@x|proxyAddresses: smtp:h@x|member: cn=a":             "4 g@x -> a@x|4 h@x -> g@x",
+		"objectClass: contact|mail: c@x|targetAddress: SMTP:c@y":                         "4 c@x -> c@y",
+		"objectClass: zimbraDistributionList|mail: l@x|zimbraMailForwardingAddress: a@x": "4 l@x -> a@x",
+		"mail: bb@x|mail: b@x|zimbraMailDeliveryAddress: b@x":                            "4 b@x [bb@x]",
+		"mail: b@x|mailLocalAddress: bb@x|userPrincipalName: b@ad":                       "4 b@x [bb@x]",
+		"uid: b|mail: b@x|maildrop: b|maildrop: b@y":                                     "4 b@x|4 b@x -> b@x,b@y",
+		"mail: b@x|proxyAddresses: smtp:b@cloud|targetAddress: SMTP:b@cloud":             "4 b@x -> b@cloud",
+		"mail: b@x|authOrig: cn=a":                                                       "4 b@x []",
+		"mail: g@x|member: cn=a|msExchRequireAuthToSendTo: FALSE":                        "4 g@x -> a@x",
+		"mail: g@x|member: cn=a|msExchRequireAuthToSendTo: TRUE": "skipped line 4: g@x is not open to all senders " +
+			"(msexchrequireauthtosendto), which is not possible",
+		"mail: b@x|acmeForward: b@y":     "skipped line 4: b@x has b@y in acmeforward, whose meaning is not known",
+		"sendmailMTAAliasValue: b@y":     "skipped line 4: the entry has b@y in sendmailmtaaliasvalue, whose meaning is not known",
+		"objectClass: contact|mail: c@x": "skipped line 4: c@x is no mailbox, and has no members with a mail address",
+		"mail: b@x|otherMailbox: b@y":    "4 b@x []|warning line 4: b@y in othermailbox is ignored",
+		"mail: b@x|mail: c@x":            "4 b@x [c@x]|warning line 4: b@x becomes the mailbox of c@x, because it comes first",
+		"mail: b@x|altRecipient: cn=a":   "4 b@x []|warning line 4: b@x becomes a mailbox; its mailbox server must do the forwarding",
+	} {
+		file := strings.ReplaceAll("dn: cn=a|mail: a@x||dn: cn=b|"+entry, "|", "\n")
+		got := describe(Parse([]byte(file), Options{Format: LDIF, Skip: true}))
+		if got = strings.ReplaceAll(got, "\n", "|"); got != "1 a@x []|"+want+"|" {
+			t.Errorf("%s:\ngot  %s\nwant %s", entry, got, want)
+		}
+	}
+}
+
+func TestExportOfExchangeKeepsAliases(t *testing.T) {
+	content := []byte("\xff\xfe")
+	for _, c := range []byte(`#TYPE Selected.Mailbox
+"Alias","PrimarySmtpAddress","EmailAddresses","RecipientType","ForwardingSmtpAddress"
+"ann","ann@x","SMTP:ann@x smtp:a@x SIP:ann@sip X500:/o=Our Firm/cn=ann","UserMailbox",""
+"all","all@x","SMTP:all@x","MailUniversalDistributionGroup",""
+"bob","bob@x","SMTP:bob@x","UserMailbox","smtp:bob@y"
+`) {
+		content = append(content, c, 0)
+	}
+	want := `3 ann@x [a@x]
+skipped line 4: all@x is no mailbox, and has no members with a mail address
+skipped line 5: bob@x has bob@y in forwardingsmtpaddress, whose meaning is not known
+`
+	if got := describe(Parse(content, Options{Format: CSV, Skip: true})); got != want {
+		t.Errorf("got\n%s", got)
 	}
 }
 

@@ -2,6 +2,7 @@ package addressfile
 
 import (
 	"encoding/base64"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -9,11 +10,18 @@ import (
 // LDIF is the export format of LDAP directories, including Active Directory. This file finds the mailboxes and
 // groups in such an export. Each product has its own attributes for them, so several are recognized.
 
-// Attributes with the aliases of a mailbox, and with the members of a group, in lower case.
+// The attributes that the reader knows, in lower case.
 var (
-	aliasAttributes   = []string{"mailalternateaddress", "gosamailalternateaddress", "mailalias", "proxyaddresses"}
-	addressAttributes = []string{"rfc822mailmember", "mgrprfc822mailmember", "rfc822member"} // members by address
-	nameAttributes    = []string{"member", "uniquemember", "memberuid"}                      // members by DN or uid
+	// addressAttributes have the addresses of the entry itself.
+	addressAttributes = strings.Fields(`zimbramaildeliveryaddress mail mailalternateaddress gosamailalternateaddress mailalias
+		proxyaddresses maillocaladdress zimbramailalias`)
+	// targetAttributes have the addresses to which its mail goes.
+	targetAttributes = strings.Fields(`rfc822mailmember mgrprfc822mailmember rfc822member mailgroupmember maildrop
+		mailroutingaddress targetaddress zimbramailforwardingaddress`)
+	// memberAttributes have members by DN or uid.
+	memberAttributes = strings.Fields("member uniquemember memberuid")
+	// With serverAttributes, the mailbox server forwards mail. If mailraft did so too, the mail would arrive twice.
+	serverAttributes = strings.Fields("altrecipient zimbraprefmailforwardingaddress")
 )
 
 // entry is an entry of an LDIF file.
@@ -23,78 +31,89 @@ type entry struct {
 	values map[string][]string // by attribute in lower case, without options
 }
 
-// readLDIF reads entries with a mail address (RFC 2849). Entries with members are groups. Entries
+// readLDIF reads entries with a mail address (RFC 2849). Entries with members or targets are groups. Entries
 // without an address are ignored, because directories have many.
 func (r *reader) readLDIF(content []byte) {
 	entries := r.parseEntries(content)
 	addresses := map[string]string{} // by DN, and by uid, in order to find the members of groups
 	for _, e := range entries {
-		if a := e.address(); a != "" {
-			addresses[normalizeDN(e.dn)] = a
+		if own := e.addresses(); len(own) > 0 {
+			addresses[normalizeDN(e.dn)] = own[0]
 			for _, uid := range e.values["uid"] {
-				addresses["uid "+strings.ToLower(uid)] = a
+				addresses["uid "+strings.ToLower(uid)] = own[0]
 			}
 		}
 	}
 	for _, e := range entries {
-		text := e.address()
-		isGroup := e.isGroup()
-		isMailAlias := len(e.find(addressAttributes)) > 0 && len(e.values["cn"]) > 0
-		if text == "" && isMailAlias {
-			text = e.values["cn"][0] // the class nisMailAlias has its address in the common name
-		}
-		if text == "" {
-			continue
-		}
-		address, ok := r.parseAddress(e.line, text)
-		if !ok {
-			continue
-		}
-		if isGroup {
-			r.addLDIFGroup(e, address, addresses)
-			continue
-		}
-		aliases := []string{}
-		for _, a := range slices.Concat(e.values["mail"], e.find(aliasAttributes)) {
-			if a = trimProxy(a); a == "" {
-				continue
-			}
-			a, ok := r.parseAddress(e.line, a)
-			isSame := func(other string) bool { return strings.EqualFold(other, a) }
-			if ok && !isSame(address) && !slices.ContainsFunc(aliases, isSame) {
-				aliases = append(aliases, a)
-			}
-		}
-		r.addMailbox(e.line, address, "", aliases)
+		r.addEntry(e, addresses)
 	}
 }
 
-func (r *reader) addLDIFGroup(e entry, address string, addresses map[string]string) {
-	var members []string
-	add := func(text string) {
-		if a, ok := r.parseAddress(e.line, text); ok && !slices.Contains(members, a) {
-			members = append(members, a)
-		}
+// addEntry adds the mailbox or group of an entry. addresses has the main addresses of all entries.
+func (r *reader) addEntry(e entry, addresses map[string]string) {
+	x := record{line: e.line, class: strings.Join(e.values["objectclass"], " "), others: maps.Clone(e.values)}
+	for _, known := range slices.Concat(addressAttributes, targetAttributes, memberAttributes, serverAttributes) {
+		delete(x.others, known)
 	}
-	for _, name := range e.find(nameAttributes) {
+	x.addresses = r.parseAddresses(e.line, e.addresses())
+	if len(x.addresses) == 0 {
+		r.isUnderstood(x) // reports addresses in unknown attributes
+		return
+	}
+	address := x.addresses[0]
+	x.targets = r.findTargets(e, address, addresses)
+	if len(e.find(memberAttributes))+len(e.find(targetAttributes)) > 0 {
+		x.class += " group" // so that the entry is no mailbox even if all its targets were left out
+	}
+	isForwardedByServer := len(e.find(serverAttributes)) > 0
+	if strings.Contains(strings.ToLower(x.class), "zimbraaccount") && len(x.targets) > 0 {
+		isForwardedByServer = true
+		x.targets, x.class = nil, ""
+	}
+	isOwnTarget := len(x.targets) == 1 && strings.EqualFold(x.targets[0], address)
+	if isOwnTarget && strings.Contains(strings.ToLower(x.class), "contact") {
+		r.warn(e.line, "%s is a contact; it gets mail only as a member of groups", address)
+		return
+	}
+	if !r.isUnderstood(x) {
+		return
+	}
+	if len(x.targets) > 0 && !isOwnTarget {
+		r.addForwarding(x)
+		return
+	}
+	if isForwardedByServer {
+		r.warn(e.line, "%s becomes a mailbox; its mailbox server must do the forwarding", address)
+	}
+	if len(e.values["mail"]) > 1 && e.findPrimary() == "" {
+		r.warn(e.line, "%s becomes the mailbox of %s, because it comes first", address, strings.Join(x.addresses[1:], ", "))
+	}
+	r.addMailbox(e.line, address, "", x.addresses[1:])
+}
+
+// findTargets returns the members of an entry, and the addresses to which it forwards mail.
+func (r *reader) findTargets(e entry, address string, addresses map[string]string) []string {
+	var texts []string
+	for _, name := range e.find(memberAttributes) {
 		text := addresses[normalizeDN(name)]
 		if !strings.Contains(name, "=") {
 			text = addresses["uid "+strings.ToLower(name)]
 		}
 		if text == "" {
 			r.refuse(e.line, "the member %s of %s is not in the file, or has no mail address", name, address)
-			continue
 		}
-		add(text)
+		texts = append(texts, text)
 	}
-	for _, text := range e.find(addressAttributes) {
-		add(text)
+	for _, text := range e.find(targetAttributes) {
+		switch {
+		case containsFold(e.values["uid"], text) && !strings.Contains(text, "@"): // the user's own mailbox
+			text = address
+		case trimProxy(text) == "":
+			r.refuse(e.line, "%s leads to %s, which is no mail address", address, text)
+		}
+		texts = append(texts, text)
 	}
-	if len(members) == 0 {
-		r.refuse(e.line, "the group %s has no members with a mail address", address)
-		return
-	}
-	r.addTargets(e.line, address, members)
+	return r.parseAddresses(e.line, texts)
 }
 
 func (e entry) find(attributes []string) (values []string) {
@@ -104,35 +123,27 @@ func (e entry) find(attributes []string) (values []string) {
 	return values
 }
 
-func (e entry) isGroup() bool {
-	hasMembers := len(e.find(addressAttributes))+len(e.find(nameAttributes)) > 0
-	isGroupClass := func(class string) bool { return strings.Contains(strings.ToLower(class), "group") }
-	return hasMembers || slices.ContainsFunc(e.values["objectclass"], isGroupClass)
+// addresses returns the addresses of an entry, the main one first. They may be repeated or invalid.
+func (e entry) addresses() []string {
+	all := append([]string{e.findPrimary()}, e.find(addressAttributes)...)
+	all = slices.DeleteFunc(all, func(text string) bool { return trimProxy(text) == "" })
+	if len(all) == 0 && len(e.values["rfc822mailmember"]) > 0 {
+		return e.values["cn"] // the class nisMailAlias has its address in the common name
+	}
+	return all
 }
 
-// address returns the main address of an entry, or "".
-func (e entry) address() string {
-	if len(e.values["mail"]) > 0 {
-		return e.values["mail"][0]
-	}
+// findPrimary returns the address that the entry marks as its main one, or "". The values of an attribute have no order.
+func (e entry) findPrimary() string {
 	for _, a := range e.values["proxyaddresses"] {
 		if main, ok := strings.CutPrefix(a, "SMTP:"); ok {
 			return main
 		}
 	}
-	return ""
-}
-
-// trimProxy returns the address in a value of proxyAddresses, such as smtp:anna@example.org. It
-// returns "" for addresses of other systems, such as X400:….
-func trimProxy(s string) string {
-	if kind, address, ok := strings.Cut(s, ":"); ok {
-		if !strings.EqualFold(kind, "smtp") {
-			return ""
-		}
-		return address
+	if list := e.values["zimbramaildeliveryaddress"]; len(list) > 0 {
+		return list[0]
 	}
-	return s
+	return ""
 }
 
 // normalizeDN returns a DN in lower case and without spaces after its commas. This is enough to

@@ -1,8 +1,10 @@
 package addressfile
 
 import (
+	"regexp"
 	"strings"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -61,9 +63,17 @@ func (r *reader) readTable(content []byte, add func(line int, key, value string)
 	}
 }
 
+// transportValue matches a value of transport(5), such as smtp:[mx.example.org].
+var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|virtual|dovecot)?:`)
+
 // readRecipients reads a table whose keys are valid addresses. Its values have no meaning.
 func (r *reader) readRecipients(content []byte) {
-	r.readTable(content, func(line int, key, _ string) {
+	r.readTable(content, func(line int, key, value string) {
+		isDomain := !strings.Contains(key, "@")
+		if transportValue.MatchString(value) || isDomain && strings.Contains(key, ".") && strings.Contains(value, ":") {
+			r.refuse(line, "%s has a route, not a mailbox; add each domain with --next-hop or --database", key)
+			return
+		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
 			r.refuse(line, "%s accepts all addresses; for this, run: %s", key,
 				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
@@ -76,19 +86,24 @@ func (r *reader) readRecipients(content []byte) {
 }
 
 // readVirtual reads virtual(5). A key that is only a domain declares this domain, and is ignored. A user such as
-// john.smith looks like a domain, but has an address in its value.
+// john.smith looks like a domain, but has an address in its value. The key @DOMAIN becomes the group *@DOMAIN. The
+// value @DOMAIN stands for the same user in that domain.
 func (r *reader) readVirtual(content []byte) {
 	r.readTable(content, func(line int, key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		switch {
 		case strings.HasPrefix(key, "@"):
-			r.refuse(line, "%s sends all other addresses of a domain to %s, which is not possible", key, value)
-			return
+			key = directory.Wildcard + key
 		case looksLikeDomain && !strings.Contains(value, "@"):
 			return
-		case value == "":
+		}
+		if value == "" {
 			r.fail(line, "%s has no value", key)
 			return
+		}
+		if strings.HasPrefix(value, "@") && len(splitTargets(value)) == 1 {
+			user, _, _ := strings.Cut(key, "@")
+			value = user + value
 		}
 		if address, ok := r.parseAddress(line, key); ok {
 			r.addTargets(line, address, r.parseTargets(line, key, value))
