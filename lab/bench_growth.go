@@ -52,7 +52,7 @@ func benchTrackingCommand() *cli.Command {
 				Value: cli.NewIntSlice(1_000_000, 5_000_000, 20_000_000),
 				Usage: "number `N` of records; can be repeated",
 			},
-			&cli.StringFlag{Name: "write", Value: "docs/benchmarks-tracking.md", Usage: "`FILE` for the results"},
+			&cli.StringFlag{Name: "write", Value: "bin/tracking.md", Usage: "`FILE` for the results"},
 			dirFlag,
 		},
 		Action: func(c *cli.Context) error {
