@@ -15,8 +15,9 @@ import (
 // tell what was read. So the router logs the requests of all routes, and a new route cannot forget it.
 
 const (
-	repeatPause   = 10 * time.Minute // the console and monitoring repeat their requests every few seconds
-	rememberedMax = 1000             // requests
+	// repeatPause is how long an equal request is not logged again, because the console repeats its requests every few seconds.
+	repeatPause   = 10 * time.Minute
+	rememberedMax = 1000 // requests
 )
 
 // logAccess returns the handler of a route, which first logs the request with the name of the administrator. The line
@@ -28,7 +29,8 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 		request := r.Method + " " + r.URL.RequestURI()
 		isDownload := rt.media != ""
 		if isDownload || s.logged.add(o.By+"\n"+request) {
-			s.Logger.Log(max(hclog.Info, s.Logger.GetLevel()), "request of an administrator", "by", o.By, "request", request)
+			level := max(hclog.Info, s.Logger.GetLevel())
+			s.Logger.Log(level, "request of an administrator", "by", o.By, "request", request)
 		}
 		rt.handler(w, r)
 	}

@@ -172,8 +172,11 @@ func (d *directoryPlan) checkAddresses() {
 			}
 		}
 		_, isMailbox := d.findMailbox(c.key)
-		if c.item.Kind == ops.Group && isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}] {
-			kept[c.key] = true // the mailbox stays when its forwarding ends; mailboxes are planned before groups
+		// A mailbox keeps its address when the group of the same name, which forwards its mail, is removed.
+		// changed already has all mailboxes here, because they are planned before groups.
+		mailboxStays := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
+		if c.item.Kind == ops.Group && mailboxStays {
+			kept[c.key] = true
 		}
 	}
 	for _, conflict := range fsm.AddressConflicts(d.v.Tables, all) {

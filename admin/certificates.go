@@ -93,15 +93,15 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 		return nil, err
 	}
 	for i, m := range slices.Concat(info.Members, info.Frontends) {
-		command := mail.ShellCommand("mailraft boundary token --replace", m.Name)
+		getToken := mail.ShellCommand("mailraft boundary token --replace", m.Name)
 		if isFrontend := i >= len(info.Members); isFrontend {
 			m.Name = "front end " + m.Name
-			command = "mailraft boundary token --role frontend"
+			getToken = "mailraft boundary token --role frontend"
 		}
 		switch {
 		case !m.Behind:
 		case now:
-			warnings = append(warnings, m.Name+" will be rejected, and must join again with a new token: "+command)
+			warnings = append(warnings, m.Name+" will be rejected, and must join again with a new token: "+getToken)
 		default:
 			return nil, api.Problemf(http.StatusConflict, "%s is not ready; start it, or use --now, after which it must join again", m.Name)
 		}
@@ -144,6 +144,7 @@ func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan,
 	return p, nil
 }
 
+// theftWarning says what else an order with Stolen removes, because the thief may have created tokens and clients.
 const theftWarning = "all tokens and all clients of the role client are removed too; " +
 	"find out what the thief has added or changed with: mailraft boundary events"
 

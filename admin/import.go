@@ -78,7 +78,8 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 		if order.ListsRecipients && d.countImported(order.Source) == 0 {
 			d.startLists(doc.Mailboxes)
 		}
-		d.importAddresses(d.dropForeign(doc, order.SkipForeign), order.Source)
+		own := d.dropForeign(doc, order.SkipForeign)
+		d.importAddresses(own, order.Source)
 	}
 	return d.finishPlan()
 }

@@ -64,8 +64,8 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 }
 
 // startLists gives a list to the relay domains of the mailboxes, so that their other addresses are refused. Only the
-// first import of a source does this, because an administrator watches it. Later the author of the file could cut off
-// the mail of a whole domain.
+// first import of a source does this, because an administrator watches it. If later imports did so too, the author
+// of the file could cut off the mail of a whole domain.
 func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
 		if domain := d.findHome(m.Address); domain.Kind == api.Relay && !domain.HasList {

@@ -66,6 +66,7 @@ func (ls *Listeners) AddMonitor(path string, h http.Handler) {
 	ls.Add("the socket for monitoring", server, func() (net.Listener, error) { return listenForMonitors(path) })
 }
 
+// listenForMonitors opens a socket to which this user and api.MonitorGroup, if it exists, can connect.
 func listenForMonitors(path string) (net.Listener, error) {
 	group, err := user.LookupGroup(api.MonitorGroup)
 	if err != nil {

@@ -38,7 +38,7 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 	return tables.Member{}, api.NotFoundf("there is no member %q", name)
 }
 
-// planMember plans to drain a member, to end its draining, or to remove it.
+// planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen.
 func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrder) (p plan, err error) {
 	m, err := findMember(v, r.PathValue("name"))
 	if err != nil && order.Stolen && pathOp(r) == ops.Remove {

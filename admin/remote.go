@@ -66,7 +66,9 @@ func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
 	limited.Body = http.MaxBytesReader(w, r.Body, limitedBodyMax)
 	conn := http.NewResponseController(w)
 	_ = conn.SetWriteDeadline(time.Now().Add(limitedReplyTime)) // fails only if the connection is closed
-	if r.ContentLength != 0 {                                   // without a body, the deadline would end the whole request
+
+	// Without a body, a read deadline would end the whole request.
+	if r.ContentLength != 0 {
 		_ = conn.SetReadDeadline(time.Now().Add(limitedBodyTime))
 	}
 	return &limited

@@ -141,8 +141,9 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 			continue
 		}
 		m.log.Debug("cannot ask a member for its report", "member", id, "error", failures[id])
-		since, _ := m.unanswered.LoadOrStore(id, time.Now())
-		own.Unanswered[id] = mail.Duration(time.Since(since.(time.Time)).Milliseconds())
+		firstFailure, _ := m.unanswered.LoadOrStore(id, time.Now())
+		silence := time.Since(firstFailure.(time.Time))
+		own.Unanswered[id] = mail.Duration(silence.Milliseconds())
 	}
 	all[m.id.ID] = own
 	return all

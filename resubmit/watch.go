@@ -170,7 +170,7 @@ func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 
 // probeRepeatedly probes one address until ctx ends.
 func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
-	failed := false // the last probe
+	failed := false // whether the last probe has failed
 	for ctx.Err() == nil {
 		w.mu.Lock()
 		failoverAfter := w.failoverAfter

@@ -39,12 +39,12 @@ func (p *problem) health() int {
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
-	frontends   []tables.Peer                      // and clients of the API
+	peers       []tables.Peer                      // front ends, and clients of the API
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	suspensions []tables.Suspension                // of queues
 	waiting     map[string]int                     // active messages by database
-	largest     []tables.Stored                    // the clients, the largest first; nil unless disk space is short
+	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }
 
 // judgement collects the problems of a boundary.

@@ -123,8 +123,9 @@ func (j *judgement) judgeBoundary() {
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
 		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
 	}
-	for _, f := range j.frontends { // a front end with an expired certificate cannot connect, and so cannot report it
-		if isFrontend := f.Role == ""; isFrontend && j.now.Sub(max(f.Joined, f.Renewed)) > frontendLife {
+	for _, f := range j.peers { // a front end with an expired certificate cannot connect, and so cannot report it
+		issued := max(f.Joined, f.Renewed)
+		if !f.IsClient() && j.now.Sub(issued) > frontendLife {
 			remove := mail.ShellCommand("mailraft boundary frontend remove", f.Name)
 			j.warn("front end "+f.Name+": its certificate has expired, so it accepts no mail",
 				api.Action{Label: "Remove it; if you need it, let it join again", Command: remove})
@@ -155,7 +156,7 @@ func (j *judgement) judgeDestinations() {
 		}
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
 		p := problem{
-			key:      j.st.Member.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains"),
+			key:      unusableKey(j.st.Member.Name, u.Queue),
 			text:     j.st.Member.Name + ": " + text,
 			headline: sentence(text),
 		}
@@ -180,6 +181,11 @@ func (j *judgement) judgeDestinations() {
 	}
 }
 
+// unusableKey returns the key of the problem that a destination accepts no mail from a member.
+func unusableKey(member string, queue mail.QueueKey) string {
+	return member + ": no mail is accepted by " + cmp.Or(string(queue), "other domains")
+}
+
 // getsMail reports whether any member delivers to a destination at present.
 func (j *judgement) getsMail(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(j.st.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
@@ -190,7 +196,7 @@ func (j *judgement) getsMail(queue mail.QueueKey) bool {
 func (j *judgement) judgeWaiting() {
 	for _, m := range j.st.Members {
 		for _, u := range j.reports[m.ID].Unusable {
-			key := m.Name + ": no mail is accepted by " + cmp.Or(string(u.Queue), "other domains")
+			key := unusableKey(m.Name, u.Queue)
 			isExplained := func(p problem) bool { return p.key == key || slices.Contains(p.stopped, u.Queue.Database()) }
 			limit := unusableMax
 			if u.Queue.Kind() == mail.QueueDatabase || j.getsMail(u.Queue) {

@@ -151,10 +151,13 @@ func (j *judgement) limitToOwnView() {
 			silent = append(silent, m.Name)
 		}
 	}
+	if len(silent) <= j.st.Boundary.Voters/2 {
+		return
+	}
 	self := j.st.Member.Name
 	for i := range j.problems {
 		p := &j.problems[i]
-		if p.answers.Accepted.Value != api.ValueNo || len(silent) <= j.st.Boundary.Voters/2 {
+		if p.answers.Accepted.Value != api.ValueNo {
 			continue
 		}
 		p.headline = fmt.Sprintf("%s accepts no mail, and cannot reach %s. Mail flows only if they work without it.",

@@ -101,7 +101,7 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 func TestExpiredFrontEndIsReported(t *testing.T) {
 	now := admintest.Start.Add(pki.CertLife + time.Hour)
 	j := judgement{st: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
-	j.frontends = []tables.Peer{
+	j.peers = []tables.Peer{
 		{Name: "off", Joined: admintest.Start},
 		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.CertLife)},
 		{Name: "client", Joined: admintest.Start, Role: tables.RoleClient},

@@ -37,13 +37,14 @@ func findLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 // judgeSpace reports that a member defers the mail of the largest clients. judgePressure reports if it defers all mail.
 func (j *judgement) judgeSpace(m *api.MemberStatus, host string) {
 	space := spaceOf(m)
-	mayGoOn := func(s tables.Stored) bool { return !space.Defers(s.Client, s.Bytes) }
-	deferred := slices.DeleteFunc(slices.Clone(j.largest), mayGoOn)
+	isAccepted := func(s tables.Stored) bool { return !space.Defers(s.Client, s.Bytes) }
+	deferred := slices.DeleteFunc(slices.Clone(j.largest), isAccepted)
 	if len(deferred) == 0 || m.Pressure.Level == api.PressureHigh {
 		return
 	}
 	who := "the largest senders"
-	if space.Defers(mail.Client{Kind: mail.StrangerClient}, 0) {
+	defersNewStrangers := space.Defers(mail.Client{Kind: mail.StrangerClient}, 0)
+	if defersNewStrangers {
 		who = "all senders except your users and listed networks"
 	}
 	key := m.Name + ": disk space is short, so mail from " + who + " is deferred"

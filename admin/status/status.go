@@ -83,7 +83,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
 	judge(&st, facts{
 		reports:     reports.ByMember,
-		frontends:   slices.Collect(v.Peers()),
+		peers:       slices.Collect(v.Peers()),
 		minVoters:   v.Params().MinVoters,
 		expiration:  v.Params().MessageExpirationTimeout,
 		suspensions: suspensions,

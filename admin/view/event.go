@@ -69,7 +69,8 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case "": // changes by administrators have no kind
 		return describeChange(e)
 	case tables.BoundaryOutage:
-		return "Mail had stopped for up to " + mail.FormatDuration(time.Duration(e.Count)*time.Second) + ", because there was no quorum"
+		length := time.Duration(e.Count) * time.Second
+		return "Mail had stopped for up to " + mail.FormatDuration(length) + ", because there was no quorum"
 	case tables.BoundaryVoters:
 		return "The voting members are now " + e.To
 	case tables.BoundaryMemberLeft:

@@ -114,13 +114,14 @@ func hasRecentFailure(st api.Status) bool {
 	})
 }
 
-// boundaryClock continues the time of the boundary between two log entries. The status of an idle boundary has a time
-// that is many seconds old, with which a member would begin to restart at the end of its turn.
+// boundaryClock estimates the time of the boundary between two log entries. The time in the status of an idle boundary
+// is many seconds old. If a member relied on that time, it could begin to restart when its turn is nearly over.
 type boundaryClock struct {
 	last    mail.Time // of the last status
 	changed time.Time // when last has changed; zero until then, because the age of the first time is unknown
 }
 
+// observe records the time in a status.
 func (c *boundaryClock) observe(at mail.Time) {
 	if c.last != 0 && at != c.last {
 		c.changed = time.Now()

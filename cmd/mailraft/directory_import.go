@@ -61,9 +61,10 @@ func importFile(s *session) error {
 	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
 	// makes a file an export; only the command line does. A list on standard input always needs --source.
 	format := s.String("format")
+	isPipedExport := name == "-" && order.Source == ""
 	switch {
 	case format != "":
-	case strings.EqualFold(filepath.Ext(name), ".json") || name == "-" && order.Source == "":
+	case strings.EqualFold(filepath.Ext(name), ".json"), isPipedExport:
 		format = "json"
 	default:
 		format = addressfile.Detect(name, content)

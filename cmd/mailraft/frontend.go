@@ -32,7 +32,7 @@ func frontendCommand() *cli.Command {
 		Usage: "run or manage a front end, which passes mail to the members",
 		Description: "Without a subcommand, it runs the front end until SIGINT or SIGTERM. SIGHUP reloads the configuration.\n" +
 			"The subcommands find a running front end by --socket, $MAILRAFT_FRONTEND_SOCKET or " + defaultFrontendSocket + ".\n" +
-			example("mailraft frontend --config /etc/mailraft-frontend/frontend.toml"),
+			example("mailraft frontend --config "+frontendConfig),
 		Flags:  []cli.Flag{file},
 		Action: runFrontend,
 		Subcommands: []*cli.Command{

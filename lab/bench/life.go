@@ -270,7 +270,8 @@ func LifeTable(w io.Writer, results [][]Lives) {
 			}
 			format := "%.0f delivered/s (%.0f to %.0f)"
 			if l.Scenario.Pause > 0 {
-				format, cost = "%.1f ms to the mailbox (%.1f to %.1f)", " | "
+				format = "%.1f ms to the mailbox (%.1f to %.1f)"
+				cost = " | " // two empty columns
 			} else {
 				cpu := l.median(func(run Life) float64 { return float64(run.CPU.Microseconds()) })
 				cost = fmt.Sprintf("%.0f | %.1f", cpu, l.median(func(run Life) float64 { return run.Written }))

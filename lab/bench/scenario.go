@@ -77,8 +77,8 @@ const scenarioTime = 3 * time.Minute
 func (s Scenario) run(ctx context.Context, targets []string, mailboxes *sink) (traffic, error) {
 	ctx, cancel := context.WithTimeout(ctx, scenarioTime)
 	defer cancel()
-	sharedCorpus() // takes a moment, which must not count
-	mailboxes.latencies()
+	sharedCorpus()        // takes a moment, which must not count
+	mailboxes.latencies() // discards the latencies of earlier runs
 	mailboxes.roundTrip.Store(int64(s.RoundTrip))
 	want := mailboxes.taken() + s.Messages*s.Recipients
 
@@ -122,7 +122,7 @@ func (s Scenario) sendLetters(ctx context.Context, targets []string, next, bytes
 			return fmt.Errorf("message %d: %w", n, err)
 		}
 		bytes.Add(int64(len(l.text)))
-		// Single messages go to each member in turn, because the leader is faster than the followers.
+		// With a pause, a new connection lets the messages go to each member in turn, because the leader is faster than the followers.
 		if s.IsSecure || s.Pause > 0 {
 			_ = session.command("QUIT\r\n", "221") // the message is accepted already
 			session.Close()

@@ -259,7 +259,8 @@ func (e *episode) ask(ctx context.Context, member int) sample {
 	s.end = time.Now()
 	s.health = api.HealthCode(st.Health)
 	s.headline = st.Headline.Text
-	s.saysStopped = st.Answers.Accepted.Short == "No" || st.Answers.Delivered.Short == "No" // unlike "Not on m1"
+	// The episode judges the words that an operator reads. "No" is about the whole boundary, unlike "Not on m1".
+	s.saysStopped = st.Answers.Accepted.Short == "No" || st.Answers.Delivered.Short == "No"
 	s.term = st.Member.Term
 	return s
 }

@@ -79,6 +79,7 @@ func (s *sink) hold(host string) (release func()) {
 	return sync.OnceFunc(func() { close(released) })
 }
 
+// awaitRelease blocks while the deliveries of the host of c are held.
 func (s *sink) awaitRelease(c net.Conn) {
 	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
 	s.mu.Lock()

@@ -118,14 +118,14 @@ func (a *Alerter) Run(ctx context.Context) {
 	}
 }
 
-// failoverAgeMax keeps old failovers and outages from being reported when alerts are switched on.
-const failoverAgeMax = 24 * time.Hour
+// eventAgeMax keeps old failovers and outages from being reported when alerts are switched on.
+const eventAgeMax = 24 * time.Hour
 
 // reportFailovers sends one alert about all failovers that no member has reported. It returns false
 // if that fails. A failover is never undone, so it is reported even if it has ended an outage within
 // seconds. This alert does not count for alertInterval.
 func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
-	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-failoverAgeMax)))
+	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-eventAgeMax)))
 	if len(failovers) == 0 {
 		return true
 	}
@@ -141,7 +141,7 @@ func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 // cause many alerts, the next outage is reported only after alertInterval.
 func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
 	last := a.Last().Outage
-	outages := a.Outages(max(last, st.Time.Add(-failoverAgeMax)))
+	outages := a.Outages(max(last, st.Time.Add(-eventAgeMax)))
 	if len(outages) == 0 || st.Time.Sub(last) < alertInterval {
 		return true
 	}
@@ -182,7 +182,8 @@ func (a *Alerter) recordLast(alerts []api.Alert) {
 		a.last.Failover = max(a.last.Failover, x.Failover)
 		a.last.Outage = max(a.last.Outage, x.Outage)
 	}
-	if a.last.At == known.At && a.last.Failover == known.Failover && a.last.Outage == known.Outage {
+	isUnchanged := a.last.At == known.At && a.last.Failover == known.Failover && a.last.Outage == known.Outage
+	if isUnchanged {
 		return
 	}
 	text, err := json.Marshal(a.last)

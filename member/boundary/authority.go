@@ -89,7 +89,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 }
 
 // openCA returns the CA that signs in the boundary b, and the secret that opens its key. When a new CA has begun to sign,
-// openCA replaces the secret on disk.
+// the old secret no longer opens the key. openCA then takes the new secret from the state, and stores it on disk.
 func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, err error) {
 	auth.secretMu.Lock()
 	defer auth.secretMu.Unlock()
@@ -160,7 +160,8 @@ func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, n
 	return issueCertificate(ca, csr, who, now)
 }
 
-// issueCertificate signs a certificate request. It also returns who with the serial number and the key, which the state records.
+// issueCertificate signs a certificate request. issued is the identity in the new certificate, with the serial number
+// and the key that the state records.
 func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (cert []byte, issued pki.Identity, err error) {
 	life := pki.CertLife
 	if who.Role == pki.RoleClient {

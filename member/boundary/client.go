@@ -51,10 +51,10 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 	}
 	if leaf := creds.Current().Cert.Leaf; time.Now().After(leaf.NotAfter) {
 		self, _ := pki.IdentityOf(leaf) // only for the text
+		remove := mail.ShellCommand("mailraft boundary client remove", self.Name)
+		enrollAgain := mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT")
 		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: %s; "+
-			"mailraft boundary token --role ROLE, with the role that it had; then run here: "+
-			"%s", dir, ErrExpired, mail.ShellCommand("mailraft boundary client remove", self.Name),
-			mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT"))
+			"mailraft boundary token --role ROLE, with the role that it had; then run here: %s", dir, ErrExpired, remove, enrollAgain)
 	}
 	p, err := port.Dialer(port.Config{Credentials: creds.Current})
 	if err != nil {

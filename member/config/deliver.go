@@ -66,7 +66,8 @@ func (d *Deliver) complete() error {
 		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: want more than 0")
 	}
 	for name, c := range d.Credentials {
-		if c.User == "" || (c.PasswordFile == "") == (c.TokenFile == "") {
+		hasOneSecret := (c.PasswordFile == "") != (c.TokenFile == "")
+		if c.User == "" || !hasOneSecret {
 			return fmt.Errorf("deliver.credential.%s: want user, and either password-file or token-file", name)
 		}
 	}

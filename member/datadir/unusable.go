@@ -126,13 +126,16 @@ func ExitCode(err error) int {
 // to send the messages that only this directory has. The first command works without other
 // members.
 func rejoinHelp(c *config.Config) string {
-	return fmt.Sprintf("To list its undelivered messages, run \"%[3]s\"."+
-		" To replace this member, run \"%[1]s\" on another member."+
-		" Then move %[2]s to %[2]s.old on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
+	oldDir := c.Dir + ".old"
+	list := mail.ShellCommand("mailraft salvage", c.Dir)
+	replace := mail.ShellCommand("mailraft boundary token --replace", c.Name)
+	send := mail.ShellCommand("mailraft salvage", oldDir, "--socket", c.Socket)
+	return fmt.Sprintf("To list its undelivered messages, run \"%s\"."+
+		" To replace this member, run \"%s\" on another member."+
+		" Then move %s to %s on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
 		" and start the member."+
-		" Finally, run \"%[4]s\" to send the messages that the other members lack.",
-		mail.ShellCommand("mailraft boundary token --replace", c.Name), c.Dir, mail.ShellCommand("mailraft salvage", c.Dir),
-		mail.ShellCommand("mailraft salvage", c.Dir+".old", "--socket", c.Socket))
+		" Finally, run \"%s\" to send the messages that the other members lack.",
+		list, replace, c.Dir, oldDir, send)
 }
 
 // AddRemedy adds to an error what to do about a data directory that cannot be used

@@ -13,7 +13,7 @@ import (
 
 // SyncState writes the applied state to disk every second while entries keep coming, so that little of the log must be
 // replayed after a crash. The single entries of an idle boundary wait for up to a minute, so that the disk can rest.
-// Any other entry is followed by a tick each second.
+// An entry with real work is not single, because the leader then appends a tick each second.
 func (s *Stores) SyncState(ctx context.Context) {
 	const seriesGap = 2500 * time.Millisecond // entries that come sooner after each other are a series
 	var index uint64
@@ -81,10 +81,14 @@ func (s *Stores) EraseExpired(ctx context.Context) {
 	for cluster.Sleep(ctx, s.config.Log.EraseEvery) {
 		s.Content.Roll()
 		err := s.Log.EraseDeleted()
-		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy) && cluster.Sleep(ctx, time.Second); n++ {
+		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy); n++ {
+			if !cluster.Sleep(ctx, time.Second) {
+				break
+			}
 			err = s.Log.EraseDeleted()
 		}
-		if err = errors.Join(err, s.State.Compact(ctx)); err != nil && ctx.Err() == nil {
+		err = errors.Join(err, s.State.Compact(ctx))
+		if err != nil && ctx.Err() == nil {
 			s.logger.Warn("cannot erase expired mail from the files, will retry", "error", err, "in", s.config.Log.EraseEvery)
 		}
 	}

@@ -42,8 +42,8 @@ type Server struct {
 	decoding sync.Mutex // held while a large request is answered
 }
 
-// smallRequestMax is the size in bytes up to which several requests are answered at the same time. A decoded request can
-// be a hundred times as large. Only reports of rejected mail are larger, and a front end repeats those.
+// smallRequestMax protects the memory of the member, because a decoded request can be a hundred times as large as its
+// bytes. Larger requests are answered one at a time. They are reports of rejected mail, which a front end repeats if refused.
 const smallRequestMax = 8 << 10
 
 // Handler returns the handler for all requests of front ends.

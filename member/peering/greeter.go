@@ -82,7 +82,7 @@ type peer struct {
 	// knowsMore means that the peer has the same history, and knows that this member once had more
 	// log entries than it has now. So the disk of this member was set back.
 	knowsMore bool
-	// isSuspect means that a thief may speak: the peer was removed or replaced, or it is unknown and its CA may be stolen.
+	// isSuspect means that the peer may be a thief: it was removed or replaced, or it is unknown and its CA may be stolen.
 	isSuspect bool
 }
 
@@ -332,7 +332,7 @@ func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) erro
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
 	v.Close()
-	// The port accepts a stolen CA for a moment longer than the state records the theft.
+	// When a rotation ends, the state forgets the theft a moment before the port stops trusting the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
 	p.isSuspect = isFormer || !isListed && mayBeForged
 	// A member with a lease knows its leader, so it needs no entries from an unknown member. This is no denial, because a

@@ -119,7 +119,7 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 		return
 	}
 	q.Logger.Warn("cannot connect to a destination, other members get its mail", "destination", key, "error", cause)
-	d.EndHanging(key) // their messages move at the next look, because messages in flight stay
+	d.EndHanging(key) // a message in flight cannot be handed over, so the next look moves these
 	select {
 	case q.detours <- command.HandOver{IDs: ids, To: helpers, Queue: key}:
 	case <-q.ctx.Done():

@@ -25,7 +25,7 @@ type resultSlot struct{ period, accepted, refused int64 }
 
 const slotTime = 10 * time.Second
 
-// wait records that a client waits for Commit, until done is called.
+// wait records that a client waits for Commit, until done is called. It does not block.
 func (r *results) wait(now time.Time) (done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,7 +73,7 @@ func (r *results) add(now time.Time, err error) {
 	}
 }
 
-// findRefusal implements Queue.Refusal.
+// findRefusal returns the result of Queue.Refusal at the time now.
 func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

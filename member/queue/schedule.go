@@ -64,7 +64,7 @@ func (s *Schedule) Due(
 	if s.starts == nil || early != s.early || len(s.starts) > startsMax {
 		s.starts, s.early = tables.Starts{}, early
 	}
-	_, stateTime := s.state.Applied() // before the view, so that no key that the view lacks has an earlier time
+	_, stateTime := s.state.Applied() // read before the view, so that keys that the view lacks are not earlier than stateTime
 	v := s.state.View()
 	defer v.Close()
 	if s.since == 0 {

@@ -21,6 +21,7 @@ type shares struct {
 	used map[mail.Client]share
 }
 
+// share is what one network has used of its share.
 type share struct {
 	bytes int64
 	last  mail.Time // when the last message with a record was accepted

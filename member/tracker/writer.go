@@ -168,7 +168,8 @@ func (w *writer) write(at position) {
 	// If only time has passed, the position is rarely stored, so that an idle member has nothing to flush.
 	unmoved := t.at
 	unmoved.Seen = at.Seen
-	if len(w.batch) == 0 && at == unmoved && at.Seen.Sub(t.storedSeen) < idleStoreEvery {
+	onlyTimePassed := len(w.batch) == 0 && at == unmoved
+	if onlyTimePassed && at.Seen.Sub(t.storedSeen) < idleStoreEvery {
 		t.at = at
 		return
 	}

@@ -24,8 +24,9 @@ var csvColumns = map[string][]string{
 // readCSV reads a table whose first row has the names of the columns. A row with members is a
 // group. If the first row names no column for the address, it is data, and the first column has the addresses.
 func (r *reader) readCSV(content []byte) {
-	if bytes.HasPrefix(content, []byte("#TYPE ")) { // PowerShell writes this line above the names
-		content = content[max(bytes.IndexByte(content, '\n'), 0):] // the line end stays, so that the numbers of lines are right
+	// PowerShell writes a line with a type above the names. Its line end stays, so that the numbers of lines are right.
+	if end := bytes.IndexByte(content, '\n'); end >= 0 && bytes.HasPrefix(content, []byte("#TYPE ")) {
+		content = content[end:]
 	}
 	c := csv.NewReader(bytes.NewReader(content))
 	c.Comma = findSeparator(content)
@@ -69,10 +70,11 @@ func (r *reader) addRow(line int, columns map[string]int, names, row []string) {
 		return
 	}
 	cells := map[string]string{} // of the known columns
-	rest := slices.Clone(row)
+	rest := slices.Clone(row)    // only the unknown columns stay in it
 	for column, i := range columns {
 		if i < len(row) {
-			cells[column], rest[i] = strings.TrimSpace(row[i]), ""
+			cells[column] = strings.TrimSpace(row[i])
+			rest[i] = ""
 		}
 	}
 	address, ok := r.parseAddress(line, cells["address"])

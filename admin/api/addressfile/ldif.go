@@ -62,11 +62,12 @@ func (r *reader) addEntry(e entry, addresses map[string]string) {
 	}
 	address := x.addresses[0]
 	x.targets = r.findTargets(e, address, addresses)
-	if len(e.find(memberAttributes))+len(e.find(targetAttributes)) > 0 {
+	if len(e.find(memberAttributes)) > 0 || len(e.find(targetAttributes)) > 0 {
 		x.class += " group" // so that the entry is no mailbox even if all its targets were left out
 	}
 	isForwardedByServer := len(e.find(serverAttributes)) > 0
-	if strings.Contains(strings.ToLower(x.class), "zimbraaccount") && len(x.targets) > 0 {
+	isZimbraAccount := strings.Contains(strings.ToLower(x.class), "zimbraaccount")
+	if isZimbraAccount && len(x.targets) > 0 { // Zimbra forwards the mail of an account itself, so the entry is a plain mailbox
 		isForwardedByServer = true
 		x.targets, x.class = nil, ""
 	}

@@ -66,11 +66,13 @@ func (r *reader) readTable(content []byte, add func(line int, key, value string)
 // transportValue matches a value of transport(5), such as smtp:[mx.example.org].
 var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|virtual|dovecot)?:`)
 
-// readRecipients reads a table whose keys are valid addresses. Its values have no meaning.
+// readRecipients reads a table whose keys are valid addresses. Its values have no meaning, but a value that looks like a
+// route shows that the file is a transport table.
 func (r *reader) readRecipients(content []byte) {
 	r.readTable(content, func(line int, key, value string) {
-		isDomain := !strings.Contains(key, "@")
-		if transportValue.MatchString(value) || isDomain && strings.Contains(key, ".") && strings.Contains(value, ":") {
+		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
+		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
+		if isRoute {
 			r.refuse(line, "%s has a route, not a mailbox; add each domain with --next-hop or --database", key)
 			return
 		}

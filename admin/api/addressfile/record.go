@@ -36,7 +36,8 @@ type record struct {
 	others    map[string][]string // values of the fields that the reader does not know, by name in lower case
 }
 
-// isUnderstood applies the three rules to a record, and reports whether it can be imported.
+// isUnderstood applies the three rules to a record, and notes the warnings and refusals. It returns true if the record
+// can be imported.
 func (r *reader) isUnderstood(x record) bool {
 	name := "the entry"
 	if len(x.addresses) > 0 {
