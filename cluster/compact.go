@@ -33,7 +33,8 @@ func (n *Node) limitLog() {
 		case <-sizeCheck.C:
 			err = n.limitLogOnce(n.cfg.EntriesToKeep())
 		case <-ageCheck.C:
-			err = n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), ageChecksKept*n.cfg.AgeCheckEvery), true)
+			recent := countRecent(n.raftLog, n.raft.LastIndex(), ageChecksKept*n.cfg.AgeCheckEvery)
+			err = n.limitLogOnce(recent, true)
 		}
 		if err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
@@ -51,7 +52,7 @@ func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 }
 
 // limitLogOnce sets how many entries Raft keeps after a snapshot. If the log is too large
-// (over), it also takes a snapshot now.
+// or its old entries are due for deletion (over), it also takes a snapshot now.
 func (n *Node) limitLogOnce(entries uint64, over bool) error {
 	keep := n.cfg.TrailingLogs
 	if over {

@@ -105,9 +105,12 @@ func (n *Node) untilSilent() time.Duration { return silenceMax - time.Since(n.ra
 // is not blamed if all disks are slow or all processors are busy.
 func (n *Node) probeLeader(e *epoch) error {
 	due := n.clock.Boot()
-	end := due + probeInterval
-	for pause := probePause; pause > 0 && Sleep(e.ctx, pause); pause = min(n.untilSilent(), end-due) {
+	latest := due + probeInterval
+	// The follower sleeps in steps, so that it probes early if the leader falls silent.
+	pause := probePause
+	for pause > 0 && Sleep(e.ctx, pause) {
 		due += pause
+		pause = min(n.untilSilent(), latest-due)
 	}
 	index := n.raft.LastIndex()
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {

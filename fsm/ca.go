@@ -64,7 +64,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 			finishRotation(t, &b)
 			break
 		}
-		t.DeleteTokens() // the tokens name the old CA
+		t.DeleteTokens() // a token contains the pin of the old CA
 		// The two CAs change places. The old key is deleted, because it must not sign anything any more.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
@@ -94,7 +94,7 @@ func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Answer {
 func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	pin := b.Rotation.Pin
 	b.Rotation = nil
-	if b.Theft != nil && b.Theft.KnownPin != pin {
+	if b.Theft != nil && b.Theft.KnownPin != pin { // the thief does not have the key of the new CA
 		b.Theft = nil
 	}
 	for _, peer := range slices.Collect(t.Peers()) {

@@ -118,7 +118,8 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 		released[byKey(ops.Group, g.Address)] = true
 	}
 	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
-	// sharesWith is the kind of object whose main address may be the same. It is empty if there is none.
+	// claim gives an address to an object, or records a conflict. sharesWith is the kind of object that may have the
+	// same address as its main address. It is empty if there is none.
 	claim := func(object command.ObjectName, key string, sharesWith ops.Object) {
 		owner, isClaimed := owners[key]
 		mailbox, isMailbox := t.Mailbox(key)

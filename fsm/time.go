@@ -58,7 +58,9 @@ func recordOutage(t *tables.Tx, at mail.Time) {
 	if at.Sub(was) < outageMin || was == 0 {
 		return
 	}
-	if term, ok := t.Term(t.At.Term); ok && t.At.Index <= term.Begin+openingEntries && t.Settings().Boundary.FollowJumpAt == 0 {
+	term, ok := t.Term(t.At.Term)
+	isEarlyInTerm := ok && t.At.Index <= term.Begin+openingEntries
+	if isEarlyInTerm && t.Settings().Boundary.FollowJumpAt == 0 { // otherwise the time may follow a jump of the clocks
 		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryOutage, Count: int(at.Sub(was) / time.Second)})
 	}
 }

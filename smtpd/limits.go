@@ -276,7 +276,7 @@ func (s *Server) checkRecipientRate(cl *client) error {
 	return nil
 }
 
-// unknownWaitMax is the longest delay of a reply about an unknown recipient.
+// unknownWaitMax is the longest delay of a reply to RCPT, see slowUnknown.
 const unknownWaitMax = 30 * time.Second
 
 // slowUnknown delays the reply to RCPT if the client's network has named too many recipients that
@@ -295,7 +295,7 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 	if network.Addr().Is4() {
 		network = netip.PrefixFrom(network.Addr(), 24).Masked()
 	}
-	wait := s.rates.unknown.Backlog(network, time.Now())
+	wait := s.rates.unknown.Backlog(network, time.Now()) // for a recipient that exists
 	var r *mail.Reply
 	isUnknown := errors.As(err, &r) && r.Enhanced == reply.NoMailbox.Enhanced
 	isLimited := isUnknown || wait > 0

@@ -52,6 +52,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, err
 	}
 	s.announceSubmission(m, up)
+	// Filters may change the message, so it is inspected twice then: as it arrives, and as it is stored.
 	stored := s.newInspector(up)
 	arriving := stored
 	if s.filter != nil {
@@ -66,7 +67,12 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	sub := mail.Submission{Envelope: s.tx.copyEnvelope(), Trace: s.newTrace(), Quarantine: verdict.Quarantine, Filtered: verdict.Filtered}
+	sub := mail.Submission{
+		Envelope:   s.tx.copyEnvelope(),
+		Trace:      s.newTrace(),
+		Quarantine: verdict.Quarantine,
+		Filtered:   verdict.Filtered,
+	}
 	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &sub.Envelope, verdict)
 	if err != nil {
 		return nil, fmt.Errorf("apply the changes of mail filters to the envelope: %w", err)

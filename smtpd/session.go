@@ -111,7 +111,7 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	return tx, err
 }
 
-// findCharged returns who is charged for what the client uses. Behind a front end, that is the client of the front end.
+// findCharged returns the party that is charged for what the session uses. Behind a front end, that is the front end's client.
 func (s *session) findCharged(mayRelay bool) mail.Client {
 	cl := s.client
 	addr, _ := ipAddress(s.conn.RemoteAddr())

@@ -86,7 +86,7 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 		if err := d.runRound(ctx, term); err != nil && ctx.Err() == nil {
 			d.log.Debug("a duty failed, will retry", "error", err)
 		}
-		if d.node.Boot() >= d.busyUntil {
+		if d.node.Boot() >= d.busyUntil { // an idle boundary needs fewer rounds, until an entry brings new work
 			select {
 			case <-changed:
 			case <-time.After(idleInterval):

@@ -56,7 +56,8 @@ func (d *Duties) tick(ctx context.Context, term uint64) error {
 		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
 		hasRestarted := beat.Starts > was.Starts
 		// Each tick raises the numbers that the members report next. That alone is no reason for another tick.
-		isBusy = isBusy || hasRestarted || hasMoreContent && was.Complete < lastWork
+		isCatchingUp := hasMoreContent && was.Complete < lastWork
+		isBusy = isBusy || hasRestarted || isCatchingUp
 		if hasMoreContent || hasRestarted || beat.Commit > was.Commit {
 			tick.Complete = append(tick.Complete, command.Complete{
 				Member: beat.Member,

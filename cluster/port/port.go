@@ -217,7 +217,9 @@ func (p *Port) addConn(c *Conn) error {
 	if p.closed {
 		return net.ErrClosed
 	}
-	if most, ok := connsMax[c.proto]; ok && c.peer.Role != pki.RoleMember && p.countConns(c) >= most {
+	most, hasLimit := connsMax[c.proto]
+	isLimited := hasLimit && c.peer.Role != pki.RoleMember
+	if isLimited && p.countConns(c) >= most {
 		return fmt.Errorf("%s has %d connections already", c.peer.Name, most)
 	}
 	p.conns[c] = struct{}{}

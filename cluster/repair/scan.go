@@ -337,7 +337,7 @@ func (r *Repairer) saveProgress() {
 	if string(b) != r.scan.saved {
 		r.Rows.SetOwn(keyProgress, b)
 		r.scan.saved = string(b)
-		if len(row.Damaged) > 0 { // no scan would find these again, and an idle member rarely syncs
+		if len(row.Damaged) > 0 { // no scan would find the damaged contents again, and an idle member rarely syncs
 			r.Rows.Sync()
 		}
 	}

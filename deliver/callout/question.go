@@ -82,7 +82,7 @@ func (q *question) isDoubtful() bool {
 func (q *question) isFresh(r *Recipient, maxAge time.Duration) bool {
 	age := map[result]time.Duration{exists: existsAge, missing: missingAge, unclear: unclearAge}[q.result]
 	switch {
-	case q.reply.Code == 0:
+	case q.reply.Code == 0: // the server has not replied
 		age = downPause
 	case q.isConfirmed && q.wasSlow: // the sender has got 450, and its next attempt must find the refusal
 		age = existsAge
@@ -109,7 +109,8 @@ func (v *Verifier) ask(ctx context.Context, client mail.Client, r Recipient, max
 	}
 }
 
-// askIfFree is ask without waiting. If the client gets no place, q is nil, and answered is closed when it can try again.
+// askIfFree is like ask, but does not wait for a place (see takePlace). If the client gets none, q is nil, and answered
+// is closed when the client can try again.
 func (v *Verifier) askIfFree(client mail.Client, r Recipient, maxAge time.Duration) (q *question, answered <-chan struct{}) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

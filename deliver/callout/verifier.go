@@ -134,8 +134,9 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	// Only a full mailbox is passed on as permanent. Other refusals may be about our null reverse-path or our address,
 	// even if the server has accepted postmaster, which is exempt from most rules.
 	const mailboxFull = "5.2.2"
+	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
-	case !q.isDone() || q.reply.Code == 0 || interpret(q.reply) != unclear: // no reply, or one that is late or not believed
+	case !hasReply || interpret(q.reply) != unclear: // a clear reply gets here only if it is late or not believed
 		return reply.NotVerified.Reply()
 	case q.isConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
 		return reply.ServerRefuses.Reply(q.reply.String())
@@ -151,7 +152,8 @@ func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	local, _, _ := strings.Cut(r.Address, "@")
 	name, _, _ := strings.Cut(local, "+")
 	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
-		// A character such as the Kelvin sign has the key of an ASCII letter, but is another name for the server.
+		// A character such as the Kelvin sign has the same key as an ASCII letter, but the server tells the two apart.
+		// So what is known about the ASCII address does not apply.
 		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
 	}
 	if r.wasAccepted() {

@@ -44,7 +44,7 @@ type conn struct {
 // command is a line for the server, with the reply that we expect.
 type command struct {
 	line     string
-	positive string // the digits with which the code of a positive reply begins
+	positive string // the digits with which the code of a positive reply begins; empty if any reply is positive
 	timeout  time.Duration
 	result   error // set by sendGroup: nil, or the refusal
 }
@@ -57,7 +57,7 @@ func (c *conn) exchange(cmd *command) (mail.Reply, error) {
 	return c.readReply(cmd)
 }
 
-// send sends a command.
+// send sends a command without waiting for its reply.
 func (c *conn) send(cmd *command) error {
 	text, err := c.prepare(cmd)
 	if err == nil {

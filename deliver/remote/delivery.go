@@ -91,7 +91,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 		return d.endTransaction(err)
 	}
 	if len(d.accepted) == 0 {
-		return d.continueAfter(!d.pipelined)
+		return d.continueAfter(!d.pipelined) // after a group, the server waits for the message or has got QUIT
 	}
 
 	if err := d.run(commands.data); err != nil {
@@ -132,7 +132,8 @@ func (d *delivery) continueAfter(reusable bool) (bool, error) {
 func (d *delivery) chooseRecipients() (chosen []int) {
 	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
-	limit = min(limit, cmp.Or(d.target.hop.RecipientsMax, limit), cmp.Or(d.groupMax, limit))
+	limit = min(limit, cmp.Or(d.target.hop.RecipientsMax, limit)) // as configured
+	limit = min(limit, cmp.Or(d.groupMax, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
 		// The mailbox has accepted this message before, so suppressionFields adds a header field with the
 		// address of the recipient. Other recipients must not see that address.
@@ -294,7 +295,8 @@ func (d *delivery) finishSMTP() (reusable bool) {
 func (d *delivery) finishLMTP() (reusable bool) {
 	dot := finalDot()
 	lost := d.conn.send(dot) // why no further reply can be read
-	replies, refused, unclear := 0, false, false
+	replies := 0
+	var refused, unclear bool
 	reusable = true
 	for _, i := range d.accepted {
 		a := d.uncertainAnswer("no reply")
@@ -306,7 +308,8 @@ func (d *delivery) finishLMTP() (reusable bool) {
 				replies++
 			case replied:
 				a = d.answerAfterDot(err)
-				refused, unclear = true, unclear || a.Uncertain
+				refused = true
+				unclear = unclear || a.Uncertain
 				replies++
 			default:
 				lost = err

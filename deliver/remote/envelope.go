@@ -162,7 +162,7 @@ func (d *delivery) rcptParameters(i int) (text string) {
 	}
 	kind, address, _ := strings.Cut(wishes.Original, ";")
 	switch {
-	case address == "" || !mail.IsPrintable(address):
+	case address == "" || !mail.IsPrintable(address): // ORCPT is left out
 	case strings.EqualFold(kind, "rfc822") && mail.IsASCII(address):
 		text += " ORCPT=RFC822;" + mail.EncodeXtext(address)
 	case strings.EqualFold(kind, "utf-8"):

@@ -18,7 +18,7 @@ import (
 // command at a time. That cannot duplicate mail, because the message was not sent yet.
 
 const (
-	noPipelining     = 0         // as a limit of recipients in a group
+	noPipelining     = 0         // the entry in Transport.groupLimits for a server that gets no groups
 	noPipeliningTime = time.Hour // after a server has miscounted
 )
 
@@ -69,8 +69,9 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	err := d.conn.sendGroup(group)
 	if err == nil && c.data.result != nil {
 		err = d.conn.confirmCount()
-		if err == nil && slices.ContainsFunc(c.rcpts, func(rcpt *command) bool { return rcpt.result == nil }) {
-			err = c.data.result // the server has a recipient, so it may have refused DATA only because it came early
+		hasRecipient := slices.ContainsFunc(c.rcpts, func(rcpt *command) bool { return rcpt.result == nil })
+		if err == nil && hasRecipient {
+			err = c.data.result // the server may have refused DATA only because it came early
 		}
 	}
 	if err == nil {

@@ -173,7 +173,7 @@ func (t *Transport) startTLS(s *session, raw net.Conn) error {
 // encrypt sends STARTTLS, starts TLS, and sends EHLO again. It returns an error if text follows
 // the reply to STARTTLS, because that may come from an attacker.
 func (s *session) encrypt(raw net.Conn, config *tls.Config, host string) error {
-	r, err := s.exchange("STARTTLS")
+	r, err := s.runDialogue("STARTTLS")
 	if err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	default:
 		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.name)
 	}
-	r, err := s.exchange(lines...)
+	r, err := s.runDialogue(lines...)
 	if err != nil {
 		return fmt.Errorf("log in: %w", err)
 	}
@@ -233,9 +233,9 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	return nil
 }
 
-// exchange sends a command and returns the reply, whatever its code is. Each further line answers a 334 reply to
+// runDialogue sends a command and returns the reply, whatever its code is. Each further line answers a 334 reply to
 // the line before.
-func (s *session) exchange(lines ...string) (r mail.Reply, err error) {
+func (s *session) runDialogue(lines ...string) (r mail.Reply, err error) {
 	for _, line := range lines {
 		r, err = s.conn.exchange(&command{line: line, timeout: greetingTimeout})
 		if r.Code != 334 {

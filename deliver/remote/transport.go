@@ -41,7 +41,7 @@ type Transport struct {
 	closed      bool
 	hosts       hosts
 	limits      recipientLimits // in a transaction
-	groupLimits recipientLimits // in a group of pipelined commands
+	groupLimits recipientLimits // has noPipelining for the servers that must get one command at a time
 }
 
 // Credential is a login at a server.

@@ -47,7 +47,9 @@ func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (rea
 		return "a mailbox lacks it, because its resubmission has failed", true
 	}
 	for i := range requests {
-		if r := &requests[i]; r.Parent == 0 && Pins(r) && needsMessage(t, r, m) {
+		r := &requests[i]
+		isPinning := r.Parent == 0 && Pins(r)
+		if isPinning && needsMessage(t, r, m) {
 			return "resubmit request " + r.Name() + " needs it", true
 		}
 	}

@@ -67,7 +67,7 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 			addGap(g)
 		}
 	}
-	// r has not kept an operator from releasing the mail that its scan had passed.
+	// An operator may have released mail that the scan of r had passed, because r did not pin that mail any more.
 	passed := tables.Request{Database: r.Database, Start: unsent, End: r.Position()}
 	for _, g := range releasedGaps(t, passed, HeldSince(t, now)) {
 		addGap(g)

@@ -56,7 +56,7 @@ func (m *Message) Indexes() []Key {
 	if m.Request != 0 { // it repeats the delivered message Origin
 		ks = append(ks, Tab(TabOrigin).Id(m.Origin).Id(m.ID))
 	}
-	var expiring mail.Time // the last delivery time that has a key; the recipients of one attempt have the same
+	var expiring mail.Time // delivery time of the last expiry key; the recipients of one attempt share a key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		if r.Held() { // the delivery can still be repeated

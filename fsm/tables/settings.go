@@ -58,9 +58,10 @@ func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Bound
 // A drained member counts as long as it votes, so that a working quorum can accept mail. It is only the
 // last resort: callers prefer members that are in service.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	leavesAPair := m.Leaving && len(s.Boundary.Voters) == 2 // no successor exists, so new mail would keep it for ever
-	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID) && !leavesAPair
-	isAvailable := m.InService() || isDrainedVoter
+	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID)
+	// If one of two voters leaves, no other member can take its shadow copies. New mail would keep it from ever leaving.
+	leavesAPair := m.Leaving && len(s.Boundary.Voters) == 2
+	isAvailable := m.InService() || isDrainedVoter && !leavesAPair
 	if m.ID == primary || !isAvailable {
 		return false
 	}

@@ -73,7 +73,7 @@ func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, most time.Duration) 
 	return wait, true
 }
 
-// Backlog returns how long it takes until the delays are over that Delay has given to a network. It takes no token.
+// Backlog returns the time until the last delay ends that Delay has given to a network. It takes no token.
 func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -39,7 +39,7 @@ func (s Space) ShortBelow() int64 { return 2 * s.Medium }
 // IsShort reports whether the largest clients are deferred.
 func (s Space) IsShort() bool { return s.Free >= 0 && s.Free < s.ShortBelow() }
 
-// Defers reports whether a client must wait whose mail occupies the given bytes. The lower half of the space between
+// Defers reports whether a client must wait, given the bytes that its mail occupies. The lower half of the space between
 // Min and Medium is a reserve that strangers cannot use.
 func (s Space) Defers(c Client, stored int64) bool {
 	switch c.Kind {

@@ -101,7 +101,8 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 // choose returns the leader, or a random follower.
 func (w *world) choose(leader bool) *machine {
 	id, _ := w.machines[0].process().engine.Node().Leader()
-	candidates := slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return (m.row().ID == id) != leader })
+	hasOtherRole := func(m *machine) bool { return (m.row().ID == id) != leader }
+	candidates := slices.DeleteFunc(slices.Clone(w.machines), hasOtherRole)
 	return candidates[w.number(len(candidates))]
 }
 

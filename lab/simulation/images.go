@@ -117,7 +117,9 @@ func (m *machine) recoverAlone() error {
 		return err
 	}
 	dir := &datadir.Offline{Stores: stores, Identity: &datadir.Identity{ID: m.row().ID, Name: m.name}}
-	err = errors.Join(dir.Identity.Create(w.newDir(), nil), stores.UseLog(raftlog.Guard(db, raftlog.Options{Logger: w.log, Fatal: fatal})))
+	createErr := dir.Identity.Create(w.newDir(), nil)
+	guarded := raftlog.Guard(db, raftlog.Options{Logger: w.log, Fatal: fatal})
+	err = errors.Join(createErr, stores.UseLog(guarded))
 	if err == nil {
 		_, err = recovery.RecoverOpened(dir, recovery.RecoverOrder{Consent: boundaryName})
 	}

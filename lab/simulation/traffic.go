@@ -98,7 +98,7 @@ func (t *traffic) checkAccepting(began time.Time) time.Duration {
 		}
 	}
 	slices.Sort(outages)
-	outage := outages[len(outages)-2]
+	outage := outages[len(outages)-2] // the second longest, because one member may fail
 	if outage > acceptLimit {
 		t.violate("several members are slow or refuse mail for more than %v: %q", acceptLimit, details)
 	}

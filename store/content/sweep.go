@@ -21,7 +21,7 @@ import (
 // of its chunks. Such a content keeps all these segments alive.
 
 // livePercent is the share of needed content in a segment below which a sweep copies this
-// content and deletes the segment. While space is short, a sweep also does so if it frees this share of a full segment.
+// content and deletes the segment. See setDensity for the rule while space is short.
 const livePercent = 20
 
 // SweepStats is the result of a sweep.
@@ -137,8 +137,9 @@ func (sw *sweep) pinUploads() (open []entry) {
 	return open
 }
 
-// setDensity decides with how much needed content each segment stays. Mail usually expires in the order of the
-// segments, so waiting frees them without a copy. But mail that an operator has released lies between other mail.
+// setDensity sets how much needed content a segment must have to stay as it is. Mail usually expires in the order of the
+// segments, so waiting frees them without a copy. But mail that an operator has released lies between other mail. So
+// while space is short, a segment is also copied if that frees livePercent of a full segment.
 func (sw *sweep) setDensity() {
 	const spareSegments = 4 // the copies must not fill the disk
 	free := sw.Stats().Free

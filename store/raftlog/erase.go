@@ -23,12 +23,14 @@ func (s *Store) EraseDeleted() error {
 	}
 	defer f.Close()
 	const anyLength = math.MaxInt64 // the file may be growing
-	s.erasing.Lock()                // a meta page that is being written would look damaged
+
+	s.erasing.Lock() // a meta page that is being written would look damaged
 	read, err := openPages(f, anyLength)
 	s.erasing.Unlock()
 	if err != nil {
 		return err
 	}
+	// The check marks the pages in use. Its error counts only if no transaction has changed the pages meanwhile.
 	checkErr := read.check(func(_, _, _ []byte) error { return nil })
 
 	s.erasing.Lock()
