@@ -120,6 +120,7 @@ var parameterDocs = describeParameters()
 func describeParameters() map[string]string {
 	docs := map[string]string{
 		"all":     "include requests that have ended",
+		"before":  "ID of the last item of the previous reply, to get the next items",
 		"by":      "property to group by",
 		"copy":    "name of the copy; default: the active one",
 		"detail":  "include recipients and history",

@@ -51,7 +51,7 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 		if err != nil {
 			return nil, err
 		}
-		add("deletes the tracking records of %s", len(found.Items), found.More)
+		add("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
 	}
 	if len(losses) == 0 {
 		return nil, nil

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"math"
 	"net/http"
 	"strings"
 
@@ -33,7 +34,7 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 // findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may
 // be empty, and only its first ID counts.
 func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api.Event, silent []string, err error) {
-	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Limit: eventsMessagesMax}
+	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Limit: math.MaxInt}
 	if len(ids) > 0 {
 		q.ID = ids[0]
 	}
@@ -43,6 +44,9 @@ func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api
 	found, err := s.Tracking(r.Context(), q)
 	if err != nil {
 		return nil, nil, err
+	}
+	if found.More {
+		return nil, nil, api.BadRequestf(`too many messages match to list their events; add --limit N to "mailraft message track"`)
 	}
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
@@ -74,6 +78,3 @@ func explainNoRecord(silent []string) error {
 		"there is no record of a message with this ID or Message-ID: it was never accepted here, " +
 			"or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
 }
-
-// eventsMessagesMax limits how many messages with the same Message-ID are tracked.
-const eventsMessagesMax = 100

@@ -28,6 +28,7 @@ type TrackingQuery struct {
 	Subject   string    `json:"subject,omitempty"`
 	Start     mail.Time `json:"start,omitzero"`
 	End       mail.Time `json:"end,omitzero"`
+	Before    mail.ID   `json:"before,omitzero"` // the last ID of the previous page; many messages can have the same time
 	Limit     int       `json:"limit,omitempty"`
 }
 
@@ -59,6 +60,11 @@ func ParseTrackingQuery(q url.Values, now mail.Time) (t TrackingQuery, err error
 	if text := q.Get("id"); text != "" {
 		if t.ID, err = mail.ParseID(text); err != nil {
 			return t, BadRequestf("%v", err)
+		}
+	}
+	if text := q.Get("before"); text != "" {
+		if t.Before, err = mail.ParseID(text); err != nil {
+			return t, BadRequestf("before: %v", err)
 		}
 	}
 	isPartOfWord := func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }

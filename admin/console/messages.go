@@ -126,7 +126,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	}
 	q.Set("limit", pageSize)
 	setIfGiven(q, "state", state)
-	setIfGiven(q, "older", given.Get("end"))
+	setIfGiven(q, "before", given.Get("before"))
 	found, err := read[api.Tracked](r.Context(), c, searchTime, "/v1/tracking", q)
 	if err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	p.Silent = found.Unreachable
 	p.Since = p.Minute(found.Since)
 	if n := len(found.Items); found.More && n > 0 {
-		given.Set("end", found.Items[n-1].Accepted.String())
+		given.Set("before", found.Items[n-1].ID.String())
 		p.Older = "/messages?" + given.Encode()
 	}
 	for i := range found.Items {
@@ -305,6 +305,9 @@ func (c *Console) findMessage(r *http.Request, id string) (doc api.Message, held
 		if x.ID.String() == id && x.Detail != nil {
 			return x, false, nil
 		}
+	}
+	if found.More || len(found.Unreachable) > 0 {
+		return doc, false, api.NotFoundf("found no record of message %s, but the search was incomplete", id)
 	}
 	return doc, false, api.NotFoundf("there is no record of message %s: it was never accepted here, or tracking-hold-time is over", id)
 }

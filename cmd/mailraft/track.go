@@ -62,6 +62,9 @@ func searchTracking(s *session, q url.Values) error {
 	for _, m := range found.Items {
 		ids = append(ids, m.ID.String())
 	}
+	if s.output == outputID && (found.More || len(found.Unreachable) > 0) {
+		fmt.Fprintln(s.App.ErrWriter, "mailraft: the list is incomplete; to see why, leave out --output id")
+	}
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w io.Writer) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\treply")
 		for _, m := range slices.Backward(found.Items) {

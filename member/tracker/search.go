@@ -33,8 +33,17 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		return nil, err
 	}
 	subjects := v.Params().TrackingSubjects
-	// add keeps a message if the query selects it, and returns whether more are wanted.
+	before := q.Before // zero: no limit
+	if q.End != 0 && (before.IsZero() || q.End <= before.Time()) {
+		before = mail.NewID(q.End, 0, 0)
+	}
+	isBefore := func(id mail.ID) bool { return before.IsZero() || bytes.Compare(id[:], before[:]) < 0 }
+	// add keeps a message if the query selects it, and returns whether more are wanted. Within a millisecond, the
+	// records are not in the order of their IDs, so a search reads all of its first and its last millisecond.
 	add := func(m *tables.Message) bool {
+		if len(found) > q.Limit && m.ID.Time() < found[q.Limit].ID.Time() {
+			return false
+		}
 		if !subjects {
 			m.Fields.Subject = ""
 		}
@@ -42,14 +51,10 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		if isRejection(m.ID) {
 			last = m.Finished // the latest attempt of this client
 		}
-		if last >= q.Start && meetsAll(m, wanted) && matchesAll(m, patterns) {
+		if last >= q.Start && isBefore(m.ID) && meetsAll(m, wanted) && matchesAll(m, patterns) {
 			found = append(found, m)
 		}
-		return len(found) <= q.Limit
-	}
-	var before mail.ID // zero: no limit
-	if q.End != 0 {
-		before = mail.NewID(q.End, 0, 0)
+		return true
 	}
 	t.mu.Lock()
 	recorded := t.at.Created // the newest message that has a record
@@ -58,10 +63,10 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 	if pending {
 		recorded = mail.ID{} // all pending messages are in the state, so read all of the state and no records
 	}
-	if before.IsZero() || before.Time() > recorded.Time() {
+	if isBefore(recorded) {
 		for m := range v.MessagesBack(recorded, before) {
 			if m.ID != recorded && !add(m) {
-				return found, nil
+				break
 			}
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
@@ -69,10 +74,16 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		}
 	}
 	if pending {
-		return found, nil
+		return found[:min(len(found), q.Limit+1)], nil
 	}
+	// Rejected mail can be newer than the messages without a record, so both lists get the full limit, and are merged.
+	unrecorded := found
+	found = nil
 	var damaged error
-	query := tracking.Query{Terms: wanted, Since: hourOf(q.Start), Before: before}
+	query := tracking.Query{Terms: wanted, Since: hourOf(q.Start)}
+	if !before.IsZero() {
+		query.Before = mail.NewID(before.Time()+1, 0, 0)
+	}
 	err = t.searchStore(q.ID, query, func(r tracking.Record) bool {
 		m, ok := v.Message(r.ID) // prefer the state, because the record may be older
 		if ok && bytes.Compare(r.ID[:], recorded[:]) > 0 {
@@ -85,11 +96,13 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tab
 		}
 		return add(m) && ctx.Err() == nil
 	})
-	return found, errors.Join(err, damaged, ctx.Err())
+	found = append(found, unrecorded...)
+	slices.SortFunc(found, func(a, b *tables.Message) int { return bytes.Compare(b.ID[:], a.ID[:]) })
+	return found[:min(len(found), q.Limit+1)], errors.Join(err, damaged, ctx.Err())
 }
 
 // searchStore calls yield with the records that may meet a query, the newest first. If an ID is given, these are its
-// resubmissions, and then its own record. yield must check the terms.
+// resubmissions, and then its own record. yield must check the terms and the time.
 func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.Record) bool) error {
 	if id.IsZero() {
 		return t.Store.Search(q, yield)
@@ -100,8 +113,7 @@ func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.
 		wantsMore = r.ID == id || yield(r) // another term of the record can have the same hash
 		return wantsMore
 	})
-	isTooNew := !q.Before.IsZero() && bytes.Compare(id[:], q.Before[:]) >= 0
-	if err != nil || !wantsMore || isTooNew {
+	if err != nil || !wantsMore {
 		return err
 	}
 	body, err := t.Store.Get(id)
