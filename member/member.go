@@ -46,7 +46,7 @@ type Member struct {
 	started time.Time
 	ready   chan struct{} // see Ready
 
-	unanswered sync.Map // by mail.MemberID: the time.Time since which a member has not sent its report
+	unanswered sync.Map // by mail.MemberID: the silence of a member that has not sent its report
 
 	port        *port.Port
 	peers       *boundary.Peers

@@ -141,10 +141,26 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 			continue
 		}
 		m.log.Debug("cannot ask a member for its report", "member", id, "error", failures[id])
-		firstFailure, _ := m.unanswered.LoadOrStore(id, time.Now())
-		silence := time.Since(firstFailure.(time.Time))
-		own.Unanswered[id] = mail.Duration(silence.Milliseconds())
+		stored, _ := m.unanswered.Load(id)
+		before, _ := stored.(silence)
+		s := before.extend(time.Now())
+		m.unanswered.Store(id, s)
+		own.Unanswered[id] = mail.Duration(s.last.Sub(s.first).Milliseconds())
 	}
 	all[m.id.ID] = own
 	return all
+}
+
+// silence is a series of requests that a member has not answered.
+type silence struct{ first, last time.Time }
+
+// extend returns the series with another request. After a long pause a new series begins, because the member may have
+// worked while no status was asked for.
+func (s silence) extend(now time.Time) silence {
+	const pauseMax = 10 * time.Minute // longer than the usual interval of monitoring
+	if now.Sub(s.last) > pauseMax {
+		s.first = now
+	}
+	s.last = now
+	return s
 }
