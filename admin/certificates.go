@@ -129,7 +129,8 @@ func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan,
 		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
 	case !ok: // a thief must not escape by changing names faster than the operator types them
 		f.Name = r.PathValue("name")
-		p.warnf("there is no client %q, but %s", f.Name, theftWarning)
+		p.warnf("there is no client %q; if the name is mistyped, the stolen certificate is still valid", f.Name)
+		p.warnf(theftWarning)
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
