@@ -38,6 +38,7 @@ type queue struct {
 	begun, aborted                           int
 	beginErr, writeErr, commitErr, verifyErr error
 	readyErr, usersErr                       error
+	chargeErr                                error
 	panics                                   bool          // Write panics
 	hold                                     chan struct{} // if it is set, commits wait until it is closed
 	committing                               chan struct{} // receives a value for each waiting commit
@@ -46,6 +47,11 @@ type queue struct {
 type upload struct {
 	q    *queue
 	body bytes.Buffer
+}
+
+func (u *upload) Charge(int) (err error) {
+	u.q.locked(func() { err = u.q.chargeErr })
+	return err
 }
 
 func (q *queue) locked(f func()) {

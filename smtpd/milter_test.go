@@ -183,3 +183,18 @@ func TestMacros(t *testing.T) {
 		}
 	}
 }
+
+// The filters get a message only at its end. Until then, it takes space on the disk, too.
+func TestClientWithoutShareCannotFillSpool(t *testing.T) {
+	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + newFakeMilter(t, 0).l.Addr().String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q := &queue{chargeErr: reply.ShareUsed.Reply()}
+	_, addrs := serve(t, testConfig(q), Listener{Milters: []*milter.Filter{f}})
+	p := dial(t, addrs[0])
+	p.send(hello)
+	p.want("250")
+	p.send(envelope + "BDAT 2 LAST\r\n\r\n")
+	p.want("250", "250", reply.ShareUsed.Reply().String())
+}

@@ -26,6 +26,10 @@ const (
 	handedOverNameTimeout = 2 * time.Second
 )
 
+// lookupsMax limits the running lookups. Each holds a socket, even after its client has left, so the limits
+// for connections do not bound them.
+const lookupsMax = 1024
+
 // nameLookup is the search for the name of one client. A nil nameLookup has found no name.
 type nameLookup struct {
 	done   chan struct{} // closed when the other fields are set
@@ -43,6 +47,13 @@ func (s *Server) lookUpName(addr netip.Addr, timeout time.Duration) *nameLookup 
 		defer close(l.done)
 		ctx, cancel := context.WithTimeout(s.ctx, timeout)
 		defer cancel()
+		select {
+		case s.lookups <- struct{}{}:
+			defer func() { <-s.lookups }()
+		case <-ctx.Done():
+			l.failed = true
+			return
+		}
 		var err error
 		l.name, err = findConfirmedName(ctx, s.cfg.Resolver, addr)
 		var dnsErr *net.DNSError

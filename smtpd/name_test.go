@@ -6,9 +6,12 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/emersion/go-smtp"
 
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
@@ -87,6 +90,64 @@ func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
 			t.Errorf("the filters waited %v, want %v", waited, nameTimeout)
 		}
 	})
+}
+
+// countingResolver counts the questions for names.
+type countingResolver struct {
+	fakeResolver
+	asked atomic.Int64
+}
+
+func (r *countingResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
+	r.asked.Add(1)
+	return r.fakeResolver.LookupAddr(ctx, addr)
+}
+
+func TestRunningLookupsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		resolver := &countingResolver{}
+		s := New(Config{Resolver: resolver})
+		for range lookupsMax {
+			s.lookUpName(netip.MustParseAddr("192.0.2.11"), nameTimeout)
+		}
+		synctest.Wait()
+		client := netip.MustParseAddr("192.0.2.7")
+		if _, failed := s.lookUpName(client, handedOverNameTimeout).await(); !failed {
+			t.Error("a client that was not looked up counts as one without a name")
+		}
+		if asked := resolver.asked.Load(); asked != lookupsMax {
+			t.Errorf("the resolver got %d questions, want %d", asked, lookupsMax)
+		}
+		if name, _ := s.lookUpName(client, nameTimeout).await(); name == "" {
+			t.Error("the client has no name, although the other lookups have ended in time")
+		}
+	})
+}
+
+func TestClientOfProxyGetsConfirmedName(t *testing.T) {
+	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + newFakeMilter(t, 0).l.Addr().String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q := &queue{}
+	cfg := testConfig(q)
+	cfg.Resolver = fakeResolver{}
+	_, addrs := serve(t, cfg, Listener{ProxyFrom: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Milters: []*milter.Filter{f}})
+	conn, err := net.Dial("tcp", addrs[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := conn.Write([]byte("PROXY TCP4 192.0.2.7 192.0.2.1 4000 25\r\n")); err != nil {
+		t.Fatal(err)
+	}
+	client := smtp.NewClient(conn)
+	if err := client.SendMail("a@example.net", []string{"anna@example.org"}, strings.NewReader("\r\n")); err != nil {
+		t.Fatal(err)
+	}
+	if got := q.take()[0].Trace.Name; got != "mx.client.example" {
+		t.Errorf("the Received field has the name %q", got)
+	}
 }
 
 func TestLoopbackClientIsNotLookedUp(t *testing.T) {

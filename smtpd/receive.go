@@ -56,7 +56,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	stored := s.newInspector(up)
 	arriving := stored
 	if s.filter != nil {
-		arriving = s.newInspector(s.filter)
+		arriving = s.newInspector(chargedSpool{filter: s.filter, up: up})
 	}
 	if err := copyMessage(arriving, m); err != nil {
 		return nil, err
@@ -141,6 +141,23 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 		args = append(args, "quarantine", sub.Quarantine)
 	}
 	s.srv.log.Info("received", args...)
+}
+
+// chargedSpool collects a message for the filters. The client is charged for these bytes, because it could
+// otherwise fill the disk with messages that it never ends.
+type chargedSpool struct {
+	filter io.Writer
+	up     Upload
+}
+
+// Write implements io.Writer.
+func (c chargedSpool) Write(p []byte) (int, error) {
+	if charger, ok := c.up.(Charger); ok {
+		if err := charger.Charge(len(p)); err != nil {
+			return 0, err
+		}
+	}
+	return c.filter.Write(p)
 }
 
 // inspector passes a message on to the upload or to the filters, and examines it on the way.

@@ -41,6 +41,13 @@ type Upload interface {
 	Abort()
 }
 
+// Charger is an Upload that limits the disk space of its client.
+type Charger interface {
+	// Charge counts bytes that the message takes on the disk outside of the upload. It returns an error
+	// if the client must wait for space.
+	Charge(bytes int) error
+}
+
 // Directory decides whether mail for a recipient is accepted. If not, Verify returns a
 // *mail.Reply. If relay is true, the client may also send to domains that are not ours.
 type Directory interface {
@@ -139,6 +146,7 @@ type Server struct {
 	rates          rates
 	places         *limit.Places // limits the open connections, except those of front ends
 	recipientBytes atomic.Int64  // memory used by the recipients of all open transactions
+	lookups        chan struct{} // has a value for each running lookup of a client's name
 
 	guesses      guesses
 	handshakeLog handshakeLog
@@ -166,6 +174,7 @@ func New(cfg Config) *Server {
 		perClient:    map[netip.Prefix]int{},
 		rates:        newRates(cfg.Limits),
 		places:       limit.NewPlaces(cfg.Limits.Sessions, reserved),
+		lookups:      make(chan struct{}, lookupsMax),
 		handshakeLog: newHandshakeLog(),
 		drained:      make(chan struct{}),
 	}

@@ -5,6 +5,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+	"mailraft/smtpd"
 )
 
 // Delivered mail stays on the disks for days, so one client could fill them, and stop the mail of all others. This file
@@ -38,16 +39,24 @@ type chargedUpload struct {
 	received, charged int64 // bytes
 }
 
+var _ smtpd.Charger = (*chargedUpload)(nil)
+
 // Write implements smtpd.Upload.
 func (u *chargedUpload) Write(p []byte) (int, error) {
-	u.received += int64(len(p))
-	if u.received-u.charged >= chargeStep {
-		u.setCharge(u.received)
-		if err := u.q.checkSpace(u.client); err != nil {
-			return 0, err
-		}
+	if err := u.Charge(len(p)); err != nil {
+		return 0, err
 	}
 	return u.upload.Write(p)
+}
+
+// Charge implements smtpd.Charger.
+func (u *chargedUpload) Charge(bytes int) error {
+	u.received += int64(bytes)
+	if u.received-u.charged < chargeStep {
+		return nil
+	}
+	u.setCharge(u.received)
+	return u.q.checkSpace(u.client)
 }
 
 // Commit implements smtpd.Upload.
