@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"sort"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -189,7 +190,7 @@ func (g *Greeter) newGreeting() greeting {
 	}
 	own.History = v.Position()
 	if lastEntry.Term > own.History.Last.Term {
-		own.Unapplied = g.readUnappliedTerms(own.History)
+		own.Unapplied = g.readUnappliedTerms(own.History, last)
 	}
 	own.Time = at.Time
 	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
@@ -222,17 +223,28 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	}
 }
 
-// readUnappliedTerms returns the terms that begin in the log after a position, as the state will record them.
-func (g *Greeter) readUnappliedTerms(p tables.Position) (terms []tables.Term) {
+// readUnappliedTerms returns the terms that begin in the log after a position and up to the index last, as the state will
+// record them. It reads only a few entries of each term, because a greeting must be quick even if many are unapplied.
+func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []tables.Term) {
 	const termsMax = 20 // so that the greeting is not too long
-	var l raft.Log
-	for i := p.Applied + 1; len(terms) < termsMax && g.Log.GetLog(i, &l) == nil; i++ {
+	term, index := p.Last.Term, p.Applied
+	for len(terms) < termsMax && index < last {
+		var l raft.Log
+		skipped := sort.Search(int(last-index), func(n int) bool {
+			return g.Log.GetLog(index+1+uint64(n), &l) != nil || l.Term > term
+		})
+		index += uint64(skipped) + 1
+		if g.Log.GetLog(index, &l) != nil {
+			break
+		}
+		if l.Type != raft.LogCommand { // Raft's own entry precedes the first command of a term
+			continue
+		}
+		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
-		isStart := l.Type == raft.LogCommand && kind == command.KindTermStart && tables.Dec.Unmarshal(body, &start) == nil
-		if isStart && l.Term > p.Last.Term {
-			p.Last = tables.Term{Term: l.Term, Begin: i - 1, Nonce: start.Nonce}
-			terms = append(terms, p.Last)
+		if kind == command.KindTermStart && tables.Dec.Unmarshal(body, &start) == nil {
+			terms = append(terms, tables.Term{Term: term, Begin: index - 1, Nonce: start.Nonce})
 		}
 	}
 	return terms

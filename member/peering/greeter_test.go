@@ -82,6 +82,34 @@ func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
 	}
 }
 
+// readCounter counts the entries that are read from a log.
+type readCounter struct {
+	RaftLog
+	reads int
+}
+
+func (c *readCounter) GetLog(index uint64, l *raft.Log) error {
+	c.reads++
+	return c.RaftLog.GetLog(index, l)
+}
+
+// A slow greeting times out, and then the member never joins the others again.
+func TestGreetingReadsFewOfManyUnappliedEntries(t *testing.T) {
+	g := newGreeterWith(t, 1,
+		loggedTerm{term: 1, nonce: 10, entries: 1},
+		loggedTerm{term: 2, nonce: 20, entries: 5000},
+		loggedTerm{term: 4, nonce: 40, entries: 5000})
+	log := &readCounter{RaftLog: g.Log}
+	g.Log = log
+	want := []tables.Term{{Term: 2, Begin: 3, Nonce: 20}, {Term: 4, Begin: 5004, Nonce: 40}}
+	if got := g.newGreeting().Unapplied; !slices.Equal(got, want) {
+		t.Errorf("the unapplied terms are %v, want %v", got, want)
+	}
+	if log.reads > 100 {
+		t.Errorf("the greeting has read %d entries", log.reads)
+	}
+}
+
 // After a crash, the state of an idle member may be a minute older than its log.
 func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
 	for downFor, want := range map[time.Duration]bool{5 * time.Second: true, restartTime + 5*time.Second: false} {
