@@ -271,7 +271,7 @@ func (v *visitor) suspendQueue() {
 	v.press(kb.Enter)
 	v.awaitText("dialog", "Nothing is delivered to")
 	v.press("m", "a", "i", "n", "t", "e", "n", "a", "n", "c", "e", kb.Enter)
-	v.awaitText("#queues-list", "suspended by anna: maintenance")
+	v.awaitText("#queues-list", "suspended by client:anna: maintenance")
 	if out := v.cli("queue", "list"); !strings.Contains(out, "suspended") {
 		v.t.Errorf("the queue is not suspended:\n%s", out)
 	}
