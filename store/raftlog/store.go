@@ -213,6 +213,7 @@ func (s *Store) LastIndex() (uint64, error) {
 // compares it. A damaged entry stops the process, so that it is neither applied nor sent to
 // other members.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
+	*log = raft.Log{} // it may share memory with an entry of the journal, which the decoder would overwrite
 	s.erasing.RLock()
 	err := s.db.GetLog(index, log)
 	s.erasing.RUnlock()

@@ -265,3 +265,26 @@ func TestPausedProcessContinues(t *testing.T) {
 	}
 	s.Close()
 }
+
+// The newest entries are read from memory, and older ones are decoded from the file.
+func TestReadingIntoAUsedEntryDamagesNoOther(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "raft.db")
+	s := open(t, path)
+	if err := errors.Join(s.StoreLogs(logs(1, 1)), s.Close()); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, path)
+	defer s.Close()
+	if err := s.StoreLogs(logs(2, 2)); err != nil {
+		t.Fatal(err)
+	}
+	var entry raft.Log
+	for _, index := range []uint64{2, 1, 2} {
+		if err := s.GetLog(index, &entry); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := string(entry.Data); got != "entry 2" {
+		t.Errorf("entry 2 is %q", got)
+	}
+}
