@@ -71,6 +71,19 @@ func (m *migration) send(to string) (string, error) {
 	return string(out), err
 }
 
+// flushUntilGone repeats "postqueue -f", as the page advises, until no address in the queue of Postfix contains a text.
+func (m *migration) flushUntilGone(text string) {
+	m.t.Helper()
+	m.eventually("Postfix has passed on the mail with "+text, func() error {
+		list := m.shell("postqueue -p")
+		if !strings.Contains(list, text) {
+			return nil
+		}
+		m.shell("postqueue -f")
+		return fmt.Errorf("%w: %s", errNotYet, list)
+	})
+}
+
 // mustSend sends a message, and waits until Postfix has tried to deliver it.
 func (m *migration) mustSend(to string) {
 	m.t.Helper()
@@ -113,16 +126,12 @@ func TestMoveFromPostfix(t *testing.T) {
 
 	m.play("Add the domain and its recipients")
 	m.play("Move one domain")
+	m.flushUntilGone("ann@example.org")
 	if text := m.awaitMessage("ann"); !strings.Contains(text, "through Postfix") {
 		t.Errorf("ann got:\n%s", text)
 	}
 	m.play("Take over everything else")
-	m.eventually("the queue of Postfix is empty", func() error {
-		if list := m.shell("postqueue -p"); !strings.Contains(list, "Mail queue is empty") {
-			return fmt.Errorf("%w: %s", errNotYet, list)
-		}
-		return nil
-	})
+	m.flushUntilGone("@")
 	if list := m.cli("message", "list", "--recipient", "cy@elsewhere.test"); !strings.Contains(list, "\n1 message") {
 		t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
 	}
