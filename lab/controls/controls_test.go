@@ -188,8 +188,18 @@ func removeChecks(t *testing.T, list []control) {
 	}
 }
 
+// unusualPackages has the packages of tests for which the rules of packageOfTest do not hold.
+var unusualPackages = map[string]string{
+	"TestPartialFaultsAreNoStop":          "./admin/status",
+	"TestEarlierSuccessDoesNotHideAFault": "./member/queue",
+	"TestLostQuorumLeavesAnEvent":         "./admin",
+}
+
 // packageOfTest returns the package with a test of a file.
 func packageOfTest(file, test string) string {
+	if dir, ok := unusualPackages[test]; ok {
+		return dir
+	}
 	if strings.HasPrefix(test, "TestEpisodes/") {
 		return "./lab/simulation"
 	}
