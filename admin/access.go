@@ -12,7 +12,7 @@ import (
 )
 
 // Most replies of the API can contain personal data. After the theft of a certificate, the operator must be able to
-// tell what was read. So the router logs the requests of all routes, and a new route cannot forget it. The few routes
+// tell which data the thief has read. So the router logs the requests, and a new route cannot forget it. The few routes
 // for monitors and for the reports of mailbox servers return no personal data, and are not logged.
 
 const (

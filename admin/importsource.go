@@ -161,7 +161,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 // importGroup plans to add or change a group of a source. A group that an administrator or another source has
 // set is shared if its members are the same, and otherwise replaced only with "force".
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
-	// The standard /etc/aliases has a line for postmaster, whom the administrator has usually given a mailbox already.
+	// The standard /etc/aliases has a line for postmaster, but that address usually is an alias of a mailbox already.
 	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasAliasByHand(group.Address) {
 		d.plan.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
 		return

@@ -153,7 +153,7 @@ func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	name, _, _ := strings.Cut(local, "+")
 	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
 		// A character such as the Kelvin sign has the same key as an ASCII letter, but the server tells the two apart.
-		// So what is known about the ASCII address does not apply.
+		// So the stored answer for the ASCII address does not apply.
 		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
 	}
 	if r.wasAccepted() {

@@ -2,7 +2,7 @@ package mail
 
 // All SMTP clients share the disks of the members, and the connections to mailbox servers. So that no client can
 // use them up, each message and each question is charged to a Client. One rule divides whatever is short: a client
-// gets more only while it has less than what is still free. So the largest clients wait first, and always leave room.
+// gets more only while it uses less than the free remainder. So the largest clients wait first, and always leave room.
 
 // Client is the party that is charged for what an SMTP session uses. It is never a sender address, because anybody
 // can forge those. The zero Client stands for the members themselves.

@@ -23,7 +23,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// Each test in this file plays a thief, runs the steps of docs/security.md, and then tries every door with what was stolen.
+// Each test in this file plays a thief, runs the steps of docs/security.md, and then tries all access with the stolen files.
 // thief_test.go has the thief's tools.
 
 // followSteps runs the block of docs/security.md that contains a text. After a command, it calls the function of the

@@ -15,7 +15,7 @@ import (
 // The random faults show that no mail is lost, but they overlap and end too soon to show whether mail flows
 // meanwhile. An episode gives one partial fault to one member of a new boundary with the default parameters, and
 // keeps it until the other members have done the work. Clients and monitoring watch, and verdict.go judges
-// what they saw. The load is light, so that the result does not depend on the speed of the machine.
+// their observations. The load is light, so that the result does not depend on the speed of the machine.
 
 const (
 	sendInterval  = time.Second      // between two messages to a member
@@ -118,7 +118,7 @@ func (e *episode) findTerm() (term uint64) {
 	return term
 }
 
-// play injects the fault while clients and monitoring run, ends it, and returns what they saw during the fault.
+// play injects the fault while clients and monitoring run, ends it, and returns their observations.
 func (e *episode) play(role Role) (observation, error) {
 	ctx, stop := context.WithCancel(e.ctx)
 	defer e.watchers.Wait()

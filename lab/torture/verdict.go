@@ -25,7 +25,7 @@ const (
 // that has waited for the slow disk does not count.
 const PromptLimit = 3 * time.Second
 
-// observation is what was seen from outside during a fault.
+// observation has the results of clients and monitoring during a fault.
 type observation struct {
 	began, ended time.Time
 	victim       int

@@ -74,7 +74,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 	}
 }
 
-// EraseExpired removes what has expired from the files, because it is personal data. A busy member soon rewrites its
+// EraseExpired removes expired mail from the files, because it is personal data. A busy member soon rewrites its
 // files anyway, but a small site would keep expired mail for months.
 func (s *Stores) EraseExpired(ctx context.Context) {
 	const attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself

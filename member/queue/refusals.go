@@ -8,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// results records what has become of the messages of the last minute. A member can pass all readiness checks and
+// results counts the accepted and refused messages of the last minute. A member can pass all readiness checks and
 // still refuse mail or let its clients wait, for example because other members store content too slowly.
 // So the status judges a member by these results.
 type results struct {
