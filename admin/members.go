@@ -294,8 +294,9 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.Uses)
 	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
-	case order.DryRun:
-		return t, nil
+	}
+	if err := s.checkShard(order, t.Role); err != nil || order.DryRun {
+		return t, err
 	}
 	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime
 	if t.Token, err = s.Boundary.NewToken(r.Context(), order); err != nil {
@@ -315,6 +316,28 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		To:     limits,
 	})
 	return t, nil
+}
+
+// checkShard refuses an order for a token unless it is clear which mail the new member will store. A member stays in
+// its shard for life, so a wrong guess could be corrected only by removing the member.
+func (s *Server) checkShard(order api.TokenOrder, role tables.Role) error {
+	v := s.State.View()
+	defer v.Close()
+	isNewMember := role == tables.RoleMember && order.Replace == ""
+	isChosen := order.Shard != 0 || order.Witness
+	shards := v.Settings().Shards()
+	hasOtherShard := slices.ContainsFunc(shards, func(shard tables.Shard) bool { return shard != tables.FirstShard })
+	switch {
+	case isChosen && !isNewMember:
+		return api.BadRequestf("shard and witness are only for new members; a member that replaces another one takes its place")
+	case order.Shard != 0 && order.Witness:
+		return api.BadRequestf("shard: a witness has no shard")
+	case order.Shard < 0 || order.Shard > tables.ShardsMax:
+		return api.BadRequestf("shard: %d is not between 1 and %d", order.Shard, tables.ShardsMax)
+	case isNewMember && !isChosen && hasOtherShard:
+		return api.BadRequestf("this boundary has shards; choose one with --shard, or use --witness")
+	}
+	return nil
 }
 
 // compareStates checks that the replicated state is the same on all members, by comparing its hashes.

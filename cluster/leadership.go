@@ -347,7 +347,7 @@ func (n *Node) findSuccessor(to mail.MemberID) (s raft.Server, err error) {
 			continue
 		}
 		alive := now-beat.At <= heartbeatAge && n.transport.hasAnswered(server, l.term, now-answerAge)
-		if !alive || n.cfg.Down(id) || n.cfg.Drained(id) {
+		if !alive || n.cfg.Down(id) || n.cfg.Yields(id) {
 			continue
 		}
 		if n.cfg.Abstains != nil && n.cfg.Abstains(id) {

@@ -69,9 +69,9 @@ type Config struct {
 	// Admit is called before an entry is added to the log. To refuse the entry, it returns
 	// the answer for the proposer, otherwise nil.
 	Admit func(entry []byte) []byte
-	// Drained reports whether a member is drained or being drained, and should not lead. Nil
-	// means that no member is.
-	Drained func(id mail.MemberID) bool
+	// Yields reports whether a member should lead only if no other can, for example because it is drained. Nil
+	// means that no member does.
+	Yields func(id mail.MemberID) bool
 	// Abstains reports whether another member does not vote now. Nil means that all vote.
 	Abstains func(id mail.MemberID) bool
 	// MayVote returns an error if this member must not vote for a candidate, which can be this
@@ -224,8 +224,8 @@ func (c *Config) checkAndSetDefaults() error {
 	if c.LongestSpan == nil {
 		c.LongestSpan = func() time.Duration { return 3 * LeaseMax }
 	}
-	if c.Drained == nil {
-		c.Drained = func(mail.MemberID) bool { return false }
+	if c.Yields == nil {
+		c.Yields = func(mail.MemberID) bool { return false }
 	}
 	c.Timeouts.Heartbeat = cmp.Or(c.Timeouts.Heartbeat, 2*time.Second)
 	c.Timeouts.Election = cmp.Or(c.Timeouts.Election, 2*time.Second)

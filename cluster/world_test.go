@@ -141,7 +141,7 @@ func (h *host) start() {
 		Transport: &slowTransport{h.trans, h}, Link: h, Logger: hclog.NewNullLogger(),
 		Term:         func(term uint64) []byte { return testEntry(kindTerm, term) },
 		Down:         h.machine.isDown,
-		Drained:      func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
+		Yields:       func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
 		Span:         func() time.Duration { return h.w.span },
 		LongestSpan:  func() time.Duration { return h.w.span },
 		Complete:     func() (uint64, uint64) { index, _ := h.machine.Applied(); return index, index },

@@ -87,8 +87,6 @@ func init() {
 		command.KindToken:         handler(addToken),
 		command.KindQueue:         handler(queue.Queue),
 		command.KindMessage:       handler(queue.Message),
-		command.KindVotersChange:  handler(announceVoters),
-		command.KindVotersAbort:   handler(cancelVoters),
 		command.KindMemberRemove:  handler(removeMember),
 		command.KindDrain:         handler(queue.Drain),
 		command.KindMemberCert:    handler(recordCertificate),

@@ -94,9 +94,6 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	b, _ := t.Boundary()
 	b.Config, b.ConfigIndex = slices.Clone(raw), index
 	b.Voters, b.Learners = nil, nil
-	// Any configuration ends an announced change of the voters (voters.go). If this configuration is not the
-	// announced one, the announced one was never appended and never will be.
-	b.NextVoters, b.NextVotersIndex, b.NextVotersBase = nil, 0, 0
 	for _, s := range c.Servers {
 		id, err := mail.ParseMemberID(string(s.ID))
 		if err != nil {

@@ -57,10 +57,9 @@ func init() {
 		"release": func(s *script, a args) string {
 			return s.apply(command.KindRelease, command.Release{IDs: s.idList(a.words)})
 		},
-		"mark":          (*script).mark,
-		"found":         (*script).found,
-		"voters-change": (*script).votersChange,
-		"voters-abort":  (*script).votersAbort,
+		"mark":  (*script).mark,
+		"found": (*script).found,
+
 		"member-remove": (*script).memberRemove,
 		"drain":         (*script).drain,
 		"hand-over":     (*script).handOver,
@@ -418,7 +417,7 @@ func (s *script) discard(a args) string {
 func (s *script) token(a args) string {
 	return s.apply(command.KindToken, command.TokenAdd{Hash: [32]byte{1: a.word(0)[0]}, Role: tables.Role(a.get("role", "member")),
 		Until: s.now.Add(s.span(a.get("life", "1h"))), Uses: s.int(a.get("uses", "1")), Replace: a.get("replace", ""),
-		By: a.get("by", ""), Revoke: a.has("revoke")})
+		By: a.get("by", ""), Revoke: a.has("revoke"), Shard: tables.ShardNumbered(s.int(a.get("shard", "1"))), Witness: a.has("witness")})
 }
 
 func (s *script) memberAdd(a args) string {
@@ -428,31 +427,6 @@ func (s *script) memberAdd(a args) string {
 		m.NewSecret = []byte(a.get("secret", ""))
 	}
 	return s.apply(command.KindMemberAdd, command.MemberAdd{Member: m, Token: [32]byte{1: a.get("token", "x")[0]}})
-}
-
-// votersChange m1,m2,m3 prev=17: prev is the present configuration if it is not
-// given.
-func (s *script) votersChange(a args) string {
-	v := s.f.View()
-	b, _ := v.Boundary()
-	v.Close()
-	c := command.VotersChange{Voters: s.memberList(a.word(0)), ConfigIndex: b.ConfigIndex}
-	if a.has("prev") {
-		c.ConfigIndex = uint64(s.int(a.get("prev", "")))
-	}
-	return s.apply(command.KindVotersChange, c)
-}
-
-// votersAbort cancels the present change, or the one given by at.
-func (s *script) votersAbort(a args) string {
-	v := s.f.View()
-	b, _ := v.Boundary()
-	v.Close()
-	c := command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: uint64(s.int(a.get("term", "1")))}
-	if a.has("at") {
-		c.ChangeIndex = uint64(s.int(a.get("at", "")))
-	}
-	return s.apply(command.KindVotersAbort, c)
 }
 
 func (s *script) memberRemove(a args) string {

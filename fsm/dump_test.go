@@ -78,6 +78,7 @@ func (s *script) line(m *tables.Message) string {
 	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewerCopies}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Hold != nil && !m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
 		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
 		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
+		{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard},
 		{"recategorized", m.Recategorized}, {"of=" + s.names[m.Origin], !m.Origin.IsZero()}, {"piece-of=" + s.names[m.Parent], !m.Parent.IsZero()}} {
 		if f.set {
 			out += " " + f.word
@@ -196,7 +197,8 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 			word string
 			set  bool
 		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.Drained), m.Drained != 0}, {"retired=" + clock(m.Retired), m.Retired != 0},
-			{fmt.Sprintf("left=%d", m.Remaining), m.Remaining != 0}} {
+			{fmt.Sprintf("left=%d", m.Remaining), m.Remaining != 0}, {"witness", m.Witness},
+			{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard}} {
 			if f.set {
 				out += " " + f.word
 			}
@@ -222,11 +224,7 @@ func (s *script) dumpGaps(v *tables.View, _ args) (out string) {
 
 func (s *script) dumpBoundary(v *tables.View, _ args) string {
 	b, _ := v.Boundary()
-	next := ""
-	if b.NextVotersIndex != 0 {
-		next = fmt.Sprintf(" next=%s at=%d prev=%d", namesOf(b.NextVoters), b.NextVotersIndex, b.NextVotersBase)
-	}
-	return fmt.Sprintf("%s opened=%v voters=%s learners=%s term=%d leader=%s", b.Boundary, b.Opened, namesOf(b.Voters), namesOf(b.Learners), b.Term, name(b.Leader)) + next + generation(b)
+	return fmt.Sprintf("%s opened=%v voters=%s learners=%s term=%d leader=%s", b.Boundary, b.Opened, namesOf(b.Voters), namesOf(b.Learners), b.Term, name(b.Leader)) + generation(b)
 }
 
 // generation shows how the boundary was recovered.

@@ -72,8 +72,6 @@ var golden = map[command.Kind]struct {
 	command.KindToken:        {"token", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3}},
 	command.KindQueue:        {"queue", command.QueueChange{Key: "db/DB1", Suspend: true, Reason: "full", By: "op"}},
 	command.KindMessage:      {"message", command.MessageChange{Op: "delete", IDs: []mail.ID{goldenID}, Reason: "spam", By: "op"}},
-	command.KindVotersChange: {"voters-change", command.VotersChange{Voters: []mail.MemberID{m1, m2, 1<<64 - 1}, ConfigIndex: 17}},
-	command.KindVotersAbort:  {"voters-abort", command.VotersAbort{ChangeIndex: 18, Term: 7}},
 	command.KindMemberRemove: {"member-remove", command.MemberRemove{Member: m2, Now: true, By: "op", Reason: "sold"}},
 	command.KindDrain:        {"drain", command.Drain{Member: m2, Stop: true, By: "op", Reason: "disk"}},
 	command.KindMemberCert:   {"member-cert", command.MemberCert{Member: m2, Serial: "4f"}},

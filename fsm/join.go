@@ -19,6 +19,7 @@ import (
 // addToken applies TokenAdd. It also removes expired tokens.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
+	row.Shard, row.Witness = c.Shard, c.Witness
 	if c.Revoke {
 		t.DeleteToken(row)
 		return command.Answer{Count: 1}
@@ -37,7 +38,12 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 			return command.Refuse(501, "5.5.4", "a token for a %s cannot replace a member", c.Role)
 		}
 		old, ok := t.MemberNamed(c.Replace)
-		if !ok && len(findLostNamed(t, c.Replace)) == 0 {
+		switch lost := findLostNamed(t, c.Replace); {
+		case ok:
+			row.Shard, row.Witness = old.Shard, old.Witness
+		case len(lost) > 0:
+			row.Shard, row.Witness = lost[0].Shard, lost[0].Witness
+		default:
 			return command.Refuse(550, "5.1.0", "there is no member %s to replace", c.Replace)
 		}
 		row.Replace = old.ID // zero if the member was lost before a recovery, which makes its name free
@@ -68,8 +74,13 @@ func describeToken(c command.TokenAdd) string {
 	switch {
 	case c.Replace != "":
 		return text + ", replaces " + tables.Short(c.Replace)
-	case c.Uses > 1:
-		return fmt.Sprintf("%s, for %d hosts", text, c.Uses)
+	case c.Witness:
+		text += ", as a witness"
+	case c.Shard != tables.FirstShard:
+		text += fmt.Sprintf(", in shard %d", c.Shard.Number())
+	}
+	if c.Uses > 1 {
+		text += fmt.Sprintf(", for %d hosts", c.Uses)
 	}
 	return text
 }
@@ -99,7 +110,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		return command.Refuse(450, "4.3.2", "the member that was asked does not know the new CA yet; try again")
 	}
 	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
-	if sameToken || isRepeated && !replacesOther {
+	samePlace := k.Shard == old.Shard && k.Witness == old.Witness
+	if sameToken || isRepeated && samePlace && !replacesOther {
 		return updateNewMember(t, c, old, k, sameToken)
 	}
 	if a := checkName(t, c.Member, k); a.Refused != nil {
@@ -112,6 +124,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		if a := retireReplaced(t, c.Member, k); a.Refused != nil {
 			return a
 		}
+	} else if len(t.Settings().Members) >= tables.MembersMax {
+		return command.Refuse(550, "5.5.0", "a boundary has at most %d members; remove one first", tables.MembersMax)
 	}
 	k.Uses--
 	t.PutToken(k)
@@ -131,6 +145,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		Joined:     t.Now(),
 		InvitedBy:  k.By,
 		Token:      &c.Token,
+		Shard:      k.Shard,
+		Witness:    k.Witness,
 	}
 	t.PutMember(m)
 	inheritLostName(t, m)

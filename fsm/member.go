@@ -133,7 +133,9 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
-	former.SafetyNetLost = m.Drained == 0 // without a drain, it has not handed over the delivered mail that it keeps
+	former.Shard, former.Witness = m.Shard, m.Witness
+	// Without a drain, the member has not handed over the mail that it has delivered. A witness delivers none.
+	former.SafetyNetLost = m.Drained == 0 && !m.Witness
 	t.PutFormer(former)
 	m.Retired = t.Now()
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // the search for its messages begins anew

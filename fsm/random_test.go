@@ -415,7 +415,7 @@ func (w *world) databases() {
 	}
 }
 
-// membership replaces, drains and removes members, and announces voters.
+// membership replaces, drains and removes members, and changes the voters.
 func (w *world) membership() {
 	n := w.rng.IntN(10)
 	if n == 2 && w.settleVoters() <= 3 {
@@ -430,7 +430,8 @@ func (w *world) membership() {
 		if w.chance(3) {
 			name = ""
 		}
-		w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: w.now.Add(time.Hour), Uses: 1, Replace: name})
+		w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: w.now.Add(time.Hour), Uses: 1, Replace: name,
+			Shard: tables.Shard(w.rng.IntN(2)), Witness: w.chance(5)})
 		if name == "" {
 			name = fmt.Sprint("n", w.joined)
 		}
@@ -447,14 +448,7 @@ func (w *world) membership() {
 	case 4:
 		m, _ := w.memberRow(w.member())
 		w.do(command.KindHandOver, command.HandOver{Member: m.ID, IDs: []mail.ID{w.id(), w.id()}, Number: m.HandOverNumber - w.rng.Uint64N(5)/4})
-	case 5:
-		w.do(command.KindVotersChange, command.VotersChange{Voters: w.members(), ConfigIndex: uint64(w.rng.IntN(50))})
-	case 6:
-		v := w.f.View()
-		b, _ := v.Boundary()
-		v.Close()
-		w.do(command.KindVotersAbort, command.VotersAbort{ChangeIndex: b.NextVotersIndex, Term: w.term})
-	case 7:
+	case 5, 6, 7:
 		w.settleVoters()
 	case 8:
 		c := command.ContentLost{IDs: []mail.ID{w.id(), w.id()}}
@@ -503,11 +497,9 @@ func (w *world) memberRow(id mail.MemberID) (tables.Member, bool) {
 	return v.Member(id)
 }
 
-// settleVoters writes a configuration with the present members, whether it was
-// announced or not. It returns the number of voters.
+// settleVoters writes a configuration with the present members. It returns the number of voters.
 func (w *world) settleVoters() int {
 	v := w.f.View()
-	b, _ := v.Boundary()
 	var voters, learners []mail.MemberID
 	for m := range v.Members() {
 		switch {
@@ -519,9 +511,6 @@ func (w *world) settleVoters() int {
 		}
 	}
 	v.Close()
-	if w.chance(2) {
-		w.do(command.KindVotersChange, command.VotersChange{Voters: voters, ConfigIndex: b.ConfigIndex})
-	}
 	if len(voters) > 0 {
 		w.voters(voters, learners)
 	}

@@ -49,15 +49,7 @@ func newTestBoundary(t *testing.T, others ...Copy) *testBoundary {
 	b.needsTest = map[string]bool{}
 	b.state = State{FailoverAfter: failoverAfter,
 		Databases: []Database{{Name: "DB1", Active: "a", Activation: 1, Copies: append([]Copy{{Name: "a"}}, others...)}}}
-	b.state.Quorum = func(has func(mail.MemberID) bool) bool {
-		n := 0
-		for _, v := range b.voters {
-			if has(v) {
-				n++
-			}
-		}
-		return n > len(b.voters)/2
-	}
+	b.state.Judges = b.voters
 	for i := range b.state.Databases[0].Copies {
 		c := &b.state.Databases[0].Copies[i]
 		c.Addr = "lmtp://" + c.Name

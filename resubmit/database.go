@@ -19,9 +19,8 @@ type State struct {
 	FailoverAfter time.Duration // a copy that fails for this time is dead
 	Databases     []Database
 
-	// Quorum reports whether has is true for a majority of the voters. While the
-	// voters are being changed, it must be a majority of the old and of the new set.
-	Quorum func(has func(mail.MemberID) bool) bool
+	// Judges are the running members that check copies. A majority of them decides whether a copy is healthy.
+	Judges []mail.MemberID
 }
 
 // Database is a mailbox database.

@@ -113,10 +113,13 @@ func (m *Manager) countVotes(s *State, database string, c *Copy, now time.Time) 
 	votes := m.votes[copyKey{database: database, copy: c.Name}]
 	isCurrent := func(v vote) bool { return v.isCurrent(s, c, now) }
 	hasMajority := func(matches func(vote) bool) bool {
-		return s.Quorum(func(id mail.MemberID) bool {
-			v, ok := votes[id]
-			return ok && isCurrent(v) && matches(v)
-		})
+		agreeing := 0
+		for _, id := range s.Judges {
+			if v, ok := votes[id]; ok && isCurrent(v) && matches(v) {
+				agreeing++
+			}
+		}
+		return agreeing > len(s.Judges)/2
 	}
 	// The time since the last report does not count: the copy may have changed.
 	isLong := func(v vote) bool { return v.received.Sub(v.since) >= s.FailoverAfter }

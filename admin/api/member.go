@@ -35,12 +35,14 @@ type MemberInfo struct {
 	ID                mail.MemberID   `json:"id"` // queue database ID, which identifies the member's data directory
 	Name              string          `json:"name"`
 	Site              string          `json:"site,omitempty"`
-	Address           string          `json:"address"`        // cluster address
-	SMTP              string          `json:"smtp,omitempty"` // address of the SMTP listener
-	Host              string          `json:"host,omitempty"` // name of its host
-	State             MemberState     `json:"state"`          // up, down, draining, drained, retired
-	Role              MemberRole      `json:"role"`           // leader, voter, non-voter
-	Since             mail.Time       `json:"since,omitzero"` // when the member went up or down last
+	Shard             int             `json:"shard,omitempty"`   // from 1; the members of a shard store the same mail
+	Witness           bool            `json:"witness,omitempty"` // it has no shard, and stands in for missing members
+	Address           string          `json:"address"`           // cluster address
+	SMTP              string          `json:"smtp,omitempty"`    // address of the SMTP listener
+	Host              string          `json:"host,omitempty"`    // name of its host
+	State             MemberState     `json:"state"`             // up, down, draining, drained, retired
+	Role              MemberRole      `json:"role"`              // leader, voter, non-voter
+	Since             mail.Time       `json:"since,omitzero"`    // when the member went up or down last
 	Joined            mail.Time       `json:"joined,omitzero"`
 	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address from which the member joined
 	InvitedBy         string          `json:"invited_by,omitempty"`         // operator who created its token
@@ -124,6 +126,8 @@ type TokenOrder struct {
 	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
 	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
+	Shard    int           `json:"shard,omitempty"`    // shard of the new member, from 1; required if the boundary has several
+	Witness  bool          `json:"witness,omitempty"`  // the new member is a witness, which has no shard
 }
 
 // Token is the reply with a new token. The token is not stored, so it cannot be shown

@@ -47,6 +47,8 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			ID:                m.ID,
 			Name:              m.Name,
 			Site:              m.Site,
+			Shard:             m.ShardNumber(),
+			Witness:           m.Witness,
 			Address:           m.Addr,
 			SMTP:              m.SMTP,
 			Host:              m.Host,

@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"mailraft/cluster"
@@ -21,11 +22,12 @@ type Term struct {
 	state  State
 	member string // name of the leader, recorded with its changes
 	term   uint64
+	began  time.Duration // boot time
 }
 
 // NewTerm returns the Term of a leader. In a later term its commands are refused.
 func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
-	return &Term{node: n, state: s, member: member, term: term}
+	return &Term{node: n, state: s, member: member, term: term, began: n.Boot()}
 }
 
 // propose returns an error if the state machine refuses the command.
@@ -51,11 +53,30 @@ func (t *Term) State() resubmit.State {
 	defer v.Close()
 	s := v.Settings()
 	now, _ := t.node.Time()
-	state := resubmit.State{Now: now, FailoverAfter: s.Params.FailoverAfter, Quorum: s.Boundary.Quorum}
+	state := resubmit.State{Now: now, FailoverAfter: s.Params.FailoverAfter}
+	state.Judges = findJudges(s, t.node.Heartbeats(), t.began, t.node.Boot())
 	for d := range v.Databases() {
 		state.Databases = append(state.Databases, databaseOf(v, d, now))
 	}
 	return state
+}
+
+// findJudges returns the members whose checks decide whether a copy is healthy: the running voters, except for
+// witnesses, which check nothing. If a member dies together with its mailbox server, the other member of a pair must
+// be able to decide alone. A takeover may be hours away, so a member also stops counting when it has been silent for
+// failover-after. That time begins anew with each term, so that the first member to report does not decide alone.
+func findJudges(s *tables.Settings, beats []cluster.Heartbeat, termBegan, now time.Duration) (judges []mail.MemberID) {
+	for _, m := range s.Members {
+		heard := termBegan
+		if i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == m.ID }); i >= 0 {
+			heard = max(heard, beats[i].At)
+		}
+		isRunning := m.Up && now-heard < max(s.Params.FailoverAfter, cluster.LeaseMax)
+		if isRunning && s.Voter(m.ID) && !m.Witness {
+			judges = append(judges, m.ID)
+		}
+	}
+	return judges
 }
 
 // automaticTime is how far back automatic failovers are counted. Package resubmit waits longer

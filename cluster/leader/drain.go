@@ -101,10 +101,10 @@ func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 }
 
 // yield makes another member the leader while this one is drained or removed, so that it can be
-// stopped at any moment. If no other member can lead, this one continues.
+// stopped at any moment. A witness yields too, because it may be small and far away. If no other member can lead, this one continues.
 func (d *Duties) yield(context.Context, uint64) error {
 	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
-		return m.ID == d.node.ID() && (m.Draining || m.Retired != 0)
+		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.Retired != 0)
 	})
 	if !mustYield {
 		return nil

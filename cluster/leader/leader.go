@@ -63,7 +63,8 @@ type Duties struct {
 	undecided     []mail.MemberID                 // members whose MemberDown has an unknown result
 	downSince     map[mail.MemberID]time.Duration // when this term declared the member down
 	passes        map[mail.MemberID]pass          // over all messages, to empty a drained or retired member
-	change        voterChange
+	drainedAt     map[departure]uint64            // the last log index when this term first saw the member drained
+	pauseUntil    time.Duration                   // boot time before which no change of the members is tried
 }
 
 // New returns the duties of a node. Register Run with Node.OnLeader.
@@ -78,6 +79,7 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 		state:     d.state,
 		log:       d.log,
 		joinedAt:  map[mail.MemberID]uint64{},
+		drainedAt: map[departure]uint64{},
 		downSince: map[mail.MemberID]time.Duration{},
 		passes:    map[mail.MemberID]pass{},
 	}

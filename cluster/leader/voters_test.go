@@ -1,35 +1,88 @@
 package leader
 
 import (
+	"slices"
 	"testing"
+	"time"
 
 	"mailraft/cluster"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
-// Voters may change only if a majority of the new ones has the content of all messages. Content
-// that only the Safety Net needs counts too, because the old voters may be removed afterwards.
-func TestMajorityComplete(t *testing.T) {
+// withVoters returns the settings of a boundary in which all these members vote.
+func withVoters(members ...tables.Member) *tables.Settings {
+	s := &tables.Settings{Members: members}
+	for _, m := range members {
+		s.Boundary.Voters = append(s.Boundary.Voters, m.ID)
+	}
+	return s
+}
+
+// Content that only the Safety Net needs counts too, because the leaving member may have one of its two copies.
+func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 	const index = 100
-	complete := func(id mail.MemberID) cluster.Heartbeat {
-		return cluster.Heartbeat{Member: id, Complete: index, Active: index}
+	complete := func(ids ...mail.MemberID) (beats []cluster.Heartbeat) {
+		for _, id := range ids {
+			beats = append(beats, cluster.Heartbeat{Member: id, Complete: index, Active: index})
+		}
+		return beats
 	}
 	onlyActive := cluster.Heartbeat{Member: 2, Complete: index - 1, Active: index}
 	stalled := cluster.Heartbeat{Member: 2, Complete: index, Active: index, Stalled: true}
+	m1, m2, m3 := tables.Member{ID: 1}, tables.Member{ID: 2}, tables.Member{ID: 3}
+	other4, other5 := tables.Member{ID: 4, Shard: 1}, tables.Member{ID: 5, Shard: 1}
+	witness := tables.Member{ID: 6, Witness: true}
+	draining, drained := tables.Member{ID: 1, Draining: true}, tables.Member{ID: 1, Draining: true, Drained: 1}
+	for _, c := range []struct {
+		name      string
+		remaining *tables.Settings
+		beats     []cluster.Heartbeat
+		want      bool
+	}{
+		{"both are complete", withVoters(m1, m2), complete(1, 2), true},
+		{"two of three are complete", withVoters(m1, m2, m3), complete(1, 2), true},
+		{"one of two is complete", withVoters(m1, m2), complete(1), false},
+		{"one has only active content", withVoters(m1, m2, m3), append(complete(1), onlyActive), false},
+		{"one is stalled", withVoters(m1, m2, m3), append(complete(1), stalled), false},
+		{"one is no voter", withVoters(m1, m2, m3), complete(1, 4), false},
+		{"a witness has none of the mail", withVoters(m1, m2, witness), complete(1, 6), false},
+		{"the last member of the shard is complete", withVoters(m1, witness), complete(1), true},
+		{"another shard has none of the mail", withVoters(m1, m2, other4, other5), complete(1, 4, 5), false},
+		{"another shard may need the leaving member as a stand-in", withVoters(m1, m2, other4, other5), complete(1, 2, 4), false},
+		{"a shard that is removed still has mail", withVoters(draining, other4, other5), complete(1, 4, 5), false},
+		{"a shard that is removed is empty", withVoters(drained, other4, other5), complete(4, 5), true},
+	} {
+		if got := isMailSafe(c.remaining, &tables.Member{ID: 9}, c.beats, index); got != c.want {
+			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyRunningMembersWithoutTheWitnessJudgeCopies(t *testing.T) {
+	const now = time.Hour
+	m1, m2 := tables.Member{ID: 1, Up: true}, tables.Member{ID: 2, Up: true}
+	witness := tables.Member{ID: 3, Up: true, Witness: true}
+	heard := func(m1Ago time.Duration) []cluster.Heartbeat {
+		return []cluster.Heartbeat{{Member: 1, At: now - m1Ago}, {Member: 2, At: now}, {Member: 3, At: now}}
+	}
 	for _, c := range []struct {
 		name    string
-		reports []cluster.Heartbeat
-		voters  []mail.MemberID
-		want    bool
+		first   tables.Member
+		beats   []cluster.Heartbeat
+		termAge time.Duration
+		want    []mail.MemberID
 	}{
-		{"all", []cluster.Heartbeat{complete(1), complete(2)}, []mail.MemberID{1, 2}, true},
-		{"two of three", []cluster.Heartbeat{complete(1), complete(2)}, []mail.MemberID{1, 2, 3}, true},
-		{"half", []cluster.Heartbeat{complete(1)}, []mail.MemberID{1, 2}, false},
-		{"one has only active content", []cluster.Heartbeat{complete(1), onlyActive}, []mail.MemberID{1, 2, 3}, false},
-		{"one is stalled", []cluster.Heartbeat{complete(1), stalled}, []mail.MemberID{1, 2, 3}, false},
-		{"one is no voter", []cluster.Heartbeat{complete(1), complete(4)}, []mail.MemberID{1, 2, 3}, false},
+		{"all run", m1, heard(0), time.Minute, []mail.MemberID{1, 2}},
+		{"one is down", tables.Member{ID: 1}, heard(0), time.Minute, []mail.MemberID{2}},
+		{"one is briefly silent", m1, heard(20 * time.Second), time.Minute, []mail.MemberID{1, 2}},
+		{"one is silent for failover-after", m1, heard(30 * time.Second), time.Minute, []mail.MemberID{2}},
+		{"one has not reported to a new leader", m1, heard(0)[1:], time.Second, []mail.MemberID{1, 2}},
+		{"one has never reported to this leader", m1, heard(0)[1:], time.Minute, []mail.MemberID{2}},
 	} {
-		if got := majorityComplete(c.reports, c.voters, index); got != c.want {
+		s := withVoters(c.first, m2, witness)
+		s.Params.FailoverAfter = 30 * time.Second
+		if got := findJudges(s, c.beats, now-c.termAge, now); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}

@@ -105,6 +105,8 @@ func boundaryTokenCommand() *cli.Command {
 				Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
 					"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)",
 			},
+			&cli.IntFlag{Name: "shard", DefaultText: "1", Usage: "shard `N` of the new member; required if there are several"},
+			boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
 			&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
 			&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
 		),
@@ -121,6 +123,8 @@ func createToken(s *session) error {
 		Order:    s.newOrder(),
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
+		Shard:    s.Int("shard"),
+		Witness:  s.Bool("witness"),
 		Uses:     s.Int("uses"),
 		Lifetime: mail.Duration(life.Milliseconds()),
 	})

@@ -19,6 +19,7 @@ func boundaryInitCommand() *cli.Command {
 		Usage:       "create a boundary with this host as its first member",
 		Description: setupDescription,
 		Flags: append(setupFlags(), &cli.StringFlag{Name: "name", Value: "mailraft", Usage: "`NAME` of the boundary"},
+			boolFlag("with-witness", "invite one member and a witness, instead of two members"),
 			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated")),
 		Action: expect(noArguments, initBoundary),
 	}
@@ -46,7 +47,7 @@ func initBoundary(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(c.App.Writer, "boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members:\n\n  mailraft --socket %s boundary token --uses 2\n",
+		fmt.Fprintf(c.App.Writer, "boundary %s (%s) was created with the member %s (queue database id %s).\nStart the member:\n\n  %s\n\nthen create a token for the other members; for a witness, add --witness:\n\n  mailraft --socket %s boundary token --uses 2\n",
 			c.String("name"), id.Boundary, id.Name, id.ID, startCommand(c.String("config")), s.cfg.Socket)
 		return nil
 	})
@@ -69,13 +70,25 @@ func (s *setup) inviteMembers() error {
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}
-	var t api.Token
-	order := api.TokenOrder{Order: api.Order{By: currentUser()}, Uses: 2}
-	if err := client.Post(s.Context.Context, apiPath("tokens"), nil, order, &t); err != nil {
-		return fmt.Errorf("the boundary was created, but not the token for the other members; run \"mailraft boundary token --uses 2\": %w", err)
+	invitations := []invitation{{hosts: "the two other hosts", order: api.TokenOrder{Uses: 2}}}
+	if s.Bool("with-witness") {
+		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
 	}
 	s.printMembership(st)
-	fmt.Fprintf(s.App.Writer, "Run this command on the two other hosts. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n",
-		mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
+	for _, invited := range invitations {
+		var t api.Token
+		invited.order.By = currentUser()
+		if err := client.Post(s.Context.Context, apiPath("tokens"), nil, invited.order, &t); err != nil {
+			return fmt.Errorf("the boundary was created, but not the token for %s; repeat this command: %w", invited.hosts, err)
+		}
+		fmt.Fprintf(s.App.Writer, "Run this command on %s. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n\n",
+			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
+	}
 	return nil
+}
+
+// invitation is a token that "boundary init" prints.
+type invitation struct {
+	hosts string // the hosts that need the token, for the operator
+	order api.TokenOrder
 }

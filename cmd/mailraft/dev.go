@@ -28,7 +28,9 @@ func devCommand() *cli.Command {
 			"Maildirs in DIR/mail. If you start it again with the same DIR, it continues with the old data.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` for data, mail and logs"},
-			&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members: 1, 3 or 5"},
+			&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
+			&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided"},
+			boolFlag("witness", "run a witness too"),
 			boolFlag("front-end", "run a front end too, on the port after those of the members"),
 			&cli.IntFlag{
 				Name:  "smtp-port",
@@ -43,9 +45,9 @@ func devCommand() *cli.Command {
 }
 
 func runDev(c *cli.Context) error {
-	n := c.Int("members")
-	if n != 1 && n != 3 && n != 5 {
-		return usageError("--members %d: want 1, 3 or 5", n)
+	n, shards := c.Int("members"), c.Int("shards")
+	if shards < 1 || n < shards || n%shards != 0 {
+		return usageError("--members %d: want a multiple of the number of shards, %d", n, shards)
 	}
 	dir, err := filepath.Abs(c.String("dir"))
 	if err != nil {
@@ -59,6 +61,8 @@ func runDev(c *cli.Context) error {
 		Exe:      exe,
 		Dir:      dir,
 		Members:  n,
+		Shards:   shards,
+		Witness:  c.Bool("witness"),
 		SMTPPort: c.Int("smtp-port"),
 		Domain:   c.String("domain"),
 		FrontEnd: c.Bool("front-end"),
@@ -98,6 +102,9 @@ func runDev(c *cli.Context) error {
 func describeDev(w io.Writer, d loopback.Description) error {
 	t := newTable(w, "member\tpid\tsmtp\thealth\tsocket")
 	addServer := func(name string, s loopback.ServerDescription) {
+		if s.Witness {
+			s.SMTP = "-"
+		}
 		t.addRow(name, formatInt(s.PID), s.SMTP, "http://"+s.HTTP+"/readyz", s.Socket)
 	}
 	for _, m := range d.Members {

@@ -43,8 +43,6 @@ const (
 	KindMessage       Kind = 19 // MessageChange: an operator changes messages
 	KindMark          Kind = 20 // Mark: hash the state at this entry
 	KindFound         Kind = 21 // Found: create the boundary
-	KindVotersChange  Kind = 22 // VotersChange: announce a change of the voters
-	KindVotersAbort   Kind = 23 // VotersAbort: cancel the announced change
 	KindMemberRemove  Kind = 24 // MemberRemove: remove a member for good
 	KindDrain         Kind = 25 // Drain: start or stop draining a member
 	KindHandOver      Kind = 26 // HandOver: a draining member gives messages to others

@@ -20,6 +20,9 @@ type TokenAdd struct {
 	By      string `cbor:"6,keyasint,omitempty"` // operator who has created it
 	Reason  string `cbor:"7,keyasint,omitempty"` // only for the events of the boundary
 	Revoke  bool   `cbor:"8,keyasint,omitempty"` // delete the token with this hash instead
+	// Shard and Witness are those of the new member. With Replace, they are taken from the replaced member instead.
+	Shard   tables.Shard `cbor:"9,keyasint,omitempty"`
+	Witness bool         `cbor:"10,keyasint,omitempty"`
 }
 
 // MemberAdd adds a member that has presented a token. The member is down until
@@ -85,20 +88,4 @@ type MemberRemove struct {
 	By     string        `cbor:"3,keyasint,omitempty"`
 	Reason string        `cbor:"4,keyasint,omitempty"`
 	Stolen bool          `cbor:"5,keyasint,omitempty"` // with Now: a thief has its disk
-}
-
-// VotersChange announces a new set of voters, with one voter more or less, before the
-// leader changes Raft's configuration. Until the new configuration or VotersAbort is
-// applied, each accepted message needs a majority of both sets. See
-// "Membership" in DESIGN.md of package fsm.
-type VotersChange struct {
-	Voters      []mail.MemberID `cbor:"1,keyasint"`
-	ConfigIndex uint64          `cbor:"2,keyasint"` // index of the configuration to be changed
-}
-
-// VotersAbort cancels the announced change. Only the leader that would have changed
-// the configuration proposes it, and only if Raft's latest configuration is committed.
-type VotersAbort struct {
-	ChangeIndex uint64 `cbor:"1,keyasint"` // index of the VotersChange
-	Term        uint64 `cbor:"2,keyasint"`
 }

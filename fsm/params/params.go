@@ -196,7 +196,7 @@ var Parameters = []Parameter{
 		Default:     "3",
 		Doc:         "number of voters that a new boundary needs before it accepts mail",
 		Field:       func(p *Params) any { return &p.MinVoters },
-		limit:       intBetween(1, 7),
+		limit:       intBetween(1, 17),
 	},
 	{
 		Name:        "failover-after",

@@ -13,7 +13,7 @@ import (
 // This file decides whether a client gets 250 for its message. Before the command, the receiving member
 // (the primary server) has stored the bytes of the message, its content, and has sent them to other
 // members (the holders). Unless the parameters allow less, the message is accepted only if it can survive
-// the failure of the primary server: a majority of the voters has the content, and a holder becomes the
+// the failure of the primary server: enough voters have the content (CopiesNeeded), and a holder becomes the
 // shadow server, which takes over. The checks are repeated here, because members may have changed since
 // the upload.
 //
@@ -48,7 +48,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 // admission has the decisions about a submission that was admitted.
 type admission struct {
 	shadow mail.MemberID // zero: the message has no shadow server yet
-	lacks  tables.Risks  // fewer than a majority may have the content, if the parameters allow that
+	lacks  tables.Risks  // too few members may have the content, if the parameters allow that
 }
 
 // admitSubmission decides whether a submission can become a message, in the state at this
@@ -105,7 +105,7 @@ func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
 		return reply.UploadExpired.Reply()
 	case s.Content.NotAfter > t.Now().Add(notAfterMax): // the upload could outlive its stored answer
 		return reply.ClocksDiffer.Reply()
-	case primary == nil || !primary.InService() || !settings.Voter(s.Primary):
+	case primary == nil || !primary.CanDeliver() || !settings.Voter(s.Primary):
 		return reply.PrimaryNotAccepting.Reply()
 	case !slices.Contains(s.Holders, s.Primary):
 		return reply.PrimaryWithoutContent.Reply()
@@ -113,24 +113,19 @@ func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
 	return nil
 }
 
-// checkHolders refuses a submission unless a majority of the voters has its content. Other
-// members do not count, because only a majority of the voters has a member in common with
-// every other majority. If the parameters allow fewer copies, fewer is true instead.
+// checkHolders refuses a submission unless enough voters have its content. If the parameters
+// allow fewer copies, fewer is true instead.
 func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Reply) {
-	b := &t.Settings().Boundary
+	settings := t.Settings()
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
-	if b.Quorum(holds) {
+	if settings.HasCopies(settings.Member(s.Primary).Shard, holds) {
 		return false, nil
 	}
-	p := t.Params()
-	if !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	if p := &settings.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return true, nil
 	}
-	if held := tables.Count(b.Voters, holds); held <= len(b.Voters)/2 {
-		return false, reply.TooFewCopies.Reply(held, len(b.Voters))
-	}
-	// The voters are about to change, and a majority of the future voters lacks the content.
-	return false, reply.TooFewFutureCopies.Reply(tables.Count(b.NextVoters, holds), len(b.NextVoters))
+	voters := settings.Boundary.Voters
+	return false, reply.TooFewCopies.Reply(tables.Count(voters, holds), len(voters))
 }
 
 // findDrainedShadow returns a holder that is drained or being drained and can be the shadow server, or zero.
@@ -153,6 +148,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Fields, e.Overlay = s.Fields, s.Overlay
 	e.Primary, e.Shadow = s.Primary, a.shadow
 	e.Holders, e.Risks = s.Holders, a.lacks
+	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin = origin
 	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
 	NoteShadow(t, e.Message)

@@ -170,8 +170,10 @@ func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	if msg.Shadow != m.ID {
 		return
 	}
-	// A running shadow server stays until it has a successor, unless the content is lost anyway.
-	if !m.Up || findShadow(t, msg) != 0 || t.IsContentMissing(msg) {
+	// A running shadow server stays until it has a successor, unless the content is lost anyway, or no successor can
+	// ever come. In a shard of two, a deferred message would otherwise keep the drain open for days.
+	waitIsUseless := t.IsContentMissing(msg) || mustKeepAlone(t, msg, msg.Primary, m)
+	if !m.Up || waitIsUseless || findShadow(t, msg) != 0 {
 		replaceShadow(t, msg)
 	}
 }

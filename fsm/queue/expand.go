@@ -67,6 +67,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	piece.Trace, piece.Fields, piece.Overlay = e.Trace, e.Fields, e.Overlay
 	piece.Primary, piece.Shadow = e.Primary, e.Shadow
 	piece.Holders, piece.Risks, piece.ContentLost = e.Holders, e.Risks, e.ContentLost
+	piece.Shard = e.Shard
 	piece.Request, piece.Origin = e.Request, e.Origin
 	kind := tables.EventReceive
 	if piece.Request != 0 {

@@ -24,11 +24,12 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	// If only the Shadow Safety Net has the message, the shadow server must stay, and the primary server needs
 	// no content.
 	isShadowOnly := msg.Status == tables.StatusShadowOnly
+	isLost := t.IsContentMissing(msg) // then any member can wait for the content
+	hasContent := func(holder tables.Member) bool { return isLost || holder.Has(msg) }
 
 	// Replace m as the shadow server. If m is running, it first confirms with Discard that the message is finished.
 	if msg.Shadow == m.ID && (!m.Up || msg.Status != tables.StatusFinished) {
-		const needsContent = true
-		switch shadow := findHolder(t, msg, msg.Primary, needsContent); {
+		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
 			msg.Note(tables.Event{
@@ -37,7 +38,7 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 				Member: shadow,
 				Text:   "Shadow Safety Net, from " + m.ID.String(),
 			})
-		case !isShadowOnly && !canWaitForHolder(t, msg, m.ID): // the primary server keeps the message alone
+		case !isShadowOnly && mustKeepAlone(t, msg, msg.Primary, m):
 			msg.Shadow, msg.Status = 0, tables.StatusFinished
 		}
 	}
@@ -46,9 +47,11 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	}
 
 	// Replace m as the primary server. If no third member can ever do that, the shadow server takes its place.
-	primary := findHolder(t, msg, msg.Shadow, !isShadowOnly)
-	canPromoteShadow := !isShadowOnly && msg.Shadow != 0 && msg.Shadow != m.ID
-	if primary == 0 && canPromoteShadow && !canWaitForHolder(t, msg, m.ID) {
+	// A witness does neither, because it cannot send the message again.
+	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
+		return !holder.Witness && (isShadowOnly || hasContent(holder))
+	})
+	if primary == 0 && !isShadowOnly && mustKeepAlone(t, msg, msg.Shadow, m) {
 		primary = msg.Shadow
 		msg.Shadow, msg.Status = 0, tables.StatusFinished
 	}
@@ -69,21 +72,18 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	})
 }
 
-// findHolder returns a member that can be a holder beside the other one, or zero. If needsContent is true,
-// the member must have the content. If the content is lost, any member can wait for it.
-func findHolder(t *tables.Tx, msg *tables.Message, other mail.MemberID, needsContent bool) mail.MemberID {
-	needsContent = needsContent && !t.IsContentMissing(msg)
-	return chooseMember(t, other, msg.Content.ID, func(m tables.Member) bool { return !needsContent || m.Has(msg) })
-}
-
-// canWaitForHolder reports whether a third member exists that may become a holder later. It
-// may be down now, or lack the content.
-func canWaitForHolder(t *tables.Tx, msg *tables.Message, gone mail.MemberID) bool {
+// mustKeepAlone reports whether keeper becomes the only holder of a message, because the other holder goes and the
+// shard has no third member that may replace it later. A third member may be down now, or lack the content.
+//
+// A witness never keeps a message alone. Another stand-in does so only if the holder that goes is retired. Otherwise all
+// members of a shard could be drained and removed while its mail is on the single disk of the stand-in.
+func mustKeepAlone(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, gone *tables.Member) bool {
 	for m := range t.Members() {
-		isThird := m.ID != gone && m.ID != msg.Primary && m.ID != msg.Shadow
-		if isThird && m.Retired == 0 && !m.Draining {
-			return true
+		isThird := m.ID != gone.ID && m.ID != keeper
+		if isThird && m.InShard(msg.Shard) && m.Retired == 0 && !m.Draining {
+			return false
 		}
 	}
-	return false
+	k, ok := t.Member(keeper)
+	return ok && k.ID != gone.ID && !k.Witness && (k.InShard(msg.Shard) || gone.Retired != 0)
 }

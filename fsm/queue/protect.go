@@ -28,7 +28,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 			continue
 		}
 		before, _ := tables.Enc.Marshal(e.Message) // to write only messages that have changed
-		repairMessage(t, e.Message, b)
+		repairMessage(t, e.Message)
 		if after, _ := tables.Enc.Marshal(e.Message); !bytes.Equal(before, after) {
 			t.Save(e)
 			n++
@@ -46,9 +46,9 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 //  1. NoOwner: its primary server went down, and no running member had the content to take over. Either the
 //     primary server is back, or another member may have the content now.
 //  2. It has no shadow server. That is chosen only when it is settled which member is the primary server.
-//  3. FewerCopies: less than a majority had the content. Members fetch content by themselves, so this only checks
-//     whether a majority has it now.
-func repairMessage(t *tables.Tx, m *tables.Message, b tables.Boundary) {
+//  3. FewerCopies: too few members had the content. Members fetch content by themselves, so this only checks
+//     whether enough have it now.
+func repairMessage(t *tables.Tx, m *tables.Message) {
 	if m.Risks.NoOwner {
 		if owner, _ := t.Member(m.Primary); owner.Up {
 			m.Risks.NoOwner = false
@@ -63,7 +63,7 @@ func repairMessage(t *tables.Tx, m *tables.Message, b tables.Boundary) {
 		}
 	}
 	if m.Risks.FewerCopies {
-		m.Risks.FewerCopies = !b.Quorum(func(id mail.MemberID) bool {
+		m.Risks.FewerCopies = !t.Settings().HasCopies(m.Shard, func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)
 			return ok && mb.Has(m)
 		})

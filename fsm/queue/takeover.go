@@ -156,7 +156,7 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 // findPrimary returns the member that takes over an active message: its shadow server if
 // possible, otherwise any running member that has the content, or zero if there is none. A
 // shadow server that is being drained is the last choice, and only if the primary server is
-// down. If allowed is not empty, only these members qualify.
+// down. If allowed is not empty, only these members qualify. A witness never does.
 //
 // If the content is lost, a member that is drained or removed gives the message to any other
 // member, where it waits for its content.
@@ -165,7 +165,7 @@ func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []
 	needsNoContent := (owner.Draining || owner.Retired != 0) && t.IsContentMissing(m)
 	qualifies := func(mb tables.Member) bool {
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
-		return isAllowed && (needsNoContent || mb.Has(m))
+		return isAllowed && !mb.Witness && (needsNoContent || mb.Has(m))
 	}
 	shadow, ok := t.Member(m.Shadow)
 	shadowQualifies := ok && qualifies(shadow)
@@ -188,13 +188,11 @@ func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []
 }
 
 // DeleteRetired deletes the row of a removed member when nothing refers to it any more: no message,
-// and no present or announced configuration of Raft. It does nothing for other members.
+// and not the configuration of Raft. It does nothing for other members.
 func DeleteRetired(t *tables.Tx, m tables.Member) {
 	b, _ := t.Boundary()
-	for _, list := range [][]mail.MemberID{b.Voters, b.Learners, b.NextVoters} {
-		if slices.Contains(list, m.ID) {
-			return
-		}
+	if slices.Contains(b.Voters, m.ID) || slices.Contains(b.Learners, m.ID) {
+		return
 	}
 	if m.Retired != 0 && !m.Up && m.Phase == tables.PhaseDone {
 		t.DeleteMember(m.ID)

@@ -231,7 +231,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Request, e.Origin = r.ID, c.origin
 	e.Recategorized = c.resolvedAgain
 	e.Recipients = c.recipients
-	e.ContentLost = old.ContentLost
+	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
 	// The new message needs a member that delivers it, a standby, and the list of the members that have its content.
 	e.Primary = c.source.server
@@ -242,7 +242,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
-	e.Risks.FewerCopies = !s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
+	e.Risks.FewerCopies = !s.HasCopies(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
 	// The event needs no text: the row has the request and the original message.
 	e.Note(tables.Event{Kind: tables.EventResubmit, At: t.Now(), Member: e.Primary})

@@ -206,14 +206,14 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 		return slices.Contains(d.request.Unresponsive, mb.ID) || slices.Contains(d.silent, mb.ID)
 	}
 	for _, id := range preferred {
-		if mb := s.Member(id); mb != nil && mb.InService() && mb.Has(m) && !unresponsive(mb) {
+		if mb := s.Member(id); mb != nil && mb.CanDeliver() && mb.Has(m) && !unresponsive(mb) {
 			return id
 		}
 	}
 	var good, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.Retired != 0 || mb.Drained != 0 || !mb.Has(m): // cannot send the message at all
+		case !mb.Up || mb.Witness || mb.Retired != 0 || mb.Drained != 0 || !mb.Has(m): // cannot send the message at all
 		case mb.InService() && !unresponsive(mb):
 			good = append(good, mb.ID)
 		default:
@@ -234,15 +234,15 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 
 // missingContent returns the source of a message whose content no running member
 // has. The best hope is a member that is down and had the content, then any member
-// that is down, then a running member that may still fetch it. Without such a
-// member, or if the content was given up, the message is lost.
+// that is down, then a running member that may still fetch it. Only members that keep
+// the message count. Without such a member, or if the content was given up, the message is lost.
 func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
 	var downWithContent, down, up mail.MemberID // the first member of each kind
 	if !m.Lost() {
 		s := d.Settings()
 		for i := range s.Members {
 			switch mb := &s.Members[i]; {
-			case mb.Retired != 0:
+			case mb.Retired != 0 || !mb.Keeps(m):
 			case !mb.Up && mb.Has(m) && downWithContent == 0:
 				downWithContent = mb.ID
 			case !mb.Up && down == 0:

@@ -59,7 +59,7 @@ func isContentBack(t tables.Tables, r *tables.Request, w tables.RequestWait, s *
 	base := tables.WaitingKey(r.ID, w)
 	for k := range t.Scan(base, base.End()) {
 		m, ok := t.Message(tables.DeliveryOf(k).ID)
-		return !ok || slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.InService() && mb.Has(m) })
+		return !ok || slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(m) })
 	}
 	return true
 }

@@ -40,13 +40,7 @@ type Boundary struct {
 	// LongestSpan explains the parameter, and why its old value matters.
 	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
 	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
-	// NextVoters are the future voters. The leader announces them before it changes Raft's configuration, so that
-	// new mail is stored on a majority of them, too.
-	NextVoters []mail.MemberID `cbor:"18,keyasint,omitempty"`
-	// NextVotersIndex is the log index of the announcement. It is zero if the voters do not change.
-	NextVotersIndex uint64 `cbor:"19,keyasint,omitempty"`
-	NextVotersBase  uint64 `cbor:"20,keyasint,omitempty"` // log index of the configuration that will change
-	LastRequest     uint64 `cbor:"21,keyasint,omitempty"` // number of the last request to send delivered mail again
+	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // number of the last request to send delivered mail again
 	// QuorumReturned is when the quorum returned after an outage. From then on, no delivered mail expires
 	// until the mailbox databases are healthy again.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
@@ -95,20 +89,10 @@ func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
 	return b.GraceUntil
 }
 
-// Quorum reports whether a majority of the voters satisfies has. While the set of
-// voters changes, this must be true for the old and the new set.
-func (b *Boundary) Quorum(has func(mail.MemberID) bool) bool {
-	return majority(b.Voters, has) && (b.NextVotersIndex == 0 || majority(b.NextVoters, has))
-}
-
-func majority(voters []mail.MemberID, has func(mail.MemberID) bool) bool {
-	return Count(voters, has) > len(voters)/2
-}
-
 // Count returns how many members satisfy has.
-func Count(ids []mail.MemberID, has func(mail.MemberID) bool) (n int) {
-	for _, id := range ids {
-		if has(id) {
+func Count[M any](members []M, has func(M) bool) (n int) {
+	for _, m := range members {
+		if has(m) {
 			n++
 		}
 	}

@@ -21,6 +21,9 @@ type FormerMember struct {
 	Reason    string        `cbor:"9,keyasint,omitempty" json:"reason,omitempty"`
 	// The member was not drained, so its Safety Net was lost.
 	SafetyNetLost bool `cbor:"10,keyasint,omitempty" json:"safety_net_lost,omitempty"`
+	// A member that replaces this one inherits Shard and Witness.
+	Shard   Shard `cbor:"11,keyasint,omitempty" json:"-"`
+	Witness bool  `cbor:"12,keyasint,omitempty" json:"-"`
 }
 
 // How a member left the boundary.

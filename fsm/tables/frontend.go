@@ -101,6 +101,8 @@ type Token struct {
 	Uses    int           `cbor:"4,keyasint"`           // how often it can still be used
 	Replace mail.MemberID `cbor:"5,keyasint,omitempty"` // member that may join again with an empty disk
 	By      string        `cbor:"6,keyasint,omitempty"` // operator who has created it
+	Shard   Shard         `cbor:"7,keyasint,omitempty"` // of the new member
+	Witness bool          `cbor:"8,keyasint,omitempty"` // the new member is a witness
 }
 
 // ID returns a short name for the token, from which its secret cannot be computed.

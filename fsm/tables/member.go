@@ -2,7 +2,6 @@ package tables
 
 import (
 	"iter"
-	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -31,8 +30,8 @@ type Member struct {
 	Draining bool          `cbor:"9,keyasint,omitempty"`
 	Since    mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
 	Joined   mail.Time     `cbor:"11,keyasint,omitempty"`
-	// Complete is the log index up to which the member has the content of all messages, except for lost
-	// content.
+	// Complete is the log index up to which the member has the content of all messages that it keeps, except
+	// for lost content.
 	Complete       uint64 `cbor:"12,keyasint,omitempty"`
 	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover of its messages
 	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key that the phase has processed
@@ -64,24 +63,18 @@ type Member struct {
 	Key string `cbor:"33,keyasint,omitempty"`
 	// NewSecret opens the key of the CA from the last rotation. It is encrypted for Key.
 	NewSecret []byte `cbor:"34,keyasint,omitempty"`
+	// Shard and Witness say which mail the member stores; see shard.go. They come from its token, and never change.
+	Shard   Shard `cbor:"35,keyasint,omitempty"`
+	Witness bool  `cbor:"36,keyasint,omitempty"`
 }
 
 // InService reports whether the member can be given messages: it is up, and is not being
 // drained or removed.
 func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
 
-// Has reports whether the member has the content of a message. Either the message lists the member in Holders, or
-// the member has reported that it has all content up to the log entry that created the message. Such a report does
-// not cover content that was marked as lost. CompleteActive only counts while the message is active, because the
-// member need not have fetched the content of a finished message.
-func (m *Member) Has(msg *Message) bool {
-	if slices.Contains(msg.Holders, m.ID) {
-		return true
-	}
-	created := msg.ID.Index()
-	hasFetched := m.Complete >= created || msg.Active() && m.CompleteActive >= created
-	return hasFetched && !msg.ContentLost
-}
+// CanDeliver reports whether the member can become the primary server of a message. A witness never can, because
+// it does not connect to mailbox servers.
+func (m *Member) CanDeliver() bool { return m.InService() && !m.Witness }
 
 // Phase is the progress of the takeover from a member that is down.
 type Phase uint8

@@ -27,8 +27,9 @@ type Message struct {
 	Accepted mail.Time     `cbor:"6,keyasint,omitempty"`
 
 	// Servers, protection and delivery.
-	Primary mail.MemberID `cbor:"7,keyasint"`           // the owner: it delivers the message, or has done so
-	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"` // shadow server; zero: none
+	Primary mail.MemberID `cbor:"7,keyasint"`            // the owner: it delivers the message, or has done so
+	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"`  // shadow server; zero: none
+	Shard   Shard         `cbor:"30,keyasint,omitempty"` // of the member that accepted the content; a takeover does not change it
 	// Holders are known to have the content. Members that have it according to Member.Complete need not be
 	// listed.
 	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`

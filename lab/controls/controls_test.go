@@ -43,7 +43,7 @@ var controls = []control{
 	{build.Edit{File: "store/content/recover.go", Old: "off += int64(k - len(marker) + 1)", New: "off += int64(k)"},
 		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.Active >= index"},
-		[]string{"TestMajorityComplete"}, "content is lost when the old voters are removed"},
+		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",

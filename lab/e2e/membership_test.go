@@ -105,7 +105,7 @@ func TestGrowAndShrink(t *testing.T) {
 	for range 2 {
 		time.Sleep(2 * time.Second)
 		began := time.Now()
-		if _, err := b.Add(b.ctx); err != nil {
+		if _, err := b.Add(b.ctx, 1); err != nil {
 			t.Fatal(err)
 		}
 		b.eventually("the new member votes", func() error {

@@ -86,7 +86,7 @@ func (o *operator) isComplete() bool {
 			}
 			n++
 		}
-		if n != len(o.machines) || len(b.Voters) != n || b.NextVotersIndex != 0 {
+		if n != len(o.machines) || len(b.Voters) != n {
 			return
 		}
 		for m := range v.Messages(mail.ID{}) {

@@ -186,6 +186,8 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 		Replace: o.Replace,
 		By:      o.By,
 		Reason:  o.Reason,
+		Shard:   tables.ShardNumbered(max(o.Shard, 1)),
+		Witness: o.Witness,
 	}, nil
 }
 

@@ -37,7 +37,7 @@ func (h *Holders) Peers() []replica.Peer {
 	ps := make([]replica.Peer, 0, len(s.Members))
 	for _, p := range s.Members {
 		if p.ID != h.self && p.Retired == 0 {
-			voter := s.Voter(p.ID) || slices.Contains(s.Boundary.NextVoters, p.ID)
+			voter := s.Voter(p.ID)
 			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: voter})
 		}
 	}
@@ -52,7 +52,7 @@ func (h *Holders) Min(voters int) int {
 	if !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return 1
 	}
-	return voters/2 + 1
+	return h.state.Settings().CopiesNeeded(h.shard())
 }
 
 // Preferred reports whether the holders of a content are as good as
@@ -66,26 +66,32 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	}
 	inService := (*tables.Member).InService
 	atOtherSite := func(m *tables.Member) bool { return m.InService() && !s.SameSite(m, h.self) }
-	return isMajority(s, holders) && h.hasShadow(s, holders, inService) && h.hasShadow(s, holders, atOtherSite)
+	return h.hasCopies(s, holders) && h.hasShadow(s, holders, inService) && h.hasShadow(s, holders, atOtherSite)
 }
 
 // Enough reports whether the state machine accepts a message that the
-// holders have stored. They must be a majority, also of the new voters while the
-// voters change, and one of them must be able to be the shadow server. It returns
+// holders have stored. Min has already counted them, and one of them must be able to be the shadow server. It returns
 // true if the parameters require neither.
 func (h *Holders) Enough(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return true
 	}
-	// Min has already required a majority of the present voters.
-	votersAreChanging := s.Boundary.NextVotersIndex != 0
 	anyMember := func(*tables.Member) bool { return true }
-	return (!votersAreChanging || isMajority(s, holders)) && h.hasShadow(s, holders, anyMember)
+	return h.hasShadow(s, holders, anyMember)
 }
 
-func isMajority(s *tables.Settings, holders []mail.MemberID) bool {
-	return s.Boundary.Quorum(func(id mail.MemberID) bool { return slices.Contains(holders, id) })
+// hasCopies reports whether the holders are as many as the shard of this member needs.
+func (h *Holders) hasCopies(s *tables.Settings, holders []mail.MemberID) bool {
+	return s.HasCopies(h.shard(), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
+}
+
+// shard returns the shard of this member.
+func (h *Holders) shard() tables.Shard {
+	if self := h.state.Settings().Member(h.self); self != nil {
+		return self.Shard
+	}
+	return tables.FirstShard // the member has not applied its joining, and accepts no mail yet
 }
 
 // hasShadow reports whether a holder can be the shadow server of this member's

@@ -164,7 +164,7 @@ func (q *Queue) uploadError(err error) error {
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
 	// A majority has the content, but none of them can be the shadow server, which takes over if this member fails.
-	case errors.As(err, &few) && isMajority(q.State.Settings(), few.Holders):
+	case errors.As(err, &few) && NewHolders(q.Self, q.State).hasCopies(q.State.Settings(), few.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject the message for the same reason
 	case errors.Is(err, replica.ErrNoMajority):
 		return reply.NoMajority.Reply()

@@ -26,7 +26,9 @@ import (
 type Options struct {
 	Exe      string // path of the mailraft binary
 	Dir      string // absolute path of the directory for all data
-	Members  int
+	Members  int    // Members, Shards and Witness are those of Shape
+	Shards   int
+	Witness  bool
 	SMTPPort int               // port of the first member; 0 picks free ports
 	Domain   string            // accepted domain; every address in it is a mailbox in DB1
 	Params   map[string]string // settings of a new boundary
@@ -45,6 +47,11 @@ type Options struct {
 	Edit func(i int, text string) string
 }
 
+// Shape returns the shape with which the boundary begins.
+func (o Options) Shape() Shape {
+	return Shape{Members: o.Members, Shards: o.Shards, Witness: o.Witness}
+}
+
 // Boundary controls the running processes. It is not safe for concurrent use.
 type Boundary struct {
 	Options
@@ -54,7 +61,7 @@ type Boundary struct {
 
 // Member is the process of one member.
 type Member struct {
-	Name string
+	Place
 	Locations
 
 	exe     string   // path of the binary
@@ -131,15 +138,12 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 // join lets all members join that have no identity yet.
 func (b *Boundary) join(ctx context.Context) error {
 	first := b.Members[0]
-	if len(b.Members) == 1 {
-		return nil
-	}
-	token, err := b.CLI(ctx, "boundary", "token", "--uses", fmt.Sprint(len(b.Members)-1), "-o", "id")
-	if err != nil {
-		return err
-	}
 	for _, m := range b.Members[1:] {
 		if !m.hasIdentity() {
+			token, err := b.CLI(ctx, m.tokenCommand()...)
+			if err != nil {
+				return err
+			}
 			if err := b.joinThrough(ctx, first, token, "boundary", "join", "--config", m.Config); err != nil {
 				return err
 			}
@@ -166,13 +170,15 @@ func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 	return b.joinAndStart(ctx, m, token)
 }
 
-// Add adds a new member to the boundary and starts it.
-func (b *Boundary) Add(ctx context.Context) (*Member, error) {
-	m, err := b.createMember(len(b.Members))
+// Add adds a new member to a shard, which counts from 1, and starts the member.
+func (b *Boundary) Add(ctx context.Context, shard int) (*Member, error) {
+	witnesses := b.Shape().Size() - b.Options.Members
+	name := fmt.Sprintf("m%d", len(b.Members)-witnesses+1)
+	m, err := b.createMember(len(b.Members), Place{Name: name, Shard: shard})
 	if err != nil {
 		return nil, err
 	}
-	token, err := b.CLI(ctx, "boundary", "token", "-o", "id")
+	token, err := b.CLI(ctx, m.tokenCommand()...)
 	if err != nil {
 		return nil, err
 	}
@@ -298,7 +304,7 @@ func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 	return nil, errors.New("no member leads")
 }
 
-// Ready waits until every running member accepts mail.
+// Ready waits until every running member accepts mail, or votes if it is a witness.
 func (b *Boundary) Ready(ctx context.Context) error {
 	for _, m := range b.Members {
 		if !m.Running() {

@@ -18,8 +18,8 @@ type Description struct {
 
 // ServerDescription describes the process of a member or of the front end.
 type ServerDescription struct {
-	Name string `json:"name,omitempty"` // empty for the front end
-	PID  int    `json:"pid"`
+	Place     // empty for the front end
+	PID   int `json:"pid"`
 	Locations
 }
 
@@ -36,7 +36,7 @@ type Locations struct {
 func (b *Boundary) Describe(ctx context.Context) (Description, error) {
 	d := Description{Domain: b.Domain}
 	for _, m := range b.Members {
-		d.Members = append(d.Members, ServerDescription{Name: m.Name, PID: m.PID(), Locations: m.Locations})
+		d.Members = append(d.Members, ServerDescription{Place: m.Place, PID: m.PID(), Locations: m.Locations})
 	}
 	if f := b.FrontEnd; f != nil {
 		d.FrontEnd = &ServerDescription{PID: f.PID(), Locations: f.Locations}

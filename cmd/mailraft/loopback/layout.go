@@ -15,8 +15,8 @@ import (
 // createMembers writes the configuration file of each member, in the directories m1, m2 and so on. It starts no
 // process. If the directories exist from an earlier run, their data and ports are kept.
 func (b *Boundary) createMembers() error {
-	for i := range b.Options.Members {
-		m, err := b.createMember(i)
+	for i := range b.Shape().Size() {
+		m, err := b.createMember(i, b.Shape().Place(i))
 		if err != nil {
 			return err
 		}
@@ -30,8 +30,8 @@ func (b *Boundary) createMembers() error {
 }
 
 // createMember writes the configuration file of member i, counted from 0.
-func (b *Boundary) createMember(i int) (*Member, error) {
-	m := &Member{Name: fmt.Sprintf("m%d", i+1), exe: b.Exe}
+func (b *Boundary) createMember(i int, place Place) (*Member, error) {
+	m := &Member{Place: place, exe: b.Exe}
 	m.Dir = filepath.Join(b.Dir, m.Name)
 	m.Config = filepath.Join(m.Dir, "mailraft.toml")
 	m.Socket = socketPath(m.Dir)

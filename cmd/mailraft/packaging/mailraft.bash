@@ -35,8 +35,8 @@ declare -gA _mailraft_words=(
 	['mailraft boundary members']='--socket --addr --identity --output --help'
 	['mailraft boundary rates']='--last --socket --addr --identity --output --help'
 	['mailraft boundary events']='--kind --made-by --object --newer --older --after --limit --socket --addr --identity --output --help'
-	['mailraft boundary init']='--config --address --hostname --smtp-listen --name --set --help'
-	['mailraft boundary token']='--replace --role --uses --life --dry-run --reason --socket --addr --identity --output --help'
+	['mailraft boundary init']='--config --address --hostname --smtp-listen --name --with-witness --set --help'
+	['mailraft boundary token']='--replace --role --shard --witness --uses --life --dry-run --reason --socket --addr --identity --output --help'
 	['mailraft boundary tokens']='--socket --addr --identity --output --help'
 	['mailraft boundary revoke']='--dry-run --reason --socket --addr --identity --output --help'
 	['mailraft boundary join']='--config --address --hostname --smtp-listen --help'
@@ -138,7 +138,7 @@ declare -gA _mailraft_words=(
 	['mailraft user list']='--file --output --help'
 	['mailraft user test-password']='--file --help'
 	['mailraft demo']='--help'
-	['mailraft dev']='--dir --members --front-end --smtp-port --domain --output --help'
+	['mailraft dev']='--dir --members --shards --witness --front-end --smtp-port --domain --output --help'
 )
 
 # _mailraft does not run mailraft, because an unfinished command line must have no effect.

@@ -95,12 +95,7 @@ var (
 	TooFewCopies = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
 		Text: "message stored on only %d of %d members; try again",
-		When: "a majority of the voters did not have the content any more when the log entry was applied",
-	})
-	TooFewFutureCopies = define(Entry{
-		Code: 451, Enhanced: "4.4.0", At: Message,
-		Text: "message stored on only %d of %d future members; try again",
-		When: "the voters are being changed, and a majority of the new ones does not have the content",
+		When: "too few voters had the content when the log entry was applied",
 	})
 	PrimaryWithoutContent = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
