@@ -11,17 +11,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file ends an upload, and decides whether the message is safe enough to be accepted: a
-// majority of the voters must be holders, which means that they have synced the whole content.
+// This file ends an upload, and decides whether the message is safe enough to be accepted: enough
+// voters must be holders, which means that they have synced the whole content.
 //
 // Three functions of Config state the exact rule, in which this member always must be a holder:
 //
-//   - Need is the number of voters that must be holders, normally a majority.
+//   - Need is the number of voters that must be holders, normally a majority of the shard, and at least two.
 //   - Enough is a further condition for the holders, for example that one can take the message over.
 //   - Extra is only a wish, for example a holder at another site. The upload waits for it for ExtraWait at most.
 //
 // A peer is "streaming" if it got every frame and has not answered. It is "left out" if it missed a part, and can get
-// the content again. A peer that has "refused" is not asked again.
+// the content again. A peer that has "refused" is not asked again. A "spare" peer can still stand in (standin.go).
 
 // ErrNoMajority reports that too few voters have a content.
 var ErrNoMajority = errors.New("no majority of the voters has the content")
@@ -81,8 +81,8 @@ func (u *Upload) noMajority(cause error) error {
 	return e
 }
 
-// Close ends the content. It returns the holders as soon as a majority of the
-// current voters, including this member, has synced the content and confirmed its
+// Close ends the content. It returns the holders as soon as enough of the
+// current voters, including this member, have synced the content and confirmed its
 // size and checksum. notAfter is stored with every copy: after that time, the copy
 // may be deleted if no message refers to it.
 //
@@ -153,9 +153,9 @@ func (u *Upload) recordOwnCommit(err error) {
 	wake(u.wake)
 }
 
-// recheckTime is how often a complete majority is checked again while its holders do
-// not satisfy Config.Enough. That also depends on the replicated state, whose changes
-// do not wake the upload.
+// recheckTime is how often an upload is checked again while its holders do not satisfy
+// Config.Enough, or a stand-in is missing. Neither a change of the replicated state nor
+// a new connection wakes the upload.
 const recheckTime = time.Second
 
 // waitForMajority returns the holders when they are enough, or an error when they
@@ -193,7 +193,7 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 			hasMajority && v.streaming == 0: // Enough needs them
 			again.start(ctx, u)
 		}
-		if v.stored && hasMajority {
+		if v.stored && (hasMajority || again.u != nil) {
 			recheck = time.After(recheckTime)
 		}
 		select {
@@ -223,14 +223,11 @@ func (u *Upload) updateVoters(peers []Peer) {
 			u.targets[i].peer.Voter = p.Voter
 			continue
 		}
-		u.targets = append(u.targets, &target{
-			upload: u,
-			peer:   p,
-			link:   u.r.linkTo(p),
-			wake:   u.wake,
-			state:  leftOut,
-			err:    errNotConnected,
-		})
+		t := &target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake, state: leftOut, err: errNotConnected}
+		if p.Rank != OwnShard {
+			t.state = spare
+		}
+		u.targets = append(u.targets, t)
 	}
 }
 
@@ -239,7 +236,7 @@ type votes struct {
 	voters    int
 	confirmed int
 	streaming int  // voters that got every frame and have not answered yet
-	possible  int  // voters that may still confirm: those streaming and those left out
+	possible  int  // voters that may still confirm: those streaming, left out or spare
 	stored    bool // the own disk has synced the content
 	ownErr    error
 
@@ -267,7 +264,7 @@ func (u *Upload) countVotes() votes {
 		case streaming:
 			v.streaming++
 			v.possible++
-		case leftOut:
+		case leftOut, spare:
 			v.possible++
 		}
 	}

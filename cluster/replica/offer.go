@@ -7,13 +7,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file decides how fast an upload goes. A message needs only a majority of the voters, so one
+// This file decides how fast an upload goes. A message needs only a majority of its shard, so one
 // slow peer must not slow down all mail. But a peer that is left out must fetch the content later,
 // so an upload waits a short time even for a peer that it does not need: its grace (Config.Grace).
 //
 // Config.Need is how many voters must have the content, and Config.Enough is a further condition for which ones. Each
 // peer is a "target" of the upload. It is streaming while it has got every frame, left out after it has missed one,
-// and refused if it has answered that it will not store the content.
+// and refused if it has answered that it will not store the content. A stand-in is spare until it is needed.
 
 // offer queues a complete frame for every peer that takes part. A peer without room
 // in its queue is handled as follows:
@@ -110,7 +110,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 			}
 		case state == refused:
 			refusals++
-		case state == leftOut && t.link.session() != nil:
+		case t.link.session() != nil: // it is left out or spare
 			reachable++
 		}
 	}

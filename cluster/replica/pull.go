@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,12 +127,13 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	}
 }
 
-// fetchFromPeers tries the peers in random order, connected ones first. It returns
+// fetchFromPeers tries the peers by rank and otherwise in random order, connected ones first. It returns
 // a Sink with the verified content, which the caller must commit. It sets
 // want.NotAfter if that is zero.
 func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink, error) {
 	peers := slices.Clone(r.Peers())
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	slices.SortStableFunc(peers, func(a, b Peer) int { return cmp.Compare(a.Rank, b.Rank) })
 	var connected, others []*link
 	for _, p := range peers {
 		if l := r.linkTo(p); l.session() != nil {

@@ -20,6 +20,7 @@ type Peer struct {
 	Name  string
 	Addr  string // passed to Config.Dial
 	Voter bool
+	Rank  Rank
 }
 
 // Config configures a Replica. Sizes and times that are zero get the default
@@ -42,10 +43,12 @@ type Config struct {
 	Need func(voters int) int
 
 	// Enough is a further condition for the holders, for example that one of them can be the
-	// shadow server, which takes the message over if this member fails. While the voters are
-	// being changed, Peer.Voter is set for the old and the new ones, so Enough must also
-	// require a majority of each set. The default is no condition.
+	// shadow server, which takes the message over if this member fails. The default is no condition.
 	Enough func(holders []mail.MemberID) bool
+
+	// Suffice reports whether an upload to these voters needs no further stand-in (standin.go). It must be
+	// set if a peer is outside of the shard, and it must be false unless Need and Enough are met.
+	Suffice func(voters []mail.MemberID) bool
 
 	// Extra is a wish for the holders, for example that one is at another site.
 	// Upload.Close waits for it for at most ExtraWait after Need and Enough are met.

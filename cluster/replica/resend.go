@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 )
 
@@ -24,8 +25,8 @@ type resends struct {
 	running map[int]bool // by index in u.targets; guarded by u.mu
 }
 
-// start begins to send to every voter that was left out, unless that is running
-// already. It is called again after every change.
+// start begins to send to every voter that was left out, and to the stand-ins that are needed,
+// unless that is running already. It is called again after every change.
 func (rs *resends) start(ctx context.Context, u *Upload) {
 	if rs.u == nil {
 		rs.u, rs.running = u, map[int]bool{}
@@ -33,8 +34,10 @@ func (rs *resends) start(ctx context.Context, u *Upload) {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	standIns := u.chooseStandIns()
 	for i, t := range u.targets {
-		if t.peer.Voter && t.state == leftOut && !rs.running[i] {
+		isWanted := t.peer.Voter && t.state == leftOut || slices.Contains(standIns, t)
+		if isWanted && !rs.running[i] {
 			rs.running[i] = u.r.startTask(func() { rs.run(i) })
 		}
 	}

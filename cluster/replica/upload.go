@@ -11,8 +11,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Upload stores the content (the bytes) of one new message on a majority of the members. It
-// writes to the own disk and sends to all peers while the SMTP client is still sending, so that
+// Upload stores the content (the bytes) of one new message on enough members. It writes to the
+// own disk and sends to the peers of its shard while the SMTP client is still sending, so that
 // little is left to wait for at the end. A peer that is slow or away is left out, and fetches
 // the content later.
 //
@@ -64,6 +64,7 @@ const (
 	confirmed                    // the peer has synced the content; size and checksum match
 	leftOut                      // the peer missed a part, which can be sent again
 	refused                      // the peer has refused, and would refuse again
+	spare                        // the peer is outside of the shard, and was not asked to stand in
 )
 
 // Reasons why a peer does not have a content.
@@ -111,6 +112,9 @@ func (u *Upload) addTargets(peers []Peer) {
 	for i, p := range peers {
 		t := &all[i]
 		*t = target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake}
+		if p.Rank != OwnShard {
+			t.state, t.err = spare, errNotConnected
+		}
 		u.targets = append(u.targets, t)
 	}
 }
@@ -195,15 +199,30 @@ func (u *Upload) sendBuffer(ctx context.Context, timeout time.Duration) error {
 	return u.offer(ctx, b, timeout)
 }
 
-// joinSessions chooses the session for each peer. An upload never changes to a
-// later session, because the peer discards what it received when a connection
-// ends.
+// joinSessions chooses the session for each peer of the shard, and for the stand-ins that are
+// needed. An upload never changes to a later session, because the peer discards what it
+// received when a connection ends.
 func (u *Upload) joinSessions() {
 	for _, t := range u.targets {
-		t.sess = t.link.session()
-		if t.sess == nil || !t.sess.join(t) {
-			u.leaveOut(t, errNotConnected)
+		if t.peer.Rank == OwnShard {
+			u.joinSession(t)
 		}
+	}
+	u.mu.Lock()
+	standIns := u.chooseStandIns()
+	for _, t := range standIns {
+		t.state, t.err = streaming, nil
+	}
+	u.mu.Unlock()
+	for _, t := range standIns {
+		u.joinSession(t)
+	}
+}
+
+func (u *Upload) joinSession(t *target) {
+	t.sess = t.link.session()
+	if t.sess == nil || !t.sess.join(t) {
+		u.leaveOut(t, errNotConnected)
 	}
 }
 

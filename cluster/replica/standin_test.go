@@ -1,0 +1,182 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// newShardOfTwo returns the members a and b of one shard, followed by members with the given ranks. Only a uploads.
+func newShardOfTwo(t *testing.T, hook dialHook, suffice func([]mail.MemberID) bool, others ...Rank) *testCluster {
+	tc := newTestCluster(t, 2+len(others), hook, func(c *Config) {
+		c.Need = func(int) int { return 2 }
+		c.Suffice = suffice
+	})
+	tc.mu.Lock()
+	for i, rank := range others {
+		tc.peers[2+i].Rank = rank
+	}
+	tc.mu.Unlock()
+	time.Sleep(time.Second) // until the members are connected
+	return tc
+}
+
+func anyTwo(voters []mail.MemberID) bool { return len(voters) >= 2 }
+
+// storers returns the members that have a content after all frames have arrived.
+func (tc *testCluster) storers(id mail.ContentID) (members []mail.MemberID) {
+	synctest.Wait()
+	for i, d := range tc.disks {
+		if _, ok := d.Stat(id); ok {
+			members = append(members, mail.MemberID(i+1))
+		}
+	}
+	return members
+}
+
+func TestStandInStoresOnlyWhatTheShardCannot(t *testing.T) {
+	withMember4 := func(voters []mail.MemberID) bool { return slices.Contains(voters, 4) }
+	for _, c := range []struct {
+		name    string
+		away    []string
+		full    []int // indexes of disks
+		suffice func([]mail.MemberID) bool
+		want    []mail.MemberID // 3 is a member of another shard, and 4 the witness
+	}{
+		{name: "the shard is well", suffice: anyTwo, want: []mail.MemberID{1, 2}},
+		{name: "b is away", away: []string{"b"}, suffice: anyTwo, want: []mail.MemberID{1, 3}},
+		{name: "b is full", full: []int{1}, suffice: anyTwo, want: []mail.MemberID{1, 3}},
+		{name: "b and c are away", away: []string{"b", "c"}, suffice: anyTwo, want: []mail.MemberID{1, 4}},
+		{name: "b and c are full", full: []int{1, 2}, suffice: anyTwo, want: []mail.MemberID{1, 4}},
+		{name: "only the witness helps", suffice: withMember4, want: []mail.MemberID{1, 2, 4}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				tc := newShardOfTwo(t, unplug(c.away...), c.suffice, OtherShard, Witness)
+				for _, i := range c.full {
+					tc.disks[i].set(func() { tc.disks[i].full = true })
+				}
+				for _, size := range []int{100, 300_000} {
+					id, b := newID(), randomBytes(size)
+					if _, _, _, err := uploadContent(tc.replicas[0], id, b, 50_000); err != nil {
+						t.Fatal(err)
+					}
+					if got := tc.storers(id); !slices.Equal(got, c.want) {
+						t.Errorf("%d bytes are on the members %v, want %v", size, got, c.want)
+					}
+					tc.checkContent(id, b)
+				}
+			})
+		})
+	}
+}
+
+func TestStandInsShareTheLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newShardOfTwo(t, unplug("b"), anyTwo, OtherShard, OtherShard, OtherShard)
+		stored := map[mail.MemberID]int{}
+		for n := range byte(30) {
+			_, _, holders, err := uploadContent(tc.replicas[0], mail.ContentID{15: n}, []byte("text"), 100)
+			if err != nil {
+				t.Fatal(err)
+			}
+			stored[holders[1]]++
+		}
+		for _, id := range []mail.MemberID{3, 4, 5} {
+			if stored[id] != 10 {
+				t.Errorf("member %s has stored %d of 30 contents", id, stored[id])
+			}
+		}
+	})
+}
+
+// The content needs over a minute to reach the witness, and Close may take only 20 seconds.
+func TestSlowStandInGetsTheContentFromTheFirstByte(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := func(from, to string, c net.Conn) (net.Conn, error) {
+			return unplug("b")(from, to, &slowConn{c, 500 * time.Millisecond})
+		}
+		tc := newShardOfTwo(t, slow, anyTwo, Witness)
+		if _, _, _, err := uploadContent(tc.replicas[0], newID(), randomBytes(10<<20), 50_000); err != nil {
+			t.Fatal(err)
+		}
+		if n := tc.replicas[0].count.resends.Load(); n != 0 {
+			t.Errorf("the content was sent again %d times", n)
+		}
+	})
+}
+
+func TestStandInReplacesAPeerThatFreezesDuringTheUpload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		frozen := make(chan struct{})
+		tc := newShardOfTwo(t, func(_, to string, c net.Conn) (net.Conn, error) {
+			if to != "b" {
+				return c, nil
+			}
+			return &freezingConn{Conn: c, frozen: frozen}, nil
+		}, anyTwo, Witness)
+		id, half := newID(), randomBytes(2<<20)
+		u, err := tc.replicas[0].Begin(id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, before := u.Write(half)
+		close(frozen)
+		_, after := u.Write(half)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		_, holders, err := u.Close(ctx, 1000)
+		if err := errors.Join(before, after, err); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(holders, []mail.MemberID{1, 3}) {
+			t.Errorf("the holders are %v", holders)
+		}
+		tc.checkContent(id, bytes.Repeat(half, 2))
+	})
+}
+
+func TestUploadUsesAStandInThatConnectsLate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newShardOfTwo(t, unplug("b", "c"), anyTwo, Witness)
+		time.AfterFunc(2*time.Second, func() { tc.net.setHook(unplug("b")) })
+		if _, _, _, err := uploadContent(tc.replicas[0], newID(), randomBytes(100), 100); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestPullAsksTheOwnShardFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := func(voters []mail.MemberID) bool { return len(voters) == 3 }
+		tc := newShardOfTwo(t, nil, all, Witness)
+		var contents []mail.Content
+		for range 20 {
+			c, _, _, err := uploadContent(tc.replicas[0], newID(), randomBytes(100), 100)
+			if err != nil {
+				t.Fatal(err)
+			}
+			contents = append(contents, c)
+		}
+		synctest.Wait()
+		tc.disks[0].set(func() { clear(tc.disks[0].contents) })
+		tc.net.setHook(func(_, to string, c net.Conn) (net.Conn, error) {
+			if to == "c" {
+				t.Error("the witness was asked")
+			}
+			return c, nil
+		})
+		for _, c := range contents {
+			if err := tc.replicas[0].Pull(t.Context(), c); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
