@@ -11,7 +11,7 @@ import (
 )
 
 // This file fetches content (the bytes of messages) that this member lacks from other members, so
-// that each member can take over any message. Content of undelivered messages comes first and at
+// that each member can take over any message of its shard. Content of undelivered messages comes first and at
 // full speed. Content of delivered messages is fetched at a limited rate, so that new mail does
 // not suffer. A fetch that fails is repeated after a growing pause.
 //

@@ -1,6 +1,7 @@
 // Package repair keeps the content on one member complete and intact. A content is the
-// bytes of a message. It is not in the Raft log, and mail is accepted as soon as a majority
-// has it, so a member that was slow or away lacks some.
+// bytes of a message. It is not in the Raft log, and mail is accepted as soon as enough members
+// have it, so a member that was slow or away lacks some. A member keeps the content of its own
+// shard, and the content for which it has stood in (tables.Member.Keeps).
 //
 // The package finds content that the member should have but does not, and fetches it from other
 // members. It regularly checks all stored content, and replaces damaged copies. If
@@ -91,7 +92,7 @@ type Repairer struct {
 	proposer Proposer
 	spawn    func(func())
 
-	completeTo       atomic.Uint64 // the content of all messages is here up to this index
+	completeTo       atomic.Uint64 // the content of all messages that this member keeps is here up to this index
 	activeCompleteTo atomic.Uint64 // the same for active messages, which are still to be delivered
 	rescan           atomic.Bool   // the next scan must begin again with all messages
 	checked          atomic.Int64  // messages checked since the start
@@ -139,7 +140,7 @@ func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 func (r *Repairer) Checked() int64 { return r.checked.Load() }
 
 // Complete returns the log index up to which this member has the content of all
-// messages, and the index up to which it has the content of active messages.
+// messages that it keeps, and the index up to which it has that of the active ones.
 func (r *Repairer) Complete() (all, active uint64) {
 	all = r.completeTo.Load()
 	return all, max(all, r.activeCompleteTo.Load())
@@ -166,6 +167,16 @@ func (r *Repairer) Refetch(err error) {
 // state is too old to be used: it lists members that may have been removed, and content
 // that may have been deleted.
 func (r *Repairer) isInState() bool { return r.State.Settings().Member(r.Self) != nil }
+
+// keeps reports whether this member must store a content.
+func (r *Repairer) keeps(p tables.Placement) bool {
+	self := r.State.Settings().Member(r.Self)
+	return self != nil && p.KeptBy(self)
+}
+
+func placementOf(m *tables.Message) tables.Placement {
+	return tables.Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
+}
 
 // sleep waits for d. It returns false if the member stops first.
 func (r *Repairer) sleep(d time.Duration) bool { return cluster.Sleep(r.ctx, d) }

@@ -34,7 +34,8 @@ type disk struct {
 	fs vfs.FS
 }
 
-func newDisk(t *testing.T, messages int) disk {
+// newDisk returns a disk. change may alter each message; n counts the messages from zero.
+func newDisk(t *testing.T, messages int, change ...func(n int, m *tables.Message)) disk {
 	t.Helper()
 	d := disk{t, vfs.NewMem()}
 	db := d.openState()
@@ -46,6 +47,9 @@ func newDisk(t *testing.T, messages int) disk {
 		text := body(contentID(n))
 		m := tx.Create(mail.Content{ID: contentID(n), Size: int64(len(text)), Sum: xxhash.Sum64(text)})
 		m.Primary, m.Finished, m.Status = self, tx.At.Time, tables.StatusFinished
+		for _, f := range change {
+			f(n, m.Message)
+		}
 		tx.Save(m)
 	}
 	tx.Put(tables.AppliedKey, tx.At)

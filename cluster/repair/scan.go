@@ -122,7 +122,7 @@ func (r *Repairer) addBacklog() {
 }
 
 // hasAllContent reports whether this member has all content that the state refers to,
-// as after most restarts. This takes a tenth of the time of checking each message.
+// as after most restarts if there is one shard. This takes a tenth of the time of checking each message.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	n := 0
 	contents := r.Content.Lookup()
@@ -141,6 +141,11 @@ func (r *Repairer) hasAllContent(v *tables.View) bool {
 
 // runScan scans for missing content until the member stops.
 func (r *Repairer) runScan() {
+	for !r.isInState() { // until then, this member does not know its shard
+		if !r.sleep(scanEvery) {
+			return
+		}
+	}
 	r.loadProgress()
 	for r.sleep(scanEvery) {
 		for r.scanSome() && r.ctx.Err() == nil {
@@ -241,10 +246,13 @@ func (r *Repairer) scanBacklog() (more bool) {
 	return len(r.scan.backlog) > 0 && !r.isFull(queuedMax)
 }
 
-// findMissing returns the content of a message if this member lacks it, and nil
+// findMissing returns the content of a message if this member keeps it but lacks it, and nil
 // otherwise. It also returns nil if the content is marked as lost; see checkLost.
-func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail.ID, c mail.Content) *missingContent {
+func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
 	r.checked.Add(1)
+	if !r.keeps(c) {
+		return nil
+	}
 	if _, ok := contents.Stat(c.ID); ok {
 		return nil
 	}
@@ -252,7 +260,7 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	if !ok || m.ContentLost {
 		return nil
 	}
-	return &missingContent{content: c, message: id, active: m.Active(), copies: len(m.Holders)}
+	return &missingContent{content: c.Content, message: id, active: m.Active(), copies: len(m.Holders)}
 }
 
 // addMissing adds contents to the queues, and sorts the queue of finished messages:

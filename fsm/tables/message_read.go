@@ -134,26 +134,37 @@ func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked
 // too few copies, or an owner that is down.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabNeed)) }
 
+// Placement is the part of a message that says which members must store its content. The field numbers are those
+// of Message.
+type Placement struct {
+	mail.Content `cbor:"2,keyasint"`
+	Holders      []mail.MemberID `cbor:"12,keyasint"`
+	Shard        Shard           `cbor:"30,keyasint"`
+}
+
+// KeptBy is Member.Keeps for a message of which only the placement was read.
+func (p Placement) KeptBy(m *Member) bool {
+	return m.Keeps(&Message{Shard: p.Shard, Holders: p.Holders})
+}
+
 // MessageContents iterates over the contents of the messages with IDs of at least
 // from. It decodes no other part of the rows.
-func (t Tables) MessageContents(from mail.ID) iter.Seq2[mail.ID, mail.Content] {
+func (t Tables) MessageContents(from mail.ID) iter.Seq2[mail.ID, Placement] {
 	return t.decodeContents(t.Scan(Tab(TabMessage).Id(from), Tab(TabMessage).End()))
 }
 
 // MessageContentsBack is like MessageContents for IDs in [low, high), in descending
 // order.
-func (t Tables) MessageContentsBack(low, high mail.ID) iter.Seq2[mail.ID, mail.Content] {
+func (t Tables) MessageContentsBack(low, high mail.ID) iter.Seq2[mail.ID, Placement] {
 	return t.decodeContents(t.ScanBack(Tab(TabMessage).Id(low), Tab(TabMessage).Id(high)))
 }
 
-func (t Tables) decodeContents(rows iter.Seq2[[]byte, []byte]) iter.Seq2[mail.ID, mail.Content] {
-	return func(yield func(mail.ID, mail.Content) bool) {
+func (t Tables) decodeContents(rows iter.Seq2[[]byte, []byte]) iter.Seq2[mail.ID, Placement] {
+	return func(yield func(mail.ID, Placement) bool) {
 		for k, b := range rows {
-			var row struct {
-				Content mail.Content `cbor:"2,keyasint"` // field number as in Message
-			}
-			t.Decode(k, b, &row)
-			if !yield(LastID(k), row.Content) {
+			var p Placement
+			t.Decode(k, b, &p)
+			if !yield(LastID(k), p) {
 				return
 			}
 		}

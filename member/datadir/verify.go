@@ -37,7 +37,8 @@ const (
 type verifier struct {
 	dir      string
 	out      io.Writer
-	problems int // number of problems found
+	problems int           // number of problems found
+	member   mail.MemberID // set by checkIdentity
 }
 
 // reportDamage prints and counts a problem.
@@ -92,10 +93,11 @@ func (v *verifier) checkIdentity() {
 		v.reportDamage("identity", err)
 		return
 	}
+	v.member = id.ID
 	v.printf("identity  member %s, queue database id %s, started %d times", id.Name, id.ID, id.Starts)
 }
 
-// checkState checks the state tables. It returns the contents that messages need, and
+// checkState checks the state tables. It returns the contents that this member keeps, and
 // the last log entry that was applied.
 func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied) {
 	wanted = map[mail.ContentID]bool{}
@@ -115,8 +117,11 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	defer view.Close()
 	applied = view.Tables.Applied()
 	messages := view.Verify(bad)
-	for c := range view.Contents(mail.ContentID{}) {
-		wanted[c.ID] = true
+	self, _ := view.Member(v.member)
+	for _, c := range view.MessageContents(mail.ID{}) {
+		if c.KeptBy(&self) {
+			wanted[c.ID] = true
+		}
 	}
 	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents",
 		applied.Index, applied.Term, messages, len(wanted))

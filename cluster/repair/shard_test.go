@@ -1,0 +1,106 @@
+package repair
+
+import (
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+const otherShard = tables.FirstShard + 1
+
+// inTwoShards puts the messages 0 and 1 into the first shard, and the later ones into another. This member has stood
+// in for message 2.
+func inTwoShards(n int, m *tables.Message) {
+	if n >= 2 {
+		m.Shard = otherShard
+	}
+	if n == 2 {
+		m.Holders = []mail.MemberID{self}
+	}
+}
+
+// withRow is a state in which the row of this member is the given one, or missing.
+type withRow struct {
+	State
+	row atomic.Pointer[tables.Member]
+}
+
+func (s *withRow) Settings() *tables.Settings {
+	if row := s.row.Load(); row != nil {
+		return &tables.Settings{Members: []tables.Member{*row}}
+	}
+	return &tables.Settings{}
+}
+
+// listStored returns the numbers of those of the first messages whose content is on the disk.
+func listStored(r *Repairer, messages int) (stored []int) {
+	for n := range messages {
+		if _, ok := r.Content.Stat(contentID(n)); ok {
+			stored = append(stored, n)
+		}
+	}
+	return stored
+}
+
+func TestNewMemberScansWhenItKnowsItsShard(t *testing.T) {
+	for name, c := range map[string]struct {
+		row  tables.Member
+		want []int
+	}{
+		"first shard": {row: tables.Member{ID: self}, want: []int{0, 1, 2}},
+		"other shard": {row: tables.Member{ID: self, Shard: otherShard}, want: []int{2, 3, 4}},
+		"witness":     {row: tables.Member{ID: self, Witness: true}, want: []int{2}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const messages = 5
+				r, stop := newDisk(t, messages, inTwoShards).open()
+				defer stop()
+				state := &withRow{State: r.State}
+				r.State = state
+				r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+				time.Sleep(time.Minute)
+				if all, active := r.Complete(); all != 0 || active != 0 {
+					t.Errorf("complete up to %d and %d before the shard is known", all, active)
+				}
+				state.row.Store(&c.row)
+				time.Sleep(time.Minute)
+				if got := listStored(r, messages); !slices.Equal(got, c.want) {
+					t.Errorf("fetched the messages %v, want %v", got, c.want)
+				}
+				if all, _ := r.Complete(); all != messages {
+					t.Errorf("complete up to %d, want %d", all, messages)
+				}
+			})
+		})
+	}
+}
+
+func TestFoundContentIsFetchedOnlyByItsShard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		foundElsewhere := func(_ int, m *tables.Message) { m.ContentLost, m.Holders = true, []mail.MemberID{self + 1} }
+		r, stop := newDisk(t, 4, inTwoShards, foundElsewhere).open()
+		defer stop()
+		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+		time.Sleep(time.Minute)
+		if got := listStored(r, 4); !slices.Equal(got, []int{0, 1}) {
+			t.Errorf("fetched the messages %v", got)
+		}
+	})
+}
+
+func TestRemovalEndangersOnlyWhatTheMemberKeeps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 5, inTwoShards).open()
+		defer stop()
+		unheld, err := r.FindUnheld(t.Context(), self)
+		if err != nil || len(unheld) != 3 {
+			t.Errorf("%d messages would be lost, want 3; error: %v", len(unheld), err)
+		}
+	})
+}
