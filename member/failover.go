@@ -26,6 +26,15 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 // Pressure returns the back pressure on this member.
 func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
 
+// deliveryPressure returns the back pressure for which resubmission pauses. A witness has none, because it does not
+// deliver, and resubmission stores no content.
+func (e *Engine) deliveryPressure() resubmit.Pressure {
+	if e.isWitness(e.id.ID) {
+		return resubmit.Pressure{}
+	}
+	return e.Pressure()
+}
+
 // activeMessages counts the active messages of the boundary, up to the given number.
 func (e *Engine) activeMessages(most int64) int64 {
 	v := e.fsm.View()
@@ -42,7 +51,7 @@ func (e *Engine) boundaryPressure() (resubmit.Level, string) {
 		}
 		return id.String()
 	})
-	if p := e.Pressure(); p.Level > level {
+	if p := e.deliveryPressure(); p.Level > level {
 		return p.Level, e.id.Name + ": " + p.Reason()
 	}
 	return level, why

@@ -24,7 +24,8 @@ import (
 // the transports that deliver to mailbox servers and to other mail servers.
 
 // openMail starts delivery and the SMTP server. Clients receive 421 until the member can
-// accept mail.
+// accept mail. A witness gets the same parts, but no port, and no mail to deliver. It uses
+// the transports only for alerts.
 func (m *Member) openMail() error {
 	out := m.newTransport()
 	m.newVerifier(out)
@@ -34,7 +35,6 @@ func (m *Member) openMail() error {
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
 	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
-	m.work.Go(func() { m.inventories.ProbeIMAP(m.ctx) })
 	// Deliveries to other servers pass two layers before out sends them. The outer one asks by IMAP whether the
 	// mailbox already has a message that is sent again. The inner one judges whether a refusal of a recipient can be
 	// believed.
@@ -60,11 +60,17 @@ func (m *Member) openMail() error {
 	m.onClose(func() { m.logCloseError("file of deliveries in flight", m.inFlight.Close()) })
 	m.Deliver(m.transports, m.node.Lease())
 
-	if err := m.openMilters(); err != nil {
+	log := m.log.Named("smtp")
+	settings := &m.cfg.SMTP
+	if m.id.Witness {
+		settings = new(ingress.Config) // without listeners, filters and users
+	} else {
+		m.work.Go(func() { m.inventories.ProbeIMAP(m.ctx) })
+	}
+	if err := m.openMilters(settings); err != nil {
 		return err
 	}
-	log := m.log.Named("smtp")
-	m.users = m.cfg.SMTP.OpenUsers(log)
+	m.users = settings.OpenUsers(log)
 	m.smtp = smtpd.New(smtpd.Config{
 		Users:         m.users,
 		Hostname:      m.cfg.Hostname,
@@ -88,14 +94,15 @@ func (m *Member) openMail() error {
 		Filters:      m.milters,
 		Serve:        m.serveSMTP,
 	}
-	m.ports.Use(&m.cfg.SMTP)
+	m.ports.Use(settings)
 	return nil
 }
 
-// isMember reports whether a host name is that of a member of the boundary.
+// isMember reports whether a host name is that of a member of the boundary. A witness does not count, because
+// its host may run another mail server.
 func (e *Engine) isMember(host string) bool {
 	return slices.ContainsFunc(e.fsm.Settings().Members, func(o tables.Member) bool {
-		return o.Host != "" && strings.EqualFold(o.Host, host)
+		return !o.Witness && o.Host != "" && strings.EqualFold(o.Host, host)
 	})
 }
 
@@ -144,8 +151,8 @@ func (m *Member) isOwnName(host string) bool {
 }
 
 // openMilters creates the milters, and starts to probe them.
-func (m *Member) openMilters() (err error) {
-	m.milters, err = m.cfg.SMTP.Filters(m.log)
+func (m *Member) openMilters(settings *ingress.Config) (err error) {
+	m.milters, err = settings.Filters(m.log)
 	for _, f := range m.milters {
 		m.work.Go(func() { f.KeepProbing(m.ctx) })
 	}

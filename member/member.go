@@ -248,7 +248,7 @@ func (m *Member) startServices() {
 }
 
 // Ready returns a channel that is closed when this member has contact to a quorum, and the boundary
-// counts it as up. From then on it accepts mail, unless an operator has to do something first, for
+// counts it as up. From then on it accepts mail, unless it is a witness, or an operator has to do something first, for
 // example add more members. /readyz names the reason. The channel is also closed when the member stops.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
 
@@ -300,6 +300,9 @@ func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 
 // introduce records the addresses, the host name and the site of the configuration in the replicated state.
 func (m *Member) introduce() {
-	settings := tables.MemberSettings{SMTP: m.cfg.SMTP.MX(), Host: m.cfg.Hostname, Site: m.cfg.Site}
+	settings := tables.MemberSettings{Host: m.cfg.Hostname, Site: m.cfg.Site}
+	if !m.id.Witness {
+		settings.SMTP = m.cfg.SMTP.MX()
+	}
 	m.greeter.Introduce(m.ctx, m.Proposer, settings)
 }

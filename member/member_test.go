@@ -196,7 +196,7 @@ func (h *testBoundary) ready() {
 	h.t.Helper()
 	h.until("all members are ready", func() bool {
 		for _, m := range h.members {
-			if m != nil && m.queue.Ready() != nil {
+			if m != nil && !m.id.Witness && m.queue.Ready() != nil {
 				return false
 			}
 		}
@@ -212,7 +212,7 @@ func (h *testBoundary) send(n int) (attempts int) {
 		Recipient: func(n int) string { return fmt.Sprintf("u%d@example.test", n%3) },
 		Size:      func(n int) int { return 100 + n*9001%400_000 }}
 	for _, m := range h.members {
-		if m != nil {
+		if m != nil && !m.id.Witness {
 			s.Targets = append(s.Targets, m.ports.Addrs()[0])
 		}
 	}

@@ -84,17 +84,18 @@ const reportTime = time.Second
 
 // report describes this member to the member that builds the status of the boundary.
 func (m *Member) report() api.MemberReport {
-	values, lists := m.cfg.SMTP.Shared(m.users)
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Status().Destinations)
 	r := api.MemberReport{
 		MemberStatus:   m.describeSelf(destinations),
-		Settings:       api.Settings{Values: values, Lists: lists},
 		Alert:          m.alerter.Last(),
 		AcceptRate:     m.smtp.Counts().PerSecond,
 		Out:            report.Outflows(destinations, m.resolver.FailingSince()),
 		Shortages:      report.Shortages(m.smtp, m.port, m.deliverer),
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.awayPeers(),
+	}
+	if !m.id.Witness {
+		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 	diskDelay := m.stores.ContentWrites.Delay()
 	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {

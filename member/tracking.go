@@ -1,10 +1,12 @@
 package member
 
 import (
+	"maps"
 	"math"
 
 	"mailraft/admin/api"
 	"mailraft/cluster"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/report"
@@ -20,7 +22,8 @@ func (m *Member) openTracker() (err error) {
 		Caller:  m.caller,
 		State:   m.fsm,
 		SizeMax: m.trackingSpace,
-		Peers:   m.peerContacts,
+		Shard:   m.ownShard,
+		Peers:   m.trackingPeers,
 		MayCopy: func() bool {
 			refill := m.repair.Progress()
 			return refill.Missing == 0 && !refill.Counting
@@ -32,6 +35,22 @@ func (m *Member) openTracker() (err error) {
 	}
 	m.work.Go(func() { m.tracker.Run(m.ctx) })
 	return nil
+}
+
+// ownShard implements tracker.Config.Shard.
+func (e *Engine) ownShard() (shard tables.Shard, ok bool) {
+	self := e.fsm.Settings().Member(e.id.ID)
+	if self == nil {
+		return shard, false
+	}
+	return self.Shard, !self.Witness
+}
+
+// trackingPeers returns the contacts of the other members, except for witnesses, which keep no records.
+func (m *Member) trackingPeers() map[mail.MemberID]string {
+	peers := m.peerContacts()
+	maps.DeleteFunc(peers, func(id mail.MemberID, _ string) bool { return m.isWitness(id) })
+	return peers
 }
 
 func (m *Member) closeTracker() {

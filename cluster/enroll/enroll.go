@@ -50,6 +50,7 @@ type Response struct {
 	// OtherCA is also trusted while the CA is replaced.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that names these CAs
+	Witness bool   `cbor:"9,keyasint,omitempty"` // the new member is a witness
 }
 
 // Ask joins with the help of the member at addr. It sends the token only after the member

@@ -266,6 +266,17 @@ func FuzzIdentity(f *testing.F) {
 	})
 }
 
+func TestTokenSaysThatItIsForAWitness(t *testing.T) {
+	token, err := NewToken(Pin(newTestCA(t, "b").Cert()), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	token.Witness = true
+	if parsed, err := ParseToken(token.String()); err != nil || parsed != token {
+		t.Errorf("parsed %+v, %v", parsed, err)
+	}
+}
+
 func TestTokenCanBeParsedAndDetectsTypingErrors(t *testing.T) {
 	pin := Pin(newTestCA(t, "b").Cert())
 	tok, err := NewToken(pin, rand.Reader)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 )
 
@@ -15,6 +16,7 @@ var text = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(ba
 
 const (
 	tokenVersion = "mailraft1"
+	witnessMark  = "witness"
 	secretSize   = 20 // bytes; 32 characters
 	checkSize    = 5  // bytes; 8 characters
 	pinLen       = 52 // characters; 32 bytes
@@ -36,6 +38,9 @@ var (
 type Token struct {
 	pin    string
 	secret [secretSize]byte
+	// Witness adds ".witness" to the text, before the checksum. It only spares the new host the questions about mail.
+	// The cluster has its own record of what the token allows.
+	Witness bool
 }
 
 // NewToken creates a token for the CA with the given pin.
@@ -57,6 +62,10 @@ func ParseToken(s string) (Token, error) {
 		return Token{}, ErrToken
 	}
 	parts := strings.Split(s, ".")
+	isWitness := len(parts) == 5 && parts[3] == witnessMark
+	if isWitness {
+		parts = slices.Delete(parts, 3, 4)
+	}
 	if len(parts) != 4 || parts[0] != tokenVersion {
 		return Token{}, ErrToken
 	}
@@ -69,7 +78,7 @@ func ParseToken(s string) (Token, error) {
 	if !isValidSecret || !isValidPin(pin) {
 		return Token{}, ErrToken
 	}
-	return Token{pin: pin, secret: [secretSize]byte(secret)}, nil
+	return Token{pin: pin, secret: [secretSize]byte(secret), Witness: isWitness}, nil
 }
 
 // isValidPin reports whether a pin has 52 characters and its unused bits are zero.
@@ -86,6 +95,9 @@ func checksum(body string) string {
 // String returns the text of the token, which includes the secret.
 func (t Token) String() string {
 	body := tokenVersion + "." + t.pin + "." + text.EncodeToString(t.secret[:])
+	if t.Witness {
+		body += "." + witnessMark
+	}
 	return body + "." + checksum(body)
 }
 

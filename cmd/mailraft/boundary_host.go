@@ -22,7 +22,8 @@ const defaultClusterPort = "8025"
 
 // describeHost adds the name and the addresses of this host to a configuration. Flags take
 // precedence over values in the file. peer is the address of another member, or "".
-func describeHost(c *cli.Context, draft *config.Draft, peer string) error {
+// A witness needs no full name, because it sends no mail to strangers.
+func describeHost(c *cli.Context, draft *config.Draft, peer string, isWitness func() bool) error {
 	was := draft.Values
 	isNew := was.Name == "" || was.Cluster.Listen == ""
 	lacksHostname := isNew && was.Hostname == ""
@@ -32,7 +33,7 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string) error {
 	}
 	hostname := c.String("hostname")
 	if hostname == "" && lacksHostname {
-		if hostname, err = findFullName(c, system); err != nil {
+		if hostname, err = findFullName(c, system, isWitness); err != nil {
 			return err
 		}
 	}
@@ -70,8 +71,8 @@ func describeHost(c *cli.Context, draft *config.Draft, peer string) error {
 }
 
 // findFullName returns the name of this host with its domain. It asks for it if the system knows
-// only a short name.
-func findFullName(c *cli.Context, system string) (string, error) {
+// only a short name. For a witness, it then returns the short name.
+func findFullName(c *cli.Context, system string, isWitness func() bool) (string, error) {
 	hasDomain := func(name string) bool { return strings.Contains(name, ".") && !strings.HasPrefix(name, "localhost") }
 	if hasDomain(system) {
 		return system, nil
@@ -79,6 +80,9 @@ func findFullName(c *cli.Context, system string) (string, error) {
 	full, err := net.DefaultResolver.LookupCNAME(c.Context, system) // also reads /etc/hosts
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
+	}
+	if isWitness() {
+		return system, nil
 	}
 	return question{
 		problem: fmt.Sprintf("This host is called %q, without a domain. Strict servers refuse mail from such a name.", system),

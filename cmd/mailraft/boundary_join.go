@@ -39,7 +39,7 @@ func joinBoundary(c *cli.Context) error {
 	}
 	token := ""
 	if !s.isMember {
-		if token, err = readToken(c); err != nil {
+		if token, err = s.token(); err != nil {
 			return err
 		}
 	}

@@ -9,10 +9,12 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -23,7 +25,7 @@ import (
 // This file has the steps that "boundary init" and "boundary join" share: complete the configuration file, check the
 // ports, create the member's data as the right user, and start the service. The user can repeat an interrupted command.
 
-const setupDescription = "With systemd, run it as root: it also starts the service, which opens the cluster port and the SMTP port. It finds the name and the address of this host, and writes them to the configuration file. If the command is interrupted, repeat it."
+const setupDescription = "With systemd, run it as root: it also starts the service, which opens the cluster port and, except on a witness, the SMTP port. It finds the name and the address of this host, and writes them to the configuration file. If the command is interrupted, repeat it."
 
 func setupFlags() []cli.Flag {
 	return []cli.Flag{
@@ -41,6 +43,8 @@ type setup struct {
 	cfg      config.Config
 	service  bool // systemd runs the member, and this process can start it
 	isMember bool // an interrupted command has created the member already
+	// token reads the token of "boundary join" when it is first needed. It is nil for "boundary init".
+	token func() (string, error)
 }
 
 // prepareSetup completes the configuration file. Before that, it checks everything that could
@@ -50,20 +54,33 @@ func prepareSetup(c *cli.Context, peer string) (*setup, error) {
 	if err != nil {
 		return nil, configurationError(err)
 	}
-	if err := describeHost(c, draft, peer); err != nil {
+	s := &setup{Context: c, service: os.Geteuid() == 0 && hasService(c.String("config"))}
+	if peer != "" {
+		s.token = sync.OnceValues(func() (string, error) { return readToken(c) })
+	}
+	if err := describeHost(c, draft, peer, s.isWitness); err != nil {
 		return nil, err
 	}
-	cfg, err := draft.Complete()
-	if err != nil {
+	if s.cfg, err = draft.Complete(); err != nil {
 		return nil, configurationError(err)
 	}
-	s := &setup{Context: c, cfg: cfg, service: os.Geteuid() == 0 && hasService(c.String("config"))}
 	if s.service {
 		if err := s.checkHost(); err != nil {
 			return nil, err
 		}
 	}
 	return s, draft.Save()
+}
+
+// isWitness reports whether the token is for a witness, which needs neither a port nor a host name for mail.
+// Errors of the token are reported when it is used.
+func (s *setup) isWitness() bool {
+	if s.token == nil {
+		return false
+	}
+	text, _ := s.token()
+	token, _ := pki.ParseToken(text)
+	return token.Witness
 }
 
 // checkHost returns an error if the data directory has the data of another member, or if another
@@ -83,9 +100,11 @@ func (s *setup) checkHost() error {
 		return nil
 	}
 	for _, addr := range s.cfg.SMTP.Addresses() {
-		if err := checkPort(addr); errors.Is(err, syscall.EADDRINUSE) {
+		switch err := checkPort(addr); {
+		case err == nil || s.isWitness():
+		case errors.Is(err, syscall.EADDRINUSE):
 			return s.explainMailServer(addr)
-		} else if err != nil {
+		default:
 			return err
 		}
 	}
@@ -202,6 +221,12 @@ func findCheck(st api.Status, name api.CheckName) api.Check {
 
 // printMembership prints which ports are open now.
 func (s *setup) printMembership(st api.Status) {
+	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
+	if slices.ContainsFunc(st.Members, isOwnWitness) {
+		fmt.Fprintf(s.App.Writer, "%s is the witness of boundary %s, and its service is running.\n"+
+			"Open now: %s for the other members, and no port for mail.\n\n", s.cfg.Name, st.Boundary.Name, s.cfg.Cluster.Advertise)
+		return
+	}
 	smtp := s.cfg.SMTP.MX()
 	if host, port, _ := net.SplitHostPort(smtp); host == "" {
 		smtp = "port " + port

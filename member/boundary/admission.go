@@ -89,6 +89,12 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 	if a.Refused != nil {
 		return enroll.Response{}, errors.New(a.Refused.Text)
 	}
+	// The token decides whether the member is a witness, and only the state knows the token.
+	if err := auth.Proposer.WaitApplied(ctx, a.Index); err != nil {
+		return enroll.Response{}, err
+	}
+	added := auth.State.Settings().Member(req.Member.ID)
+	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
 	return response, nil
 }
@@ -178,6 +184,10 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 	if err != nil {
 		return "", c, err
 	}
+	v := auth.State.View()
+	replaced, _ := v.MemberNamed(o.Replace)
+	v.Close()
+	token.Witness = o.Witness || replaced.Witness
 	return token.String(), command.TokenAdd{
 		Hash:    token.Hash(),
 		Role:    o.Role,

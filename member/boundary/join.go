@@ -19,10 +19,6 @@ import (
 // member at addr receives the token only after it has proved that it belongs to this
 // boundary. It never receives the private key.
 func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadir.Identity, error) {
-	token, err := pki.ParseToken(tokenText)
-	if err != nil {
-		return nil, err
-	}
 	release, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
@@ -30,6 +26,10 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	defer release()
 	// The request may replace a member, so it must not be sent in vain.
 	if err := datadir.CheckUnused(c.Dir); err != nil {
+		return nil, err
+	}
+	token, err := pki.ParseToken(tokenText)
+	if err != nil {
 		return nil, err
 	}
 	id, err := pendingIdentity(c)
@@ -43,6 +43,7 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	}
 	id.Boundary = a.Boundary
 	id.CAIndex = a.Index
+	id.Witness = a.Witness
 	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: a.Secret}); err != nil {
 		return nil, err
 	}

@@ -60,8 +60,12 @@ func NewWatch(c WatchConfig) *resubmit.Watch {
 	return w.watch
 }
 
-// targets returns the copies that can be probed.
+// targets returns the copies that can be probed. A witness probes none, and a new member waits until it knows that it
+// is no witness.
 func (w *watcher) targets() (list []resubmit.Target) {
+	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
+		return nil
+	}
 	signs := w.Deliverer.Signs()
 	v := w.State.View()
 	defer v.Close()

@@ -32,6 +32,8 @@ type Identity struct {
 	Boundary string        `json:"boundary"`
 	Addr     string        `json:"address"`
 	Starts   uint64        `json:"starts"` // how often the member was started
+	// Witness repeats what the state says, because a new member opens its ports before it has the state.
+	Witness bool `json:"witness,omitempty"`
 	// CAIndex is the log index at which the CA certificates in this directory were
 	// valid. A state that has not reached it contains older CAs, and must not be used
 	// to change them.

@@ -98,7 +98,7 @@ func (s *Server) describeMember(_ context.Context, peer pki.Identity, self proto
 	}
 	st.Full = s.Queue.Pressure().Level >= resubmit.High
 	for _, o := range settings.Members {
-		if o.Retired == 0 {
+		if o.Retired == 0 && !o.Witness {
 			st.Members = append(st.Members, o.Addr)
 		}
 	}
@@ -116,8 +116,12 @@ func (s *Server) settleSubmission(ctx context.Context, _ pki.Identity, r protoco
 	return protocol.Fate{ID: a.ID, Refusal: a.Refused}, nil
 }
 
-// recordRejections records mail that a front end has rejected.
+// recordRejections records mail that a front end has rejected. A witness refuses, so that the front end tries another
+// member. A front end knows a witness only if its configuration has the address.
 func (s *Server) recordRejections(_ context.Context, _ pki.Identity, report protocol.Rejections) (link.None, error) {
+	if _, hasShard := s.Tracker.Shard(); !hasShard {
+		return link.None{}, mail.Replyf(451, "4.3.2", "this member keeps no tracking records")
+	}
 	s.Tracker.Reject(mail.At(cluster.WallTime()), readRejections(report)...)
 	return link.None{}, nil
 }

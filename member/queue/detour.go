@@ -52,11 +52,13 @@ func (q *Queue) probe(ctx context.Context, addr string) error {
 	return q.Probe(ctx, addr)
 }
 
-// findHelpers returns the other members in service that can deliver to an address; see reachMethod.
+// findHelpers returns the other members in service that can deliver to an address; see reachMethod. Only the
+// members of this member's shard count, because only they have the content of its mail.
 func (q *Queue) findHelpers(addr string) []mail.MemberID {
 	peers := map[mail.MemberID]string{}
-	for _, m := range q.State.Settings().Members {
-		if m.ID != q.Self && m.InService() {
+	s := q.State.Settings()
+	for _, m := range s.Members {
+		if m.ID != q.Self && m.InService() && m.InShard(shardOf(s, q.Self)) {
 			peers[m.ID] = m.Contact()
 		}
 	}

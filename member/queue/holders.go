@@ -10,9 +10,9 @@ import (
 
 // Holders decides which members must have stored the content of a message before the message is proposed.
 // The content does not pass through the Raft log, so Raft alone does not protect it. A member that has stored it
-// is a holder. Usually a majority must be holders, and one holder must be able to be the shadow server, which
-// delivers the message if this member fails. The state machine applies the same rules, and rejects the
-// message otherwise.
+// is a holder. Usually a majority of this member's shard must be holders, and at least two members. A member outside
+// of the shard may stand in for one of them. One holder must be able to be the shadow server, which takes over if
+// this member fails. The state machine applies the same rules, and rejects the message otherwise.
 type Holders struct {
 	self  mail.MemberID
 	state Settings
@@ -31,47 +31,51 @@ func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self:
 // been removed since.
 func (h *Holders) Peers() []replica.Peer {
 	s := h.state.Settings()
-	if s.Member(h.self) == nil {
+	self := s.Member(h.self)
+	if self == nil {
 		return nil
 	}
 	ps := make([]replica.Peer, 0, len(s.Members))
-	for _, p := range s.Members {
-		if p.ID != h.self && p.Retired == 0 {
-			voter := s.Voter(p.ID)
-			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: voter})
+	for i := range s.Members {
+		if p := &s.Members[i]; p.ID != h.self && p.Retired == 0 {
+			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: s.Voter(p.ID), Rank: rankOf(p, self.Shard)})
 		}
 	}
 	return ps
 }
 
+func rankOf(m *tables.Member, ownShard tables.Shard) replica.Rank {
+	switch {
+	case m.Witness:
+		return replica.Witness
+	case m.Shard != ownShard:
+		return replica.OtherShard
+	}
+	return replica.OwnShard
+}
+
+// shardOf returns the shard of a member. A member that has not applied its joining accepts no mail, so any will do.
+func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
+	if m := s.Member(id); m != nil {
+		return m.Shard
+	}
+	return tables.FirstShard
+}
+
 // Min returns how many voters must have stored a content before its message is
-// proposed. The state machine accepts a message on fewer than a majority only if a
+// proposed. The state machine accepts a message on fewer than its shard needs only if a
 // parameter allows it.
-func (h *Holders) Min(voters int) int {
-	p := &h.state.Settings().Params
-	if !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+func (h *Holders) Min(int) int {
+	s := h.state.Settings()
+	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return 1
 	}
-	return h.state.Settings().CopiesNeeded(h.shard())
+	return s.CopiesNeeded(shardOf(s, h.self))
 }
 
-// Preferred reports whether the holders of a content are as good as
-// possible: a majority even if the parameters allow fewer, a member in service that can be the
-// shadow server, and one at another site if there is such a member. An upload waits
-// for this only briefly.
-func (h *Holders) Preferred(holders []mail.MemberID) bool {
-	s := h.state.Settings()
-	if !s.Params.ShadowRedundancyEnabled {
-		return true
-	}
-	inService := (*tables.Member).InService
-	atOtherSite := func(m *tables.Member) bool { return m.InService() && !s.SameSite(m, h.self) }
-	return h.hasCopies(s, holders) && h.hasShadow(s, holders, inService) && h.hasShadow(s, holders, atOtherSite)
-}
-
-// Enough reports whether the state machine accepts a message that the
-// holders have stored. Min has already counted them, and one of them must be able to be the shadow server. It returns
-// true if the parameters require neither.
+// Enough reports whether the state machine accepts a message that the holders have stored,
+// if they are as many as Min: one of them must be able to be the shadow server. It returns
+// true if the parameters do not require that.
 func (h *Holders) Enough(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
@@ -81,17 +85,33 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 	return h.hasShadow(s, holders, anyMember)
 }
 
-// hasCopies reports whether the holders are as many as the shard of this member needs.
-func (h *Holders) hasCopies(s *tables.Settings, holders []mail.MemberID) bool {
-	return s.HasCopies(h.shard(), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
+// Suffice reports whether no further member needs to stand in: the holders are as many as the shard needs, even if
+// the parameters allow fewer, and one that is in service can be the shadow server. A drained member would do for
+// Enough, but new mail would keep its drain from ending.
+func (h *Holders) Suffice(holders []mail.MemberID) bool {
+	s := h.state.Settings()
+	if !s.Params.ShadowRedundancyEnabled {
+		return true
+	}
+	return hasCopies(s, h.self, holders) && h.Enough(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
 }
 
-// shard returns the shard of this member.
-func (h *Holders) shard() tables.Shard {
-	if self := h.state.Settings().Member(h.self); self != nil {
-		return self.Shard
+// Preferred reports whether the holders of a content are as good as possible: they suffice, and
+// the shadow server can be at another site if the shard has a member there. An upload waits for
+// this only briefly.
+func (h *Holders) Preferred(holders []mail.MemberID) bool {
+	s := h.state.Settings()
+	if !s.Params.ShadowRedundancyEnabled {
+		return true
 	}
-	return tables.FirstShard // the member has not applied its joining, and accepts no mail yet
+	shard := shardOf(s, h.self)
+	atOtherSite := func(m *tables.Member) bool { return m.InService() && m.InShard(shard) && !s.SameSite(m, h.self) }
+	return h.Suffice(holders) && h.hasShadow(s, holders, atOtherSite)
+}
+
+// hasCopies reports whether the holders are as many as the shard of a member needs.
+func hasCopies(s *tables.Settings, member mail.MemberID, holders []mail.MemberID) bool {
+	return s.HasCopies(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
 
 // hasShadow reports whether a holder can be the shadow server of this member's

@@ -33,3 +33,50 @@ func TestDrainedHolderIsTheLastResort(t *testing.T) {
 		t.Error("an upload waits for a member that is down")
 	}
 }
+
+func TestWitnessStandsInWhileTheShardHasNoShadowServer(t *testing.T) {
+	for name, c := range map[string]struct {
+		change  func(*tables.Settings)
+		voters  []mail.MemberID
+		suffice bool
+	}{
+		"both members": {voters: []mail.MemberID{1, 2}, suffice: true},
+		"one member":   {voters: []mail.MemberID{1}},
+		"one member, and shadow failures are allowed": {
+			change: func(s *tables.Settings) { s.Params.RejectMessageOnShadowFailure = false },
+			voters: []mail.MemberID{1},
+		},
+		"one member, and redundancy is off": {
+			change:  func(s *tables.Settings) { s.Params.ShadowRedundancyEnabled = false },
+			voters:  []mail.MemberID{1},
+			suffice: true,
+		},
+		"the other member is drained": {
+			change: func(s *tables.Settings) { s.Members[1].Draining = true },
+			voters: []mail.MemberID{1, 2},
+		},
+		"one member and the witness": {voters: []mail.MemberID{1, 3}, suffice: true},
+	} {
+		state := newPairWithWitness()
+		if c.change != nil {
+			c.change(&state.settings)
+		}
+		if got := NewHolders(1, state).Suffice(c.voters); got != c.suffice {
+			t.Errorf("%s: they suffice: %t", name, got)
+		}
+	}
+}
+
+func TestUploadDoesNotWaitForTheSiteOfTheWitness(t *testing.T) {
+	if !NewHolders(1, newPairWithWitness()).Preferred([]mail.MemberID{1, 2}) {
+		t.Error("an upload to both members of the shard waits for another site")
+	}
+}
+
+func newPairWithWitness() *fixedSettings {
+	return &fixedSettings{settings: tables.Settings{
+		Params:   params.Standard,
+		Boundary: tables.Boundary{Voters: []mail.MemberID{1, 2, 3}},
+		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true}, {ID: 3, Up: true, Witness: true, Site: "far"}},
+	}}
+}

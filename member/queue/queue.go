@@ -125,8 +125,7 @@ func (q *Queue) Ready() error {
 		return reply.NoVoters.Reply()
 	}
 	self := s.Member(q.Self)
-	inService := self != nil && self.Up && !self.Draining
-	if !inService || !s.Voter(q.Self) {
+	if self == nil || !self.CanDeliver() || !s.Voter(q.Self) {
 		return reply.NotAccepting.Reply()
 	}
 	return nil

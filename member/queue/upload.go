@@ -17,7 +17,7 @@ import (
 	"mailraft/smtpd"
 )
 
-// This file accepts a message in two steps. First its content is uploaded to a majority of the members, outside
+// This file accepts a message in two steps. First its content is uploaded to enough members (holders.go), outside
 // of the Raft log. Then a small Accept command goes through the log. The client gets 250 only after both steps. If
 // the result of the command is unknown, the client gets 4xx, and the submission is withdrawn to avoid a duplicate.
 //
@@ -33,6 +33,11 @@ const notAfterTime = 10 * time.Minute
 // passed its not-after time and can no longer be accepted, even if state machine time
 // runs at half speed (cluster/DESIGN.md).
 const withdrawTime = 2*notAfterTime + time.Minute
+
+// slowLinkRate is the rate in bytes per second at which a member must at least receive a content. If a member fails
+// during an upload, the member that stands in gets the whole content after its last byte, perhaps over a slow link.
+// So a large message gets the time for that in addition to commit-timeout.
+const slowLinkRate = 1 << 20
 
 // Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or the client must wait for space.
 // Reports to senders are still accepted, because they use beginUpload.
@@ -87,9 +92,10 @@ func (q *Queue) beginUpload() (*upload, error) {
 
 // upload is one message that is being received.
 type upload struct {
-	q  *Queue
-	id mail.ContentID
-	u  *replica.Upload
+	q    *Queue
+	id   mail.ContentID
+	u    *replica.Upload
+	size int64 // bytes written so far
 }
 
 // Submission returns the ID under which the state machine knows this submission. A
@@ -99,6 +105,7 @@ func (u *upload) Submission() mail.ContentID { return u.id }
 // Write implements smtpd.Upload.
 func (u *upload) Write(p []byte) (int, error) {
 	n, err := u.u.Write(p)
+	u.size += int64(n)
 	if err = u.q.uploadError(err); err != nil {
 		u.q.countResult(err) // the message does not reach Commit
 	}
@@ -116,7 +123,7 @@ func (u *upload) storeContent(ctx context.Context) (mail.Content, []mail.MemberI
 	return c, holders, u.q.uploadError(err)
 }
 
-// Commit implements smtpd.Upload. It stores the content on a majority first, and then
+// Commit implements smtpd.Upload. It stores the content on enough members first, and then
 // proposes the command that accepts the message. It returns an ID only if the state
 // machine has accepted the message.
 func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err error) {
@@ -127,7 +134,8 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	done := u.q.results.wait(time.Now())
 	defer done()
 	defer func() { u.q.countResult(err) }()
-	ctx, cancel := u.q.Proposer.WithCommitTimeout(ctx)
+	resendTime := time.Duration(u.size/slowLinkRate) * time.Second
+	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+resendTime)
 	defer cancel()
 	c, holders, err := u.storeContent(ctx)
 	if err != nil {
@@ -163,8 +171,8 @@ func (q *Queue) uploadError(err error) error {
 		return q.shortageReply(resubmit.Disk)
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
-	// A majority has the content, but none of them can be the shadow server, which takes over if this member fails.
-	case errors.As(err, &few) && NewHolders(q.Self, q.State).hasCopies(q.State.Settings(), few.Holders):
+	// Enough members have the content, but none of them can be the shadow server, which takes over if this member fails.
+	case errors.As(err, &few) && hasCopies(q.State.Settings(), q.Self, few.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject the message for the same reason
 	case errors.Is(err, replica.ErrNoMajority):
 		return reply.NoMajority.Reply()

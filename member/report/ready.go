@@ -19,6 +19,7 @@ import (
 
 // Checks returns the conditions under which this member accepts mail. /readyz shows them to load balancers
 // and operators. A check that fails has a reason, and a command with which the operator can continue.
+// A witness passes them while it can vote and stand in for a member.
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
@@ -45,7 +46,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		},
 		{
 			Name:     api.CheckPressure,
-			OK:       pressure.Level < resubmit.High,
+			OK:       pressure.Level < resubmit.High || self.Witness,
 			Reason:   "back pressure is high: " + pressure.Reason(),
 			Resource: worst.Name,
 			Command:  "mailraft queue list",
@@ -59,7 +60,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		{Name: api.CheckVoter, OK: settings.Voter(q.Self), Reason: "this member has no vote yet", Command: listMembers},
 		{
 			Name: api.CheckShadow,
-			OK:   canBeShadowed(settings, q.Self),
+			OK:   canBeShadowed(settings, q.Self) || self.Witness,
 			Reason: fmt.Sprintf("no other member can store copies of its messages (shadow-message-preference is %s)",
 				settings.Params.ShadowMessagePreference),
 			Command: listMembers,

@@ -15,7 +15,7 @@ import (
 
 // Each member writes its tracking records from the replicated state. A member that is new, or was down for long,
 // has never seen the messages that left the state meanwhile. That period is a gap. This file fills it with
-// the records of other members.
+// the records of the other members of its shard.
 
 // copyRequest asks another member for the records of a gap, the newest first.
 type copyRequest struct {
@@ -83,7 +83,7 @@ type copier struct {
 	asked map[mail.MemberID]bool
 }
 
-// copyGap copies the records of the present gap. It asks all other members, because each of them may have
+// copyGap copies the records of the present gap. It asks all other members of the shard, because each of them may have
 // been down, or have deleted old records for lack of space. The gap stays until all of them have replied.
 func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 	t.mu.Lock()
@@ -95,9 +95,13 @@ func (t *Tracker) copyGap(ctx context.Context, c *copier) {
 	if c.gap != missing {
 		*c = copier{gap: missing, asked: map[mail.MemberID]bool{}}
 	}
+	shard, _ := t.Shard() // it is known, because Follow has found the gap
+	v := t.State.View()
+	settings := v.Settings()
+	v.Close()
 	waiting := false
 	for id, addr := range t.Peers() {
-		if c.asked[id] {
+		if peer := settings.Member(id); c.asked[id] || peer != nil && !peer.InShard(shard) {
 			continue
 		}
 		if err := t.copyFrom(ctx, addr, missing); err != nil {

@@ -53,6 +53,7 @@ type keptRow struct {
 	Origin     mail.ID         `cbor:"14,keyasint,omitzero"`
 	Parent     mail.ID         `cbor:"15,keyasint,omitzero"`
 	Request    uint64          `cbor:"22,keyasint,omitempty"`
+	Shard      tables.Shard    `cbor:"30,keyasint,omitempty"`
 }
 
 // decodeRow decodes the row of a message in the state, or the body of a record.

@@ -5,6 +5,7 @@
 // delivered messages for a while (the Safety Net), which is long enough to record their outcomes. If this member was down for
 // so long that messages have expired meanwhile, it copies their records from other members.
 // Rejected mail is not in the replicated state, so only the member that rejected it has a record.
+// A member records only the messages of its own shard, and a witness records nothing.
 //
 // The package never stops the process. Without its store, only the records are missing.
 package tracker
@@ -36,7 +37,9 @@ type Config struct {
 	State  interface{ View() *tables.View }
 	// SizeMax returns the size limit of the records in bytes. used is their present size.
 	SizeMax func(used int64) int64
-	// Peers returns the addresses of the other members.
+	// Shard returns the shard of this member. It returns false on a witness, and until a new member knows its shard.
+	Shard func() (tables.Shard, bool)
+	// Peers returns the addresses of the other members that have records.
 	Peers func() map[mail.MemberID]string
 	// MayCopy reports whether this member has fetched all mail that it lacks, which is more urgent.
 	MayCopy func() bool
@@ -225,7 +228,8 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	v := t.State.View()
 	defer v.Close()
 	p := v.Params()
-	if p.TrackingHoldTime == 0 {
+	shard, hasShard := t.Shard()
+	if p.TrackingHoldTime == 0 || !hasShard {
 		return nil
 	}
 	now := v.Tables.Applied().Time
@@ -235,7 +239,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	t.mu.Unlock()
 	// Messages that have a record get a new one if they have finished. addPinned and addAged find those that
 	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
-	w := writer{tracker: t, view: v, ctx: ctx, subjects: p.TrackingSubjects, began: time.Now()}
+	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, began: time.Now()}
 	for id := range v.FinishedBetween(at.Seen, now) {
 		if bytes.Compare(id[:], at.Created[:]) > 0 {
 			continue // addCreated adds it

@@ -101,6 +101,7 @@ func openTracker(t *testing.T, disk vfs.FS, state interface{ View() *tables.View
 	}
 	tracker, err := New(Config{Self: self, Store: store, State: state, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
 		SizeMax: func(int64) int64 { return 1 << 30 },
+		Shard:   func() (tables.Shard, bool) { return tables.FirstShard, true },
 		Peers: func() map[mail.MemberID]string {
 			peers := map[mail.MemberID]string{}
 			for _, o := range others {

@@ -24,8 +24,9 @@ type writer struct {
 	tracker  *Tracker
 	view     *tables.View
 	ctx      context.Context
-	subjects bool      // the parameter tracking-subjects
-	began    time.Time // of the present batch
+	shard    tables.Shard // messages of other shards get no record
+	subjects bool         // the parameter tracking-subjects
+	began    time.Time    // of the present batch
 	batch    []tracking.Record
 	added    map[mail.ID]bool // the messages that addOnce has added lately
 	err      error            // the first one; after it, nothing is written
@@ -80,7 +81,7 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	if kept, w.err = decodeRow(id, row); w.err != nil {
 		return nil
 	}
-	if !w.tracker.mayRecord(id, kept.Trace.Client, len(row), isFirst) {
+	if kept.Shard != w.shard || !w.tracker.mayRecord(id, kept.Trace.Client, len(row), isFirst) {
 		return kept
 	}
 	var r tracking.Record

@@ -1,0 +1,83 @@
+//go:build e2e
+
+package member
+
+import (
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/cluster/pki"
+	"mailraft/internal/mail"
+	"mailraft/member/boundary"
+	"mailraft/member/config"
+	"mailraft/resubmit"
+)
+
+// addWitness adds a witness to the boundary, and waits until it passes its checks.
+func (h *testBoundary) addWitness(tune ...func(*config.Config)) *Member {
+	h.t.Helper()
+	i := h.configure(tune...)
+	order := api.TokenOrder{Role: "member", Witness: true, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())}
+	token, err := h.members[0].NewToken(h.ctx, order)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	if _, err := boundary.Join(h.ctx, h.configs[i], h.configs[0].Cluster.Listen, token); err != nil {
+		h.t.Fatal(err)
+	}
+	h.start(i)
+	w := h.members[i]
+	h.until("the witness is ready", func() bool {
+		return !slices.ContainsFunc(host{w}.Ready(), func(c api.Check) bool { return !c.OK })
+	})
+	return w
+}
+
+// listStored returns the messages whose content a member has.
+func listStored(m *Member) (ids []mail.ID) {
+	v := m.fsm.View()
+	defer v.Close()
+	for id, c := range v.MessageContents(mail.ID{}) {
+		if _, ok := m.content.Stat(c.ID); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// The witness joins a boundary that has mail already. Its disk is so small that resubmission would pause on a member.
+func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	h.send(5)
+	h.finished()
+	w := h.addWitness(func(c *config.Config) { c.Disk.SpaceMedium = "1000000GiB" })
+	h.until("the witness has scanned the mail", func() bool { return w.repair.Checked() >= 5 && !w.repair.Progress().Counting })
+	if stored, missing := listStored(w), w.repair.Progress().Missing; len(stored) > 0 || missing > 0 {
+		t.Errorf("the witness has fetched %v, and misses %d contents", stored, missing)
+	}
+	if conn, err := net.Dial("tcp", w.cfg.SMTP.Listen); err == nil {
+		conn.Close()
+		t.Error("the witness has an SMTP port")
+	}
+	if targets, _ := w.watch.Targets(); len(targets) > 0 {
+		t.Errorf("the witness probes %v", targets)
+	}
+	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == resubmit.Medium })
+	if level, why := w.boundaryPressure(); level != resubmit.Normal {
+		t.Errorf("resubmission pauses: %s", why)
+	}
+	text, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Replace: w.cfg.Name, Lifetime: 60_000})
+	if token, _ := pki.ParseToken(text); !token.Witness {
+		t.Errorf("a token that replaces the witness is not marked; error: %v", err)
+	}
+
+	h.stop(1)
+	h.send(5)
+	h.until("the witness has the new mail", func() bool { return len(listStored(w)) >= 5 })
+	if since := w.tracker.Oldest(); since != 0 {
+		t.Errorf("the witness has tracking records since %s", since)
+	}
+}
