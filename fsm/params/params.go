@@ -186,7 +186,7 @@ var Parameters = []Parameter{
 		Name:        "commit-timeout",
 		SinceFormat: 1,
 		Default:     "30s",
-		Doc:         "how long a client waits for a majority of the members before it gets 421",
+		Doc:         "how long a client waits for a majority of the members before it gets 421; a message gets 1s more for each MiB",
 		Field:       func(p *Params) any { return &p.CommitTimeout },
 		limit:       between(time.Second, 5*time.Minute),
 	},
