@@ -1,9 +1,16 @@
 package main
 
 import (
+	"context"
+	"crypto/rand"
+	"net"
+	"strings"
 	"testing"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
+
+	"github.com/urfave/cli/v2"
 )
 
 // If "boundary init" was run on each host, "boundary join" must not report success.
@@ -22,6 +29,36 @@ func TestJoinAfterInit(t *testing.T) {
 		s := setup{isMember: c.wasMember}
 		if err := s.checkJoined(c.st, "192.0.2.11:8025"); (err != nil) != c.fails {
 			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+}
+
+// A small host often runs a mail server for its own mail, and has only a short name.
+func TestWitnessNeedsNoPortAndNoNameForMail(t *testing.T) {
+	mailServer, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mailServer.Close()
+	token, err := pki.NewToken(strings.Repeat("0", 52), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := setup{Context: cli.NewContext(&cli.App{Reader: strings.NewReader("")}, nil, nil)}
+	s.token = func() (string, error) { return token.String(), nil }
+	s.cfg.Dir, s.cfg.SMTP.Listen, s.cfg.Cluster.Listen = t.TempDir(), mailServer.Addr().String(), "127.0.0.1:0"
+	if err := s.cfg.SMTP.Complete(); err != nil {
+		t.Fatal(err)
+	}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	s.Context.Context = ended // so that no name server is asked
+	for _, token.Witness = range []bool{false, true} {
+		if err := s.checkPorts(); (err == nil) != token.Witness {
+			t.Errorf("witness: %t; the check of the ports returned %v", token.Witness, err)
+		}
+		if _, err := findFullName(s.Context, "no-such-host", s.isWitness); (err == nil) != token.Witness {
+			t.Errorf("witness: %t; the search for a full name returned %v", token.Witness, err)
 		}
 	}
 }

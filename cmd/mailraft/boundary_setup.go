@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
+	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 
@@ -79,8 +79,7 @@ func (s *setup) isWitness() bool {
 		return false
 	}
 	text, _ := s.token()
-	token, _ := pki.ParseToken(text)
-	return token.Witness
+	return boundary.IsWitnessToken(text)
 }
 
 // checkHost returns an error if the data directory has the data of another member, or if another
@@ -99,6 +98,10 @@ func (s *setup) checkHost() error {
 	if isRunning {
 		return nil
 	}
+	return s.checkPorts()
+}
+
+func (s *setup) checkPorts() error {
 	for _, addr := range s.cfg.SMTP.Addresses() {
 		switch err := checkPort(addr); {
 		case err == nil || s.isWitness():

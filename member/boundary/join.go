@@ -50,6 +50,12 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	return id, os.Remove(id.Path(datadir.FilePending))
 }
 
+// IsWitnessToken reports whether a text is a well-formed token for a witness.
+func IsWitnessToken(text string) bool {
+	token, err := pki.ParseToken(text)
+	return err == nil && token.Witness
+}
+
 // pendingIdentity returns the identity with which this data directory asks to join.
 // It is saved, and stays the same if Join is repeated. If the answer to the first
 // request was lost, the boundary has already added the member, and would reject a
