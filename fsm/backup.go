@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -52,6 +53,43 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 		return fmt.Errorf("the state is not empty: it ends at entry %d", at)
 	}
 	return f.Restore(io.NopCloser(r))
+}
+
+// MergeShards prepares a state from a backup for a boundary that begins with one member, by moving all messages
+// into the first shard. If the backup has no Safety Net, it first drops the delivered mail, and records that
+// resubmit requests cannot reach back before the backup.
+//
+// It changes the state without log entries, because there may be many millions of messages. That is safe only
+// before the first member starts. All other members get this state as a snapshot.
+func (f *FSM) MergeShards(withoutSafetyNet bool) {
+	const messagesPerCommit = 1000
+	v := f.View()
+	defer v.Close()
+	requests := slices.Collect(v.OpenRequests())
+	t, n := f.begin(), 0
+	for m := range v.Messages(mail.ID{}) {
+		_, isKept := safetynet.WhyKept(v.Tables, m, requests)
+		switch {
+		case withoutSafetyNet && !isKept:
+			t.Drop(t.Open(m.ID))
+		case m.Shard != tables.FirstShard:
+			e := t.Open(m.ID)
+			e.Shard = tables.FirstShard
+			t.Save(e)
+		default:
+			continue
+		}
+		if n++; n%messagesPerCommit == 0 {
+			f.commit(t)
+			t = f.begin()
+		}
+	}
+	if withoutSafetyNet {
+		b, _ := t.Boundary()
+		b.HeldFrom = t.Now()
+		t.PutBoundary(b)
+	}
+	f.commit(t)
 }
 
 // restoreBoundary applies Refound. All members of the old boundary are retired: they count as removed, and their

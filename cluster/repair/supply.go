@@ -3,7 +3,9 @@ package repair
 import (
 	"fmt"
 	"io"
+	"slices"
 
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -11,15 +13,25 @@ import (
 // and gives this member each content that it lacks. From there the content takes the usual way: findLost reports
 // it if it was marked as lost, and the other members fetch it.
 
-// ListAbsent returns the content of each message whose content is not on this member's disk. It does not rely on
-// the marks of lost content, because they come late, and not at all while a member is down.
+// ListAbsent returns the content of each message that this member keeps, and whose content is not on its disk. It does
+// not rely on the marks of lost content, because they come late, and not at all while a member is down.
+//
+// It also lists the content of other shards that no running member has. Otherwise a salvage on the wrong member
+// would find nothing, and the operator would delete the only copy.
 func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
 	v := r.State.View()
 	defer v.Close()
 	absent := map[mail.ID]mail.ContentID{}
 	contents := r.Content.Lookup()
+	s := v.Settings()
+	self, _ := v.Member(r.Self)
 	for id, c := range v.MessageContents(mail.ID{}) {
-		if _, ok := contents.Stat(c.ID); !ok {
+		if _, isHere := contents.Stat(c.ID); isHere {
+			continue
+		}
+		m, _ := v.Message(id)
+		canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.Has(m) }
+		if self.Keeps(m) || !slices.ContainsFunc(s.Members, canSend) {
 			absent[id] = c.ID
 		}
 	}

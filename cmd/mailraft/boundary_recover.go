@@ -51,8 +51,14 @@ func recoverBoundary(c *cli.Context, cfg config.Config) error {
 	}
 	switch {
 	case r.Done:
-		fmt.Fprintf(c.App.ErrWriter, "%s is now the only member of the boundary. Start it:\n\n  %s\n\nthen create a token for each of the other members, which join again with empty data directories:\n\n  mailraft --socket %s boundary token --replace NAME\n",
-			r.Member, startCommand(c.String("config")), cfg.Socket)
+		directories := "empty data directories"
+		if r.Elsewhere > 0 {
+			directories = "data directories that have only their old content/"
+		}
+		fmt.Fprintf(c.App.ErrWriter, "%s is now the only member of the boundary. Start it:\n\n  %s\n\n"+
+			"then create a token for each of the other members, which join again with %s:\n\n"+
+			"  mailraft --socket %s boundary token --replace NAME\n",
+			r.Member, startCommand(c.String("config")), directories, cfg.Socket)
 	case c.Bool("dry-run"):
 		fmt.Fprintln(c.App.ErrWriter, "dry run: nothing was changed")
 	case err != nil:

@@ -29,7 +29,7 @@ func snapshotCommand() *cli.Command {
 			{
 				Name:      "save",
 				ArgsUsage: "FILE|-",
-				Usage:     "write the state and all mail to a file, or to standard output",
+				Usage:     "write the state and all mail to a file, or to standard output; with several shards, only undelivered mail",
 				Description: `Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
 ` + example("mailraft snapshot save - | age -R backup.pub > backup.age"),
@@ -191,6 +191,11 @@ func printBackupSummary(w io.Writer, head backup.Head, tail backup.Tail) {
 	if tail.Absent > 0 {
 		t.addRow("MISSING", "content of "+countItems(tail.Absent, "message"))
 	}
+	omitted := "tracking records, /etc/mailraft"
+	if head.WithoutSafetyNet {
+		omitted = "DELIVERED MAIL (the Safety Net), because the boundary has several shards; " + omitted
+	}
+	t.addRow("not included", omitted)
 	t.Flush()
 	if len(counts.Databases) == 0 {
 		return
@@ -240,6 +245,9 @@ func restoreBackup(c *cli.Context) error {
 	if r.Unheld > 0 {
 		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unheld, "message"), api.StateLost)
+	}
+	if r.Of.WithoutSafetyNet {
+		fmt.Fprintln(c.App.Writer, "all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
 	}
 	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for the other members, which join with empty data directories:\n\n  mailraft --socket %s boundary token --uses 2\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
 		startCommand(c.String("config")), cfg.Socket, cfg.Socket)

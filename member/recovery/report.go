@@ -12,7 +12,7 @@ import (
 // Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
 // reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
 //
-// The boundary is the cluster. A message is "unheld" if this disk has its row in the state, but not its content.
+// The boundary is the cluster. A message is "unheld" if this member should have its content, but this disk lacks it.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // ID
 	Name       string        `json:"name"`
@@ -42,6 +42,11 @@ type Recovery struct {
 	Unheld      []api.Unheld `json:"unheld"`
 	UnheldCount int          `json:"unheld_active"` // those of Unheld that are still to be delivered
 	UnheldBytes int64        `json:"unheld_bytes"`
+
+	// Elsewhere counts the messages that this member was never meant to store, because they belong to another shard, or
+	// because it is a witness. They are not marked as lost, but wait for members of their shard.
+	Elsewhere       int `json:"elsewhere"`
+	ElsewhereActive int `json:"elsewhere_active"` // those of Elsewhere that are still to be delivered
 
 	appliedTerm uint64
 	config      []byte // encoded raft.Configuration before the recovery
@@ -98,6 +103,13 @@ func (p *recoveryPlan) addUnheld(id mail.ID) {
 		return
 	}
 	r := &p.report
+	if !p.self.Keeps(e) {
+		r.Elsewhere++
+		if e.Active() {
+			r.ElsewhereActive++
+		}
+		return
+	}
 	r.Unheld = append(r.Unheld, UnheldOf(e))
 	r.UnheldBytes += e.Content.Size
 	if e.Active() {
@@ -135,6 +147,11 @@ func (r *Recovery) Warnings() (text []string) {
 		text = append(text, fmt.Sprintf("%d entries with %d messages may not have been committed, but are in the log of %s; "+
 			"they count as committed, so a message may be delivered although its client was answered 4xx",
 			n, r.Uncertain, r.Member))
+	}
+	if r.Elsewhere > 0 {
+		text = append(text, fmt.Sprintf("%d messages (%d undelivered) are stored only by other members, and wait for them; "+
+			"let the members of their shards join again with their old content directories, or these messages are lost",
+			r.Elsewhere, r.ElsewhereActive))
 	}
 	return text
 }

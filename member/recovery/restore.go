@@ -136,6 +136,7 @@ func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) 
 	if err := rs.checkRestored(b.Head); err != nil {
 		return nil, err
 	}
+	rs.FSM.MergeShards(b.Head.WithoutSafetyNet)
 	return rs.foundRestored(o, r)
 }
 

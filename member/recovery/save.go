@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"mailraft/cluster/repair"
 	"mailraft/cluster/replica"
 	"mailraft/fsm"
+	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/store/backup"
@@ -35,6 +38,9 @@ type Saver struct {
 // its messages. Mail is accepted and delivered meanwhile. Content that this member
 // lacks is fetched from another member.
 //
+// With several shards, the backup has no Safety Net, because a restore begins with one member, whose disk has no
+// room for the mail of all shards.
+//
 // The content on this member is kept until the backup is written, even if its
 // messages expire meanwhile. Content that must be fetched may have expired on the
 // other members. It is left out and counted, because its messages have expired too.
@@ -47,16 +53,21 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	}
 	at := v.Tables.Applied()
 	head := backup.Head{
-		Boundary:   b.Boundary,
-		Name:       b.Name,
-		Generation: b.Generation,
-		Member:     s.Member,
-		Version:    s.Version,
-		Index:      at.Index,
-		Term:       at.Term,
-		Time:       at.Time,
+		Boundary:         b.Boundary,
+		Name:             b.Name,
+		Generation:       b.Generation,
+		Member:           s.Member,
+		Version:          s.Version,
+		Index:            at.Index,
+		Term:             at.Term,
+		Time:             at.Time,
+		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
-	for c := range v.Contents(mail.ContentID{}) {
+	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
+	if head.WithoutSafetyNet {
+		messages, contents = findUndelivered(v)
+	}
+	for c := range contents {
 		head.Contents++
 		head.Bytes += c.Size
 	}
@@ -65,7 +76,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	if err := errors.Join(fsm.WriteBackup(v.Tables, rows), rows.Flush()); err != nil {
 		return err
 	}
-	for c := range v.Contents(mail.ContentID{}) {
+	for c := range contents {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -76,7 +87,26 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	if w.Err() != nil {
 		return w.Err()
 	}
-	return w.Close(countMessages(v))
+	return w.Close(countMessages(v, messages))
+}
+
+// findUndelivered returns the messages that must not be released from the Safety Net, and their contents. Besides the
+// queue, these are messages that a mailbox still lacks, or whose sender must still get a notice.
+// A restore keeps the same messages, see fsm.MergeShards.
+func findUndelivered(v *tables.View) (iter.Seq[*tables.Message], iter.Seq[mail.Content]) {
+	requests := slices.Collect(v.OpenRequests())
+	messages := func(yield func(*tables.Message) bool) {
+		for m := range v.Messages(mail.ID{}) {
+			if _, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept && !yield(m) {
+				return
+			}
+		}
+	}
+	contents := map[mail.ContentID]mail.Content{} // several messages may share a content
+	for m := range messages {
+		contents[m.Content.ID] = m.Content
+	}
+	return messages, maps.Values(contents)
 }
 
 // saveTries is how often to try to read a content. If the first copy is damaged, the
@@ -131,8 +161,8 @@ func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadClose
 	return s.Content.Open(c.ID)
 }
 
-// countMessages counts the messages of a state for the summary of the backup.
-func countMessages(v *tables.View) backup.Counts {
+// countMessages counts the messages of a backup for its summary.
+func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Counts {
 	var c backup.Counts
 	all := map[string]*backup.Database{}
 	of := func(name string) *backup.Database {
@@ -144,7 +174,7 @@ func countMessages(v *tables.View) backup.Counts {
 	for d := range v.Databases() {
 		of(d.Name)
 	}
-	for m := range v.Messages(mail.ID{}) {
+	for m := range messages {
 		c.Messages++
 		if c.Messages == 1 {
 			c.Oldest = m.Accepted

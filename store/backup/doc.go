@@ -54,6 +54,8 @@ type Head struct {
 	Time       mail.Time `json:"time"` // common time of the boundary at that entry
 	Contents   int64     `json:"contents"`
 	Bytes      int64     `json:"content_bytes"`
+	// WithoutSafetyNet means that the content of delivered mail was left out, because the boundary has several shards.
+	WithoutSafetyNet bool `json:"without_safetynet,omitempty"`
 }
 
 // Tail describes the contents of a backup.

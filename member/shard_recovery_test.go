@@ -1,0 +1,177 @@
+//go:build e2e
+
+package member
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/safetynet"
+	"mailraft/fsm/tables"
+	"mailraft/internal/ledger"
+	"mailraft/internal/mail"
+	"mailraft/member/boundary"
+	"mailraft/member/config"
+	"mailraft/member/datadir"
+	"mailraft/member/recovery"
+)
+
+// joinAs lets a configured member join with a token for the order, and starts it.
+func (h *testBoundary) joinAs(i int, order api.TokenOrder) {
+	h.t.Helper()
+	order.Role, order.Uses, order.Lifetime = tables.RoleMember, 1, mail.Duration(time.Hour.Milliseconds())
+	inviter := h.any()
+	token, err := inviter.NewToken(h.ctx, order)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	if _, err := boundary.Join(h.ctx, h.configs[i], inviter.cfg.Cluster.Listen, token); err != nil {
+		h.t.Fatal(err)
+	}
+	h.start(i)
+}
+
+// queueInShape adds members to a pair, and leaves delivered and queued mail of each member, of which the sender knows
+// only the queued mail. All members have applied it.
+func queueInShape(t *testing.T, more ...api.TokenOrder) (h *testBoundary, s *ledger.Sender) {
+	h = newTestBoundary(t, 2)
+	for _, order := range more {
+		h.joinAs(h.configure(), order)
+	}
+	h.until("all members vote", func() bool { return len(h.any().fsm.Settings().Boundary.Voters) == len(h.members) })
+	h.ready()
+	h.send(8)
+	h.finished()
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
+	s = &ledger.Sender{
+		Ledger: ledger.New(), From: "s@example.org", Count: 4, Sessions: 1, Pause: 50 * time.Millisecond,
+		Recipient: func(int) string { return "queued@example.test" },
+		Size:      func(int) int { return 5000 },
+	}
+	for _, m := range h.members {
+		if !m.id.Witness {
+			s.Targets = m.ports.Addrs()[:1]
+			s.Run(h.ctx)
+		}
+	}
+	for _, m := range h.members {
+		h.until("the member has caught up", func() bool { return m.catchUp(h.ctx) == nil })
+	}
+	return h, s
+}
+
+var secondPair = []api.TokenOrder{{Shard: 2}, {Shard: 2}}
+
+func (h *testBoundary) stopAll() {
+	for i := range h.members {
+		h.stop(i)
+	}
+}
+
+// The mail that the survivor does not store is not given up. It is delivered when a member has joined again with it.
+func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name              string
+		more              []api.TokenOrder
+		survivor, returns int
+	}{
+		{name: "on a member of another shard", more: secondPair, survivor: 0, returns: 2},
+		{name: "on the witness", more: []api.TokenOrder{{Witness: true}}, survivor: 2, returns: 0},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h, s := queueInShape(t, tt.more...)
+			h.hasAllKept(tt.survivor)
+			h.hasAllKept(tt.returns)
+			h.stopAll()
+			r, err := recovery.Recover(h.configs[tt.survivor], consent(), quiet)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if len(r.Unheld) != 0 {
+				t.Errorf("%d messages were marked as lost", len(r.Unheld))
+			}
+			if r.ElsewhereActive == 0 {
+				t.Error("the report has no undelivered mail of other members")
+			}
+			h.start(tt.survivor)
+			survivor := h.members[tt.survivor]
+			h.until("the survivor leads", survivor.node.Lease().Valid)
+			if n := len(survivor.repair.ListAbsent()); n != r.Elsewhere {
+				t.Errorf("a salvage would look for %d contents, want %d", n, r.Elsewhere)
+			}
+
+			old := h.configs[tt.returns]
+			i := h.configure(func(c *config.Config) { c.Name = old.Name })
+			if err := os.CopyFS(h.configs[i].Path(datadir.DirContent), os.DirFS(old.Path(datadir.DirContent))); err != nil {
+				t.Fatal(err)
+			}
+			h.joinAs(i, api.TokenOrder{Replace: old.Name})
+			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
+			h.audit(s.Ledger)
+		})
+	}
+}
+
+// hasAllKept waits until a member has the content of all messages that it keeps.
+func (h *testBoundary) hasAllKept(i int) {
+	h.t.Helper()
+	at, _ := h.members[i].fsm.Applied()
+	h.until("the member has its content", func() bool {
+		all, _ := h.members[i].repair.Complete()
+		return all >= at
+	})
+}
+
+func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
+	h, s := queueInShape(t, secondPair...)
+	h.checkReadsOtherShard()
+	var saved bytes.Buffer
+	if err := h.members[2].newSaver().Save(h.ctx, &saved); err != nil {
+		t.Fatal(err)
+	}
+	h.stopAll()
+	i := h.configure()
+	r, err := recovery.Restore(h.configs[i], &saved, recovery.RestoreOrder{}, quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !r.Of.WithoutSafetyNet || r.Counts.Finished != 0 {
+		t.Errorf("the backup claims to have delivered mail: %+v", r)
+	}
+	if r.Unheld != 0 {
+		t.Errorf("the content of %d messages is missing", r.Unheld)
+	}
+	h.start(i)
+	h.until("the member leads", h.members[i].node.Lease().Valid)
+	v := h.members[i].fsm.View()
+	if since := safetynet.HeldSince(v.Tables, r.Of.Time); since != r.Of.Time {
+		t.Errorf("the Safety Net claims to reach back to %s, before the backup of %s", since, r.Of.Time)
+	}
+	v.Close()
+	for _, key := range []mail.QueueKey{"", "db/DB1"} {
+		h.propose(command.KindQueue, command.QueueChange{Key: key})
+	}
+	h.audit(s.Ledger)
+}
+
+// checkReadsOtherShard checks that the first member can show an administrator a message that the third one has accepted.
+func (h *testBoundary) checkReadsOtherShard() {
+	t := h.t
+	body := []byte("Subject: far\r\n\r\nfrom shard 2\r\n")
+	m := h.submit(2, body)
+	h.until("the first member knows the message", func() bool { _, ok := h.row(0, m.ID); return ok })
+	r, err := contents{h.members[0]}.Open(h.ctx, m.Content.ID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if got, err := io.ReadAll(r); err != nil || !bytes.Equal(got, body) {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
