@@ -175,7 +175,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/queues/suspend", nil, api.QueueOrder{}, 400, "--all"},
 		{"/v1/parameters", nil, api.ParameterOrder{}, 400, "NAME=VALUE"},
 		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"x": "1"}}, 404, "x"},
-		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"min-voters": "9"}}, 422, "between"},
+		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"min-voters": "99"}}, 422, "between"},
 		{"/v1/parameters", nil, api.ParameterOrder{Preset: "sendmail"}, 404, "sendmail"},
 		{"/v1/domains/no.test", nil, nil, 404, "no.test"},
 		{"/v1/resolve", nil, nil, 400, "address"},

@@ -16,6 +16,10 @@ const backupStallMax = time.Minute
 // allows a stale backup, the member first catches up with the leader. After an error in the middle it aborts
 // the connection. The client can then tell that the backup is incomplete, because its end is missing.
 func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) {
+	if err := s.refuseOnWitness("it has no mail to back up"); err != nil {
+		writeProblem(w, err)
+		return
+	}
 	if !isTrue(r.URL.Query(), "stale") {
 		v, _, err := s.openCurrentView(r.Context())
 		if err != nil {

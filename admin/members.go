@@ -132,9 +132,13 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 	} else if !order.Now {
 		err = checkShadowServers(v, m)
 	}
+	if err == nil {
+		err = planSingleDisk(&p, v, m, order)
+	}
 	if err != nil {
 		return p, err
 	}
+	warnShardRemoval(&p, v.Settings(), m)
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.add(api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Remove})
 	p.addStep(command.KindMemberRemove, remove)
@@ -197,33 +201,33 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 	return nil
 }
 
-// warnTooFewMembers warns if fewer members than min-voters would accept mail once a member is gone.
+// warnTooFewMembers warns if fewer members than min-voters would be in service once a member is gone.
 func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
-	n := countAccepting(v, removed)
+	n := countInService(v, removed)
 	if n >= v.Params().MinVoters {
 		return nil
 	}
 	return []string{fmt.Sprintf(
-		"without %s only %d members accept mail, fewer than min-voters (%d); another failure may stop the boundary",
+		"without %s only %d members are in service, fewer than min-voters (%d); another failure may stop the boundary",
 		removed.Name, n, v.Params().MinVoters)}
 }
 
 // checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.
 // Each message needs a shadow server: a second member that stores it, and delivers it if the first one fails.
 func checkShadowServers(v *tables.View, removed tables.Member) error {
-	n := countAccepting(v, removed)
+	n := countInService(v, removed)
 	needsShadow := v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure
 	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict,
-		"without %s fewer than two members accept mail, but each message needs two, "+
+		"without %s fewer than two members can store mail, but each message needs two, "+
 			"so all mail would be rejected with 451 once it stops; start another member first, or use: %s",
 		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
 }
 
-// countAccepting counts the members that accept mail, except for the given member.
-func countAccepting(v *tables.View, without tables.Member) (n int) {
+// countInService counts the members that can store new mail, including a witness, but not the given member.
+func countInService(v *tables.View, without tables.Member) (n int) {
 	for m := range v.Members() {
 		if m.ID != without.ID && m.InService() {
 			n++
@@ -296,6 +300,9 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
 	if err := s.checkShard(order, t.Role); err != nil || order.DryRun {
+		return t, err
+	}
+	if err := s.checkReplacement(r, order.Replace); err != nil {
 		return t, err
 	}
 	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime

@@ -72,6 +72,9 @@ func findMessage(r *http.Request, v *tables.View) (*tables.Message, error) {
 func (s *Server) serveContent(w http.ResponseWriter, r *http.Request) {
 	var m *tables.Message
 	err := s.readView(r.Context(), func(v *tables.View, _ api.AsOf) (err error) {
+		if err := s.refuseOnWitness("it keeps no content"); err != nil {
+			return err
+		}
 		m, err = findMessage(r, v)
 		return err
 	})

@@ -98,8 +98,15 @@ func warnRefusals(current *tables.Settings, next params.Params) (warnings []stri
 	s := tables.Settings{Params: next, Boundary: current.Boundary, Members: current.Members}
 	for _, m := range s.Members {
 		canShadow := func(other tables.Member) bool { return s.CanShadow(&other, m.ID) }
-		acceptsMail := s.Voter(m.ID) && m.InService()
-		if acceptsMail && !slices.ContainsFunc(s.Members, canShadow) {
+		canShadowInShard := func(other tables.Member) bool { return other.InShard(m.Shard) && canShadow(other) }
+		switch {
+		case !s.Voter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
+		case slices.ContainsFunc(s.Members, canShadow):
+			warnings = append(warnings, fmt.Sprintf(
+				"all mail of %s will also fill the disk of the witness or of another shard: "+
+					"with shadow-message-preference=%s, no running member of its shard can be its shadow server",
+				m.Name, next.ShadowMessagePreference))
+		default:
 			warnings = append(warnings, fmt.Sprintf(
 				"%s will accept no mail: with shadow-message-preference=%s, no running member can be its shadow server",
 				m.Name, next.ShadowMessagePreference))

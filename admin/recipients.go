@@ -26,11 +26,18 @@ type verifyCheck struct {
 	ctx        context.Context
 	v          *tables.View
 	recipients Recipients                 // asks the servers; if it is nil, every server passes
+	cannotAsk  error                      // why this member must not connect to the servers, or nil
 	databases  map[string]tables.Database // that the same change adds or sets, by name in lower case
 }
 
 func (s *Server) newVerifyCheck(r *http.Request, v *tables.View) *verifyCheck {
-	return &verifyCheck{ctx: r.Context(), v: v, recipients: s.Recipients, databases: map[string]tables.Database{}}
+	return &verifyCheck{
+		ctx:        r.Context(),
+		v:          v,
+		recipients: s.Recipients,
+		cannotAsk:  s.refuseOnWitness("it never connects to mailbox servers"),
+		databases:  map[string]tables.Database{},
+	}
 }
 
 // useDatabase notes a database that the same change adds or sets.
@@ -72,8 +79,8 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 }
 
 func (c *verifyCheck) askServer(server string, d api.Domain) error {
-	if c.recipients == nil {
-		return nil
+	if c.recipients == nil || c.cannotAsk != nil {
+		return c.cannotAsk
 	}
 	if err := c.recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
 		return api.Problemf(http.StatusConflict, "domain %s: nothing was changed: %v", d.Name, err)

@@ -23,6 +23,9 @@ import (
 // findStranded returns the messages of a data directory that the boundary has never received. Unless it is a
 // dry run, it also stores their list in the replicated state, which allows acceptSalvaged to accept them.
 func (s *Server) findStranded(r *http.Request, order api.SalvageOrder) (reply api.Salvage, err error) {
+	if err := s.refuseOnWitness("it accepts no mail"); err != nil {
+		return reply, err
+	}
 	v, _, err := s.openCurrentView(r.Context())
 	if err != nil {
 		return reply, err

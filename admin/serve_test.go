@@ -29,7 +29,7 @@ func moment(text string) api.Moment {
 func at(t mail.Time) api.Moment { return moment(t.String()) }
 
 func newServer(b *admintest.Boundary) *Server {
-	return New(Config{State: b, Proposer: b, Contents: b, Host: b, Boundary: b, CA: b, Logger: hclog.NewNullLogger()})
+	return New(Config{Self: b.Member.ID, State: b, Proposer: b, Contents: b, Host: b, Boundary: b, CA: b, Logger: hclog.NewNullLogger()})
 }
 
 func newClient(t *testing.T, b *admintest.Boundary) *api.Client {

@@ -20,6 +20,7 @@ import (
 // Config has the parts of a member that a Server needs in order to answer administrators. The member passes
 // them in, so that this package depends on neither Raft nor disks.
 type Config struct {
+	Self     mail.MemberID
 	State    State
 	Proposer Proposer
 	Contents Contents

@@ -41,6 +41,9 @@ func (s *Server) serveVerification(w http.ResponseWriter, r *http.Request) {
 	var job verification
 	var asOf api.AsOf
 	err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
+		if err := s.refuseOnWitness("it never connects to mailbox servers"); err != nil {
+			return err
+		}
 		asOf = as
 		job, err = planVerification(r, v, as)
 		return err

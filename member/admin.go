@@ -29,6 +29,7 @@ func (m *Member) openAdmin() error {
 		return err
 	}
 	s := admin.New(admin.Config{
+		Self:       m.id.ID,
 		State:      m.fsm,
 		Proposer:   proposer{m},
 		Contents:   contents{m},

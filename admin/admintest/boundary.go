@@ -58,6 +58,16 @@ const M1, M2, M3 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3)
 // New returns a boundary with the mailbox database DB1, which accepts mail for example.test.
 func New(t *testing.T) *Boundary {
 	t.Helper()
+	return NewShape(t, 1, 1, 1)
+}
+
+// Witness stands for the witness in the arguments of NewShape.
+const Witness = 0
+
+// NewShape is like New, with one member for each of the given shard numbers. The members have the IDs 1, 2, …
+// and the names m1, m2, …, but the witness is w1.
+func NewShape(t *testing.T, shards ...int) *Boundary {
+	t.Helper()
 	fatal := func(err error) { panic(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
 	if err != nil {
@@ -77,27 +87,37 @@ func New(t *testing.T) *Boundary {
 		ContentBytes: 1 << 20, ContentSegments: 3, Sessions: 2, Uptime: 60_000, CertNotAfter: Start.Add(60 * 24 * time.Hour)}
 	b.LeaderView = api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
-	b.createBoundary()
+	b.createBoundary(shards)
 	return b
 }
 
-func (b *Boundary) createBoundary() {
+func (b *Boundary) createBoundary(shards []int) {
 	b.Must(command.KindFound, command.Found{
 		Boundary: "b1",
 		Name:     "test",
 		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
 	})
 	var c raft.Configuration
-	for _, id := range []mail.MemberID{M1, M2, M3} {
-		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id.String()), Address: "x"})
+	for i := range shards {
+		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(mail.MemberID(i + 1).String()), Address: "x"})
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
-	b.Must(command.KindToken, command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9})
-	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M2, Name: "m2"}})
-	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: M3, Name: "m3"}})
-	for i, id := range []mail.MemberID{M1, M2, M3} {
+	for i := 1; i < len(shards); i++ {
+		token := command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9}
+		member := tables.Member{ID: mail.MemberID(i + 1), Name: fmt.Sprint("m", i+1)}
+		if shards[i] == Witness {
+			token.Witness, member.Name = true, "w1"
+		} else {
+			token.Shard = tables.Shard(shards[i] - 1)
+		}
+		if i == 1 || shards[i] != shards[i-1] {
+			b.Must(command.KindToken, token)
+		}
+		b.Must(command.KindMemberAdd, command.MemberAdd{Member: member})
+	}
+	for i := range shards {
 		b.Must(command.KindMemberUp, command.MemberChange{
-			Member: id,
+			Member: mail.MemberID(i + 1),
 			Addr:   fmt.Sprintf("127.0.0.1:%d", i+1),
 			SMTP:   "127.0.0.1:2525",
 			Host:   fmt.Sprintf("mx%d.test", i+1),
@@ -153,6 +173,30 @@ func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID
 		Trace:  mail.Trace{Helo: "client.test", Address: "192.0.2.1", By: "m1.test", Protocol: "ESMTP"},
 		Fields: mail.Fields{MessageID: fmt.Sprintf("<%d@client.test>", n), Subject: "hello"}}
 	return b.Must(command.KindAccept, command.Accept{Submission: s}).ID
+}
+
+// AcceptOn adds a message for bob@example.test that the holders have stored. The first of them is its primary server.
+func (b *Boundary) AcceptOn(n byte, holders ...mail.MemberID) mail.ID {
+	b.t.Helper()
+	return b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
+		Content:  mail.Content{ID: mail.ContentID{15: n}, Size: 100, Sum: 7, NotAfter: b.Now.Add(10 * time.Minute)},
+		Envelope: mail.Envelope{Recipients: []string{"bob@example.test"}},
+		Primary:  holders[0],
+		Holders:  holders,
+	}}).ID
+}
+
+// Fail declares members down, and lets the others take over their messages.
+func (b *Boundary) Fail(ids ...mail.MemberID) {
+	b.t.Helper()
+	for _, id := range ids {
+		b.Must(command.KindMemberDown, command.MemberChange{Member: id, Term: 1})
+	}
+	for _, id := range ids {
+		for range 2 { // primary servers, then shadow servers
+			b.Must(command.KindTakeover, command.MemberChange{Member: id, Rows: 100})
+		}
+	}
 }
 
 // Report commits the results of a delivery by M1.

@@ -85,7 +85,7 @@ type MemberOrder struct {
 	Now bool `json:"now,omitempty"`
 	// remove: change nothing if the member is running
 	Dead    bool   `json:"dead,omitempty"`
-	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that messages are lost with it
+	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that mail is lost or stays on one disk
 	Address string `json:"address,omitempty"` // set: new cluster address
 	// remove: a thief has its disk; implies now, and also removes all tokens and all clients of the role client
 	Stolen bool `json:"stolen,omitempty"`

@@ -30,7 +30,7 @@ type Message struct {
 	Origin       mail.ID        `json:"origin,omitzero"`        // the message that a bounce or a resubmission was made from
 	Request      string         `json:"request,omitempty"`      // the resubmit request that created the message
 	Parent       mail.ID        `json:"parent,omitzero"`        // the message to a large group that this message is a part of
-	FewerCopies  bool           `json:"fewer_copies,omitempty"` // the content may be on fewer members than a majority
+	FewerCopies  bool           `json:"fewer_copies,omitempty"` // the content may be on too few members
 	Acknowledged bool           `json:"acknowledged,omitempty"` // the member in "shadow" knows that the message is finished
 	Detail       *MessageDetail `json:"detail,omitempty"`       // only in the reply for one message, or with detail=true
 }

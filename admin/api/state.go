@@ -18,7 +18,7 @@ const (
 // Missing protection of messages, in addition to their state.
 const (
 	StateNoShadow State = "without-shadow" // active, and no second member stands by to deliver it
-	StateFewer    State = "fewer-copies"   // active, and accepted with its content on fewer members than a majority
+	StateFewer    State = "fewer-copies"   // active, and accepted with its content on too few members
 	StateLost     State = "content-lost"   // no member has the content
 )
 

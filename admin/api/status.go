@@ -12,8 +12,9 @@ import (
 // continues with the facts that the verdict was derived from.
 type Status struct {
 	AsOf
-	Health      string        `json:"health"`  // healthy, degraded, critical
-	Reasons     []string      `json:"reasons"` // why the boundary is not healthy
+	Health      string        `json:"health"`             // healthy, degraded, critical
+	Reasons     []string      `json:"reasons"`            // why the boundary is not healthy
+	Warnings    []string      `json:"warnings,omitempty"` // weaknesses that do not change the health, such as too few sites
 	Headline    Headline      `json:"headline"`
 	Answers     Answers       `json:"answers"`
 	Actions     []Action      `json:"actions,omitempty"` // what helps now
@@ -57,7 +58,8 @@ type BoundaryInfo struct {
 	Protected  bool      `json:"protected"` // the parameter shadow-redundancy-enabled
 	Voters     int       `json:"voters"`
 	VotersUp   int       `json:"voters_up"`
-	Tolerance  int       `json:"failure_tolerance"`   // voters that may fail without stopping the boundary
+	Copies     int       `json:"copies"`              // disks that have a message before it is accepted, in the smallest shard
+	Tolerance  int       `json:"failure_tolerance"`   // members that may fail, whichever they are, without stopping any mail
 	Lost       int       `json:"content_lost"`        // messages without content on any member
 	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA expires, and all certificates with it
 	// until when queued mail from before an outage or a jump of the time does not expire; missing afterwards
@@ -82,7 +84,7 @@ type QueueTotals struct {
 	Waiting     int       `json:"waiting_for_content"` // no running member has the content
 	Poison      int       `json:"poison"`              // messages that are set aside because they caused internal errors
 	NoShadow    int       `json:"without_shadow"`      // messages without a shadow server
-	FewerCopies int       `json:"fewer_copies"`        // the content may be on fewer members than a majority
+	FewerCopies int       `json:"fewer_copies"`        // the content may be on too few members
 	Unrouted    int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
 	Overdue     int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
 	Oldest      mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted

@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 	"io"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -31,7 +32,7 @@ func (st *Status) WriteSummary(w io.Writer) {
 	}
 	b := &st.Boundary
 	fmt.Fprintf(w, "\nBoundary %s is %s: %d of %d voters up, %d may fail\n", b.Name, st.Health, b.VotersUp, b.Voters, b.Tolerance)
-	for _, r := range st.Reasons {
+	for _, r := range slices.Concat(st.Reasons, st.Warnings) {
 		fmt.Fprintln(w, "  "+r)
 	}
 }

@@ -146,7 +146,7 @@ func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
 		switch m.Status.Boundary.Tolerance { // how many more members may fail
 		case 0:
 			a.Danger = true
-			a.Note = "Another member is down already. If you also stop " + name + ", mail stops until one of them is up."
+			a.Note = "Another member is down already. If you also stop " + name + ", mail may stop until one of them is up."
 		case 1:
 			a.Note = "While " + name + " is stopped, no other member may fail."
 		}

@@ -66,7 +66,7 @@ func (m *members) prefer(c *api.Client) {
 }
 
 // learn adds the members of the boundary, so that the console continues when all members that it was given are
-// down.
+// down. It leaves out the witness, which cannot show the content of messages.
 func (m *members) learn(list []api.MemberInfo) {
 	if m.open == nil {
 		return
@@ -74,7 +74,7 @@ func (m *members) learn(list []api.MemberInfo) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, member := range list {
-		if member.State != api.MemberRetired && !m.known[member.Address] {
+		if member.State != api.MemberRetired && !member.Witness && !m.known[member.Address] {
 			m.known[member.Address] = true
 			m.list = append(m.list, m.open(member.Address))
 		}

@@ -26,7 +26,7 @@ type overview struct {
 	Events   []eventLine
 	Charts   []chart
 	Faults   []fault
-	Members  []memberLine
+	Members  []memberGroup
 	Voters   voters
 	Nets     []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
 	Requests []requestLine // open resubmit requests
@@ -72,7 +72,7 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 	if err != nil {
 		return v, err
 	}
-	o.Members = describeMembers(m, coverage.Items)
+	o.Members = groupMembers(m, dailyBytes(m, coverage.Items))
 	seenMail, err := c.hasSeenMail(r.Context(), m, coverage)
 	if err != nil {
 		return v, err
@@ -148,6 +148,33 @@ func summarize(m moment, answers []answer) string {
 	return strings.Join(lines, "\n")
 }
 
+// memberGroup is a part of the table of members: a shard, or the witness.
+type memberGroup struct {
+	Title, Text string // empty if all members store all mail
+	Lines       []memberLine
+}
+
+// groupMembers draws the shape of the boundary. daily is the size of the mail of one day.
+func groupMembers(m moment, daily int64) (groups []memberGroup) {
+	shards := m.Status.Shards()
+	for _, s := range shards {
+		g := memberGroup{Lines: describeMembers(m, s.Members, daily/int64(len(shards)))}
+		if len(shards) > 1 {
+			g.Title = fmt.Sprint("Shard ", s.Number)
+			g.Text = fmt.Sprintf("%d of %d up. These members store the mail of this shard.", len(s.Running), len(s.Members))
+		}
+		groups = append(groups, g)
+	}
+	if w := m.Status.Witness(); w != nil {
+		groups = append(groups, memberGroup{
+			Title: "Witness",
+			Text:  "It votes, and stores mail only while a member is missing.",
+			Lines: describeMembers(m, []*api.MemberInfo{w}, daily),
+		})
+	}
+	return groups
+}
+
 // memberLine is a row in the table of members.
 type memberLine struct {
 	api.MemberInfo
@@ -166,19 +193,15 @@ const daysMax = 99
 // DiskUsed returns the part of the disk that is in use.
 func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(max(l.DiskTotal, 1)) }
 
-func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
-	daily := dailyBytes(m, coverage)
-	for _, x := range m.Status.Members {
-		if x.State == api.MemberRetired {
-			continue
-		}
+func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []memberLine) {
+	for _, x := range members {
 		line := memberLine{
-			MemberInfo: x,
+			MemberInfo: *x,
 			For:        m.Age(x.Since),
 			Up:         x.State != api.MemberDown,
 			IsLeader:   x.Role == api.RoleLeader,
 			CanDrain:   x.State == api.MemberUp,
-			Stored:     describeStored(m, &x),
+			Stored:     describeStored(m, x),
 		}
 		switch {
 		case x.State == api.MemberDown && x.UnreachableFor != 0:
@@ -201,9 +224,11 @@ func describeMembers(m moment, coverage []api.Coverage) (list []memberLine) {
 	return list
 }
 
-// describeStored describes how much of the mail a member stores. Refill is its progress in fetching what it lacks.
+// describeStored describes how much of the mail of its shard a member stores. Refill is its progress in fetching what it lacks.
 func describeStored(m moment, x *api.MemberInfo) string {
 	switch {
+	case x.Witness:
+		return "only that of outages"
 	case x.State == api.MemberDown && x.Contact != 0:
 		return "all up to " + m.At(x.Contact).Text
 	case x.Refill == nil:

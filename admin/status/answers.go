@@ -3,6 +3,7 @@ package status
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 
@@ -25,7 +26,7 @@ func (j *judgement) describeAnswers() api.Answers {
 		Accepted:  yes(j.describeAccepted()),
 		Delivered: yes(j.describeDelivered()),
 		Protected: yes(fmt.Sprintf("Every message is on at least %d members. %d of %d members may fail.",
-			b.Voters/2+1, b.Tolerance, b.Voters)),
+			b.Copies, b.Tolerance, b.Voters)),
 	}
 	if b.Voters == 1 { // if min-voters asks for more, judgeQuorum also reports a problem
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
@@ -34,14 +35,15 @@ func (j *judgement) describeAnswers() api.Answers {
 }
 
 // describeHealthy returns the headline if nothing is wrong.
-func describeHealthy(b *api.BoundaryInfo) string {
-	switch b.Tolerance {
-	case 0:
-		return "Mail flows."
-	case 1:
-		return "Mail flows. Any one member may fail."
+func describeHealthy(st *api.Status) string {
+	text := "Mail flows. "
+	switch n := st.Boundary.Tolerance; {
+	case n == 1:
+		text += "Any one member may fail. "
+	case n > 1:
+		text += fmt.Sprintf("Any %d members may fail. ", n)
 	}
-	return fmt.Sprintf("Mail flows. Any %d members may fail.", b.Tolerance)
+	return strings.TrimSpace(text + describeStorage(st))
 }
 
 // describeAccepted says which members accept mail, and how much.
@@ -62,6 +64,7 @@ func (j *judgement) describeAccepted() string {
 }
 
 // findAccepting returns the names of the voters that accept mail, and the running voters that refuse mail.
+// A witness never accepts mail. It counts as refusing if it cannot stand in.
 //
 // A member that has sent no report may only be slow, so it counts as accepting. But if it stays silent, or if
 // another member has no quorum at the same time, the silent member has probably failed, and is in neither list.
@@ -78,7 +81,7 @@ func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberI
 			// in neither list
 		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.st.Checks, isFailed):
 			refusing = append(refusing, m)
-		default:
+		case !m.Witness:
 			accepting = append(accepting, m.Name)
 		}
 	}

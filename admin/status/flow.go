@@ -21,7 +21,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 	}
 	for i := range st.Members {
 		m := &st.Members[i]
-		if m.State == api.MemberRetired {
+		if m.State == api.MemberRetired || m.Witness {
 			continue
 		}
 		report := reports.ByMember[m.ID]

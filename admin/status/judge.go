@@ -42,6 +42,8 @@ type facts struct {
 	peers       []tables.Peer                      // front ends, and clients of the API
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
+	holdTime    time.Duration                      // the parameter safety-net-hold-time
+	byShard     map[int]shardMail                  // active messages by the number of their shard
 	suspensions []tables.Suspension                // of queues
 	waiting     map[string]int                     // active messages by database
 	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
@@ -51,13 +53,14 @@ type facts struct {
 type judgement struct {
 	facts
 	st       *api.Status
+	shards   []api.Shard
 	now      mail.Time
 	problems []problem
 }
 
 // judge sets the health of the boundary, the reasons for it, the headline, the answers and the remedies.
 func judge(st *api.Status, f facts) {
-	j := judgement{facts: f, st: st, now: st.Now()}
+	j := judgement{facts: f, st: st, shards: st.Shards(), now: st.Now()}
 	base := j.describeAnswers()
 	if st.Boundary.Opened {
 		j.judgeQuorum()
@@ -73,6 +76,7 @@ func judge(st *api.Status, f facts) {
 		j.judgeContacts()
 		j.judgeClocks()
 		j.judgeBoundary()
+		j.judgeShards()
 		j.judgeMail()
 	}
 	j.report(base)
@@ -129,9 +133,10 @@ func (j *judgement) report(base api.Answers) {
 		worsen(&st.Answers.Protected, p.answers.Protected)
 	}
 	st.Actions = j.chooseActions()
+	st.Warnings = j.findWarnings()
 	if len(j.problems) == 0 {
 		st.Health = api.HealthName(api.Healthy)
-		st.Headline = api.Headline{Value: api.ValueOK, Text: describeHealthy(&st.Boundary)}
+		st.Headline = api.Headline{Value: api.ValueOK, Text: describeHealthy(st)}
 		return
 	}
 	worst := j.problems[0]

@@ -296,7 +296,7 @@ func (j *judgement) judgeQueue() {
 	}
 	// The shadow server of a message is the member that takes over its delivery after a failure.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
-	reportUnprotected(q.FewerCopies, api.StateFewer, "may be on fewer members than a majority")
+	reportUnprotected(q.FewerCopies, api.StateFewer, "may be on too few members")
 
 	// Overdue mail is a problem of its own only if no other problem explains it.
 	explainsDelay := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }

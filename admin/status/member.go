@@ -29,7 +29,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		m := &members[i]
 		j := judgement{now: now}
 		report := reports.ByMember[m.ID]
-		j.judgeMember(&report.MemberStatus, m.Host)
+		j.judgeMember(&report.MemberStatus, m.Host, m.Witness)
 		for _, p := range j.problems {
 			m.Problems = append(m.Problems, p.text)
 		}
@@ -41,7 +41,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 // the member that replies.
 func (j *judgement) judgeReports() {
 	self := &j.st.Member
-	j.judgeMember(self, j.hostOf(self.ID))
+	j.judgeMember(self, j.hostOf(self.ID), j.isWitness(self.ID))
 	// If this member has back pressure itself, judgePressure has reported it.
 	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
 		j.warnAs("resubmission waits because of back pressure",
@@ -52,13 +52,13 @@ func (j *judgement) judgeReports() {
 	}
 	for _, m := range j.st.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
-			j.judgeMember(&report.MemberStatus, j.hostOf(m.ID))
+			j.judgeMember(&report.MemberStatus, j.hostOf(m.ID), m.Witness)
 		}
 	}
 }
 
 // judgeMember reports the problems in the report of one member. The remedies are to be run on host.
-func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
+func (j *judgement) judgeMember(m *api.MemberStatus, host string, isWitness bool) {
 	for _, n := range m.Notices {
 		j.warnAs(n.Name+": "+stablePart(n.Text), n.Name+": "+n.Text)
 	}
@@ -81,8 +81,10 @@ func (j *judgement) judgeMember(m *api.MemberStatus, host string) {
 			})
 		}
 	}
-	j.judgePressure(m, host)
-	j.judgeSpace(m, host)
+	if !isWitness { // it has no clients and resubmits nothing; judgeAcceptance reports if its disk is full
+		j.judgePressure(m, host)
+		j.judgeSpace(m, host)
+	}
 	j.judgeDamage(m, host)
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -48,6 +49,11 @@ func (j *judgement) hostOf(id mail.MemberID) string {
 	return cmp.Or(m.Host, host, m.Name)
 }
 
+func (j *judgement) isWitness(id mail.MemberID) bool {
+	w := j.st.Witness()
+	return w != nil && w.ID == id
+}
+
 // judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
 // the answers "Not yet", because a boundary that is being set up is no reason for alarm.
 func (j *judgement) judgeSetup() api.Answers {
@@ -87,7 +93,7 @@ func (j *judgement) judgeQuorum() {
 		j.reportNoLeader()
 	case b.VotersUp < b.Voters:
 		j.reportVotersDown()
-	case b.Tolerance == 0 && b.Voters > 1:
+	case b.Voters == 2:
 		j.add(problem{
 			key:      "the failure of one voter stops the boundary",
 			text:     fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
@@ -135,7 +141,7 @@ func (j *judgement) hasReplied(m *api.MemberInfo) bool {
 // findWorking returns the names of the other members that report that they accept mail.
 func (j *judgement) findWorking() (names []string) {
 	for _, m := range j.st.Members {
-		if m.ID != j.st.Member.ID && j.reports[m.ID].AcceptsMail() {
+		if m.ID != j.st.Member.ID && !m.Witness && j.reports[m.ID].AcceptsMail() {
 			names = append(names, m.Name)
 		}
 	}
@@ -230,7 +236,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 			Accepted:  no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
 			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
-				majority, b.Voters, anyDown)),
+				b.Copies, b.Voters, anyDown)),
 		},
 		lastResort: []api.Action{{
 			Label:   "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed",
@@ -292,21 +298,33 @@ func (j *judgement) reportVotersDown() {
 	if len(down) == 0 {
 		return
 	}
+	onlyWitness := len(down) == 1 && down[0].Witness
 	subject := "Member " + names[0] + " is"
-	if len(names) > 1 {
+	switch {
+	case onlyWitness:
+		subject = "The witness " + names[0] + " is"
+	case len(names) > 1:
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	spare := "but no other member may fail"
+	spare := ", but no other member may fail."
 	risk := "If another one fails, mail stops until one of them is back."
-	if b.Tolerance > 0 {
-		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
+	switch {
+	case b.Tolerance > 0:
+		spare = fmt.Sprintf(", and %d more may fail.", b.Tolerance)
 		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
+	case b.VotersUp-1 > b.Voters/2: // the quorum can spare another member, but a shard cannot
+		risk = "If another one fails, the mail of its shard may have to wait."
+	case onlyWitness && len(j.shards) == 1:
+		spare = ", but it stops if " + english.WordSeries(namesOf(j.shards[0].Running), "or") + " fails."
 	}
-	protection := fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Voters/2+1), risk)
+	if standIns := j.describeStandIns(); len(standIns) > 0 {
+		spare = ". " + strings.Join(standIns, " ")
+	}
+	protection := fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Copies), risk)
 	p := problem{
 		key:      "voters are down",
 		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline: subject + " down. Mail still flows, " + spare + ".",
+		headline: subject + " down. Mail still flows" + spare,
 		answers:  api.Answers{Protected: yesBut("", j.downSince(down[0]), protection)},
 	}
 	for _, m := range down {
@@ -331,7 +349,7 @@ func (j *judgement) judgeMembers() {
 			j.warnAs(m.Name+": "+stablePart(text), m.Name+": "+text)
 		}
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter
-		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters {
+		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters && j.isSurplus(m) {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{
 					Label:   "If " + m.Name + " will not return, remove it",
@@ -343,6 +361,12 @@ func (j *judgement) judgeMembers() {
 				m.Name+": no answer for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
 		}
 	}
+}
+
+// isSurplus reports whether the shape of the boundary needs no replacement for a member.
+func (j *judgement) isSurplus(m *api.MemberInfo) bool {
+	hasTwoOthers := func(s api.Shard) bool { return s.Number == m.Shard && len(s.Running) >= 2 }
+	return j.st.IsUniform() || slices.ContainsFunc(j.shards, hasTwoOthers)
 }
 
 // contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
@@ -395,6 +419,10 @@ func (j *judgement) judgeAcceptance() {
 			j.reportRefusal(m.ID, m.Name, *m.Refusal, accepting)
 		}
 	}
+	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
+	if len(accepting)+len(refusing) == 0 && j.isWitness(j.st.Member.ID) {
+		j.add(problem{critical: true, text: "no member accepts mail", answers: api.Answers{Accepted: no(unknownSince, sendersRetry)}})
+	}
 }
 
 // reportRefusal reports that a member accepts no mail because of a failed check.
@@ -409,7 +437,10 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		member, why, others, english.PluralWord(len(accepting), "does", "do"))
 	p.answers.Accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
 		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
-	if len(accepting) == 0 {
+	if j.isWitness(id) {
+		p.headline = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
+		p.answers = api.Answers{}
+	} else if len(accepting) == 0 {
 		p.critical = true
 		p.headline = fmt.Sprintf("No member accepts mail. %s does not, because %s.", member, why)
 		p.answers.Accepted = no(unknownSince, sendersRetry)

@@ -28,7 +28,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	q := r.scans.recentQueue(v)
 	st := r.collectStatus(ctx, v, q)
 	w.Gauge("health", "Health of the boundary: 0 healthy, 1 degraded, 2 critical.", float64(api.HealthCode(st.Health)))
-	w.Gauge("failure_tolerance", "Voters that may fail without stopping the boundary.", float64(st.Boundary.Tolerance))
+	w.Gauge("failure_tolerance", "Members that may fail, whichever they are, without stopping any mail.", float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {
 		if n, ok := answerNumbers[a.Value]; ok {
 			w.Gauge("answer",
@@ -196,8 +196,8 @@ func writeQueue(w metric.Writer, q *queueScan) {
 			q.now.Sub(sum.oldest).Seconds(), "state", labels.state, "database", labels.database)
 	}
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
-	w.Gauge("messages_fewer_copies", "Active messages that may be on fewer members than a majority.",
-		float64(q.total.FewerCopies))
+	w.Gauge("messages_fewer_copies", "Active messages that may be on too few members.", float64(q.total.FewerCopies))
+	w.Gauge("messages_unavailable", "Active messages whose content no running member has.", float64(q.total.Waiting))
 	w.Gauge("scan_truncated", "1 if there are more active messages than were counted for these metrics.",
 		metric.Bool(q.total.Truncated), "of", "queue")
 }

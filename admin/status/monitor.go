@@ -24,7 +24,7 @@ var monitorTexts = []string{
 // ForMonitor returns what the role monitor may see of a status.
 func ForMonitor(full api.Status) (st api.Status) {
 	copyNumbers(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
-	st.Headline.Text = describeHealthy(&st.Boundary)
+	st.Headline.Text = describeHealthy(&st)
 	st.Reasons = []string{}
 	if len(full.Reasons) == 0 {
 		return st

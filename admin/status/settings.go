@@ -7,7 +7,7 @@ import (
 )
 
 // judgeSettings reports settings that differ between the members. The settings are in a file on each host,
-// so a change is easily forgotten on one host. Members without a report are ignored.
+// so a change is easily forgotten on one host. Members without a report are ignored, and a witness needs no settings.
 // A setting is a single value, which must be equal everywhere, or a list, whose items each member must have.
 func (j *judgement) judgeSettings() {
 	const differ = "the members have different settings: "
@@ -16,7 +16,7 @@ func (j *judgement) judgeSettings() {
 	var names []string
 	for _, m := range j.st.Members { // in the order of their names
 		settings := j.reports[m.ID].Settings
-		if settings.Values == nil {
+		if settings.Values == nil || m.Witness {
 			continue
 		}
 		names = append(names, m.Name)

@@ -86,6 +86,8 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		peers:       slices.Collect(v.Peers()),
 		minVoters:   v.Params().MinVoters,
 		expiration:  v.Params().MessageExpirationTimeout,
+		holdTime:    v.Params().SafetyNetHoldTime,
+		byShard:     q.byShard,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
 		largest:     findLargestClients(v, reports),
@@ -135,13 +137,22 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		Restored:   b.Restored,
 		Rollback:   b.Rollback,
 	}
+	runningVoters := map[int]int{} // by the number of the shard
 	for _, m := range members {
-		isRunning := m.State != api.MemberDown && m.State != api.MemberRetired
-		if isRunning && m.Role != api.RoleNonVoter {
+		if m.IsRunning() && m.Role != api.RoleNonVoter {
 			info.VotersUp++
+			runningVoters[m.Shard]++
 		}
 	}
-	info.Tolerance = max(0, info.VotersUp-(len(b.Voters)/2+1))
+	// The boundary needs a majority of the voters, and each message needs one of the members that have stored it.
+	info.Copies = len(b.Voters)
+	info.Tolerance = info.VotersUp - (len(b.Voters)/2 + 1)
+	for _, shard := range v.Settings().Shards() {
+		copies := v.Settings().CopiesNeeded(shard)
+		info.Copies = min(info.Copies, copies)
+		info.Tolerance = min(info.Tolerance, copies-1, runningVoters[shard.Number()]-1)
+	}
+	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
 	info.FollowJumpAt = b.FollowJumpAt
 	if v.Tables.Applied().Time < b.GraceUntil {

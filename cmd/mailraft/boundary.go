@@ -42,7 +42,7 @@ func boundaryCommand() *cli.Command {
 				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
 				boolFlag("stolen", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
 				boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
-				consentFlag("member", "content is lost that only this member has")),
+				consentFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
 			memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
 				&cli.StringFlag{
 					Name:     "address",
@@ -190,10 +190,10 @@ func listMembers(s *session) error {
 	}
 	return printList(s, apiPath("members"), nil, listing[api.MemberInfo]{
 		noun:   "member",
-		header: "member\tstate\trole\tsite\tsmtp\tbehind\tsince\taddress\tformat\tqueue database id\tnote",
+		header: memberHeader(&st) + "\taddress\tformat\tqueue database id\tnote",
 		id:     func(m api.MemberInfo) string { return m.ID.String() },
 		row: func(now mail.Time, m api.MemberInfo) []string {
-			return append(memberRow(now, st.Member.CommitIndex, m), m.Address, newestFormat(m), m.ID.String(), memberNote(now, m))
+			return append(memberRow(now, &st, m), m.Address, newestFormat(m), m.ID.String(), memberNote(now, m))
 		},
 	})
 }
@@ -206,13 +206,29 @@ func newestFormat(m api.MemberInfo) string {
 	return fmt.Sprint(m.Progress.Format)
 }
 
+// memberHeader returns the header for memberRow. Most boundaries have one shard and no witness, and need no column for it.
+func memberHeader(st *api.Status) string {
+	if st.IsUniform() {
+		return "member\tstate\trole\tsite\tsmtp\tbehind\tsince"
+	}
+	return "member\tstate\trole\tshard\tsite\tsmtp\tbehind\tsince"
+}
+
 // memberRow returns the columns that "status" and "boundary members" share. The
 // column "behind" is the number of committed entries that the member had not
 // applied when it last reported to the leader.
-func memberRow(now mail.Time, commit uint64, m api.MemberInfo) []string {
+func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) []string {
 	behind := "-"
-	if m.Progress != nil {
+	if commit := st.Member.CommitIndex; m.Progress != nil {
 		behind = fmt.Sprint(commit - min(commit, m.Progress.AppliedIndex))
 	}
-	return []string{m.Name, string(m.State), string(m.Role), orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since)}
+	row := []string{m.Name, string(m.State), string(m.Role)}
+	switch {
+	case st.IsUniform():
+	case m.Witness:
+		row = append(row, "witness")
+	default:
+		row = append(row, fmt.Sprint(m.Shard))
+	}
+	return append(row, orDash(m.Site), orDash(m.SMTP), behind, formatAge(now, m.Since))
 }

@@ -84,18 +84,26 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 	}
 }
 
-// canSpare reports whether the other members can accept mail without the one that sent the status.
+// canSpare reports whether the other members can accept and deliver mail without the one that sent the status.
 func canSpare(st api.Status) bool {
+	// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
+	// A witness has no refusal while it can stand in.
+	isReadyOther := func(m *api.MemberInfo) bool {
+		isRunning := m.State == api.MemberUp && m.Refill != nil
+		return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter && m.ID != st.Member.ID
+	}
+	isSelf := func(m *api.MemberInfo) bool { return m.ID == st.Member.ID }
+	for _, s := range st.Shards() { // no other shard can deliver the mail of this member
+		if len(s.Members) > 1 && slices.ContainsFunc(s.Members, isSelf) && !slices.ContainsFunc(s.Members, isReadyOther) {
+			return false
+		}
+	}
 	voters, ready := 0, 0
 	for _, m := range st.Members {
-		if m.Role == api.RoleNonVoter {
-			continue
+		if m.Role != api.RoleNonVoter {
+			voters++
 		}
-		voters++
-		// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
-		isRunning := m.State == api.MemberUp && m.Refill != nil
-		acceptsMail := isRunning && m.Refusal == nil
-		if acceptsMail && m.ID != st.Member.ID {
+		if isReadyOther(&m) {
 			ready++
 		}
 	}

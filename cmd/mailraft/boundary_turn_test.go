@@ -142,3 +142,30 @@ func TestMembersThatCannotBeSpared(t *testing.T) {
 		}
 	}
 }
+
+func TestMemberWaitsForItsShardAndCountsTheWitness(t *testing.T) {
+	const witness = 0
+	for _, tt := range []struct {
+		name    string
+		shards  []int         // of the members 1, 2, …; member 1 asks
+		stopped mail.MemberID // or none
+		want    bool
+	}{
+		{name: "a pair and a witness", shards: []int{1, 1, witness}, want: true},
+		{name: "without the witness", shards: []int{1, 1, witness}, stopped: 3},
+		{name: "without the other member of the shard", shards: []int{1, 1, 2, 2, witness}, stopped: 2},
+		{name: "without a member of another shard", shards: []int{1, 1, 2, 2, witness}, stopped: 3, want: true},
+	} {
+		st := api.Status{Member: api.MemberStatus{ID: 1}}
+		for i, shard := range tt.shards {
+			m := api.MemberInfo{ID: mail.MemberID(i + 1), State: api.MemberUp, Role: api.RoleVoter, Shard: shard, Witness: shard == witness}
+			if m.ID != tt.stopped {
+				m.Refill = &api.Refill{}
+			}
+			st.Members = append(st.Members, m)
+		}
+		if got := canSpare(st); got != tt.want {
+			t.Errorf("%s: member 1 can be spared: %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}

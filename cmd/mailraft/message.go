@@ -201,7 +201,7 @@ func printMessage(w io.Writer, m *api.Message) {
 		line("Part of", m.Parent.String())
 	}
 	if m.FewerCopies {
-		line("Copies", "accepted with fewer than a majority")
+		line("Copies", "accepted with too few")
 	}
 	t.Flush()
 	fmt.Fprintln(w)

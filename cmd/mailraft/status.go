@@ -74,9 +74,9 @@ func printStatus(w io.Writer, st api.Status) {
 	var summary strings.Builder
 	st.WriteSummary(&summary)
 	fmt.Fprintln(w, localizeSentence(summary.String()))
-	t := newTable(w, "member\tstate\trole\tsite\tsmtp\tbehind\tsince")
+	t := newTable(w, memberHeader(&st))
 	for _, info := range st.Members {
-		t.addRow(memberRow(now, st.Member.CommitIndex, info)...)
+		t.addRow(memberRow(now, &st, info)...)
 	}
 	t.Flush()
 	fmt.Fprintln(w)

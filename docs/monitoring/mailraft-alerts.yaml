@@ -27,7 +27,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members are down"
-          description: Find them with `mailraft boundary members`, and run `systemctl restart mailraft` there. If a member will not return, run `mailraft boundary remove NAME`.
+          description: Find them with `mailraft boundary members`, and run `systemctl restart mailraft` there. If a member will not return, replace it with `mailraft boundary token --replace NAME`.
 
       - alert: MailraftAcceptsNoMail
         expr: mailraft_answer{question="accepted"} == 0
@@ -78,7 +78,7 @@ groups:
           description: "`mailraft queue list` shows its last reply. Correct the cause at that server, then run `mailraft queue retry QUEUE`."
 
       - alert: MailraftMailWaits
-        expr: max by (job) (mailraft_answer{question="delivered"}) == 0
+        expr: max by (job) (mailraft_answer{question="delivered"}) == 0 or max by (job) (mailraft_messages_unavailable) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -1,0 +1,95 @@
+package admin
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// A quorum does not protect mail, because only the members of one shard store a message, and a shard may have only two
+// members. This file keeps administrators from leaving mail on a single disk by accident. It also refuses the requests
+// that a witness, the member without a shard, must not serve.
+
+// planSingleDisk requires consent to a removal that leaves mail on fewer than two disks. The removal of a stolen member
+// only gets a warning, because it is urgent.
+func planSingleDisk(p *plan, v *tables.View, removed tables.Member, order api.MemberOrder) error {
+	if !isSecondDisk(v, removed) {
+		return nil
+	}
+	text := "without " + removed.Name + ", some mail is no longer on two disks"
+	hasConsent := order.DryRun || order.Stolen || strings.EqualFold(order.Consent, removed.Name)
+	if !hasConsent {
+		return api.Problemf(http.StatusForbidden,
+			"%s. First add a member to its shard, or start the members that are down. If %s has failed, replace it instead. "+
+				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
+			text, removed.Name, mail.ShellCommand("--consent", removed.Name))
+	}
+	p.warnings = append(p.warnings, text)
+	return nil
+}
+
+// checkReplacement refuses a token that would shut out a working member whose disk is still needed.
+func (s *Server) checkReplacement(r *http.Request, name string) error {
+	v := s.State.View()
+	defer v.Close()
+	m, isMember := v.MemberNamed(name)
+	if !isMember || !isSecondDisk(v, m) {
+		return nil
+	}
+	if _, isRunning := s.Host.Reports(r.Context()).ByMember[m.ID]; !isRunning {
+		return nil
+	}
+	return api.Problemf(http.StatusConflict,
+		"%s is running, and without it some mail is no longer on two disks. Add the new member under another name, "+
+			"and then remove %s. If you want to give up its disk now, stop it first", m.Name, m.Name)
+}
+
+// isSecondDisk reports whether a member keeps a message that fewer than two other members have or will fetch.
+func isSecondDisk(v *tables.View, m tables.Member) bool {
+	s := v.Settings()
+	others := findRemaining(s, m)
+	// Running members fetch all mail of their shard. So the messages, which may be millions, are rarely read.
+	isAtRisk := func(shard tables.Shard) bool {
+		return tables.Count(others, func(o tables.Member) bool { return o.Up && o.InShard(shard) }) < 2
+	}
+	if !slices.ContainsFunc(s.Shards(), isAtRisk) {
+		return false
+	}
+	for msg := range v.Messages(mail.ID{}) {
+		stores := func(o tables.Member) bool { return o.Has(msg) || o.Up && o.InShard(msg.Shard) }
+		if m.Keeps(msg) && !msg.Lost() && tables.Count(others, stores) < 2 {
+			return true
+		}
+	}
+	return false
+}
+
+// warnShardRemoval warns that tracking records, which only the members of a shard have, go with the last of them.
+func warnShardRemoval(p *plan, s *tables.Settings, removed tables.Member) {
+	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
+	if !removed.Witness && tables.Count(findRemaining(s, removed), staysInShard) == 0 {
+		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
+			removed.Shard.Number())
+	}
+}
+
+// findRemaining returns the members that stay when the given one and those that are already leaving are gone.
+func findRemaining(s *tables.Settings, removed tables.Member) []tables.Member {
+	return slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
+		return m.ID == removed.ID || m.Retired != 0 || m.Leaving
+	})
+}
+
+// refuseOnWitness returns an error with the reason if this member is a witness.
+func (s *Server) refuseOnWitness(reason string) error {
+	v := s.State.View()
+	defer v.Close()
+	if self, _ := v.Member(s.Self); self.Witness {
+		return api.BadRequestf("%s is a witness, and %s; run this command on another member", self.Name, reason)
+	}
+	return nil
+}

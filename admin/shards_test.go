@@ -1,0 +1,121 @@
+package admin
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+)
+
+// Shapes, as the shard of each member.
+var (
+	pair     = []int{1, 1, admintest.Witness}
+	twoPairs = []int{1, 1, 2, 2, admintest.Witness}
+)
+
+func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
+	const (
+		refusal  = "To accept the risk, use --consent"
+		warning  = "warning: without m2, some mail is no longer on two disks"
+		tracking = "warning: the tracking records of shard 2 are lost"
+	)
+	drainShard := func(b *admintest.Boundary) {
+		b.Must(command.KindDrain, command.Drain{Member: 3})
+		b.Must(command.KindDrain, command.Drain{Member: 4})
+	}
+	for _, tt := range []struct {
+		name, member string
+		shape        []int
+		do           func(*admintest.Boundary)
+		order        api.MemberOrder
+		want         string // part of the error or of a warning; if it is empty, the removal must succeed
+	}{
+		{name: "one of two", shape: pair, member: "m2", want: refusal},
+		{name: "with consent", shape: pair, member: "m2", order: api.MemberOrder{Consent: "m2"}, want: warning},
+		{name: "at once", shape: pair, member: "m2", order: api.MemberOrder{Now: true}, want: refusal},
+		{name: "stolen", shape: pair, member: "m2", order: api.MemberOrder{Stolen: true}, want: warning},
+		{name: "dead", shape: pair, member: "m2", do: func(b *admintest.Boundary) { b.Fail(2) }, want: refusal},
+		{name: "the witness", shape: pair, member: "w1"},
+		{name: "one of three", shape: []int{1, 1, 1}, member: "m2"},
+		{name: "the second of three", shape: []int{1, 1, 1, 2, 2}, member: "m2", want: refusal, do: func(b *admintest.Boundary) {
+			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 3})
+		}},
+		{name: "a stand-in during the outage", shape: twoPairs, member: "w1", want: refusal, do: func(b *admintest.Boundary) {
+			b.Fail(4)
+			b.AcceptOn(2, 3, 5)
+		}},
+		{name: "a drained shard with mail", shape: twoPairs, member: "m3", want: refusal, do: func(b *admintest.Boundary) {
+			b.AcceptOn(2, 3, 4)
+			drainShard(b)
+		}},
+		{name: "a drained shard without mail", shape: twoPairs, member: "m3", do: drainShard, want: tracking},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewShape(t, tt.shape...)
+			b.AcceptOn(1, 1, 2)
+			if tt.do != nil {
+				tt.do(b)
+			}
+			var change api.Change
+			err := newClient(t, b).Post(t.Context(), "/v1/members/"+tt.member+"/remove", nil, tt.order, &change)
+			if (err != nil) != (tt.want == refusal) {
+				t.Fatalf("the error is %v, want %q", err, tt.want)
+			}
+			if got := fmt.Sprint(err, " warning: ", strings.Join(change.Warnings, " warning: ")); !strings.Contains(got, tt.want) {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
+	b := admintest.NewShape(t, pair...)
+	b.AcceptOn(1, 1, 2)
+	c := newClient(t, b)
+	replace := func() error {
+		return c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "m2"}, new(api.Token))
+	}
+	b.Reported = map[mail.MemberID]api.MemberReport{2: {}}
+	if err := replace(); err == nil || !strings.Contains(err.Error(), "m2 is running") {
+		t.Errorf("while m2 answers: %v", err)
+	}
+	b.Reported = nil
+	if err := replace(); err != nil {
+		t.Errorf("after m2 has stopped: %v", err)
+	}
+}
+
+func TestWitnessRefusesWhatNeedsMailOrMailboxServers(t *testing.T) {
+	b := admintest.NewShape(t, pair...)
+	id := b.AcceptOn(1, 1, 2)
+	b.Member.ID = 3
+	c := newClient(t, b)
+	_, backupErr := c.Save(t.Context(), false)
+	for name, err := range map[string]error{
+		"content": c.Get(t.Context(), "/v1/messages/"+id.String()+"/content", nil, new(any)),
+		"verify":  c.Get(t.Context(), "/v1/databases/DB1/verify", nil, new(any)),
+		"salvage": c.Post(t.Context(), "/v1/salvage", nil, api.SalvageOrder{}, new(any)),
+		"backup":  backupErr,
+	} {
+		if err == nil || !strings.Contains(err.Error(), "w1 is a witness") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestRemoteOnlyWarnsIfAllMailGoesToTheWitness(t *testing.T) {
+	b := admintest.NewShape(t, pair...)
+	b.Must(command.KindMemberUp, command.MemberChange{Member: 3, Addr: "127.0.0.1:3", Site: "south"})
+	v := b.View()
+	defer v.Close()
+	next := v.Params()
+	next.ShadowMessagePreference = "remote-only"
+	warnings := warnRefusals(v.Settings(), next)
+	if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "all mail of m1 will also fill the disk of the witness") {
+		t.Errorf("want a warning each for m1 and m2: %q", warnings)
+	}
+}

@@ -1,0 +1,194 @@
+package status
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// Shapes, as the shard of each member.
+var (
+	pair        = []int{1, 1, admintest.Witness}
+	twoPairs    = []int{1, 1, 2, 2, admintest.Witness}
+	threeShards = []int{1, 1, 1, 2, 2, 2, 3, 3, 3}
+)
+
+const pairWitness = mail.MemberID(3)
+
+// reportRoom lets the witness of a pair report room for the mail of some hours. The members have the mail of two days.
+func reportRoom(b *admintest.Boundary, hours int64) {
+	const perHour, reserved = 1 << 20, 1 << 30
+	b.Pass(48 * time.Hour)
+	b.Member.ContentBytes = 48 * perHour
+	disk := api.Resource{Name: api.ResourceDisk, Value: reserved + hours*perHour + perHour/2, High: reserved}
+	witness := api.MemberStatus{ID: pairWitness, Name: "w1", Pressure: api.Pressure{Resources: []api.Resource{disk}}}
+	b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {MemberStatus: witness}}
+}
+
+func setSites(b *admintest.Boundary, sites ...string) {
+	for i, site := range sites {
+		b.Must(command.KindMemberSet, command.MemberSet{Member: mail.MemberID(i + 1), Settings: &tables.MemberSettings{Site: site}})
+	}
+}
+
+func TestStatusDescribesTheShape(t *testing.T) {
+	for _, tt := range []struct {
+		name      string
+		shape     []int
+		do        func(*admintest.Boundary)
+		health    string
+		tolerance int
+		headline  string
+		has       []string // further parts of the summary
+		lacks     string
+	}{{
+		name: "a pair and a witness", shape: pair, health: "healthy", tolerance: 1,
+		headline: "Mail flows. Any one member may fail. Every message is on m1 and m2.",
+		has:      []string{"Mail is accepted on m1 and m2."},
+	}, {
+		name: "one of the pair is down", shape: pair, health: "degraded",
+		do: func(b *admintest.Boundary) {
+			reportRoom(b, 72)
+			b.AcceptOn(1, 1, 2)
+			b.AcceptOn(2, 2, 1)
+			b.Fail(2)
+			b.AcceptOn(3, 1, pairWitness)
+		},
+		headline: "Member m2 is down. Mail still flows. New mail is stored on m1 and on the witness w1, which has room for 3 days. " +
+			"2 undelivered messages are only on m1.",
+		has: []string{"If another one fails, mail stops", "boundary token --replace m2"},
+	}, {
+		name: "the witness is down", shape: pair, health: "degraded",
+		do:       func(b *admintest.Boundary) { b.Fail(pairWitness) },
+		headline: "The witness w1 is down. Mail still flows, but it stops if m1 or m2 fails.",
+	}, {
+		name: "the witness is small", shape: pair, health: "healthy", tolerance: 1,
+		do:  func(b *admintest.Boundary) { reportRoom(b, 5) },
+		has: []string{"The witness w1 has room for only 5 hours of mail. If m1 or m2 is down for longer, new mail is refused."},
+	}, {
+		name: "the witness has room for one hold time", shape: pair, health: "healthy", tolerance: 1,
+		do:    func(b *admintest.Boundary) { reportRoom(b, 48) },
+		lacks: "room",
+	}, {
+		name: "the disk of the witness is full", shape: pair, health: "degraded", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {Refusal: &api.Check{Name: api.CheckDisk}}}
+		},
+		headline: "The witness w1 cannot stand in for a member, because its disk is full.",
+		lacks:    "not on w1",
+	}, {
+		name: "the witness has other settings", shape: pair, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.Reported = map[mail.MemberID]api.MemberReport{
+				1:           {Settings: api.Settings{Values: map[string]string{"smtp.size-max": "100MiB"}}},
+				pairWitness: {Settings: api.Settings{Values: map[string]string{"smtp.size-max": "25MiB"}}},
+			}
+		},
+	}, {
+		name: "the witness is asked while both members are drained", shape: pair, health: "critical", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.Member.ID, b.Member.Name, b.Member.Leader = pairWitness, "w1", pairWitness
+			b.Reported = map[mail.MemberID]api.MemberReport{1: {}, 2: {}}
+			b.Must(command.KindDrain, command.Drain{Member: 1})
+			b.Must(command.KindDrain, command.Drain{Member: 2})
+		},
+		headline: "No member accepts mail.",
+	}, {
+		name: "a member that was down for long waits for the dead one", shape: pair, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {}}
+			b.Unreachable = map[mail.MemberID]mail.Duration{2: 20_000}
+		},
+		has: []string{"or a minute if one of them was down for long"},
+	}, {
+		name: "three shards", shape: threeShards, health: "healthy", tolerance: 1,
+		headline: "Mail flows. Any one member may fail. Each member stores a third of the mail.",
+		has:      []string{"Every message is on at least 2 members. 1 of 9 members may fail."},
+	}, {
+		name: "one of nine is down", shape: threeShards, health: "degraded", tolerance: 1,
+		do:       func(b *admintest.Boundary) { b.Fail(4) },
+		headline: "Member m4 is down. Mail still flows, and 1 more may fail.",
+	}, {
+		name: "a shard is down", shape: threeShards, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.AcceptOn(2, 4, 5)
+			b.AcceptOn(3, 5, 6)
+			b.AcceptOn(4, 4, 7) // the stand-in delivers it
+			b.Fail(4, 5, 6)
+		},
+		headline: "No member of shard 2 is running. 2 messages wait for m4, m5 or m6. New mail flows.",
+		has:      []string{"Yes, but not from shard 2", "Restart m4"},
+		lacks:    "boundary remove",
+	}, {
+		name: "one of two pairs is short", shape: twoPairs, health: "degraded",
+		do:       func(b *admintest.Boundary) { b.Fail(3) },
+		headline: "Member m3 is down. Mail still flows. New mail of shard 2 is stored on m4 and on a member of another shard.",
+		has:      []string{"the mail of its shard may have to wait"},
+		lacks:    "boundary remove",
+	}, {
+		name: "a shard has one member", shape: []int{1, 1, 1, 2}, health: "degraded",
+		headline: "Shard 2 has only m4.",
+		has:      []string{"mailraft boundary token --shard 2"},
+	}, {
+		name: "five members", shape: []int{1, 1, 1, 1, 1}, health: "healthy", tolerance: 2,
+		headline: "Mail flows. Any 2 members may fail.",
+		has:      []string{"Every message is on at least 3 members."},
+	}, {
+		name: "two sites", shape: []int{1, 1, 2, 2}, health: "healthy", tolerance: 1,
+		do:  func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1", "hall2") },
+		has: []string{"If site hall1 fails, mail stops. Add a witness at another site.", "If site hall2 fails"},
+	}, {
+		name: "the witness shares a site", shape: pair, health: "healthy", tolerance: 1,
+		do:    func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1") },
+		has:   []string{"If site hall1 fails, mail stops."},
+		lacks: "hall2",
+	}, {
+		name: "three sites", shape: twoPairs, health: "healthy", tolerance: 1,
+		do:    func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1", "hall2", "office") },
+		lacks: "site",
+	}} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.NewShape(t, tt.shape...)
+			if tt.do != nil {
+				tt.do(b)
+			}
+			st := currentStatus(t, b)
+			var summary strings.Builder
+			st.WriteSummary(&summary)
+			t.Log(summary.String())
+			if st.Health != tt.health {
+				t.Errorf("the health is %s, want %s", st.Health, tt.health)
+			}
+			if st.Boundary.Tolerance != tt.tolerance {
+				t.Errorf("%d members may fail, want %d", st.Boundary.Tolerance, tt.tolerance)
+			}
+			if tt.headline != "" && st.Headline.Text != tt.headline {
+				t.Errorf("want the headline %q", tt.headline)
+			}
+			for _, text := range tt.has {
+				if !strings.Contains(summary.String(), text) {
+					t.Errorf("the status lacks %q", text)
+				}
+			}
+			if tt.lacks != "" && strings.Contains(summary.String(), tt.lacks) {
+				t.Errorf("the status has %q", tt.lacks)
+			}
+		})
+	}
+}
+
+func TestWitnessIsNoSourceOfMail(t *testing.T) {
+	in := currentStatus(t, admintest.NewShape(t, pair...)).Flow.In
+	if slices.ContainsFunc(in, func(f api.Inflow) bool { return f.Member == "w1" }) {
+		t.Errorf("the flow has the witness: %+v", in)
+	}
+}
