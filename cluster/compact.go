@@ -13,33 +13,22 @@ const (
 	logCheckEvery = 10 * time.Second
 	compactTime   = time.Minute // limit for taking a snapshot
 	trailingLeast = 64          // fewest entries to keep; 0 does not work (hashicorp/raft #86)
-	ageChecksKept = 4           // an entry is kept for so many times Config.AgeCheckEvery, which makes a day
 )
 
 // limitLog keeps the Raft log from filling the disk. Raft limits the log only by the number of
 // entries, but the size of an entry depends on the mail. So when the log has too many bytes,
 // limitLog lowers that number and takes a snapshot, after which Raft deletes the older entries.
-//
-// It also deletes entries by their age, because they have the addresses and subjects of mail.
 func (n *Node) limitLog() {
-	sizeCheck, ageCheck := time.NewTicker(logCheckEvery), time.NewTicker(n.cfg.AgeCheckEvery)
-	defer sizeCheck.Stop()
-	defer ageCheck.Stop()
-	for {
-		var err error
-		select {
-		case <-n.ctx.Done():
-			return
-		case <-sizeCheck.C:
-			err = n.limitLogOnce(n.cfg.EntriesToKeep())
-		case <-ageCheck.C:
-			recent := countRecent(n.raftLog, n.raft.LastIndex(), ageChecksKept*n.cfg.AgeCheckEvery)
-			err = n.limitLogOnce(recent, true)
-		}
-		if err != nil && n.ctx.Err() == nil {
+	for Sleep(n.ctx, logCheckEvery) {
+		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
 		}
 	}
+}
+
+// DeleteEntriesOlderThan deletes log entries by their age, because they have the addresses and subjects of mail.
+func (n *Node) DeleteEntriesOlderThan(age time.Duration) error {
+	return n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), age), true)
 }
 
 // countRecent returns how many entries up to the index last are younger than age. An entry from far in the
@@ -54,6 +43,8 @@ func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 // limitLogOnce sets how many entries Raft keeps after a snapshot. If the log is too large
 // or its old entries are due for deletion (over), it also takes a snapshot now.
 func (n *Node) limitLogOnce(entries uint64, over bool) error {
+	n.limiting.Lock()
+	defer n.limiting.Unlock()
 	keep := n.cfg.TrailingLogs
 	if over {
 		keep = min(keep, max(entries, trailingLeast))

@@ -87,8 +87,6 @@ type Config struct {
 	// EntriesToKeep returns how many of the newest log entries to keep, and whether the log
 	// is larger than it may be. If it is nil, the size of the log is not limited.
 	EntriesToKeep func() (entries uint64, over bool)
-	// AgeCheckEvery is the time between two deletions of old log entries. It is required with EntriesToKeep.
-	AgeCheckEvery time.Duration
 }
 
 // Timeouts are the timeouts of Raft. A follower answers heartbeats only between writes to
@@ -99,7 +97,7 @@ type Timeouts struct {
 	Lease     time.Duration // 1.5 s; Raft's own leader lease, not the lease for deliveries
 }
 
-// Log entries are small, so the log can cover a day (see limitLog). A member that was away then
+// Log entries are small, so the log can cover a day (see DeleteEntriesOlderThan). A member that was away then
 // needs no snapshot.
 const (
 	trailingLogs      = 2_000_000
@@ -129,6 +127,7 @@ type Node struct {
 	epoch           atomic.Pointer[epoch]      // the known leader
 	confirmations   confirmations
 	transfer        transferGuard
+	limiting        sync.Mutex // held while the log is shortened
 	shunned         atomic.Pointer[shunning]
 
 	mu       sync.Mutex

@@ -76,10 +76,16 @@ func (s *Stores) CompactState(ctx context.Context) {
 
 // EraseExpired removes expired mail from the files, because it is personal data. A busy member soon rewrites its
 // files anyway, but a small site would keep expired mail for months.
-func (s *Stores) EraseExpired(ctx context.Context) {
-	const attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
-	for cluster.Sleep(ctx, s.config.Log.EraseEvery) {
+// deleteEntries deletes the log entries that are older than an age.
+func (s *Stores) EraseExpired(ctx context.Context, deleteEntries func(age time.Duration) error) {
+	const (
+		attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
+		passesKept  = 4  // a log entry is kept for so many passes, which makes a day
+	)
+	interval := s.config.Log.EraseEvery
+	for pause := s.firstErasePause(); cluster.Sleep(ctx, pause); pause = interval {
 		s.Content.Roll()
+		deleteErr := deleteEntries(passesKept * interval)
 		err := s.Log.EraseDeleted()
 		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy); n++ {
 			if !cluster.Sleep(ctx, time.Second) {
@@ -87,9 +93,33 @@ func (s *Stores) EraseExpired(ctx context.Context) {
 			}
 			err = s.Log.EraseDeleted()
 		}
-		err = errors.Join(err, s.State.Compact(ctx))
+		err = errors.Join(deleteErr, err, s.State.Compact(ctx))
+		if err == nil {
+			err = s.recordErasure()
+		}
 		if err != nil && ctx.Err() == nil {
-			s.logger.Warn("cannot erase expired mail from the files, will retry", "error", err, "in", s.config.Log.EraseEvery)
+			s.logger.Warn("cannot erase expired mail from the files, will retry", "error", err, "in", interval)
 		}
 	}
+}
+
+// keyErased is the key of the time of the last complete pass of EraseExpired, beside Raft's term. The time is on disk,
+// because a member that restarts often would otherwise never erase anything.
+var keyErased = []byte("ErasedAt")
+
+func (s *Stores) recordErasure() error {
+	return s.Log.SetUint64(keyErased, uint64(time.Now().UnixMilli()))
+}
+
+// firstErasePause returns the time from the start of the process until the next pass is due.
+func (s *Stores) firstErasePause() time.Duration {
+	const startShare = 360 // an overdue pass waits for this part of the interval, a minute, because the start is more urgent
+	interval := s.config.Log.EraseEvery
+	last, err := s.Log.GetUint64(keyErased)
+	if err != nil { // the member is new
+		_ = s.recordErasure() // the log reports a failed write itself
+		return interval
+	}
+	left := interval - time.Since(time.UnixMilli(int64(last)))
+	return min(max(left, interval/startShare), interval) // the clock may have been set back
 }
