@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci hosts pages mailboxes controls controls-ci ci
+.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -141,6 +141,13 @@ powercut: lab
 
 powercut-ci: lab
 	timeout 180 bin/mailraft-lab powercut --time 40s
+
+# Sends real mail for an hour while members restart and the mailbox server fails, and checks that no mail is lost and
+# nothing keeps growing. Writes bin/endurance.json with the samples. From 30 minutes on, also writes docs/endurance.md.
+ENDURANCETIME ?= 1h
+
+endurance: lab
+	bin/mailraft-lab endurance --time $(ENDURANCETIME)
 
 # Removes safety checks from the source, one at a time. Their tests must fail.
 controls:

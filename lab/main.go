@@ -20,7 +20,9 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	app := &cli.App{
 		Name: "mailraft-lab", Usage: "benchmarks and fault tests for mailraft", Version: member.Version, HideHelpCommand: true,
-		Commands: []*cli.Command{benchCommand(), gapsCommand(), tortureCommand(), partialCommand(), episodeCommand(), powercutCommand()},
+		Commands: []*cli.Command{
+			benchCommand(), enduranceCommand(), gapsCommand(), tortureCommand(), partialCommand(), episodeCommand(), powercutCommand(),
+		},
 	}
 	err := app.RunContext(ctx, os.Args)
 	stop()

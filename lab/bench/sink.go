@@ -22,6 +22,8 @@ type sink struct {
 	work sync.WaitGroup
 
 	roundTrip atomic.Int64 // nanoseconds by which the replies to each group of commands are delayed
+	isDown    atomic.Bool  // the sink closes each connection instead of replying
+	store     storeFunc    // nil if the mail is discarded
 
 	mu    sync.Mutex
 	took  []time.Duration // guarded by mu
@@ -31,12 +33,17 @@ type sink struct {
 // dueField is the header field with the time at which a message was due, in Unix nanoseconds.
 const dueField = "X-Load-Due: "
 
-func newSink() (*sink, error) {
+// storeFunc stores a message for a recipient. If it returns false, the sink closes the connection without a reply.
+type storeFunc func(s *sink, recipient string, text []byte) bool
+
+func newSink() (*sink, error) { return newStoringSink(nil) }
+
+func newStoringSink(store storeFunc) (*sink, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	s := &sink{l: l}
+	s := &sink{l: l, store: store}
 	s.work.Go(func() {
 		for {
 			c, err := l.Accept()
@@ -83,7 +90,7 @@ func (s *sink) serve(c net.Conn) {
 		_, _ = replies.WriteTo(c) // the next read fails too
 	}
 	var recipients []string
-	for {
+	for !s.isDown.Load() {
 		if r.Buffered() == 0 {
 			flush()
 		}
@@ -102,7 +109,7 @@ func (s *sink) serve(c net.Conn) {
 		case "DATA":
 			replies.WriteString("354 OK\r\n")
 			flush()
-			if !s.message(r, len(recipients)) {
+			if !s.message(r, recipients) {
 				return
 			}
 			// Each reply differs, as those of Dovecot do, because mailraft stores the replies.
@@ -121,8 +128,9 @@ func (s *sink) serve(c net.Conn) {
 }
 
 // message reads a message up to the final dot.
-func (s *sink) message(r *bufio.Reader, recipients int) bool {
+func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 	var due int64
+	var text []byte
 	for begun := true; ; {
 		line, err := r.ReadSlice('\n')
 		if err != nil && err != bufio.ErrBufferFull {
@@ -134,11 +142,19 @@ func (s *sink) message(r *bufio.Reader, recipients int) bool {
 		if rest, ok := bytes.CutPrefix(line, []byte(dueField)); ok && begun && due == 0 {
 			due, _ = strconv.ParseInt(string(bytes.TrimSpace(rest)), 10, 64)
 		}
+		if s.store != nil {
+			text = append(text, line...)
+		}
 		begun = err == nil
+	}
+	for _, recipient := range recipients {
+		if s.store != nil && !s.store(s, recipient, text) {
+			return false
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.count += recipients
+	s.count += len(recipients)
 	if due != 0 {
 		s.took = append(s.took, time.Since(time.Unix(0, due)))
 	}

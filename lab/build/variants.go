@@ -42,6 +42,11 @@ var (
 		{"member/engine.go", "e.cfg.Log.SnapshotEvery", "time.Second"},
 	}
 
+	// QuickErasure is a mailraft that erases expired mail from its files every minute, and so keeps log entries for four minutes.
+	QuickErasure = []Edit{
+		{"member/config/config.go", "c.Log.EraseEvery, 6*time.Hour", "c.Log.EraseEvery, time.Minute"},
+	}
+
 	// NextRelease is a mailraft that supports one more format of log entries. It tries
 	// to use it from the start, and logs when the boundary accepts it.
 	NextRelease = []Edit{
