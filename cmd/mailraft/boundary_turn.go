@@ -19,7 +19,7 @@ func boundaryTurnCommand() *cli.Command {
 		Name:   "await-turn",
 		Hidden: true,
 		Usage:  "wait until this member can be restarted while the others accept mail",
-		Description: "You can run this on all members at the same time, because each gets a turn of its own. It waits for at most ten minutes. Without a quorum, it does not wait.\n" +
+		Description: "You can run this on all members at the same time, because each gets a turn of its own. If the others cannot accept mail alone, it takes its turn after ten minutes. Without a quorum, it does not wait.\n" +
 			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n" +
 			example("mailraft boundary await-turn && systemctl restart mailraft"),
 		Flags:  memberFlags(),
@@ -36,38 +36,38 @@ const (
 )
 
 const (
-	turnWait     = 10 * time.Minute
+	turnWait     = 10 * time.Minute // until a member restarts although the others cannot accept mail alone
+	turnWaitMax  = 2 * turnWait     // leaves time for the turns of all members
 	turnPoll     = time.Second
 	noQuorumTime = 15 * time.Second // longer than the election of a leader
 )
 
 // awaitTurn returns nil when the member whose status it gets may be restarted.
 //
-// If members are missing all the time, it returns nil after turnWait, because the restart may be
-// urgent and the wait could be endless. But if a member went missing during the wait or the day
+// If a member is missing or drained all the time, awaitTurn returns nil in the first turn after turnWait, because the
+// restart may be urgent and the wait could be endless. But if a member went missing during the wait or the day
 // before, the reason may be the new version. Then it returns an error, so that the remaining members
 // keep the old version.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, turnWait)
+	ctx, cancel := context.WithTimeout(ctx, turnWaitMax)
 	defer cancel()
-	wasSpare := false // at some time, the other members could have done without this one
-	hasFailed := false
-	lastQuorum := time.Now()
+	began := time.Now()
+	mostReady := noQuorumSeen
 	var clock boundaryClock
 	for {
 		st, err := status(ctx)
-		hasQuorum := err == nil && st.Member.Leader != 0
-		if hasQuorum {
-			lastQuorum = time.Now()
-			hasFailed = hasRecentFailure(st)
+		waited := time.Since(began)
+		if hasQuorum := err == nil && st.Member.Leader != 0; hasQuorum {
 			clock.observe(st.Time)
+			ready := countOthersReady(st)
+			mostReady = max(mostReady, ready)
+			hasFailed := ready < mostReady || hasRecentFailure(st)
+			mayRestart := canSpare(st) || waited > turnWait && !hasFailed
+			if mayRestart && hasTurn(st, clock) {
+				return nil
+			}
 		}
-		isSpare := hasQuorum && canSpare(st)
-		wasSpare = wasSpare || isSpare
-		switch {
-		case isSpare && hasTurn(st, clock):
-			return nil
-		case !wasSpare && time.Since(lastQuorum) > noQuorumTime:
+		if mostReady == noQuorumSeen && waited > noQuorumTime {
 			return nil // this member accepts no mail now either
 		}
 		select {
@@ -76,38 +76,47 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return ctx.Err()
 			}
-			if wasSpare || hasFailed {
-				return errors.New("another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
-			}
-			return nil
+			return errors.New("another member has stopped or accepts no mail, so this one must not be restarted now; see: mailraft status")
 		}
 	}
 }
 
+// noQuorumSeen stands for the number of ready members as long as no status had a leader.
+const noQuorumSeen = -1
+
+// isReadyVoter reports whether a voter is running and refuses no mail. A witness has no refusal while it can stand in.
+func isReadyVoter(m *api.MemberInfo) bool {
+	// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
+	isRunning := m.State == api.MemberUp && m.Refill != nil
+	return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter
+}
+
+// countOthersReady returns the number of ready voters, apart from the one that sent the status.
+func countOthersReady(st api.Status) (n int) {
+	for _, m := range st.Members {
+		if m.ID != st.Member.ID && isReadyVoter(&m) {
+			n++
+		}
+	}
+	return n
+}
+
 // canSpare reports whether the other members can accept and deliver mail without the one that sent the status.
 func canSpare(st api.Status) bool {
-	// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
-	// A witness has no refusal while it can stand in.
-	isReadyOther := func(m *api.MemberInfo) bool {
-		isRunning := m.State == api.MemberUp && m.Refill != nil
-		return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter && m.ID != st.Member.ID
-	}
 	isSelf := func(m *api.MemberInfo) bool { return m.ID == st.Member.ID }
+	isReadyOther := func(m *api.MemberInfo) bool { return !isSelf(m) && isReadyVoter(m) }
 	for _, s := range st.Shards() { // no other shard can deliver the mail of this member
 		if len(s.Members) > 1 && slices.ContainsFunc(s.Members, isSelf) && !slices.ContainsFunc(s.Members, isReadyOther) {
 			return false
 		}
 	}
-	voters, ready := 0, 0
+	voters := 0
 	for _, m := range st.Members {
 		if m.Role != api.RoleNonVoter {
 			voters++
 		}
-		if isReadyOther(&m) {
-			ready++
-		}
 	}
-	return ready >= min(voters/2+1, voters-1) // two voters cannot spare any, so waiting would not help
+	return countOthersReady(st) >= min(voters/2+1, voters-1) // two voters cannot spare any, so waiting would not help
 }
 
 // failureAge is how old a failure may be that counts as a result of the same upgrade. Unattended

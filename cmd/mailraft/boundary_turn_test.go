@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,6 +54,27 @@ func TestMembersRestartOneAfterTheOther(t *testing.T) {
 	}
 }
 
+func TestMembersTakeTurnsWhileAnotherIsDrained(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const drained = 3
+		var restarting atomic.Uint64 // id of a member
+		var members sync.WaitGroup
+		for id := mail.MemberID(1); id < drained; id++ {
+			members.Go(func() {
+				err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) {
+					return statusOf(id, drained, mail.MemberID(restarting.Load())), nil
+				})
+				if other := restarting.Swap(uint64(id)); err != nil || other != 0 {
+					t.Errorf("member %d ends its wait while member %d restarts: %v", id, other, err)
+				}
+				time.Sleep(2 * time.Minute)
+				restarting.Store(0)
+			})
+		}
+		members.Wait()
+	})
+}
+
 // The time in the status of an idle boundary changes only with a tick.
 func TestIdleMemberRestartsAtTheBeginningOfItsTurn(t *testing.T) {
 	for _, tick := range []time.Duration{20 * time.Second, 21 * time.Second} {
@@ -89,25 +112,37 @@ func TestTurnWithMissingMembers(t *testing.T) {
 			}
 			return statusOf(1), nil
 		}, 2 * time.Minute, false},
-		{"another member is missing all the time", func(time.Duration) (api.Status, error) { return statusOf(1, 2), nil }, 10 * time.Minute, false},
+		{"another member is missing all the time", func(time.Duration) (api.Status, error) { return statusOf(1, 2), nil }, 12 * time.Minute, false},
 		{"another member has failed hours ago, after its upgrade", func(time.Duration) (api.Status, error) {
 			st := statusOf(1, 2)
 			i := slices.IndexFunc(st.Members, func(m api.MemberInfo) bool { return m.ID == 2 })
 			st.Members[i].State, st.Members[i].Since = "down", st.Time.Add(-5*time.Hour)
 			return st, nil
-		}, 10 * time.Minute, true},
+		}, turnWaitMax, true},
 		{"another member fails after its upgrade", func(after time.Duration) (api.Status, error) {
 			if after < 2*time.Second {
 				return statusOf(1), nil
 			}
 			return statusOf(1, 2), nil
-		}, 10 * time.Minute, true},
+		}, turnWaitMax, true},
+		{"one member is drained, and the other fails after its upgrade", func(after time.Duration) (api.Status, error) {
+			if after < turnWait {
+				return statusOf(1, 2), nil
+			}
+			return statusOf(1, 2, 3), nil
+		}, turnWaitMax, true},
+		{"one member is missing, and the quorum ends with the upgrade of the other", func(after time.Duration) (api.Status, error) {
+			if after < turnWait {
+				return statusOf(1, 2), nil
+			}
+			return noQuorum, nil
+		}, turnWaitMax, true},
 		{"a majority fails after its upgrade", func(after time.Duration) (api.Status, error) {
 			if after < 2*time.Second {
 				return statusOf(1), nil
 			}
 			return noQuorum, nil
-		}, 10 * time.Minute, true},
+		}, turnWaitMax, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
