@@ -38,6 +38,9 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	if _, err := os.Stat(filepath.Join(dir, DirState)); err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
+	if err := checkLayout(dir); err != nil {
+		return nil, err
+	}
 	release, err := files.LockForReading(dir)
 	if err != nil {
 		return nil, err
@@ -74,8 +77,8 @@ func (a *Archive) openState(dir string) error {
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
 	machine := fsm.New(db, fatal, hclog.NewNullLogger())
-	if b := machine.Settings().Boundary; b.Format > fsm.Format {
-		return fmt.Errorf("%s: %w", dir, ErrTooOld)
+	if err := checkFormat(machine); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
 	}
 	log, release, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), fatal)
 	if err != nil {

@@ -7,6 +7,7 @@
 package datadir
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -38,6 +39,7 @@ type Identity struct {
 	// valid. A state that has not reached it contains older CAs, and must not be used
 	// to change them.
 	CAIndex uint64 `json:"ca_index,omitempty"`
+	Layout  int    `json:"layout"` // of all files in the data directory, see checkLayout
 
 	dir         string
 	credentials *enroll.Credentials
@@ -122,7 +124,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
 	}
-	if err := checkUsable(d); err != nil {
+	if err := cmp.Or(checkLayout(dir), checkUsable(d)); err != nil {
 		return nil, err
 	}
 	id := &Identity{dir: d}
@@ -170,6 +172,7 @@ func CheckUnused(dir string) error {
 // because it makes the directory a member.
 func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
+	id.Layout = layout
 	if err := CheckUnused(dir); err != nil {
 		return err
 	}

@@ -88,7 +88,7 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 		return err
 	}
 	s.FSM = fsm.New(s.State, s.fatal, s.logger.Named("fsm"))
-	if err := s.checkFormat(); err != nil {
+	if err := checkFormat(s.FSM); err != nil {
 		return err
 	}
 	// The record of which content this member has is trusted again only if the content store opens without damage.
@@ -127,16 +127,6 @@ func (s *Stores) Close() (err error) {
 		err = errors.Join(err, s.State.Close())
 	}
 	return err
-}
-
-// checkFormat returns ErrTooOld if this version may not understand the state or the
-// log entries that follow.
-func (s *Stores) checkFormat() error {
-	if b := s.FSM.Settings().Boundary; b.Format > fsm.Format {
-		return fmt.Errorf("the state has format %d, but this version knows only formats up to %d: %w",
-			b.Format, fsm.Format, ErrTooOld)
-	}
-	return nil
 }
 
 // logTimeout limits how long a write to the log may take. When a write takes longer, the

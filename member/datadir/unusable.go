@@ -19,11 +19,6 @@ import (
 // acknowledged, or its member was removed from the boundary.
 var ErrUnusable = errors.New("this data directory must not be used")
 
-// ErrTooOld reports that the boundary uses a format of log entries that this version
-// does not know.
-var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; " +
-	"install the version that the other members run, or a newer one")
-
 // fileUnusable contains the reason why a data directory must not be used. Without
 // this file, the member would be restarted again and again. Each start increments the
 // start counter, until it seems plausible to the other members.
@@ -114,7 +109,7 @@ func checkUsable(identity string) error {
 // managers can be configured not to restart a process that exits with this status.
 func ExitCode(err error) int {
 	const exitConfig = 78
-	for _, e := range []error{ErrUnusable, ErrTooOld, ErrNoIdentity, ErrOtherMember, files.ErrForeign} {
+	for _, e := range []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrOtherMember, files.ErrForeign} {
 		if errors.Is(err, e) {
 			return exitConfig
 		}

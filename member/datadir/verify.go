@@ -61,13 +61,19 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 	if _, err := os.Stat(v.path("identity")); err != nil {
 		return 0, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
 	}
+	if err := checkLayout(dir); err != nil {
+		return 0, err
+	}
 	release, err := files.LockForReading(dir)
 	if err != nil {
 		return 0, fmt.Errorf("%w; a running member checks its content itself, see \"mailraft status\"", err)
 	}
 	defer release()
 	v.checkIdentity()
-	wanted, applied := v.checkState()
+	wanted, applied, err := v.checkState()
+	if err != nil {
+		return 0, err
+	}
 	v.checkLog(applied)
 	err = v.checkContent(wanted)
 	return v.problems, err
@@ -98,8 +104,8 @@ func (v *verifier) checkIdentity() {
 }
 
 // checkState checks the state tables. It returns the contents that this member keeps, and
-// the last log entry that was applied.
-func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied) {
+// the last log entry that was applied. It returns an error only if this version cannot read the state.
+func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied, err error) {
 	wanted = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }
 	db, err := state.OpenReadOnly(state.Options{
@@ -110,10 +116,14 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	})
 	if err != nil {
 		bad(err)
-		return wanted, applied
+		return wanted, applied, nil
 	}
 	defer db.Close()
-	view := fsm.New(db, bad, hclog.NewNullLogger()).View()
+	machine := fsm.New(db, bad, hclog.NewNullLogger())
+	if err := checkFormat(machine); err != nil {
+		return nil, applied, err
+	}
+	view := machine.View()
 	defer view.Close()
 	applied = view.Tables.Applied()
 	messages := view.Verify(bad)
@@ -125,7 +135,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	}
 	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents",
 		applied.Index, applied.Term, messages, len(wanted))
-	return wanted, applied
+	return wanted, applied, nil
 }
 
 // checkLog checks every log entry, and that none is missing between the state and the log.

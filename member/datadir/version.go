@@ -1,0 +1,49 @@
+package datadir
+
+// The files of another version can look like damaged files, and the advice for damage is to give the directory up. This
+// file recognizes such a directory before its stores are judged.
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"mailraft/fsm"
+)
+
+// layout is the version of the files in a data directory. A release that writes files that its predecessor cannot read
+// must record a higher number first, and may do so only after the upgrade is finished.
+const layout = 1
+
+// ErrTooOld reports that the boundary uses a format of log entries or a layout of files that this version does not know.
+var ErrTooOld = errors.New("this version of mailraft is too old for its boundary; " +
+	"install the version that the other members run, or a newer one")
+
+var errOldDirectory = errors.New("the data directory is too old, because a version before 0.9.0 has written it; " +
+	"deliver its mail with that version, and then create a new boundary")
+
+// checkLayout returns an error if this version cannot read the files in a data directory. If the identity is missing
+// or damaged, it returns nil, because the mail in the stores may still be readable.
+func checkLayout(dir string) error {
+	var id Identity
+	text, err := os.ReadFile(filepath.Join(IdentityDir(dir), fileMember))
+	switch {
+	case err != nil || json.Unmarshal(text, &id) != nil || id.ID == 0:
+		return nil
+	case id.Layout < layout:
+		return fmt.Errorf("%s: %w", dir, errOldDirectory)
+	case id.Layout > layout:
+		return fmt.Errorf("a newer version has written %s: %w", dir, ErrTooOld)
+	}
+	return nil
+}
+
+// checkFormat returns ErrTooOld if this version may not understand the state or the log entries that follow.
+func checkFormat(machine *fsm.FSM) error {
+	if format := machine.Settings().Boundary.Format; format > fsm.Format {
+		return fmt.Errorf("the state has format %d, but this version knows only formats up to %d: %w", format, fsm.Format, ErrTooOld)
+	}
+	return nil
+}

@@ -1,0 +1,37 @@
+package datadir
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+func TestDirectoryOfAnotherVersionIsNotCalledDamaged(t *testing.T) {
+	const layoutBeforeReleases = 0
+	for written, want := range map[int]error{layoutBeforeReleases: errOldDirectory, layout + 1: ErrTooOld} {
+		dir := t.TempDir()
+		id := &Identity{ID: 1}
+		if err := errors.Join(id.Create(dir, nil), os.Mkdir(filepath.Join(dir, DirState), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		id.Layout = written
+		if err := id.write(); err != nil {
+			t.Fatal(err)
+		}
+		_, startErr := OpenIdentity(dir)
+		_, checkErr := Verify(dir, io.Discard)
+		_, salvageErr := OpenArchive(dir, hclog.NewNullLogger())
+		for command, err := range map[string]error{"serve": startErr, "disk check": checkErr, "salvage": salvageErr} {
+			if !errors.Is(err, want) {
+				t.Errorf("layout %d, %s: got %v, want %v", written, command, err, want)
+			}
+		}
+		if ExitCode(startErr) != 78 {
+			t.Errorf("layout %d: the member is restarted again and again", written)
+		}
+	}
+}
