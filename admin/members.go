@@ -380,3 +380,15 @@ func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan,
 	p.addStep(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
 	return p, nil
 }
+
+// planUpgradeFinish ends the wait for a newer format. The leader still checks that all members know the format.
+func planUpgradeFinish(_ *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
+	b, _ := v.Boundary()
+	if b.NextFormat == 0 {
+		return p, api.Problemf(http.StatusConflict,
+			"there is no newer format that all members know; see \"mailraft boundary members\"")
+	}
+	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.FinishUpgrade})
+	p.addStep(command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: v.Tables.Applied().Time})
+	return p, nil
+}

@@ -12,10 +12,10 @@ import (
 //
 // During an upgrade, members of two releases run at the same time, and an entry that
 // a member does not know would stop it. So the boundary has a format, too. It
-// changes to the next one (UseFormat) when all members, even those that are down,
-// have reported that they know it. Until then the leader refuses entries of that
-// format (Admit). The format of a boundary never goes back, and a release that does
-// not know it refuses to start.
+// changes to the next one (UseFormat) a week after all members, even those that are down,
+// have reported that they know it, or earlier if an operator says so. Until then the leader
+// refuses entries of that format (Admit), so that the upgrade can be undone. The format of a
+// boundary never goes back, and a release that does not know it refuses to start.
 
 // Format is the newest format that this release knows.
 const Format = 1
@@ -25,14 +25,19 @@ const Format = 1
 var later = map[command.Kind]uint64{}
 
 // setFormat applies UseFormat. The format never becomes older.
-func setFormat(t *tables.Tx, c command.UseFormat) command.Answer {
+func setFormat(t *tables.Tx, c command.UseFormat) (a command.Answer) {
 	b, _ := t.Boundary()
-	if b.Uses(c.Format) {
-		return command.Answer{}
+	b.NextFormat, b.NextFormatAt = 0, 0
+	switch {
+	case b.Uses(c.Format):
+	case c.At != 0:
+		b.NextFormat, b.NextFormatAt = c.Format, c.At
+	default:
+		b.Format = c.Format
+		a.Count = 1
 	}
-	b.Format = c.Format
 	t.PutBoundary(b)
-	return command.Answer{Count: 1}
+	return a
 }
 
 // Admit returns nil if all members know the kind of an entry. Otherwise it returns
@@ -46,7 +51,7 @@ func (f *FSM) Admit(entry []byte) []byte {
 		return nil
 	}
 	a := command.Refuse(451, "4.3.0",
-		"some members run an older version that does not know this (entries of kind %d); see \"mailraft boundary members\"", kind)
+		"entries of kind %d are not allowed yet; upgrade all members, and run \"mailraft boundary finish-upgrade\"", kind)
 	answer, err := tables.Enc.Marshal(a)
 	if err != nil {
 		f.fatal(fmt.Errorf("encode answer: %w", err))

@@ -28,7 +28,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 		}
 		if !b.Uses(param.SinceFormat) { // during an upgrade, older members could not apply a new parameter
 			return command.Refuse(451, "4.3.0",
-				"%s: some members run an older version that does not know this parameter; see \"mailraft boundary members\"", name)
+				"%s: this parameter is new; upgrade all members, and run \"mailraft boundary finish-upgrade\"", name)
 		}
 		if err := param.Set(&p, cmp.Or(c.Set[name], param.Default)); err != nil {
 			return command.Refuse(501, "5.5.4", "%v", err)

@@ -66,6 +66,8 @@ type BoundaryInfo struct {
 	GraceUntil mail.Time `json:"grace_until,omitzero"`
 	// when the time of the boundary will follow clocks that have jumped ahead; missing without a jump
 	FollowJumpAt mail.Time `json:"follow_jump_at,omitzero"`
+	// until when the members can go back to the previous version; missing unless all know a newer format than is used
+	NextFormatAt mail.Time `json:"next_format_at,omitzero"`
 	// member whose thief has the key of the CA; missing when the CA was replaced
 	StolenMember string `json:"stolen_member,omitempty"`
 	// since when a rotation of the CA is in its current step; missing if there is none

@@ -155,6 +155,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
 	info.FollowJumpAt = b.FollowJumpAt
+	info.NextFormatAt = b.NextFormatAt
 	if v.Tables.Applied().Time < b.GraceUntil {
 		info.GraceUntil = b.GraceUntil
 	}

@@ -3,10 +3,16 @@ package leader
 import (
 	"context"
 	"slices"
+	"time"
 
 	"mailraft/cluster"
 	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
+
+// formatDelay is for how long an upgrade can be undone, unless an operator finishes it earlier.
+const formatDelay = 7 * 24 * time.Hour
 
 // useNewFormat completes an upgrade that is done one member at a time. Every member must be able to
 // apply every log entry, so a newer format of entries is enabled only when every member has
@@ -29,12 +35,26 @@ func (d *Duties) useNewFormat(ctx context.Context, term uint64) error {
 	v := d.state.View()
 	b, _ := v.Boundary()
 	v.Close()
-	if notFounded := b.Boundary == ""; notFounded || b.Uses(format) {
+	commonTime, hasTime := d.node.Time()
+	step, isNeeded := nextFormatStep(&b, format, commonTime)
+	if notFounded := b.Boundary == ""; notFounded || !hasTime || !isNeeded {
 		return nil
 	}
-	a, err := d.propose(ctx, term, command.KindUseFormat, command.UseFormat{Format: format})
-	if err == nil && a.Refused == nil {
-		d.log.Info("all members know a newer format of log entries, it is used from now on", "format", format)
+	a, err := d.propose(ctx, term, command.KindUseFormat, step)
+	if err == nil && a.Count > 0 {
+		d.log.Info("a newer format of log entries is used from now on, older versions cannot run any more", "format", format)
 	}
 	return err
+}
+
+// nextFormatStep returns the command that schedules, cancels or begins the use of a newer format, and whether
+// it is needed now. known is the newest format that all members know.
+func nextFormatStep(b *tables.Boundary, known uint64, now mail.Time) (step command.UseFormat, isNeeded bool) {
+	switch {
+	case b.Uses(known): // if a newer format is scheduled, a member has gone back to the old version
+		return command.UseFormat{Format: known}, b.NextFormat != 0
+	case known != b.NextFormat:
+		return command.UseFormat{Format: known, At: now.Add(formatDelay)}, true
+	}
+	return command.UseFormat{Format: known}, now >= b.NextFormatAt
 }

@@ -66,6 +66,14 @@ func boundaryCommand() *cli.Command {
 			},
 			boundaryTurnCommand(),
 			{
+				Name:  "finish-upgrade",
+				Usage: "use the format of the new version now instead of after a week; the old version cannot run afterwards",
+				Flags: memberChangeFlags(),
+				Action: askMember(noArguments, func(s *session) error {
+					return s.sendChange(apiPath("upgrade", "finish"), nil, s.newOrder())
+				}),
+			},
+			{
 				Name:  "confirm-loss",
 				Usage: "end the warning that mail may be missing after all members were restored from disk images",
 				Flags: memberChangeFlags(),

@@ -103,6 +103,9 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        suspended: %s; resume with: %s\n", queues, resume)
 	}
 	printDatabases(w, st)
+	if at := st.Boundary.NextFormatAt; at != 0 {
+		fmt.Fprintf(w, "Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
+	}
 	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",
 		self.Name, self.Role, self.Version, formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), self.Sessions)
 	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n",

@@ -66,10 +66,11 @@ type Configure struct {
 	Reason string            `cbor:"2,keyasint,omitempty"`
 }
 
-// UseFormat allows entries of a newer format in the log. It is proposed when every
-// member knows the format.
+// UseFormat allows entries of a newer format in the log, which every member must know. It replaces
+// the schedule of an earlier UseFormat.
 type UseFormat struct {
-	Format uint64 `cbor:"1,keyasint"`
+	Format uint64    `cbor:"1,keyasint"`
+	At     mail.Time `cbor:"2,keyasint,omitempty"` // if set, the command only schedules the format for this time
 }
 
 // Rollback reports that a majority of the members continued with older disks, so that mail may be

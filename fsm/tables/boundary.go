@@ -61,6 +61,10 @@ type Boundary struct {
 	Rollback *Rollback `cbor:"29,keyasint,omitempty"`
 	Format   uint64    `cbor:"28,keyasint,omitempty"` // newest format of entries that may be in the log; zero means 1
 	Theft    *Theft    `cbor:"50,keyasint,omitempty"` // nil unless a thief has the key of a CA that is still trusted
+
+	// NextFormat is a newer format that all members know, or zero. The leader begins to use it at NextFormatAt.
+	NextFormat   uint64    `cbor:"70,keyasint,omitempty"`
+	NextFormatAt mail.Time `cbor:"71,keyasint,omitempty"`
 }
 
 // Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates

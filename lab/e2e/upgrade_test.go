@@ -6,18 +6,20 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/fsm"
 	"mailraft/lab/build"
 )
 
 // All members are upgraded in turn under load. The new version constantly proposes entries that
-// the old one does not know. The boundary must refuse them until all members are upgraded,
-// because the old members would stop.
+// the old one does not know. The boundary must refuse them until an operator finishes the upgrade,
+// because old members would stop. Until then, a member can go back.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	next := filepath.Join(t.TempDir(), "mailraft")
@@ -28,10 +30,7 @@ func TestRollingUpgrade(t *testing.T) {
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for i, m := range b.Members {
-		m.Stop()
-		m.Upgrade(next)
-		b.startMember(m)
-		b.awaitReady()
+		b.restartWith(m, next)
 		b.makeLeader(m) // the new version must lead while others still run the old one
 		if i == len(b.Members)-1 {
 			break
@@ -53,6 +52,19 @@ func TestRollingUpgrade(t *testing.T) {
 			return nil
 		})
 	}
+	b.awaitUpgradeNotice(true)
+	b.restartWith(b.Members[1], exe)
+	b.awaitUpgradeNotice(false)
+	if out, err := b.CLI(t.Context(), "boundary", "finish-upgrade"); err == nil {
+		t.Errorf("the upgrade is finished while a member runs the old version: %s", out)
+	}
+	b.restartWith(b.Members[1], next)
+	b.awaitUpgradeNotice(true)
+	if b.hasNextEntry("m1") {
+		t.Error("the new format is used before the upgrade is finished")
+	}
+
+	t.Log(b.cli("boundary", "finish-upgrade"))
 	b.eventually("entries of the new version are accepted", func() error {
 		if !b.hasNextEntry("m1") || !b.hasNextEntry("m3") {
 			return errors.New("not yet")
@@ -79,6 +91,30 @@ func TestRollingUpgrade(t *testing.T) {
 	if !strings.Contains(m.LastLogLine(), "too old for its boundary") {
 		t.Errorf("unexpected last log line: %q", m.LastLogLine())
 	}
+	if out, err := exec.Command(exe, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
+		t.Errorf("the old version checks the data of the new one: %v\n%s", err, out)
+	}
+}
+
+// restartWith restarts a member with another binary, and waits until all members accept mail.
+func (b *boundary) restartWith(m *loopback.Member, exe string) {
+	b.t.Helper()
+	m.Stop()
+	m.Upgrade(exe)
+	b.startMember(m)
+	b.awaitReady()
+}
+
+// awaitUpgradeNotice waits until "status" names the command that finishes an upgrade, or no longer does.
+func (b *boundary) awaitUpgradeNotice(want bool) {
+	b.t.Helper()
+	b.eventually(fmt.Sprintf("status offers to finish the upgrade: %t", want), func() error {
+		out, _ := b.CLI(b.t.Context(), "status") // the exit code is not 0 while a member catches up
+		if out == "" || strings.Contains(out, "mailraft boundary finish-upgrade") != want {
+			return errors.New(out)
+		}
+		return nil
+	})
 }
 
 // hasNextEntry reports whether a member has logged that an entry of the new version was applied.

@@ -49,15 +49,16 @@ const (
 
 // Operations on members, front ends and the boundary.
 const (
-	Drain       Op = "drain"
-	Undrain     Op = "undrain"
-	Lead        Op = "lead"
-	Salvage     Op = "salvage"
-	ConfirmLoss Op = "confirm-loss"
-	ConfirmTime Op = "confirm-time"
-	Join        Op = "join"
-	Renew       Op = "renew"
-	Trust       Op = "trust" // record which CAs a front end trusts
+	Drain         Op = "drain"
+	Undrain       Op = "undrain"
+	Lead          Op = "lead"
+	Salvage       Op = "salvage"
+	ConfirmLoss   Op = "confirm-loss"
+	ConfirmTime   Op = "confirm-time"
+	FinishUpgrade Op = "finish-upgrade"
+	Join          Op = "join"
+	Renew         Op = "renew"
+	Trust         Op = "trust" // record which CAs a front end trusts
 )
 
 // The steps that replace the CA of the boundary.
