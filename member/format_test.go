@@ -3,10 +3,10 @@ package member
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -14,42 +14,76 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/fsm"
+	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/member/datadir"
 )
 
-var rewrite = flag.Bool("rewrite", false, "create the data directory of the newest format anew")
+var freeze = flag.String("freeze", "", "`FILE` that gets the data directory of this version; see \"make freeze\"")
 
-// Every version must be able to open the data directories of all older versions, and
-// deliver the mail in them. There is one directory for each format. Each belongs to
-// the only member of a boundary, and contains a delivered message and a queued one.
+// Texts in an example data directory. Those of a release cannot change.
+const (
+	deliveredText  = "a message that was delivered"
+	waitingText    = "a message that waits"
+	rejectedSender = "rejected@example.org" // is only in the tracking records
+)
+
+// Every version must be able to open the data directories of all releases, deliver the mail in them, and search their
+// tracking records. Each directory belongs to the only member of a boundary.
 func TestOldDataDirectories(t *testing.T) {
-	const dir = "../testdata/boundaries"
-	if *rewrite {
-		makeDataDirectory(t, filepath.Join(dir, fmt.Sprintf("format-%d.tar.gz", fsm.Format)))
+	t.Parallel()
+	released, err := filepath.Glob("../testdata/releases/*/data.tar.gz")
+	if err != nil {
+		t.Fatal(err)
 	}
-	files, err := filepath.Glob(filepath.Join(dir, "format-*.tar.gz"))
-	if err != nil || len(files) < fsm.Format {
-		t.Fatalf("%d data directories for %d formats; create the newest one with -rewrite (%v)", len(files), fsm.Format, err)
+	for _, file := range released {
+		t.Run(filepath.Base(filepath.Dir(file)), func(t *testing.T) { useDataDirectory(t, file) })
 	}
-	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".tar.gz"), func(t *testing.T) {
-			h := emptyTestBoundary(t)
-			i := h.configure()
-			unpack(t, file, h.configs[i].Dir)
-			h.start(i)
-			h.until("it leads", func() bool { return h.members[i].node.Lease().Valid() })
-			// The database copy of that time no longer exists. So another copy is activated,
-			// which must receive both messages.
-			h.propose(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:" + h.mail()}}})
-			h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
-			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
-			h.until("both messages arrive", func() bool { return h.arrived("a message that was delivered") && h.arrived("a message that waits") })
-			h.finished()
+	t.Run("this version", func(t *testing.T) {
+		file := cmp.Or(*freeze, filepath.Join(t.TempDir(), "data.tar.gz"))
+		if _, err := os.Stat(file); err == nil {
+			t.Fatalf("%s exists, and the data directory of a release is never replaced", file)
+		}
+		t.Run("write", func(t *testing.T) { // waits for the inner test, which is parallel like each test with a boundary
+			t.Run("member", func(t *testing.T) { makeDataDirectory(t, file) })
 		})
+		useDataDirectory(t, file)
+	})
+}
+
+func useDataDirectory(t *testing.T, file string) {
+	h := emptyTestBoundary(t)
+	i := h.configure()
+	unpack(t, file, h.configs[i].Dir)
+	var report strings.Builder
+	if problems, err := datadir.Verify(h.configs[i].Dir, &report); problems > 0 || err != nil {
+		t.Fatalf("the check of the directory fails: %v\n%s", err, &report)
 	}
+	h.start(i)
+	h.until("it leads", func() bool { return h.members[i].node.Lease().Valid() })
+	// The database copy of that time no longer exists. So another copy is activated,
+	// which must receive both messages.
+	copyB := tables.Copy{Name: "b", Addr: "maildir:" + h.mail()}
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{copyB}})
+	h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
+	h.until("both messages arrive", func() bool { return h.arrived(deliveredText) && h.arrived(waitingText) })
+	h.finished()
+	if !h.isRejectionTracked() {
+		t.Error("the tracking record of the rejected message is not found")
+	}
+}
+
+// isRejectionTracked reports whether a search finds the rejected message of an example data directory.
+func (h *testBoundary) isRejectionTracked() bool {
+	h.t.Helper()
+	found, err := h.members[0].tracker.SearchHere(h.ctx, api.TrackingQuery{Sender: rejectedSender, Limit: 10})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return len(found.Items) == 1
 }
 
 // arrived reports whether a text is in one of the delivered messages.
@@ -75,7 +109,10 @@ func (h *testBoundary) arrived(text string) (found bool) {
 func makeDataDirectory(t *testing.T, file string) {
 	t.Helper()
 	h := newTestBoundary(t, 1)
-	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
+	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{
+		"reject-message-on-shadow-failure": "false",
+		"tracking-hold-time":               "3650d", // the test reads the records for years
+	}})
 	put := func(text string) {
 		u, err := h.members[0].queue.Begin(h.ctx, mail.Client{})
 		if err == nil {
@@ -88,11 +125,20 @@ func makeDataDirectory(t *testing.T, file string) {
 			t.Fatal(err)
 		}
 	}
-	put("a message that was delivered")
-	h.until("it is delivered", func() bool { return h.arrived("a message that was delivered") })
+	put(deliveredText)
+	h.until("it is delivered", func() bool { return h.arrived(deliveredText) })
 	h.finished()
+	if err := h.members[0].stores.State.Compact(h.ctx); err != nil { // so that the state has tables, and not only its own log
+		t.Fatal(err)
+	}
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
-	put("a message that waits")
+	put(waitingText)
+	rejected := mail.Envelope{ReversePath: rejectedSender, Recipients: []string{"unknown@example.test"}}
+	h.members[0].recordRejection(mail.Trace{Address: "192.0.2.1"}, rejected, "550 5.1.1 no such user")
+	if err := h.members[0].tracker.Follow(h.ctx); err != nil {
+		t.Fatal(err)
+	}
+	h.until("the rejection is recorded", h.isRejectionTracked)
 	h.stop(0)
 	pack(t, h.configs[0].Dir, file)
 }
