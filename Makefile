@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes controls controls-ci ci
+.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -16,15 +16,44 @@ build:
 # Writes packages, archives and container images to bin/packages. PACKAGE_GO is the newest patch
 # release of Go, independently of the version that is installed here.
 PACKAGE_GO = go1.26.10
+RELEASE = $(shell sed -n 's/^const nextRelease = "\(.*\)"$$/\1/p' member/version.go)
+COMMIT_TIME = $(shell TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd)
+COMMIT_ID = $(shell git rev-parse HEAD | cut -c1-8)
+FROZEN = testdata/releases/$(RELEASE)
 
 packages audit: export GOTOOLCHAIN = $(PACKAGE_GO)
-packages: export VERSION ?= 0.1.0-dev.$(shell TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd+%h)
+packages: export VERSION ?= $(RELEASE)-dev.$(COMMIT_TIME).g$(COMMIT_ID)$(if $(shell git status --porcelain),.modified)
 packages: export BUILDFLAGS ?= -trimpath
 packages: export ARCHITECTURES ?= amd64 arm64
 packages: export FORMATS ?= deb rpm tar.gz image
 packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 packages:
 	cmd/mailraft/packaging/build.sh
+
+# Keeps a data directory and the description of the API, with which all later versions must stay compatible.
+# It never replaces those of a release.
+freeze:
+	@[ ! -e $(FROZEN) ] || { echo "$(FROZEN) exists; delete it only if $(RELEASE) was never published"; exit 1; }
+	go test -count=1 ./admin -run 'TestOpenAPIDocument|TestAPIKeeps'
+	go test -count=1 ./member -run TestOldDataDirectories -freeze $(CURDIR)/$(FROZEN)/data.tar.gz
+	cp docs/openapi.json $(FROZEN)
+
+# Writes the files of a release and their checksums to bin/release. Flags in the environment must not change them.
+release:
+	@[ -z "$$(git status --porcelain)" ] || { echo "commit all changes first"; exit 1; }
+	@grep -qx '## $(RELEASE)' CHANGELOG.md || { echo "CHANGELOG.md has no section for $(RELEASE)"; exit 1; }
+	@cmp docs/openapi.json $(FROZEN)/openapi.json || { echo "run: make freeze"; exit 1; }
+	GOFLAGS="-trimpath -buildvcs=false" GOAMD64=v1 GOARM64=v8.0 $(MAKE) packages VERSION=$(RELEASE)
+	rm -rf bin/release bin/packages/*/
+	mv bin/packages bin/release
+	cd bin/release && LC_ALL=C sha256sum mailraft* >SHA256SUMS
+
+# Builds the release again, in another directory and with an empty cache of the compiler. All files must be the same.
+check-release:
+	test -f bin/release/SHA256SUMS
+	dir=$$(mktemp -d) && trap 'rm -rf $$dir' EXIT && git clone -q . $$dir/source && \
+		GOCACHE=$$dir/cache $(MAKE) -C $$dir/source release && \
+		cd $$dir/source/bin/release && sha256sum --check $(CURDIR)/bin/release/SHA256SUMS
 
 # Writes a container image for "docker load" and "podman load" to bin/packages.
 image:

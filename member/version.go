@@ -1,31 +1,39 @@
 package member
 
+// An administrator must be able to tell a release from a development build, and a package manager must sort them. This
+// file is the only source of the version.
+
 import (
 	"cmp"
 	"runtime/debug"
+	"strings"
 )
 
-// release is set for releases by -ldflags "-X mailraft/member.release=1.0.0".
-var release string
+// nextRelease is the release that this source is, or leads to. The Makefile reads this line.
+const nextRelease = "0.9.0"
 
-// Version is the version of this binary: the release, or the next release with the
-// commit that the binary was built from.
-var Version = cmp.Or(release, "0.1.0-dev"+revision())
+// packaged is the version of a package. Its build sets it with -ldflags "-X mailraft/member.packaged=0.9.0".
+var packaged string
 
-// revision returns the commit of the source as build metadata (semver.org, item 10),
-// or nothing if it is unknown.
-func revision() (s string) {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return ""
-	}
-	for _, x := range info.Settings {
-		switch {
-		case x.Key == "vcs.revision":
-			s = "+" + x.Value[:min(12, len(x.Value))]
-		case x.Key == "vcs.modified" && x.Value == "true":
-			s += ".modified"
+// Version is the version of this binary. A development build has one like 0.9.0-dev.20261226143000.g2c7ac628, which
+// sorts before its release and by the time of its commit (semver.org, item 11).
+var Version = cmp.Or(packaged, nextRelease+"-dev"+describeCommit())
+
+// describeCommit returns the end of a development version in the same form as the Makefile, or "" if the commit is unknown.
+func describeCommit() string {
+	vcs := map[string]string{}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, setting := range info.Settings {
+			vcs[setting.Key] = setting.Value
 		}
 	}
-	return s
+	if vcs["vcs.revision"] == "" {
+		return ""
+	}
+	digits := strings.NewReplacer("-", "", ":", "", "T", "", "Z", "").Replace(vcs["vcs.time"])
+	text := "." + digits + ".g" + vcs["vcs.revision"][:8]
+	if vcs["vcs.modified"] == "true" {
+		text += ".modified"
+	}
+	return text
 }

@@ -93,6 +93,7 @@ func TestPackage(t *testing.T) {
 		/var/lib/dpkg/info/mailraft.postinst configure
 		timeout 60 sh -c "while [ \$(systemctl show --property=MainPID --value mailraft) = $pid ]; do sleep 1; done"`)
 
+	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operate.md")
 	a.typeCommand("host3", "apt remove -y mailraft")
 	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
 		t.Errorf("the package does not print how to delete its data:\n%s", out)

@@ -12,7 +12,7 @@ export SOURCE_DATE_EPOCH
 
 # build_program compiles mailraft, and fails if another version of Go was used.
 build_program() {
-	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.release=$VERSION" -o "$STAGE/mailraft" ./cmd/mailraft
+	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/mailraft" ./cmd/mailraft
 	built=$(go version "$STAGE/mailraft")
 	case $built in
 	*": $GOTOOLCHAIN") ;;
@@ -34,6 +34,18 @@ write_manual() {
 	rm "$out/manual.md"
 }
 
+# copy_documents keeps the folders of the documents, so that the links between them work.
+copy_documents() {
+	git ls-files ':(glob)*.md' docs ':!*.go' | while read -r file; do
+		install -D -m 644 "$file" "$STAGE/doc/$file"
+	done
+	find "$STAGE/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
+}
+
+if [ "${VERSION%%-dev*}" != "$VERSION" ] && git rev-parse -q --verify "v${VERSION%%-dev*}" >/dev/null; then
+	echo "$VERSION would sort before a release that exists; increase nextRelease in member/version.go" >&2
+	exit 1
+fi
 rm -rf $out
 mkdir -p $out
 write_manual
@@ -44,6 +56,7 @@ for ARCH in $ARCHITECTURES; do
 	export ARCH STAGE
 	mkdir "$STAGE"
 	build_program
+	copy_documents
 	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-dovecot.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
 	for format in $FORMATS; do
 		case $format in

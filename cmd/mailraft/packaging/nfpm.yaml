@@ -60,6 +60,13 @@ contents:
   - src: ${STAGE}/mailraft-dashboard.json
     dst: /usr/share/doc/mailraft/monitoring/mailraft-dashboard.json
     expand: true
+  - src: ${STAGE}/doc
+    dst: /usr/share/doc/mailraft
+    type: tree
+    expand: true
+
+rpm:
+  buildhost: localhost # instead of the name of this host, so that all hosts build the same package
 
 scripts:
   postinstall: cmd/mailraft/packaging/postinstall.sh
