@@ -12,9 +12,13 @@ import (
 // This file is the health check for a copy of a mailbox database that is a directory of Maildirs.
 // It notices a missing, full or hanging file system even while no mail is delivered there.
 
-// Probe returns nil if the copy can accept mail. It writes, syncs and removes a file. The name of
+// syncEvery says which of the probes of a healthy copy sync their file, so that the disk of an idle member can rest.
+// After a failure, each probe syncs until one succeeds.
+const syncEvery = 4
+
+// Probe returns nil if the copy can accept mail. It writes a file, syncs it if mustSync is set, and removes it. The name of
 // the file depends only on the host, so at most one such file is left after crashes.
-func (s *Store) Probe() error {
+func (s *Store) Probe(mustSync bool) error {
 	if err := s.checkDir(); err != nil {
 		return fmt.Errorf("probe %s: %w", s.dir, err)
 	}
@@ -23,7 +27,7 @@ func (s *Store) Probe() error {
 	if err != nil {
 		return fmt.Errorf("probe %s: %w", s.dir, err)
 	}
-	if _, err = f.WriteString("probe\n"); err == nil {
+	if _, err = f.WriteString("probe\n"); err == nil && mustSync {
 		err = f.Sync()
 	}
 	err = errors.Join(err, f.Close())
@@ -51,10 +55,10 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	if p == nil {
 		p = &runningProbe{done: make(chan struct{})}
 		if t.probes == nil {
-			t.probes = map[string]*runningProbe{}
+			t.probes, t.passed = map[string]*runningProbe{}, map[string]int{}
 		}
 		t.probes[path] = p
-		go t.runProbe(p, path)
+		go t.runProbe(p, path, t.passed[path]%syncEvery == 0)
 	}
 	t.mu.Unlock()
 	select {
@@ -65,14 +69,18 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	}
 }
 
-func (t *Transport) runProbe(p *runningProbe, path string) {
+func (t *Transport) runProbe(p *runningProbe, path string, mustSync bool) {
 	if t.probePath != nil {
-		p.err = t.probePath(path)
+		p.err = t.probePath(mustSync)
 	} else {
-		p.err = t.openStore(path).Probe()
+		p.err = t.openStore(path).Probe(mustSync)
 	}
 	t.mu.Lock()
 	delete(t.probes, path)
+	t.passed[path]++
+	if p.err != nil {
+		delete(t.passed, path)
+	}
 	t.mu.Unlock()
 	close(p.done)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -34,11 +35,28 @@ func TestProbeFailsWithoutDirectory(t *testing.T) {
 	}
 }
 
+func TestProbesRarelySyncUnlessOneHasFailed(t *testing.T) {
+	var syncs []bool
+	tr := &Transport{Host: "mx", probePath: func(mustSync bool) error {
+		syncs = append(syncs, mustSync)
+		if n := len(syncs); n == 6 || n == 7 {
+			return errors.New("no space left on device")
+		}
+		return nil
+	}}
+	for range 9 {
+		_ = tr.Probe(t.Context(), "maildir:/mnt/mail")
+	}
+	if want := []bool{true, false, false, false, true, false, true, true, false}; !slices.Equal(syncs, want) {
+		t.Errorf("syncs %v, want %v", syncs, want)
+	}
+}
+
 func TestProbeOfHangingFileSystem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		result := make(chan error)
 		var started atomic.Int32
-		tr := &Transport{Host: "mx", probePath: func(string) error { started.Add(1); return <-result }}
+		tr := &Transport{Host: "mx", probePath: func(bool) error { started.Add(1); return <-result }}
 		probe := func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()

@@ -22,8 +22,9 @@ type Transport struct {
 	Create func(path string) bool // reports whether a missing directory may be created; nil: never
 
 	mu        sync.Mutex
-	probes    map[string]*runningProbe // by path
-	probePath func(path string) error  // replaced by tests; nil: Store.Probe
+	probes    map[string]*runningProbe  // by path
+	passed    map[string]int            // probes in a row that have succeeded, by path
+	probePath func(mustSync bool) error // replaced by tests; nil: Store.Probe
 }
 
 func (t *Transport) openStore(path string) *Store {
