@@ -64,8 +64,8 @@ type Piece struct {
 // refused when the term is over.
 type Requests interface {
 	// Open returns the open requests, and the limit for all of them in messages per
-	// second.
-	Open() (list []Request, rate int)
+	// second. changed is closed when a request may have been added since.
+	Open() (list []Request, rate int, changed <-chan struct{})
 	// Advance does the next piece of a request, which looks at the given number of
 	// deliveries at most.
 	Advance(ctx context.Context, id uint64, rows int) (Piece, error)
@@ -134,14 +134,18 @@ func (d *Driver) Run(ctx context.Context, r Requests) {
 }
 
 // doNextPiece does one piece of a request, if any may continue. It returns the pause
-// before the next call.
+// before the next call. Without open requests, it first waits for a change.
 func (t *termDriver) doNextPiece(ctx context.Context) (time.Duration, error) {
-	list, rate := t.requests.Open()
+	list, rate, changed := t.requests.Open()
 	if len(list) == 0 {
 		clear(t.limiters)
 		clear(t.stalls)
 		clear(t.foundNone)
 		clear(t.pausedUntil)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
 		return idleInterval, nil
 	}
 	level, reason := t.pressure()

@@ -27,7 +27,9 @@ type testRequests struct {
 	level      Level
 	suspends   []string // calls of Suspend
 	pieces     int
-	deliver    bool // new messages are delivered at once
+	deliver    bool          // new messages are delivered at once
+	changed    chan struct{} // closed and replaced by add
+	opens      int           // calls of Open
 }
 
 type testRequest struct {
@@ -42,7 +44,10 @@ type testRequest struct {
 }
 
 func newTestRequests() *testRequests {
-	return &testRequests{start: time.Now(), rate: 2000, requests: map[uint64]*testRequest{}, commitTime: 5 * time.Millisecond, deliver: true}
+	return &testRequests{
+		start: time.Now(), rate: 2000, requests: map[uint64]*testRequest{}, commitTime: 5 * time.Millisecond, deliver: true,
+		changed: make(chan struct{}),
+	}
 }
 
 func (r *testRequests) add(id uint64, left int, change ...func(*testRequest)) *testRequest {
@@ -53,6 +58,8 @@ func (r *testRequests) add(id uint64, left int, change ...func(*testRequest)) *t
 		c(q)
 	}
 	r.requests[id] = q
+	close(r.changed)
+	r.changed = make(chan struct{})
 	return q
 }
 
@@ -67,16 +74,17 @@ func (r *testRequests) drive(t *testing.T) (endTerm func()) {
 	return endTerm
 }
 
-func (r *testRequests) Open() (list []Request, rate int) {
+func (r *testRequests) Open() (list []Request, rate int, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.opens++
 	for _, q := range r.requests {
 		if q.left > 0 {
 			q.Sent = q.messages + q.sentBefore
 			list = append(list, q.Request)
 		}
 	}
-	return list, r.rate
+	return list, r.rate, r.changed
 }
 
 func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Piece, error) {
@@ -377,6 +385,26 @@ func TestRefusedRequestDoesNotBlockOthers(t *testing.T) {
 		sleep(10 * time.Second)
 		if n := r.messages(3); n != 1000 {
 			t.Errorf("%d of 1000 messages were created", n)
+		}
+	})
+}
+
+func TestDriverRestsUntilARequestIsAdded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestRequests()
+		endTerm := r.drive(t)
+		time.Sleep(time.Hour)
+		r.mu.Lock()
+		opens := r.opens
+		r.mu.Unlock()
+		if opens != 1 {
+			t.Errorf("the driver has looked for requests %d times, want once", opens)
+		}
+		q := r.add(1, 1)
+		time.Sleep(2 * idleInterval)
+		endTerm()
+		if q.left != 0 {
+			t.Error("the new request has not advanced")
 		}
 	})
 }

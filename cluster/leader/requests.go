@@ -20,7 +20,8 @@ import (
 
 // Open returns the requests that have not ended, and the parameter that limits their rate. A
 // request can have parts of its own (shadow requests), whose counts are added to their parent's.
-func (t *Term) Open() (list []resubmit.Request, rate int) {
+func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{}) {
+	changed = t.state.Changed() // before the view is opened, so that no new request is missed
 	v := t.state.View()
 	defer v.Close()
 	now, _ := t.node.Time()
@@ -52,7 +53,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int) {
 		list[i].Pending = c.Pending()
 		list[i].Deferred = c.Deferred
 	}
-	return list, v.Params().ResubmitRate
+	return list, v.Params().ResubmitRate, changed
 }
 
 // Advance lets a request handle its next messages, and looks at no more than rows deliveries.

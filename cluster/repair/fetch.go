@@ -105,19 +105,27 @@ func (r *Repairer) isActive(item *missingContent) bool {
 
 // fetchQueued fetches one content after the other until the member stops.
 func (r *Repairer) fetchQueued() {
-	for r.ctx.Err() == nil {
-		var item *missingContent
-		if r.isInState() { // otherwise the other members are unknown, and each try would fail
-			item = r.next()
-		}
-		if item == nil {
-			r.sleep(idleTime)
-			continue
-		}
+	for item := r.awaitNext(); item != nil; item = r.awaitNext() {
 		if r.isActive(item) || r.limiter.wait(r.ctx, item.content.Size) {
 			r.fetchOne(item)
 		}
 	}
+}
+
+// awaitNext returns the next content that can be tried, or nil when the member stops. Only one of the idle
+// fetchers looks at the queues, so that the other fetchers need not wake up.
+func (r *Repairer) awaitNext() *missingContent {
+	r.looking <- struct{}{}
+	defer func() { <-r.looking }()
+	for ; r.ctx.Err() == nil; r.sleep(idleTime) {
+		if !r.isInState() { // the other members are unknown, so each try would fail
+			continue
+		}
+		if item := r.next(); item != nil {
+			return item
+		}
+	}
+	return nil
 }
 
 // fetchOne tries to fetch a content. If that fails, the content goes back into its

@@ -97,6 +97,7 @@ type Repairer struct {
 	rescan           atomic.Bool   // the next scan must begin again with all messages
 	checked          atomic.Int64  // messages checked since the start
 	limiter          rateLimiter   // of fetches
+	looking          chan struct{} // has an element while a fetcher is in awaitNext
 	scan             scan          // owned by runScan
 	nextLost         mail.ID       // where checkLost continues; owned by findLost
 	scrub            *scrub
@@ -119,6 +120,7 @@ func New(ctx context.Context, c Config) *Repairer {
 		ctx:     ctx,
 		missing: map[mail.ContentID]*missingContent{},
 		limiter: rateLimiter{rate: c.FetchRate},
+		looking: make(chan struct{}, 1),
 	}
 	r.scrub = newScrub(r)
 	return r

@@ -54,8 +54,16 @@ func pebbleOptions(o Options) *pebble.Options {
 		// space, and reading many rows takes a third less processor time.
 		po.Levels[i].BlockSize = 16 << 10
 	}
+	po.Experimental.CompactionScheduler = NewScheduler()
 	po.EnsureDefaults() // because Replace uses the same options
 	return po
+}
+
+// NewScheduler returns the scheduler of compactions for one Pebble database. It is Pebble's default without the timer,
+// which would wake an idle member ten times a second. The timer only notices that more compactions may run at once.
+// Our databases always allow one, and the end of each compaction starts the next.
+func NewScheduler() pebble.CompactionScheduler {
+	return pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 }
 
 // logDeleter makes Pebble delete its old write-ahead logs. By default, Pebble keeps them for reuse, with

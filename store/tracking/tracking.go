@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 
 	"mailraft/internal/mail"
+	"mailraft/store/state"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
@@ -91,6 +92,7 @@ func (s *Store) open() error {
 	// Only the last level is worth good compression. Nearly all records end there, and the other levels
 	// are rewritten soon.
 	o.Levels[len(o.Levels)-1].Compression = func() *block.CompressionProfile { return block.GoodCompression }
+	o.Experimental.CompactionScheduler = state.NewScheduler()
 	db, err := pebble.Open(s.dir, o)
 	if err != nil {
 		return fmt.Errorf("open tracking records in %s: %w", s.dir, err)
