@@ -127,9 +127,9 @@ func (m *meter) measure(f func()) cost {
 }
 
 // live takes a message from Accept to the end of its hold time. Each Report has up to 100 recipients.
-func (m *meter) live(n byte, to string) {
+func (m *meter) live(n byte, to ...string) {
 	s := m.submission(n, m1, m1, m2)
-	s.Envelope.Recipients = []string{to}
+	s.Envelope.Recipients = to
 	s.Fields.MessageID = "<1@example.org>"
 	s.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
 	id := m.apply(command.KindAccept, command.Accept{Submission: s}).ID
@@ -158,24 +158,24 @@ func (m *meter) live(n byte, to string) {
 const groupSize = 900
 
 // measureLife returns the cost of a message. An earlier message has filled the caches.
-func measureLife(t *testing.T, to string) cost {
+func measureLife(t *testing.T, to ...string) cost {
 	m := &meter{machine: newMachine(t)}
 	m.boundary()
 	group := largeGroup()
 	group.Groups[0].Members = group.Groups[0].Members[:groupSize]
 	m.must(command.KindDirectory, group)
 	m.live(1, "alice@example.test")
-	c := m.measure(func() { m.live(2, to) })
+	c := m.measure(func() { m.live(2, to...) })
 	t.Logf("%+v", c)
 	return c
 }
 
 func TestMessageNeedsFewReadsAndWrites(t *testing.T) {
 	c := measureLife(t, "alice@example.test")
-	if limit := 31; c.writes > limit { // includes the position of the state, once for each of the four commits
+	if limit := 30; c.writes > limit { // includes the position of the state, once for each of the four commits
 		t.Errorf("%d writes, want at most %d", c.writes, limit)
 	}
-	if limit := 9; c.reads > limit {
+	if limit := 8; c.reads > limit {
 		t.Errorf("%d reads, want at most %d", c.reads, limit)
 	}
 }
@@ -189,14 +189,21 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 	for range 4 {
 		least = min(least, measureLife(t, "alice@example.test").allocations)
 	}
-	if limit := 390; least > limit {
+	if limit := 375; least > limit {
 		t.Errorf("%d allocations, want at most %d", least, limit)
 	}
 }
 
 func TestMemberOfGroupNeedsFewBytes(t *testing.T) {
 	c := measureLife(t, "big@example.test")
-	if got, limit := c.bytes/groupSize, 750; got > limit {
+	if got, limit := c.bytes/groupSize, 700; got > limit {
+		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
+	}
+}
+
+func TestRecipientOfEnvelopeNeedsFewBytes(t *testing.T) {
+	to := largeGroup().Groups[0].Members[:groupSize]
+	if got, limit := measureLife(t, to...).bytes/groupSize, 880; got > limit {
 		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
 	}
 }

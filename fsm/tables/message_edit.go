@@ -111,8 +111,8 @@ func hasKey(ks []Key, k Key) bool {
 
 // Reduce removes from the row what its key says already: the ID, and the creation
 // time, which most events have. This keeps rows small, because a resubmission writes
-// many of them. Reduce also removes what a member of a group has in common with the one
-// before it, because the row is written again after each hundred deliveries.
+// many of them. Reduce also removes what a recipient has in common with the one
+// before it, because each report writes the whole row again.
 // restoreReduced is the reverse.
 func (m *Message) Reduce() {
 	made := m.ID.Time()

@@ -60,17 +60,19 @@ type Recipient struct {
 	// believed yet, so that the recipient is still Pending.
 	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"`
 
-	// LikePrevious is only set in a stored row. It stands for the fields that the members of a group have in common,
-	// which are those of the recipient before this one; see Message.Reduce.
+	// LikePrevious is only set in a stored row. It says that the groups and the server are those of the
+	// recipient before this one; see Message.Reduce.
 	LikePrevious bool `cbor:"28,keyasint,omitempty"`
 
 	Detail string `cbor:"29,keyasint,omitempty"` // "+detail" that the mailbox server may get with Address
 }
 
-// isLike reports whether both recipients were found through the same groups, and were last tried at the same server.
+// isLike reports whether both recipients were found in the same way, and were last tried at the same server. It returns
+// false if they have neither a group nor a server, because nothing would be saved.
 func (r *Recipient) isLike(other *Recipient) bool {
-	isSameGroup := len(r.Via) > 0 && slices.Equal(r.Via, other.Via) && r.Original == other.Original
-	return isSameGroup && r.Remote == other.Remote && r.Copy == other.Copy
+	isFoundAlike := slices.Equal(r.Via, other.Via) && r.Original == other.Original
+	isTriedAlike := r.Remote == other.Remote && r.Copy == other.Copy
+	return isFoundAlike && isTriedAlike && (len(r.Via) > 0 || r.Remote != "")
 }
 
 // makeLike copies the fields that isLike compares.
