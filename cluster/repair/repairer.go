@@ -36,6 +36,7 @@ type Config struct {
 	Self    mail.MemberID
 	Name    string // of the member; recorded with messages that are marked as lost
 	State   State
+	Changed func() <-chan struct{} // returns a channel that is closed when more entries are applied to State
 	Rows    Rows
 	Content *content.Store
 	Volume  string // identifies the content directory; another one may lack content that this one had

@@ -88,7 +88,7 @@ func (d disk) open() (r *Repairer, stop func()) {
 	resume("disk")
 	ctx, cancel := context.WithCancel(d.t.Context())
 	r = New(ctx, Config{Self: self, Name: "m1", State: machine, Rows: machine, Content: contents, Volume: "disk", Log: raft.NewInmemStore(),
-		FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubEvery: 24 * time.Hour, Logger: hclog.NewNullLogger()})
+		Changed: machine.Changed, FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubEvery: 24 * time.Hour, Logger: hclog.NewNullLogger()})
 	return r, func() {
 		d.t.Helper()
 		cancel()

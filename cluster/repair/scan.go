@@ -43,10 +43,11 @@ type idRange struct{ Low, High mail.ID }
 
 const (
 	scanEvery    = 250 * time.Millisecond
-	saveEvery    = 2 * time.Second // saves the progress
-	scanMax      = 20_000          // messages checked in one view, because an open view keeps disk space from being released
-	rangesMax    = 64              // in the saved progress
-	throttleRows = 100             // messages between two calls of throttle.pause
+	restTime     = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
+	saveEvery    = 2 * time.Second        // saves the progress
+	scanMax      = 20_000                 // messages checked in one view, because an open view keeps disk space from being released
+	rangesMax    = 64                     // in the saved progress
+	throttleRows = 100                    // messages between two calls of throttle.pause
 )
 
 // keyProgress is the key under which the progress is saved. It is not replicated.
@@ -148,10 +149,18 @@ func (r *Repairer) runScan() {
 	}
 	r.loadProgress()
 	for r.sleep(scanEvery) {
+		changed := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
 			r.updateProgress()
 		}
 		r.updateProgress()
+		if r.completeTo.Load() == r.scan.seenIndex { // nothing is missing
+			select {
+			case <-changed:
+			case <-time.After(restTime):
+			case <-r.ctx.Done():
+			}
+		}
 	}
 	r.saveProgress()
 }
