@@ -33,7 +33,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	if from := c.Salvages; from != nil && !t.IsStranded(from.Term, from.ID) {
 		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished",
 			from.ID)
-	} else if admitted, refusal := admitSubmission(t, s); refusal != nil {
+	} else if admitted, refusal := admitSubmission(t, s, (*tables.Member).CanDeliver); refusal != nil {
 		a.Refused = refusal
 	} else {
 		a.ID = createMessage(t, s, admitted, mail.ID{}) // no origin, because the message is not our own DSN
@@ -53,10 +53,10 @@ type admission struct {
 
 // admitSubmission decides whether a submission can become a message, in the state at this
 // log index. It changes nothing. DESIGN.md of package fsm explains the conditions
-// under "Content before the entry".
-func admitSubmission(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply) {
+// under "Content before the entry". maySubmit says which members can be the primary server.
+func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, refusal *mail.Reply) {
 	if refusal = CheckShape(s); refusal == nil {
-		refusal = checkPrimary(t, s)
+		refusal = checkPrimary(t, s, maySubmit)
 	}
 	if refusal == nil {
 		a.lacks.FewerCopies, refusal = checkHolders(t, s)
@@ -95,7 +95,7 @@ func CheckShape(s mail.Submission) *mail.Reply {
 
 // checkPrimary refuses a submission if its primary server may not accept mail now or
 // lacks the content, or if the upload is too old.
-func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
+func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
 	switch {
@@ -105,7 +105,7 @@ func checkPrimary(t *tables.Tx, s mail.Submission) *mail.Reply {
 		return reply.UploadExpired.Reply()
 	case s.Content.NotAfter > t.Now().Add(notAfterMax): // the upload could outlive its stored answer
 		return reply.ClocksDiffer.Reply()
-	case primary == nil || !primary.CanDeliver() || !settings.Voter(s.Primary):
+	case primary == nil || !maySubmit(primary) || !settings.Voter(s.Primary):
 		return reply.PrimaryNotAccepting.Reply()
 	case !slices.Contains(s.Holders, s.Primary):
 		return reply.PrimaryWithoutContent.Reply()

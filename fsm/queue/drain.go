@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"slices"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -119,6 +121,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		}
 		if msg.Primary == m.ID || msg.Shadow == m.ID {
 			named = append(named, msg.ID)
+		} else if isSecondCopy(t.Settings(), msg, m) {
+			m.RemainingInPass++
 		}
 		m.DrainCursor = msg.ID[:]
 		if looked++; looked == tables.LimitRows(rows) {
@@ -140,6 +144,17 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		endPass(t, m)
 	}
 	return command.Answer{Count: moved, More: !last}
+}
+
+// isSecondCopy reports whether a drained member must stay although a message does not name it: a stand-in keeps the
+// message alone, and all members of its shard are being drained. If they left, the message would be on a single disk.
+func isSecondCopy(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
+	if msg.Shadow != 0 || m.Retired != 0 || !m.InShard(msg.Shard) || !m.Has(msg) {
+		return false
+	}
+	return !slices.ContainsFunc(s.Members, func(other tables.Member) bool {
+		return other.InShard(msg.Shard) && other.Retired == 0 && (!other.Draining || other.ID == msg.Primary)
+	})
 }
 
 // endPass ends a pass over all messages. If no message names the member any more, the drain

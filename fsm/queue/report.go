@@ -126,7 +126,8 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 }
 
 // admitDSN decides whether a DSN can become a message, under the same conditions as any
-// submission.
+// submission. But a member may write DSNs until its drain ends. If its whole shard is drained, no other member
+// can take over a message that has failed, so the message would never be returned and the drain would never end.
 func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply) {
 	if s.Envelope.ReversePath != "" {
 		return a, mail.Replyf(451, "4.3.0", "the DSN has a reverse-path, so it could cause another DSN")
@@ -134,7 +135,7 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply
 	if _, ok := findAnswer(t, s.Content.ID); ok {
 		return a, mail.Replyf(451, "4.3.0", "the submission of the DSN was answered before")
 	}
-	return admitSubmission(t, s)
+	return admitSubmission(t, s, func(m *tables.Member) bool { return m.Up && m.Retired == 0 && m.Drained == 0 && !m.Witness })
 }
 
 // createDSN creates the message of an admitted DSN about m.
