@@ -253,7 +253,7 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 		}
 	}
 	waitFor := cmp.Or(downWithContent, down)
-	if waitFor == 0 && d.awaitFetch {
+	if waitFor == 0 && (d.awaitFetch || isOnlyOnWitness(d.Settings(), m)) {
 		waitFor = up
 	}
 	if waitFor != 0 {

@@ -16,7 +16,7 @@ import (
 //     parameter unresponsive-primary-timeout. After that time, a standby member sends the message instead.
 //  2. A wait for the content, the bytes of the message (ContentMissing), is over when a member has the content, or
 //     when the awaited member has been running for that time without fetching it. While the member is down, the
-//     wait has no limit, because the member may have the last copy.
+//     wait has no limit, because the member may have the last copy. Nor has it while only a witness has the content.
 //  3. Any wait is over if the member was removed.
 
 // nextServable returns the first wait of a request that is over. It returns false
@@ -40,11 +40,14 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tab
 		return true // it will not come back
 	case !w.ContentMissing:
 		return m.Up || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
-	case m.Up && now >= fetchDeadline(s, w, m):
-		return true
-	default:
-		return isContentBack(t, r, w, s)
 	}
+	first, ok := firstWaiting(t, r, w)
+	if !ok {
+		return true
+	}
+	isContentBack := slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(first) })
+	hasTimedOut := m.Up && now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
+	return isContentBack || hasTimedOut
 }
 
 // fetchDeadline returns until when a running member may fetch content that it lacks
@@ -53,15 +56,22 @@ func fetchDeadline(s *tables.Settings, w tables.RequestWait, m *tables.Member) m
 	return max(w.Since, m.Since).Add(s.Params.UnresponsivePrimaryTimeout)
 }
 
-// isContentBack reports whether a member that accepts messages has the content of
-// the first delivery that w counts, or whether that message was removed meanwhile.
-func isContentBack(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tables.Settings) bool {
+// firstWaiting returns the message of the first delivery that w counts. It returns false if that message was
+// removed meanwhile.
+func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*tables.Message, bool) {
 	base := tables.WaitingKey(r.ID, w)
 	for k := range t.Scan(base, base.End()) {
-		m, ok := t.Message(tables.DeliveryOf(k).ID)
-		return !ok || slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(m) })
+		return t.Message(tables.DeliveryOf(k).ID)
 	}
-	return true
+	return nil, false
+}
+
+// isOnlyOnWitness reports whether a witness has the content of a message, and no other running member does. The witness
+// cannot send the message, but the message is not lost: its shard fetches it, which may take hours over a slow link.
+func isOnlyOnWitness(s *tables.Settings, m *tables.Message) bool {
+	has := func(mb tables.Member) bool { return mb.Up && mb.Retired == 0 && mb.Has(m) }
+	hasAndSends := func(mb tables.Member) bool { return has(mb) && !mb.Witness }
+	return slices.ContainsFunc(s.Members, has) && !slices.ContainsFunc(s.Members, hasAndSends)
 }
 
 // addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.waitFor.
