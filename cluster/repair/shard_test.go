@@ -81,15 +81,32 @@ func TestNewMemberScansWhenItKnowsItsShard(t *testing.T) {
 	}
 }
 
+func foundElsewhere(_ int, m *tables.Message) {
+	m.ContentLost, m.Holders = true, []mail.MemberID{self + 1}
+}
+
 func TestFoundContentIsFetchedOnlyByItsShard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		foundElsewhere := func(_ int, m *tables.Message) { m.ContentLost, m.Holders = true, []mail.MemberID{self + 1} }
-		r, stop := newDisk(t, 4, inTwoShards, foundElsewhere).open()
+		ofAnotherMember := func(_ int, m *tables.Message) { m.Primary = self + 1 }
+		r, stop := newDisk(t, 4, inTwoShards, ofAnotherMember, foundElsewhere).open()
 		defer stop()
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 		time.Sleep(time.Minute)
 		if got := listStored(r, 4); !slices.Equal(got, []int{0, 1}) {
 			t.Errorf("fetched the messages %v", got)
+		}
+	})
+}
+
+func TestFoundContentIsFetchedByAPrimaryServerOfAnotherShard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		handedOver := func(_ int, m *tables.Message) { m.Shard, m.Primary = otherShard, self }
+		r, stop := newDisk(t, 1, handedOver, foundElsewhere).open()
+		defer stop()
+		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+		time.Sleep(time.Minute)
+		if len(listStored(r, 1)) == 0 {
+			t.Error("the content was not fetched")
 		}
 	})
 }
