@@ -65,16 +65,26 @@ func (t *Term) State() resubmit.State {
 // witnesses, which check nothing. If a member dies together with its mailbox server, the other member of a pair must
 // be able to decide alone. A takeover may be hours away, so a member also stops counting when it has been silent for
 // failover-after. That time begins anew with each term, so that the first member to report does not decide alone.
+// If most voters are silent, the fault is probably with the leader, because it still has a quorum. Then there are no judges.
 func findJudges(s *tables.Settings, beats []cluster.Heartbeat, termBegan, now time.Duration) (judges []mail.MemberID) {
+	reporting := 0
 	for _, m := range s.Members {
 		heard := termBegan
 		if i := slices.IndexFunc(beats, func(beat cluster.Heartbeat) bool { return beat.Member == m.ID }); i >= 0 {
 			heard = max(heard, beats[i].At)
 		}
-		isRunning := m.Up && now-heard < max(s.Params.FailoverAfter, cluster.LeaseMax)
-		if isRunning && s.Voter(m.ID) && !m.Witness {
+		if now-heard >= max(s.Params.FailoverAfter, cluster.LeaseMax) {
+			continue
+		}
+		if s.Voter(m.ID) {
+			reporting++
+		}
+		if m.Up && s.Voter(m.ID) && !m.Witness {
 			judges = append(judges, m.ID)
 		}
+	}
+	if reporting <= len(s.Boundary.Voters)/2 {
+		return nil
 	}
 	return judges
 }

@@ -163,7 +163,8 @@ func (d *Duties) canLeave(leaving tables.Member) bool {
 // isMailSafe reports whether enough voters of each shard have all its content up to a log index. The settings
 // have the voters that remain. If a shard keeps fewer voters than new mail needs copies, an operator has consented,
 // and all of them must be complete. If all members of the leaving member's shard are being drained, the shard is being
-// removed: its members leave together, when it has no more mail.
+// removed: its members leave together, when it has no more mail. Until then one of them is not drained. That may be
+// the leaving member itself if it is down, or a retired member whose messages no other member has taken over.
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Heartbeat, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		return slices.ContainsFunc(beats, func(beat cluster.Heartbeat) bool {
@@ -176,7 +177,7 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Hear
 		})
 		isSafe := tables.Count(voters, isComplete) >= min(s.CopiesNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {
-			isSafe = tables.Count(voters, func(m tables.Member) bool { return m.Drained != 0 }) == len(voters)
+			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && m.Drained == 0 })
 		}
 		if !isSafe {
 			return false

@@ -34,6 +34,7 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 	other4, other5 := tables.Member{ID: 4, Shard: 1}, tables.Member{ID: 5, Shard: 1}
 	witness := tables.Member{ID: 6, Witness: true}
 	draining, drained := tables.Member{ID: 1, Draining: true}, tables.Member{ID: 1, Draining: true, Drained: 1}
+	retired := tables.Member{ID: 2, Retired: 1}
 	for _, c := range []struct {
 		name      string
 		remaining *tables.Settings
@@ -51,11 +52,22 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 		{"another shard has none of the mail", withVoters(m1, m2, other4, other5), complete(1, 4, 5), false},
 		{"another shard may need the leaving member as a stand-in", withVoters(m1, m2, other4, other5), complete(1, 2, 4), false},
 		{"a shard that is removed still has mail", withVoters(draining, other4, other5), complete(1, 4, 5), false},
+		{"the mail of a retired member is only on drained ones", withVoters(drained, retired), complete(1), false},
 		{"a shard that is removed is empty", withVoters(drained, other4, other5), complete(4, 5), true},
 	} {
 		if got := isMailSafe(c.remaining, &tables.Member{ID: 9}, c.beats, index); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
+	}
+}
+
+// The partner counts as drained because it has given all mail to this member, so both would leave with the mail.
+func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
+	s := withVoters(tables.Member{ID: 1, Up: true, Draining: true, Leaving: true, Drained: 1})
+	last := tables.Member{ID: 2, Draining: true, Leaving: true, Remaining: 5}
+	s.Members = append(s.Members, last)
+	if isMailSafe(s, &last, []cluster.Heartbeat{{Member: 1, Complete: 100}}, 100) {
+		t.Error("the member may leave")
 	}
 }
 
@@ -79,6 +91,7 @@ func TestOnlyRunningMembersWithoutTheWitnessJudgeCopies(t *testing.T) {
 		{"one is silent for failover-after", m1, heard(30 * time.Second), time.Minute, []mail.MemberID{2}},
 		{"one has not reported to a new leader", m1, heard(0)[1:], time.Second, []mail.MemberID{1, 2}},
 		{"one has never reported to this leader", m1, heard(0)[1:], time.Minute, []mail.MemberID{2}},
+		{"the leader hears only itself", m1, heard(0)[1:2], time.Minute, nil},
 	} {
 		s := withVoters(c.first, m2, witness)
 		s.Params.FailoverAfter = 30 * time.Second
