@@ -56,7 +56,7 @@ type Duties struct {
 	lastTick      time.Duration                   // boot time of the last tick; 0 before the first
 	lastWork      uint64                          // the result of State.LastWork in the last round
 	busyUntil     time.Duration                   // boot time before which the boundary does not count as idle
-	lastProtect   time.Duration                   // boot time at which protect last looked for work
+	protectAfter  time.Duration                   // boot time before which protect proposes nothing
 	lastLapseScan time.Duration                   // boot time at which removeLapsed last ran; 0 before the first time
 	lastExpanded  mail.ID                         // the next round continues with the group after this one
 	joinedAt      map[mail.MemberID]uint64        // per non-voter: the last log index when this term first saw it

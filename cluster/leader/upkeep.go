@@ -23,6 +23,7 @@ const (
 	slowTick          = 500 * time.Millisecond // a tick that takes longer may show a slow disk
 	expireRows        = 150                    // messages in one entry; each deletes about eight keys
 	protectRows       = 250                    // messages in one entry
+	protectShare      = 5                      // protect takes at most one in so many seconds
 	groupsPerRound    = 100
 	unshadowedProtect = 10 * tickInterval // interval of protect when shadow redundancy is disabled
 )
@@ -97,6 +98,9 @@ func (d *Duties) judgeClocks() command.Clocks {
 // protect finds members for messages that lack a primary server that is up (the member that
 // delivers the message), a shadow server (the member that takes over if the primary fails), or
 // enough copies of their content. If no member can be chosen now, the next call tries again.
+//
+// While one member of a shard of two is down, no call can help, and the list may have a whole backlog of mail. So
+// protect pauses after its work, and takes at most a fifth of the time in which members apply entries.
 func (d *Duties) protect(ctx context.Context, term uint64) error {
 	now := d.node.Boot()
 	v := d.state.View()
@@ -106,14 +110,13 @@ func (d *Duties) protect(ctx context.Context, term uint64) error {
 		interval = unshadowedProtect // no shadow servers are wanted, so only a missing primary can be helped
 	}
 	v.Close()
-	if now-d.lastProtect < interval {
+	if !needed || now < d.protectAfter {
 		return nil
 	}
-	d.lastProtect = now
-	if !needed {
-		return nil
-	}
-	return d.proposeForRound(ctx, term, command.KindProtect, command.Limit{Rows: protectRows})
+	err := d.proposeForRound(ctx, term, command.KindProtect, command.Limit{Rows: protectRows})
+	took := min(d.node.Boot()-now, roundTime)
+	d.protectAfter = now + max(interval, protectShare*took)
+	return err
 }
 
 // expandGroups adds the next recipients to messages that are addressed to groups too large for
