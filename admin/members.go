@@ -150,7 +150,7 @@ const lostPerEntry = 1000
 
 // planContentLoss gives up the messages whose content only the dead member has, if the administrator consents.
 // Otherwise the remaining members would wait for that content forever. They would never count as complete, and
-// so the voters could not be changed.
+// so no other member could be removed.
 func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Member, order api.MemberOrder) error {
 	if dead.Up {
 		return api.Problemf(http.StatusConflict,

@@ -23,7 +23,7 @@ type Heartbeat struct {
 	Member   mail.MemberID
 	At       time.Duration // when the leader received it, in its boot time
 	Applied  uint64        // the last index that the member has applied
-	Complete uint64        // the member has all content up to this index
+	Complete uint64        // the member has all content that it keeps up to this index
 	Active   uint64        // the member has the content of undelivered messages up to this index
 	Commit   uint64        // the highest commit index that the member knows
 	Starts   uint64        // how often its data directory was started

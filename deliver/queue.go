@@ -45,7 +45,7 @@ type Reporter interface {
 	Report(ctx context.Context, reports []mail.AttemptResult) error
 }
 
-// Uploader stores the content of a notice on a majority of the members, and returns these
+// Uploader stores the content of a notice on enough members, and returns these
 // members.
 type Uploader interface {
 	Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.MemberID, error)

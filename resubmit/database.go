@@ -39,7 +39,7 @@ type Copy struct {
 	Name      string
 	Addr      string
 	Suspended bool // it is not activated automatically
-	// The last Verdict, which is what a majority of the voters has found, as the state records it:
+	// The last Verdict, which is what a majority of the judges has found, as the state records it:
 	Judged        bool // there is a verdict; otherwise the next two fields mean nothing
 	Healthy       bool
 	StoresNothing bool // the copy answers, but does not store a test message
@@ -57,7 +57,7 @@ type Boundary interface {
 	Activate(ctx context.Context, a Activation) error
 }
 
-// Verdict is what a majority of the voters finds about a copy.
+// Verdict is what a majority of the judges finds about a copy.
 type Verdict struct {
 	Database, Copy string
 	Addr           string // address that was probed

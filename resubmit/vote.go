@@ -8,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Every member probes every copy of a mailbox database, and reports its findings to the leader.
+// Every member but a witness probes every copy of a mailbox database, and reports its findings to the leader.
 // Here the leader counts them as votes. A copy is dead only if a majority has found it failing for
 // the time failover-after, so that the broken network of one member cannot cause a failover.
 
@@ -95,7 +95,7 @@ func voteLifetime(failoverAfter time.Duration) time.Duration {
 	return 3*Interval(failoverAfter) + time.Second
 }
 
-// majority is what a majority of the voters finds about a copy. If it is neither dead
+// majority is what a majority of the judges finds about a copy. If it is neither dead
 // nor healthy, there is no majority, and nothing is done.
 type majority struct {
 	dead    bool   // it has failed for failover-after

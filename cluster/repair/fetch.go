@@ -36,7 +36,7 @@ type missingContent struct {
 const (
 	// uploadGrace is how long to wait before a missing content is fetched. Its
 	// upload to this member may still be running, because a message is accepted
-	// as soon as a majority has the content.
+	// as soon as enough members have the content.
 	uploadGrace  = 2 * time.Second
 	retryWaitMax = time.Minute            // between two tries to fetch the same content
 	idleTime     = 250 * time.Millisecond // when no missing content can be tried

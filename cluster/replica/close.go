@@ -24,7 +24,7 @@ import (
 // the content again. A peer that has "refused" is not asked again. A "spare" peer can still stand in (standin.go).
 
 // ErrNoMajority reports that too few voters have a content.
-var ErrNoMajority = errors.New("no majority of the voters has the content")
+var ErrNoMajority = errors.New("too few voters have the content")
 
 var errRefused = errors.New("too many voters have refused the content")
 

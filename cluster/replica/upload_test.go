@@ -129,7 +129,7 @@ func TestCloseNamesTheMissingVoters(t *testing.T) {
 		if !errors.As(err, &e) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("Close returned %v", err)
 		}
-		if want := "no majority of the voters has the content; missing: b (not connected), c (not connected)"; e.Error() != want {
+		if want := "too few voters have the content; missing: b (not connected), c (not connected)"; e.Error() != want {
 			t.Errorf("the error is %q, expected %q", e, want)
 		}
 		if c.Size != 100 {

@@ -130,7 +130,7 @@ var Parameters = []Parameter{
 		Default:      "true",
 		ExchangeName: "RejectMessageOnShadowFailure",
 		Exchange:     "false",
-		Doc:          "whether clients get 451 if fewer than a majority of the members can store a message",
+		Doc:          "whether clients get 451 if too few members can store a message",
 		Field:        func(p *Params) any { return &p.RejectMessageOnShadowFailure },
 		limit:        trueOrFalse,
 	},

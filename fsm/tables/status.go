@@ -66,7 +66,7 @@ func (m *Message) Quarantine() string {
 // content is the bytes of the message, and the primary server is the member that delivers it. A missing shadow server
 // is not listed here, but shown by Message.Shadow.
 type Risks struct {
-	FewerCopies bool `cbor:"1,keyasint,omitempty"` // fewer members than a majority have the content
+	FewerCopies bool `cbor:"1,keyasint,omitempty"` // fewer members have the content than its shard needs
 	NoOwner     bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
 }
 

@@ -4,7 +4,7 @@ package reply
 // its own condition or that of its boundary, the Raft cluster. The terms:
 //
 //   - A member is a server of the boundary. Voters are the members that count for a majority (quorum).
-//   - A message is accepted in two steps: a majority stores its content, and then a log entry is committed.
+//   - A message is accepted in two steps: enough members store its content, and then a log entry is committed.
 //   - A member without a lease has lost contact with the leader. A drained one is out of service on purpose.
 //   - The primary is the member that has received a message. The shadow server takes the message over
 //     if the primary fails.
@@ -80,12 +80,12 @@ var (
 	NoQuorum = define(Entry{
 		Code: 421, Enhanced: "4.3.2", At: Message,
 		Text: "no connection to a quorum of the boundary; try another server",
-		When: "a majority could not store the content, and the member has lost its lease",
+		When: "too few members could store the content, and the member has lost its lease",
 	})
 	NoMajority = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
 		Text: "too few members of the boundary could store the message; try again",
-		When: "a majority could not store the content",
+		When: "too few members could store the content",
 	})
 	NoShadow = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,

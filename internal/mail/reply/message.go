@@ -52,7 +52,7 @@ var (
 	Queued = define(Entry{
 		Code: 250, Enhanced: "2.0.0", At: Message,
 		Text: "Ok: queued as %s",
-		When: "a majority has stored the message and its log entry. The text contains the queue id",
+		When: "enough members have stored the message and its log entry. The text contains the queue id",
 	})
 	TooLarge = define(Entry{
 		Code: 552, Enhanced: "5.3.4", At: Message, Limit: "message-size-max",
