@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 
@@ -31,7 +32,8 @@ func (m *Moment) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		return nil
 	}
-	if d, err := mail.ParseDuration(string(text)); err == nil {
+	hasTimeOfDay := bytes.ContainsRune(text, ':') // 12:30 does not mean twelve and a half hours ago
+	if d, err := mail.ParseDuration(string(text)); err == nil && !hasTimeOfDay {
 		m.ago, m.isAgo = d, true
 		return nil
 	}

@@ -33,3 +33,9 @@ func TestMoment(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeOfDayIsNoTimeSpan(t *testing.T) {
+	if m, err := ParseMoment("12:30"); err == nil {
+		t.Errorf("12:30 is accepted as %+v", m)
+	}
+}

@@ -3,11 +3,7 @@ package params
 import (
 	"fmt"
 	"regexp"
-	"strconv"
 	"strings"
-	"time"
-
-	"mailraft/internal/mail"
 )
 
 // FromExchange lets administrators who know Microsoft Exchange Server use its names and values, such as
@@ -36,23 +32,12 @@ func AllFromExchange(set map[string]string) (map[string]string, error) {
 	return translated, nil
 }
 
-var (
-	timeSpan   = regexp.MustCompile(`^(?:(\d{1,5})\.)?(\d{1,2}):(\d{2})(?::(\d{2}))?$`) // [d.]hh:mm[:ss]
-	binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`)                            // in Exchange, 1 KB is 1024 bytes
-)
+var binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`) // in Exchange, 1 KB is 1024 bytes
 
 // fromExchange translates a value of Exchange, according to the type of the parameter. It does not check the value,
-// and leaves that to Parameter.Set.
+// and leaves that to Parameter.Set, which also understands time spans.
 func (d Parameter) fromExchange(value string) string {
 	switch d.Field(new(Params)).(type) {
-	case *time.Duration:
-		if m := timeSpan.FindStringSubmatch(value); m != nil {
-			part := func(group int) time.Duration {
-				n, _ := strconv.Atoi(m[group]) // an omitted part is 0
-				return time.Duration(n)
-			}
-			return mail.FormatDuration(part(1)*Day + part(2)*time.Hour + part(3)*time.Minute + part(4)*time.Second)
-		}
 	case *int64:
 		if m := binarySize.FindStringSubmatch(value); m != nil {
 			return m[1] + strings.ToUpper(m[2]) + "iB"

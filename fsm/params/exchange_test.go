@@ -4,12 +4,8 @@ import "testing"
 
 func TestFromExchange(t *testing.T) {
 	for _, c := range []struct{ name, value, wantName, want string }{
-		{"SafetyNetHoldTime", "2.00:00:00", "safety-net-hold-time", "2d"},
-		{"safetynetholdtime", "12:30:00", "safety-net-hold-time", "12h30m"},
-		{"SafetyNetHoldTime", "1.06:00", "safety-net-hold-time", "1d6h"},
-		{"SafetyNetHoldTime", "36h", "safety-net-hold-time", "36h"},
+		{"safetynetholdtime", "36h", "safety-net-hold-time", "36h"},
 		{"SafetyNetHoldTime", "", "safety-net-hold-time", ""},
-		{"ShadowHeartbeatFrequency", "00:02:00", "shadow-heartbeat-frequency", "2m"},
 		{"ShadowMessagePreferenceSetting", "RemoteOnly", "shadow-message-preference", "remote-only"},
 		{"RejectMessageOnShadowFailure", "$True", "reject-message-on-shadow-failure", "true"},
 		{"MaxReceiveSize", "36 MB", "message-size-max", "36MiB"},

@@ -10,6 +10,7 @@ func TestDuration(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"2d": 48 * time.Hour, "1d12h": 36 * time.Hour, "90s": 90 * time.Second, "1m30s": 90 * time.Second, "0": 0,
 		"250ms": 250 * time.Millisecond, "14d": 336 * time.Hour,
+		"3.00:00:00": 72 * time.Hour, "1.06:00": 30 * time.Hour, "00:01:30": 90 * time.Second, "00:00:00": 0,
 	} {
 		got, err := ParseDuration(text)
 		if err != nil || got != want {
@@ -19,7 +20,7 @@ func TestDuration(t *testing.T) {
 			t.Errorf("%s: %s is parsed as %s, %v", text, FormatDuration(got), again, err)
 		}
 	}
-	for _, s := range []string{"", "d", "-1s", "2", "1d-2h", "2 days", "99999999d"} {
+	for _, s := range []string{"", "d", "-1s", "2", "1d-2h", "2 days", "99999999d", "36:00:00", "00:60:00", "99999999.00:00:00", "1.2"} {
 		if d, err := ParseDuration(s); err == nil {
 			t.Errorf("%q is accepted as %s", s, d)
 		}

@@ -92,12 +92,16 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	return err
 }
 
-// ParseDuration is like time.ParseDuration, but also accepts days, such as "2d" or "1d12h". It
-// rejects negative durations.
+// timeSpan is a duration as Exchange Server writes it: [d.]hh:mm[:ss]. It has at most 23 hours, because Exchange
+// reads 36:00:00 as 36 days.
+var timeSpan = regexp.MustCompile(`^(?:(\d+)\.)?([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$`)
+
+// ParseDuration is like time.ParseDuration, but also accepts days, such as "2d" or "1d12h", and the time spans of
+// Exchange Server, such as "3.00:00:00". It rejects negative durations.
 func ParseDuration(s string) (time.Duration, error) {
 	var days time.Duration
-	rest := s
-	if before, after, ok := strings.Cut(s, "d"); ok {
+	rest := timeSpan.ReplaceAllString(s, "0${1}d${2}h${3}m0${4}s") // the zeros stand for omitted parts
+	if before, after, ok := strings.Cut(rest, "d"); ok {
 		n, err := strconv.ParseUint(before, 10, 16)
 		if err != nil {
 			return 0, fmt.Errorf("duration %q: want a form such as 2d, 12h or 1m30s", s)
