@@ -26,6 +26,7 @@ type RequestAdd struct {
 	Reason         string    `cbor:"12,keyasint,omitempty"`
 	By             string    `cbor:"13,keyasint,omitempty"`
 	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // a repeated command with this key creates no second request
+	OwnMail        bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
 }
 
 // Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so

@@ -98,6 +98,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	r = tables.Request{
 		Database:       c.Database,
 		MessageID:      c.MessageID,
+		OwnMail:        c.OwnMail,
 		Start:          c.Start,
 		End:            now + 1, // includes deliveries of the current millisecond
 		Correlation:    c.Correlation,
@@ -224,6 +225,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		OnBehalfOf:  part.member,
 		Database:    r.Database,
 		Recipient:   r.Recipient,
+		OwnMail:     r.OwnMail,
 		Sender:      r.Sender,
 		MessageID:   r.MessageID,
 		Start:       part.start,

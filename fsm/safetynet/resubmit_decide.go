@@ -51,7 +51,7 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		Tables:       t,
 		request:      r,
 		now:          now,
-		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients,
+		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !r.OwnMail,
 		awaitFetch:   true,
 	}
 	if r.ResubmitTo != "" {

@@ -166,6 +166,8 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 	case r.Recipient != "" && r.Recipient != tables.AddressKey(rc.Address) &&
 		r.Recipient != tables.AddressKey(rc.Original):
 		return false
+	case r.OwnMail && r.Recipient != tables.AddressKey(rc.Address):
+		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
 		// The request was made when another copy of the database became active, and has the number of that
 		// activation. The delivery went to that copy or to a later one, so the copy does not lack it.

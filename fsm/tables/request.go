@@ -31,6 +31,9 @@ type Request struct {
 	MessageID string    `cbor:"8,keyasint,omitempty"`
 	Start     mail.Time `cbor:"9,keyasint,omitempty"` // first delivery time; zero: the oldest that is held
 	End       mail.Time `cbor:"10,keyasint"`          // deliveries before this time
+	// OwnMail limits the request to the mail that the mailbox Recipient got itself. No other mailbox gets anything,
+	// wherever the envelope has led or leads now.
+	OwnMail bool `cbor:"36,keyasint,omitempty"`
 
 	ResubmitTo   string          `cbor:"11,keyasint,omitempty"` // mailbox that gets everything instead of the original recipients
 	Unresponsive []mail.MemberID `cbor:"12,keyasint,omitempty"` // members not to wait for, and to use only as a last resort
