@@ -15,9 +15,10 @@ import (
 // plan from the current state, so that a dry run can show exactly what the real run would do. A large change
 // needs several log entries, so a plan can have several steps.
 type plan struct {
-	items    []api.ChangeItem // what the administrator sees: one item for each object
-	steps    []step           // what the state machine gets
-	warnings []string
+	items        []api.ChangeItem // what the administrator sees: one item for each object
+	steps        []step           // what the state machine gets
+	warnings     []string
+	needsConsent bool
 }
 
 // step is one command of a plan.
@@ -60,7 +61,7 @@ func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action !
 // steps before it stay committed, and the error gives their number. Repeating the request continues the
 // change.
 func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p plan) (api.Change, error) {
-	change := api.Change{AsOf: as, DryRun: order.DryRun, Items: p.items, Warnings: p.warnings}
+	change := api.Change{AsOf: as, DryRun: order.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConsent}
 	if change.Items == nil {
 		change.Items = []api.ChangeItem{}
 	}

@@ -41,7 +41,8 @@ func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error)
 
 func (f *eventFilter) matches(e api.BoundaryEvent) bool {
 	matchesKind := f.kinds == nil || slices.Contains(f.kinds, e.Kind)
-	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By)
+	client, user, _ := strings.Cut(e.By, tables.ForUser)
+	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By) || strings.EqualFold(f.by, client) || strings.EqualFold(f.by, user)
 	return matchesKind && matchesAuthor && (f.object == "" || concerns(e, f.object))
 }
 

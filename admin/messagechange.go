@@ -49,7 +49,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	}
 	change := command.MessageChange{
 		Op:       op,
-		Reason:   order.Reason,
+		Reason:   tables.Short(order.Reason),
 		By:       order.By,
 		Database: order.Database,
 		To:       order.To,

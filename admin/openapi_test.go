@@ -23,6 +23,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write docs/openapi.json")
@@ -80,9 +81,11 @@ const (
 	apiDoc = "See and change a mailraft boundary. Any member answers; the Unix socket needs no certificate: " +
 		"curl --unix-socket /var/lib/mailraft/mailraft.sock http://localhost/v1/status. Fields are only ever added to replies. " +
 		"Requests with unknown fields are rejected. All requests for changes accept dry_run. " +
-		"Requests are logged with the name in the certificate, or else in the header field Mailraft-Administrator."
+		"Requests are logged with the name in the certificate, or else in the header field Mailraft-Administrator. " +
+		"A client that acts for a user can add that name in Mailraft-User."
 	certificateDoc = "Through the cluster port, a client needs a certificate: mailraft boundary enroll. Certificates with the role reader " +
-		"allow only some requests. Certificates with the role client allow all."
+		"allow only some requests. Certificates with the role client allow all. With the role helpdesk, the only op is retry, " +
+		"and a resubmit request needs the mailbox of one user as recipient, and may otherwise have only sender, message_id, start, end and again."
 )
 
 // documentedRoutes returns the routes of the server, and the one that only Remote serves.
@@ -215,6 +218,11 @@ func (g *generator) operation(r *route, method, path string) object {
 	if isReadOnly(method, path) || path == api.PathRenew {
 		role = tables.RoleReader
 	}
+	security := []object{{"certificate": []tables.Role{role}}}
+	retry := strings.Replace(r.pattern, "{op}", string(ops.Retry), 1)
+	if slices.Contains(helpdeskRequests, retry) || r.pattern == helpdeskResend || path == api.PathRenew {
+		security = append(security, object{"certificate": []tables.Role{tables.RoleHelpdesk}})
+	}
 	var parameters []object
 	for _, name := range pathParameters(path) {
 		schema := object{"type": "string"}
@@ -240,7 +248,7 @@ func (g *generator) operation(r *route, method, path string) object {
 	for _, status := range errorsOf(r) {
 		responses[fmt.Sprint(status)] = object{"$ref": "#/components/responses/" + errorName(status)}
 	}
-	op := object{"summary": r.summary, "responses": responses, "security": []object{{"certificate": []tables.Role{role}}}}
+	op := object{"summary": r.summary, "responses": responses, "security": security}
 	if parameters != nil {
 		op["parameters"] = parameters
 	}

@@ -37,6 +37,8 @@ func listParameters(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.P
 				Default:  d.Default,
 				Exchange: d.Exchange,
 				Doc:      d.Doc,
+				Allowed:  d.Allowed(),
+				Choices:  d.Choices(),
 			})
 		}
 	}
@@ -83,7 +85,8 @@ func (s *Server) planParameters(r *http.Request, v *tables.View, order api.Param
 	if err != nil {
 		return p, err
 	}
-	p.warnings = append(p.warnings, losses...)
+	p.warnings = append(losses, p.warnings...)
+	p.needsConsent = len(losses) > 0
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: order.Reason})
 	return p, nil
 }

@@ -257,7 +257,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 				Op:     ops.Retry,
 				IDs:    batch,
 				Queue:  k,
-				Reason: order.Reason,
+				Reason: tables.Short(order.Reason),
 				By:     order.By,
 			})
 		}

@@ -21,11 +21,13 @@ type Clients interface {
 
 // Remote returns the handler for clients on other hosts, and is the access control of the API. The role in the
 // client's certificate decides what the client may do: a mailbox server may only report about its copies, a
-// monitor sees only numbers, a reader sees everything except the content of mail, and a client may do everything.
+// monitor sees only numbers, a helpdesk looks after the mail of single users, a reader sees everything except the
+// content of mail, and a client may do everything.
 func (s *Server) Remote(c Clients) http.Handler {
 	handler := s.API()
 	health := s.Health()
 	reports := s.newReportHandler()
+	helpdesk := s.newHelpdeskHandler(handler)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		role, err := c.Role(r)
 		w.Header().Set(api.HeaderRole, string(role))
@@ -39,6 +41,8 @@ func (s *Server) Remote(c Clients) http.Handler {
 			renewCertificate(w, r, c)
 		case role == tables.RoleMailbox:
 			reports.ServeHTTP(w, r)
+		case role == tables.RoleHelpdesk:
+			helpdesk.ServeHTTP(w, r)
 		case r.URL.Path == "/metrics" || r.URL.Path == "/readyz" || r.URL.Path == "/livez":
 			health.ServeHTTP(w, r)
 		case role == tables.RoleMonitor:

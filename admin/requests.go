@@ -118,6 +118,7 @@ func requestCommand(o *api.AddRequestOrder, now mail.Time) command.RequestAdd {
 		Recipient:    o.Recipient,
 		Sender:       o.Sender,
 		MessageID:    id,
+		OwnMail:      o.OwnMail,
 		Start:        o.Start.Of(now),
 		End:          o.End.Of(now),
 		ResubmitTo:   o.ResubmitTo,

@@ -132,11 +132,17 @@ func changeRoute[T any, P orderPointer[T]](s *Server, pattern, summary string, a
 	return rt
 }
 
+// userNameMax limits the name in api.HeaderUser, in bytes.
+const userNameMax = 100
+
 // setRequester sets By to the name in the client's certificate, so that a remote client cannot act under
-// another name.
+// another name. A client that serves several users can add the name of the user, which gives it no rights.
 func setRequester(o *api.Order, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		o.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
+	}
+	if user := r.Header.Get(api.HeaderUser); user != "" {
+		o.By += tables.ForUser + mail.CleanText(user, userNameMax)
 	}
 }
 

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -84,6 +85,8 @@ func joinFrontend(t *tables.Tx, c command.FrontendChange, peer tables.Peer, know
 	switch {
 	case c.Name == "" || c.Serial == "":
 		return command.Refuse(501, "5.5.4", "a %s needs a name and a certificate", c.What())
+	case strings.Contains(strings.ToLower(c.Name), tables.ForUser):
+		return command.Refuse(501, "5.5.4", "a name cannot contain %q, because records name a user this way", tables.ForUser)
 	case isRepeated: // accepted even if the token has no uses left
 	case !ok || token.Uses < 1:
 		return command.Refuse(535, "5.7.8",

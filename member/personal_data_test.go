@@ -153,7 +153,7 @@ func (h *testBoundary) startWithLogFile() {
 func (h *testBoundary) enrollEachRole() map[tables.Role]*http.Client {
 	clients := map[tables.Role]*http.Client{}
 	addr := h.configs[0].Cluster.Listen
-	for _, role := range []tables.Role{tables.RoleClient, tables.RoleReader, tables.RoleMonitor, tables.RoleMailbox} {
+	for _, role := range tables.ClientRoles {
 		token, err := h.any().NewToken(h.ctx, api.TokenOrder{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 		dir := filepath.Join(h.dir, string(role))
 		if err = errors.Join(err, boundary.Enroll(h.ctx, dir, "the-"+string(role), addr, token)); err != nil {

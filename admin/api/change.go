@@ -23,6 +23,8 @@ type Change struct {
 	Count    int          `json:"count"`           // number of items that were changed, or would be
 	Items    []ChangeItem `json:"items"`
 	Warnings []string     `json:"warnings,omitempty"`
+	// the new parameters delete or return mail at once, so only a dry run works without consent
+	NeedsConsent bool `json:"needs_consent,omitempty"`
 }
 
 // ChangeItem is one object that a request changes, or skips.

@@ -37,13 +37,30 @@ const HeaderRole = "Mailraft-Role"
 // HeaderAdministrator is the request header with Client.Administrator.
 const HeaderAdministrator = "Mailraft-Administrator"
 
+// HeaderUser is the request header with the user for whom a client acts. Members record the name beside that of the
+// client, and use it for nothing else.
+const HeaderUser = "Mailraft-User"
+
+type userKey struct{}
+
+// WithUser returns a context in which a Client acts for a user.
+func WithUser(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, userKey{}, name)
+}
+
+// UserOf returns the name that was given to WithUser, or "".
+func UserOf(ctx context.Context) string {
+	name, _ := ctx.Value(userKey{}).(string)
+	return name
+}
+
 // IsLocal reports whether the client uses the Unix socket of a member.
 func (c *Client) IsLocal() bool { return c.local }
 
-// MayChange reports whether the member accepts changes from this client, as far as it is known.
-func (c *Client) MayChange() bool {
+// Role returns the role of the client's certificate. It is empty on the Unix socket, and before the first reply.
+func (c *Client) Role() TokenRole {
 	role, _ := c.role.Load().(tables.Role)
-	return role == "" || role == tables.RoleClient
+	return role
 }
 
 // NewClient returns a client of the member with the Unix socket at path.
@@ -182,6 +199,7 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	}
 	r.Header.Set("Accept", accept)
 	r.Header.Set(HeaderAdministrator, c.Administrator)
+	r.Header.Set(HeaderUser, UserOf(ctx))
 	if body != nil {
 		// The body is sent only after the member has accepted the certificate. Otherwise
 		// writing a large body fails on the closed connection, and the reason is not read.

@@ -113,16 +113,18 @@ type Leader struct {
 // TokenRole is what a host may do after it has joined with a token.
 type TokenRole = tables.Role
 
-// The roles of tokens that need other instructions than those for a member.
+// The roles that clients treat specially.
 const (
+	TokenClient   = tables.RoleClient
 	TokenFrontend = tables.RoleFrontend
 	TokenMailbox  = tables.RoleMailbox
+	TokenHelpdesk = tables.RoleHelpdesk
 )
 
 // TokenOrder is the body of POST /v1/tokens.
 type TokenOrder struct {
 	Order
-	Role     TokenRole     `json:"role,omitempty"`     // member (the default), frontend, client, reader, monitor, mailbox
+	Role     TokenRole     `json:"role,omitempty"`     // member (the default), frontend, client, reader, helpdesk, monitor, mailbox
 	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
 	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h

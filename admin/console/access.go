@@ -9,12 +9,15 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
+
+	"mailraft/admin/api"
 )
 
-// access lets only the browser of the administrator in, because the pages have the rights of the
-// administrator. Other users of the same computer can connect to the port, and other web pages can send
+// access lets only the right browsers in, because the pages have the rights of the console's certificate. On the
+// loopback interface, other users of the same computer can connect to the port, and other web pages can send
 // requests to it with the administrator's browser.
 //
 //   - The console prints an address with a secret key. The key works once, and is exchanged for a cookie.
@@ -23,7 +26,12 @@ import (
 //   - A request must name the host and the port that the console has printed. So a web page cannot use its own
 //     host name for our address (DNS rebinding).
 //   - A change must come from our own page (Origin), and contain the token of its form.
+//
+// Behind a reverse proxy, the proxy does the login, and only the proxy can open the socket. A request must then name
+// its user. The last rule still applies, because browsers add the login to the requests of other web pages, too.
 type access struct {
+	proxySecret string // makes the tokens of forms behind a proxy; empty on the loopback interface
+
 	host     string // with port, as in the requests
 	base     string // random path before all pages
 	announce func(address string)
@@ -36,7 +44,8 @@ type access struct {
 const (
 	cookieName  = "mailraft-console"
 	enterPath   = "/enter/"
-	sessionsMax = 100 // browsers
+	sessionsMax = 100           // browsers
+	userHeader  = "Remote-User" // in which a proxy names the user
 )
 
 // randomText returns 128 random bits as text.
@@ -55,6 +64,10 @@ func (a *access) announceKey() {
 func (a *access) protect(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		setSecurityHeaders(w.Header())
+		if a.isBehindProxy() {
+			a.serveProxy(w, r, h)
+			return
+		}
 		if r.Host != a.host {
 			refuse(w, http.StatusMisdirectedRequest, "Open the console at the address that it has printed: http://%s", a.host)
 			return
@@ -67,20 +80,41 @@ func (a *access) protect(h http.Handler) http.Handler {
 			a.enter(w, key)
 			return
 		}
-		session := a.sessionOf(r)
-		if session == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
+		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
 			refuse(w, http.StatusForbidden,
 				"This browser has no access. Open the newest address that the console has printed; each one works once.")
 			return
 		}
-		if r.Method != http.MethodGet && r.Method != http.MethodHead {
-			if reason := a.checkForm(r, session); reason != "" {
-				refuse(w, http.StatusForbidden, "Nothing was changed: %s. Reload the page, and try again.", reason)
-				return
-			}
-		}
-		h.ServeHTTP(w, r)
+		a.serveUnforged(w, r, h, "http://"+a.host)
 	})
+}
+
+func (a *access) isBehindProxy() bool { return a.proxySecret != "" }
+
+// serveProxy passes a request to h, in the name of the user whom the proxy has logged in. A request with two names is
+// refused, because the browser may have sent one of them.
+func (a *access) serveProxy(w http.ResponseWriter, r *http.Request, h http.Handler) {
+	users := r.Header.Values(userHeader)
+	if len(users) != 1 || users[0] == "" {
+		refuse(w, http.StatusForbidden, "The reverse proxy must log the user in, and set the header %s to the name.", userHeader)
+		return
+	}
+	r = r.WithContext(api.WithUser(r.Context(), users[0]))
+	a.serveUnforged(w, r, h, "https://"+r.Host)
+}
+
+// serveUnforged passes a request to h, unless it is a change that does not come from a form of the console.
+func (a *access) serveUnforged(w http.ResponseWriter, r *http.Request, h http.Handler, origin string) {
+	switch {
+	case r.Method == http.MethodGet, r.Method == http.MethodHead:
+		h.ServeHTTP(w, r)
+	case r.Header.Get("Origin") != origin:
+		refuse(w, http.StatusForbidden, "Nothing was changed: the request does not come from a page of %s.", origin)
+	case !hmac.Equal([]byte(r.PostFormValue("token")), []byte(formToken(a.sessionOf(r)))):
+		refuse(w, http.StatusForbidden, "Nothing was changed: the form has no valid token. Reload the page, and try again.")
+	default:
+		h.ServeHTTP(w, r)
+	}
 }
 
 // setSecurityHeaders allows a page to load only files of the console. Other sites cannot show the page in a
@@ -122,8 +156,11 @@ func (a *access) enter(w http.ResponseWriter, key string) {
 	a.announceKey()
 }
 
-// sessionOf returns the value of a valid cookie, or "".
+// sessionOf returns the value of a valid cookie, or "". Behind a proxy, it returns a secret that differs for each user.
 func (a *access) sessionOf(r *http.Request) string {
+	if a.isBehindProxy() {
+		return a.proxySecret + api.UserOf(r.Context())
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, c := range r.CookiesNamed(cookieName) {
@@ -141,17 +178,6 @@ func hashSession(session string) string {
 	return string(sum[:])
 }
 
-// checkForm returns why a change is refused, or "".
-func (a *access) checkForm(r *http.Request, session string) string {
-	if r.Header.Get("Origin") != "http://"+a.host {
-		return "the request does not come from a page of the console"
-	}
-	if !hmac.Equal([]byte(r.PostFormValue("token")), []byte(formToken(session))) {
-		return "the form has no valid token"
-	}
-	return ""
-}
-
 // formToken returns the token that all forms of a session contain.
 func formToken(session string) string {
 	mac := hmac.New(sha256.New, []byte(session))
@@ -162,4 +188,17 @@ func formToken(session string) string {
 // Listen opens a port on the loopback interface. Port 0 lets the system choose one.
 func Listen(port int) (net.Listener, error) {
 	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", fmt.Sprint(port)))
+}
+
+// ListenForProxy opens a Unix socket to which only this user and its group can connect.
+func ListenForProxy(path string) (net.Listener, error) {
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o660); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
 }

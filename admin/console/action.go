@@ -24,6 +24,7 @@ type action struct {
 	Steps       []string // what happens, in the order of time
 	Note        string   // a warning
 	Danger      bool     // the change cannot be undone, or stops mail
+	Consent     string   // name of the boundary, if the administrator must type it to accept a loss
 	Example     string   // of a reason
 	Command     string   // the same change on the command line, without the reason
 	Button      string
@@ -39,6 +40,8 @@ type field struct {
 	Name, Label, Value string
 	Type               string // of the HTML input; a field without a type and without options is hidden
 	Placeholder        string
+	Help               string   // below the input
+	Optional           bool     // it may stay empty
 	Options            []option // values of a list to choose from
 }
 
@@ -65,6 +68,7 @@ func (c *Console) actions() map[string]planner {
 		"/members/{name}/{op}":       c.planMember,
 		"/requests/new":              c.planRequest,
 		"/requests/{id}/{op}":        c.planRequestChange,
+		"/settings/{name}":           c.planSetting,
 	}
 }
 
@@ -142,7 +146,7 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 	if err != nil {
 		return "", "/", err
 	}
-	if !m.MayChange {
+	if !m.MayRetry { // the member checks whether the role allows this particular change
 		return "", "/", api.Problemf(http.StatusForbidden,
 			"nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}

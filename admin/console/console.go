@@ -30,7 +30,7 @@ type Config struct {
 	Members []api.MemberInfo
 	// By is the name of the administrator. If the members know the name from a certificate, they use that.
 	By string
-	// Announce is called with each new address that lets one browser in.
+	// Announce is called with each new address that lets one browser in, unless the console is behind a proxy.
 	Announce func(address string)
 }
 
@@ -53,11 +53,10 @@ type Console struct {
 	seenMail atomic.Bool // the boundary is not new any more
 }
 
-// New returns a console for browsers that connect to a listener on the loopback interface.
+// New returns a console for a listener from Listen or ListenForProxy.
 func New(config Config, l net.Listener) *Console {
 	c := &Console{
 		Config:  config,
-		access:  access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}},
 		members: members{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
 	}
 	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
@@ -65,8 +64,13 @@ func New(config Config, l net.Listener) *Console {
 		client.Administrator = config.By
 	}
 	c.members.learn(config.Members)
+	if _, isBehindProxy := l.(*net.UnixListener); isBehindProxy {
+		c.access = access{proxySecret: randomText()}
+	} else {
+		c.access = access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}}
+		c.access.announceKey()
+	}
 	c.addRoutes()
-	c.access.announceKey()
 	return c
 }
 
@@ -96,6 +100,7 @@ func (c *Console) addRoutes() {
 		"/databases":     c.loadDatabases,
 		"/requests":      c.loadRequests,
 		"/requests/{id}": c.loadRequest,
+		"/settings":      c.loadSettings,
 		"/keys":          loadKeys,
 	} {
 		pattern := "GET " + base + path
@@ -134,6 +139,7 @@ type moment struct {
 	Status    *api.Status // nil if no member has replied
 	Stopped   bool        // the member has no leader, so its state is old
 	MayChange bool        // the certificate of the administrator allows changes, and there is a leader
+	MayRetry  bool        // like MayChange, for retrying mail and sending it again, which a helpdesk may do as well
 	Token     string      // for forms, see access
 }
 
@@ -152,11 +158,13 @@ func (c *Console) load(r *http.Request, load loader) (view, moment, error) {
 		return view{}, moment{clock: newClock(mail.At(time.Now()))}, err
 	}
 	hasLeader := status.Member.Leader != 0
+	isAdministrator := c.members.role() == api.TokenClient
 	m := moment{
 		clock:     newClock(status.Now()),
 		Status:    &status,
 		Stopped:   !hasLeader,
-		MayChange: hasLeader && c.members.first().MayChange(),
+		MayChange: hasLeader && isAdministrator,
+		MayRetry:  hasLeader && (isAdministrator || c.members.isHelpdesk()),
 		Token:     formToken(c.access.sessionOf(r)),
 	}
 	v, err := load(r, m)

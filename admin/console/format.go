@@ -153,17 +153,18 @@ func destination(queue mail.QueueKey) (name, kind string) {
 // templateFuncs are the functions of all templates.
 func (c *Console) templateFuncs() template.FuncMap {
 	return template.FuncMap{
-		"base":    func() string { return c.access.base },
-		"mark":    drawMark,
-		"icon":    drawIcon,
-		"count":   formatCount,
-		"short":   formatShort,
-		"countOf": countOf,
-		"rate":    formatRate,
-		"bytes":   formatBytes,
-		"percent": percent,
-		"about":   formatAbout,
-		"words":   strings.Fields,
+		"base":     func() string { return c.access.base },
+		"helpdesk": c.members.isHelpdesk,
+		"mark":     drawMark,
+		"icon":     drawIcon,
+		"count":    formatCount,
+		"short":    formatShort,
+		"countOf":  countOf,
+		"rate":     formatRate,
+		"bytes":    formatBytes,
+		"percent":  percent,
+		"about":    formatAbout,
+		"words":    strings.Fields,
 		"commandLine": func(label, on, start string, words ...string) api.Action {
 			return api.Action{Label: label, Host: on, Command: mail.ShellCommand(start, words...)}
 		},

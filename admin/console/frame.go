@@ -4,6 +4,8 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
+
+	"mailraft/admin/api"
 )
 
 // frame is the data of the template "page", which surrounds the content of every page with the navigation and a
@@ -20,6 +22,7 @@ type frame struct {
 	Seen             *timeText // time of the status
 	LastContact      *timeText // last contact of the member with a majority; nil while it has contact
 	Zone             string    // of all times, such as "CET"
+	User             string    // whom the proxy has logged in
 	Connected        bool      // a member has replied
 }
 
@@ -30,6 +33,7 @@ func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML
 		Body:     body,
 		Dialog:   v.Dialog,
 		Live:     c.access.base + "/live",
+		User:     api.UserOf(r.Context()),
 		Boundary: "mailraft",
 		Seen:     m.At(m.Now),
 		Zone:     m.format(m.Now, "MST"),
@@ -52,18 +56,20 @@ func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML
 
 // keys are the keyboard shortcuts, which console.js implements.
 var keys = []struct {
-	Keys []string
-	Text string
+	Keys       []string
+	Text       string
+	NoHelpdesk bool
 }{
-	{[]string{"/"}, "Find a message"},
-	{[]string{"g", "o"}, "Overview"},
-	{[]string{"g", "q"}, "Queues"},
-	{[]string{"g", "m"}, "Messages"},
-	{[]string{"g", "d"}, "Databases"},
-	{[]string{"g", "r"}, "Resubmissions"},
-	{[]string{"j", "k"}, "Next and previous row"},
-	{[]string{"?"}, "This list"},
-	{[]string{"Esc"}, "Close"},
+	{Keys: []string{"/"}, Text: "Find a message"},
+	{Keys: []string{"g", "o"}, Text: "Overview"},
+	{Keys: []string{"g", "q"}, Text: "Queues"},
+	{Keys: []string{"g", "m"}, Text: "Messages"},
+	{Keys: []string{"g", "d"}, Text: "Databases", NoHelpdesk: true},
+	{Keys: []string{"g", "r"}, Text: "Resubmissions"},
+	{Keys: []string{"g", "s"}, Text: "Settings", NoHelpdesk: true},
+	{Keys: []string{"j", "k"}, Text: "Next and previous row"},
+	{Keys: []string{"?"}, Text: "This list"},
+	{Keys: []string{"Esc"}, Text: "Close"},
 }
 
 func loadKeys(*http.Request, moment) (view, error) {

@@ -39,6 +39,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
+	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold events back
 	stream := http.NewResponseController(w)
 	sent := map[string]string{}
 	tick := time.NewTimer(0)

@@ -156,7 +156,7 @@ func (c *Console) planBounce(r *http.Request, _ moment) (*action, error) {
 	return a, nil
 }
 
-// planResend sends a delivered message again to all its recipients.
+// planResend sends a delivered message again to one of its recipients, or to all. A helpdesk must choose one.
 func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 	doc, _, err := c.findMessage(r, r.PathValue("id"))
 	if err != nil {
@@ -172,23 +172,43 @@ func (c *Console) planResend(r *http.Request, _ moment) (*action, error) {
 		Command: mail.ShellCommand("mailraft resubmit add --message-id", doc.MessageID),
 		back:    "/messages/" + doc.ID.String(),
 	}
-	return a, c.completeResubmission(a, r, api.AddRequestOrder{MessageID: doc.MessageID})
+	var choices []option
+	if !c.members.isHelpdesk() {
+		choices = append(choices, option{Text: "all mailboxes that got it"})
+	}
+	for _, recipient := range doc.Detail.Recipients {
+		if recipient.State == api.StateDelivered {
+			choices = append(choices, option{Value: recipient.Address, Text: recipient.Address})
+		}
+	}
+	if len(choices) == 0 {
+		return nil, api.Problemf(http.StatusUnprocessableEntity, "no mailbox got this message")
+	}
+	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
+	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
+	if to != "" {
+		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
+	}
+	return a, c.completeResubmission(a, r, api.AddRequestOrder{MessageID: doc.MessageID, Recipient: to})
 }
 
 // planRequest sends the mail of one mailbox again.
 func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
 	recipient := r.FormValue("recipient")
-	start := cmp.Or(r.FormValue("start"), "12h")
+	start := r.FormValue("start")
+	if !r.Form.Has("start") {
+		start = "12h"
+	}
 	from, err := api.ParseMoment(start)
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
-	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}}
+	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
 		Title:   "Send mail again",
 		Text:    "Mail that was delivered, and that the Safety Net still has.",
 		Example: "the user has emptied the mailbox by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS"), "--start", start),
+		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS")) + prefix(" --start ", start),
 		Fields: []field{
 			{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
 			{Name: "start", Label: "Delivered since", Value: start, Options: starts},

@@ -47,6 +47,21 @@ func (m *members) all() []*api.Client {
 
 func (m *members) first() *api.Client { return m.all()[0] }
 
+// role returns the role of the console's certificate, which any member that has replied knows. The Unix socket of a
+// member gives the same rights as the role client.
+func (m *members) role() api.TokenRole {
+	for _, c := range m.all() {
+		if role := c.Role(); role != "" {
+			return role
+		}
+	}
+	return api.TokenClient
+}
+
+// isHelpdesk reports whether the pages are for a helpdesk, which has no shell and cannot operate the boundary. The
+// pages then leave out what it cannot do. The members enforce that.
+func (m *members) isHelpdesk() bool { return m.role() == api.TokenHelpdesk }
+
 // skip moves the unreachable member c to the end of the list, unless another request has done so already.
 func (m *members) skip(c *api.Client) {
 	m.mu.Lock()

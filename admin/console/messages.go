@@ -245,6 +245,11 @@ type messagePage struct {
 	Resendable bool // it has left the queue, and a mailbox got it; other mail is never sent again
 }
 
+// CanRetry reports whether a retry has an effect. It has none on a message that is suspended or set aside.
+func (p *messagePage) CanRetry() bool {
+	return p.State == api.StateReady || p.State == api.StateDeferred
+}
+
 type recipientLine struct {
 	api.Recipient
 	Mark string

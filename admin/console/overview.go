@@ -68,6 +68,10 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 		})
 	}
 	o.Summary = summarize(m, o.Answers)
+	if c.members.isHelpdesk() {
+		v.Regions = []string{"headline", "seen", "answers"}
+		return v, nil
+	}
 	coverage, err := c.recentCoverage(r.Context())
 	if err != nil {
 		return v, err

@@ -111,7 +111,8 @@ func boundaryTokenCommand() *cli.Command {
 				Name:  "role",
 				Value: "member",
 				Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
-					"reader (command line without changes), monitor (only status, check and metrics) or mailbox (only database report)",
+					"reader (command line without changes), helpdesk (search, retry, send a user's mail again), " +
+					"monitor (only status, check and metrics) or mailbox (only database report)",
 			},
 			&cli.IntFlag{Name: "shard", DefaultText: "1", Usage: "shard `N` of the new member; required if there are several"},
 			boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),

@@ -17,7 +17,8 @@ import (
 )
 
 // consoleCommand serves the web console on the loopback interface of the administrator's computer. The pages are clients
-// of the API, with the rights of the user who runs the command, so that members need no web login of their own.
+// of the API, with the rights of the user who runs the command, so that members need no web login of their own. As a
+// service, it leaves the login to the site's reverse proxy.
 func consoleCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "console",
@@ -28,12 +29,17 @@ func consoleCommand() *cli.Command {
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
 		Flags: append([]cli.Flag{
 			intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one"),
+			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, for a reverse proxy with HTTPS that logs users in, "+
+				"and names them in the header Remote-User; all of them have the role of the certificate"),
 		}, connectionFlags()...),
 		Action: askMember(noArguments, runConsole),
 	}
 }
 
 func runConsole(s *session) error {
+	if s.IsSet("proxy-socket") && s.client.IsLocal() {
+		return usageError("--proxy-socket requires --addr and a certificate, because the member's socket gives every user all rights")
+	}
 	open, err := memberOpener(s.Context, s.client)
 	if err != nil {
 		return err
@@ -42,11 +48,22 @@ func runConsole(s *session) error {
 	if err != nil {
 		return err
 	}
-	l, err := console.Listen(s.Int("port"))
+	l, err := listenForConsole(s)
 	if err != nil {
-		return fmt.Errorf("%w; choose another port with --port", err)
+		return err
 	}
 	return serveConsole(s.ctx, l, s.out, console.Config{Clients: []*api.Client{s.client}, Open: open, Members: members})
+}
+
+func listenForConsole(s *session) (net.Listener, error) {
+	if path := s.String("proxy-socket"); path != "" {
+		return console.ListenForProxy(path)
+	}
+	l, err := console.Listen(s.Int("port"))
+	if err != nil {
+		return nil, fmt.Errorf("%w; choose another port with --port", err)
+	}
+	return l, nil
 }
 
 // findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not

@@ -72,12 +72,16 @@ type Parameter struct {
 
 // limit restricts the values of a parameter.
 type limit struct {
-	text  string // for the documentation
-	check func(v any) error
+	text    string   // for the documentation
+	choices []string // all valid values, if they are few
+	check   func(v any) error
 }
 
 // Allowed describes the valid values, such as "1s to 90d".
 func (d Parameter) Allowed() string { return d.limit.text }
+
+// Choices returns all valid values, or nil if the parameter is not a choice between words.
+func (d Parameter) Choices() []string { return d.limit.choices }
 
 // Day is the unit of long durations.
 const Day = 24 * time.Hour
@@ -416,7 +420,7 @@ func isAddress(v any) error {
 	return err
 }
 
-var trueOrFalse = limit{text: "true or false", check: func(any) error { return nil }}
+var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, check: func(any) error { return nil }}
 
 func between(low, high time.Duration) limit {
 	return newRange(low, high, mail.FormatDuration)
@@ -441,7 +445,7 @@ func newRange[T cmp.Ordered](low, high T, format func(T) string) limit {
 
 func oneOf(words ...string) limit {
 	list := strings.Join(words, ", ")
-	return limit{text: list, check: func(v any) error {
+	return limit{text: list, choices: words, check: func(v any) error {
 		if !slices.Contains(words, v.(string)) {
 			return fmt.Errorf("%q is none of %s", v, list)
 		}

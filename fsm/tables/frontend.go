@@ -38,6 +38,10 @@ type Peer struct {
 // Unix user cannot contain a colon, so a client cannot pass for a user on a member.
 const ClientPrefix = "client:"
 
+// ForUser stands between the name of a client and that of the user for whom it acts, such as "client:web for anna".
+// The name of a client cannot contain it.
+const ForUser = " for "
+
 // Role is what a host may do after it has joined with a token.
 type Role string
 
@@ -45,14 +49,15 @@ type Role string
 const (
 	RoleMember   Role = "member"
 	RoleFrontend Role = "frontend"
-	RoleClient   Role = "client"  // has the same rights as users of a member's local socket
-	RoleReader   Role = "reader"  // cannot change anything or see message content
-	RoleMonitor  Role = "monitor" // sees only the health of the boundary, and numbers
-	RoleMailbox  Role = "mailbox" // only reports about database copies; for mailbox servers, which users log in to
+	RoleClient   Role = "client"   // has the same rights as users of a member's local socket
+	RoleReader   Role = "reader"   // cannot change anything or see message content
+	RoleHelpdesk Role = "helpdesk" // searches, retries, and sends the mail of a mailbox to it again; cannot see content
+	RoleMonitor  Role = "monitor"  // sees only the health of the boundary, and numbers
+	RoleMailbox  Role = "mailbox"  // only reports about database copies; for mailbox servers, which users log in to
 )
 
 // ClientRoles are the roles of API clients.
-var ClientRoles = []Role{RoleClient, RoleReader, RoleMonitor, RoleMailbox}
+var ClientRoles = []Role{RoleClient, RoleReader, RoleHelpdesk, RoleMonitor, RoleMailbox}
 
 // IsClient reports whether the role is for an API client.
 func (r Role) IsClient() bool { return slices.Contains(ClientRoles, r) }

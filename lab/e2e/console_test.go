@@ -150,7 +150,7 @@ func (v *visitor) checkWidth(path string, width int64) {
 // checkPages opens all pages and the given ones in windows of several widths. It ends with the overview.
 func (v *visitor) checkPages(more ...string) {
 	v.t.Helper()
-	for _, path := range append([]string{"queues", "queues?by=error", "messages", "databases", "requests"}, more...) {
+	for _, path := range append([]string{"queues", "queues?by=error", "messages", "databases", "requests", "settings"}, more...) {
 		v.open(path, 800)
 		v.checkWidth(path, 1440)
 	}
@@ -214,6 +214,7 @@ func TestConsole(t *testing.T) {
 	v.suspendQueue()
 	v.openDialogInTab()
 	v.activateCopy()
+	v.changeHoldTime()
 	v.showLongWords()
 	v.watchMembers()
 	v.watchMailboxServers()

@@ -49,6 +49,7 @@ func TestPackage(t *testing.T) {
 	a.awaitHealthy()
 	a.startFrontend("host1")
 	a.checkUsers("host1")
+	a.startConsole("host1")
 	a.checkImportTimer("host1", operate)
 	stop := server.send(t)
 
@@ -82,6 +83,7 @@ func TestPackage(t *testing.T) {
 	if out := a.typeCommand("host1", "mailraft frontend status && ls -l /proc/$(systemctl show --property=MainPID --value mailraft-frontend)/exe"); strings.Contains(out, "deleted") {
 		t.Errorf("the front end runs the old version:\n%s", out)
 	}
+	a.awaitConsole("host1")
 	stop()
 
 	// The package is upgraded while a member starts without a quorum.

@@ -147,11 +147,11 @@ async function updatePreview(form) {
   const { signal } = preview = new AbortController(), text = await getPart(addressOf(form), signal).catch(() => "");
   if (signal.aborted) return; // a value has changed meanwhile
   const fresh = parse(text || "The console does not answer."), parts = fresh.querySelectorAll("[data-fresh]");
-  if (!parts.length) return showError(form, fresh.textContent.trim());
+  if (!parts.length) return showError(form, (fresh.querySelector(".reply") ?? fresh).textContent.trim());
   showError(form, "");
   form.querySelectorAll("[data-fresh]").forEach((element, i) => morph(element, parts[i]));
-  const button = form.querySelector("[data-go]");
-  button.textContent = fresh.querySelector("[data-go]").textContent;
+  const button = form.querySelector("[data-go]"), { textContent, className } = fresh.querySelector("[data-go]");
+  Object.assign(button, { textContent, className });
   button.disabled = false;
 }
 
@@ -166,7 +166,7 @@ document.addEventListener("input", e => {
   const form = e.target.closest("form[data-preview]");
   if (!form) return;
   preview.abort();
-  if (e.target.name !== "reason") form.querySelector("[data-go]").disabled = true;
+  if (!["reason", "consent"].includes(e.target.name)) form.querySelector("[data-go]").disabled = true;
   clearTimeout(previewTimer);
   previewTimer = setTimeout(updatePreview, 150, form);
 });
@@ -274,12 +274,12 @@ document.addEventListener("pointermove", e => {
 
 // ---- keyboard --------------------------------------------------------------------------------
 
-const pages = { o: "/", q: "/queues", m: "/messages", d: "/databases", r: "/requests" };
+const pages = { o: "/", q: "/queues", m: "/messages", d: "/databases", r: "/requests", s: "/settings" };
 let prefixTime = 0; // when "g" was pressed
 document.addEventListener("keydown", e => {
   if (e.ctrlKey || e.metaKey || e.altKey || dialog.open || e.target.matches("input, select, textarea")) return;
   const rows = [...document.querySelectorAll("[data-row] a")], at = rows.indexOf(document.activeElement);
-  if (Date.now() - prefixTime < 1000 && e.key in pages) document.querySelector(`.nav a[href$="${pages[e.key]}"]`).click();
+  if (Date.now() - prefixTime < 1000 && e.key in pages) document.querySelector(`.nav a[href$="${pages[e.key]}"]`)?.click();
   else if (e.key === "/") { e.preventDefault(); [...document.querySelectorAll("input[type=search]")].findLast(field => field.offsetParent)?.focus(); }
   else if (e.key === "?") document.querySelector("footer [data-dialog]").click();
   else if (e.key === "j") rows[Math.min(rows.length - 1, at + 1)]?.focus();

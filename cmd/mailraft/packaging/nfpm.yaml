@@ -23,6 +23,9 @@ contents:
   - src: ${STAGE}/mailraft-dovecot.service
     dst: /usr/lib/systemd/system/mailraft-dovecot.service
     expand: true
+  - src: ${STAGE}/mailraft-console.service
+    dst: /usr/lib/systemd/system/mailraft-console.service
+    expand: true
   - src: ${STAGE}/mailraft-restart.service
     dst: /usr/lib/systemd/system/mailraft-restart.service
     expand: true

@@ -1,0 +1,121 @@
+package console
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+// proxy plays a reverse proxy that has logged a user in.
+type proxy struct {
+	http.Transport
+	users []string
+}
+
+func (p *proxy) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.URL.Scheme = "http"
+	r.Header[userHeader] = p.users
+	return p.Transport.RoundTrip(r)
+}
+
+// startBehindProxy starts the console of a helpdesk, with a browser that is logged in as anna.
+func startBehindProxy(t *testing.T) (*testConsole, *proxy) {
+	t.Helper()
+	c := &testConsole{t: t, member: newFakeMember(), host: "https://helpdesk.test", base: "https://helpdesk.test"}
+	c.member.role = string(api.TokenHelpdesk)
+	socket := filepath.Join(t.TempDir(), "s")
+	l, err := ListenForProxy(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	go New(Config{Clients: []*api.Client{api.NewClient(c.member.serve(t))}}, l).Serve(t.Context(), l)
+	p := &proxy{users: []string{"anna"}}
+	p.DialContext = func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) }
+	c.browser.Transport = p
+	return c, p
+}
+
+func TestSocketIsOnlyForItsGroup(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	l, err := ListenForProxy(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o660 {
+		t.Errorf("the socket is %v: %v", info, err)
+	}
+}
+
+func TestProxyMustNameOneUser(t *testing.T) {
+	c, p := startBehindProxy(t)
+	for _, p.users = range [][]string{nil, {""}, {"boss", "anna"}} {
+		if code, _ := c.get(c.base + "/"); code != http.StatusForbidden {
+			t.Errorf("users %q: HTTP status %d", p.users, code)
+		}
+	}
+}
+
+func TestRequestsCannotBeForgedBehindAProxy(t *testing.T) {
+	c, p := startBehindProxy(t)
+	p.users = []string{"mallory"}
+	otherToken := c.token()
+	p.users = []string{"anna"}
+	token := c.token()
+	for name, attempt := range map[string]struct{ token, origin string }{
+		"from another site":              {token: token, origin: "https://evil.test"},
+		"from a page without TLS":        {token: token, origin: "http://helpdesk.test"},
+		"without an origin":              {token: token},
+		"without a token":                {origin: c.host},
+		"with the token of another user": {token: otherToken, origin: c.host},
+		"with a token of the name alone": {token: formToken("anna"), origin: c.host},
+	} {
+		form := url.Values{"token": {attempt.token}, "key": {"db/DB1"}}
+		if code, _ := c.post("/queues/retry", form, func(r *http.Request) { r.Header.Set("Origin", attempt.origin) }); code != http.StatusForbidden {
+			t.Errorf("%s: HTTP status %d", name, code)
+		}
+	}
+	if code, text := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusOK {
+		t.Errorf("the same request from our own page: %d %s", code, text)
+	}
+	if orders := c.member.takeOrders(); len(orders) != 1 {
+		t.Errorf("the member got the orders %q, want one", orders)
+	}
+}
+
+func TestHelpdeskSeesOnlyWhatItCanDo(t *testing.T) {
+	c, _ := startBehindProxy(t)
+	st := newStatus()
+	st.Actions = []api.Action{{Command: "systemctl restart mailraft"}}
+	c.member.set("GET /v1/status", st)
+	forbidden := []string{
+		"Databases", "Settings", "What to do", "<code>", "Drain", "Suspend…", "Redirect…", "Return to sender…", "Pause", "Cancel…",
+	}
+	for path, offered := range map[string]string{
+		"/":                            "Send mail again…",
+		"/queues":                      "Retry now",
+		"/messages/" + testID.String(): "Retry now",
+		"/requests":                    "Send mail again…",
+		"/requests/new":                "To the mailbox",
+		"/requests/8":                  "Request 8",
+		"/keys":                        "Find a message",
+	} {
+		_, page := c.get(c.base + path)
+		if !strings.Contains(page, offered) {
+			t.Errorf("%s lacks %q:\n%s", path, offered, page)
+		}
+		for _, text := range forbidden {
+			if strings.Contains(page, text) {
+				t.Errorf("%s shows %q", path, text)
+			}
+		}
+	}
+}

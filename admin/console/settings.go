@@ -1,0 +1,150 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// This file has the page that shows the parameters of the boundary, and the dialog that changes one. A wrong value can
+// delete mail at once. So the dialog shows the dry run of a member, and asks for the same consent as the command line.
+
+const holdTime = "safety-net-hold-time"
+
+// topic is a group of parameters on the page.
+type topic struct {
+	Title    string
+	words    []string // a parameter belongs to the first topic that has a part of its name
+	Settings []setting
+}
+
+var topics = []topic{
+	{Title: "Safety Net and failover", words: []string{"safety", "failover", "slack", "unresponsive", "recipients", "rate", "request"}},
+	{Title: "Delivery", words: []string{"expiration", "delay", "size", "retry"}},
+	{Title: "Copies on several members", words: []string{"shadow", "commit", "voters"}},
+	{Title: "Records and alerts", words: []string{""}}, // and all that fit nowhere else
+}
+
+// setting is a parameter with its last change, which is empty if the events of the last year have none.
+type setting struct {
+	api.Parameter
+	Change  api.BoundaryEvent
+	Changed *timeText
+}
+
+type settingsPage struct {
+	moment
+	Topics []topic
+}
+
+func (c *Console) loadSettings(r *http.Request, m moment) (view, error) {
+	p := settingsPage{moment: m, Topics: slices.Clone(topics)}
+	v := view{Page: "settings", Title: "Settings", Template: "settings", Regions: []string{"topics"}, Every: 2 * time.Second, Data: &p}
+	parameters, err := read[api.List[api.Parameter]](r.Context(), c, replyTime, "/v1/parameters", nil)
+	if err != nil {
+		return v, err
+	}
+	q := url.Values{"object": {string(ops.Parameter)}}
+	changes, err := read[api.List[api.BoundaryEvent]](r.Context(), c, searchTime, "/v1/events", q)
+	for _, parameter := range parameters.Items {
+		s := setting{Parameter: parameter}
+		for _, e := range changes.Items { // the newest first
+			if e.Name == s.Name {
+				s.Change, s.Changed = e, m.Minute(e.Time)
+				break
+			}
+		}
+		isInName := func(word string) bool { return strings.Contains(s.Name, word) }
+		i := slices.IndexFunc(topics, func(t topic) bool { return slices.ContainsFunc(t.words, isInName) })
+		p.Topics[i].Settings = append(p.Topics[i].Settings, s)
+	}
+	return v, err
+}
+
+// planSetting changes one parameter. It makes a dry run also before the change, because time has passed since the
+// preview, and the value may need consent by now.
+func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
+	found, err := read[api.List[api.Parameter]](r.Context(), c, replyTime, "/v1/parameters", url.Values{"name": {r.PathValue("name")}})
+	if err != nil {
+		return nil, err
+	}
+	p := found.Items[0] // the member refuses an unknown name
+	value := strings.TrimSpace(r.FormValue("value"))
+	if !r.Form.Has("value") {
+		value = p.Value
+	}
+	order := api.ParameterOrder{Order: api.Order{DryRun: true}, Set: map[string]string{p.Name: value}, Consent: r.PostFormValue("consent")}
+	planned, err := send[api.Change](r.Context(), c, "/v1/parameters", order)
+	if err != nil {
+		return nil, err
+	}
+	change := planned.Items[0]
+	next := cmp.Or(change.To, "none")
+	a := &action{
+		Title:   "Change " + p.Name,
+		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
+		Fields:  []field{newValueField(p, value)},
+		Steps:   []string{"Nothing changes, because the value is " + next + " already."},
+		Button:  "Save",
+		Example: "ticket 4711",
+		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
+		Danger:  planned.NeedsConsent,
+		back:    "/settings",
+	}
+	if planned.Count > 0 {
+		a.Steps = []string{fmt.Sprintf("The value changes from %s to %s, on all members at once.", cmp.Or(change.From, "none"), next)}
+	}
+	if len(planned.Warnings) > 0 {
+		a.Note = "Warning: " + strings.Join(planned.Warnings, ". Also, ") + "."
+	}
+	if planned.Count > 0 && p.Name == holdTime {
+		a.Steps = append(a.Steps, c.describeHoldTime(r.Context(), m, change)...)
+	}
+	if planned.NeedsConsent {
+		a.Consent = m.Status.Boundary.Name
+		a.Command = mail.ShellCommand(a.Command, "--consent", a.Consent)
+	}
+	a.commit = func(ctx context.Context, o api.Order) (string, error) {
+		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
+			return "", api.Problemf(http.StatusConflict, "nothing was changed: to accept the loss, type %s", a.Consent)
+		}
+		order.Order = o
+		_, err := send[api.Change](ctx, c, "/v1/parameters", order)
+		return p.Name + " is " + next + " now.", err
+	}
+	return a, nil
+}
+
+// newValueField returns the input for a parameter: a list if it has few values, and otherwise a line of text.
+func newValueField(p api.Parameter, value string) field {
+	f := field{Name: "value", Label: "New value", Value: value, Type: "text", Optional: true, Placeholder: p.Default}
+	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), prefix("; in Exchange: ", p.Exchange))
+	for _, choice := range p.Choices {
+		f.Options = append(f.Options, option{Value: choice, Text: choice})
+	}
+	return f
+}
+
+// describeHoldTime estimates the size of the Safety Net with another hold time. It returns nil if the traffic is not known.
+func (c *Console) describeHoldTime(ctx context.Context, m moment, change api.ChangeItem) []string {
+	coverage, _ := c.recentCoverage(ctx) // without it, the traffic is zero
+	delivered := dailyBytes(m, coverage.Items)
+	if delivered == 0 {
+		return nil
+	}
+	old, _ := mail.ParseDuration(change.From) // a member has written both values
+	next, _ := mail.ParseDuration(change.To)
+	span := max(min(24*time.Hour, old, m.Now.Sub(m.Status.Boundary.Created)), time.Second) // that the sum covers
+	size := int64(float64(delivered) * next.Seconds() / span.Seconds())
+	return []string{fmt.Sprintf("%s of mail were delivered in %s. At this rate, the Safety Net will hold about %s.",
+		formatBytes(delivered), formatSpan(span), formatBytes(size))}
+}

@@ -1,0 +1,62 @@
+package console
+
+import (
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+// startWithHoldTime starts a console whose member plans to change the hold time from 2d to a value.
+func startWithHoldTime(t *testing.T, value string, needsConsent bool) *testConsole {
+	c := startConsole(t)
+	p := api.Parameter{Name: holdTime, Value: "2d", Default: "2d", Doc: "how long delivered mail is kept"}
+	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{p}})
+	c.member.set("POST /v1/parameters", api.Change{Count: 1, Items: []api.ChangeItem{{From: "2d", To: value}}, NeedsConsent: needsConsent})
+	return c
+}
+
+func TestSettingsShowTheLastChange(t *testing.T) {
+	c := startWithHoldTime(t, "", false)
+	c.member.set("GET /v1/events", api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{
+		{Time: now - 1000, Name: "failover-after", From: "1m", By: "carl"},
+		{Time: now - 2000, Name: holdTime, From: "5d", By: "bob", Reason: "small disks"},
+		{Time: now - 3000, Name: holdTime, From: "2d", By: "anna"},
+	}})
+	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "by bob</span><small>was 5d; small disks") {
+		t.Errorf("the page lacks the last change:\n%s", page)
+	}
+}
+
+func TestParameterWithoutATopicIsShown(t *testing.T) {
+	c := startConsole(t)
+	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{{Name: "unheard-of"}}})
+	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "unheard-of") {
+		t.Errorf("the page lacks the parameter:\n%s", page)
+	}
+}
+
+func TestPreviewEstimatesTheSizeOfTheSafetyNet(t *testing.T) {
+	c := startWithHoldTime(t, "3d", false) // the member has delivered 3 MiB in the last day
+	if _, page := c.get(c.base + "/settings/" + holdTime + "?value=3d"); !strings.Contains(page, "will hold about 9.0 MiB") {
+		t.Errorf("the dialog lacks the estimate:\n%s", page)
+	}
+}
+
+func TestLossNeedsTheNameOfTheBoundary(t *testing.T) {
+	c := startWithHoldTime(t, "3s", true)
+	path := "/settings/" + holdTime + "?consent=example" // a link must not give consent
+	form := url.Values{"token": {c.token()}, "value": {"3s"}, "reason": {"full"}}
+	if code, text := c.post(path, form, nil); code != http.StatusConflict {
+		t.Errorf("without consent: %d %s", code, text)
+	}
+	form.Set("consent", "example")
+	c.post(path, form, nil)
+	want := []string{`/v1/parameters {"reason":"full","by":"anna","set":{"safety-net-hold-time":"3s"},"consent":"example"}`}
+	if got := c.member.takeOrders(); !slices.Equal(got, want) {
+		t.Errorf("orders: %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,75 @@
+package admin
+
+import (
+	"net/http"
+
+	"mailraft/admin/api"
+	"mailraft/internal/directory"
+)
+
+// A helpdesk answers the calls of users. It may search for mail, ask for another attempt, and send a mailbox its own
+// mail again. None of this lets it read mail, or changes the recipients of a message. This file lists the allowed
+// requests, so that a new route or a new field of a resubmit request is refused until it is added here.
+
+// helpdeskRequests are the requests that a helpdesk may send with any values. A retry only moves the next attempt
+// forward. It takes no destination, and releases neither a message that is held nor a queue that is suspended.
+var helpdeskRequests = []string{
+	"GET /v1/status",
+	"GET /v1/members",
+	"GET /v1/messages",
+	"GET /v1/messages/{id}",
+	"GET /v1/track",
+	"GET /v1/tracking",
+	"GET /v1/queues",
+	"GET /v1/queues/summary",
+	"GET /v1/requests",
+	"GET /v1/requests/{id}",
+	"POST /v1/messages/retry",
+	"POST /v1/queues/retry",
+}
+
+// helpdeskResend is the request whose values addHelpdeskRequest limits.
+const helpdeskResend = "POST /v1/requests"
+
+// newHelpdeskHandler returns the handler for the role helpdesk. all is the handler of the whole API.
+func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
+	mux := http.NewServeMux()
+	for _, pattern := range helpdeskRequests {
+		mux.Handle(pattern, all)
+	}
+	mux.Handle(helpdeskResend, s.logAccess(orderRoute(s, helpdeskResend, "", s.addHelpdeskRequest)))
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		writeProblem(w, api.Problemf(http.StatusForbidden,
+			"a helpdesk can only search, retry, and send a user's mail again to that user; ask an administrator"))
+	})
+	return mux
+}
+
+// addHelpdeskRequest adds a resubmit request for the mail of one mailbox. An address can have led to other mailboxes
+// in the past, as an alias or a forwarding. The directory does not know this, so the state machine checks each
+// delivery (OwnMail).
+func (s *Server) addHelpdeskRequest(r *http.Request, order api.AddRequestOrder) (added api.AddedRequest, err error) {
+	order.OwnMail = true
+	allowed := api.AddRequestOrder{
+		Order:     order.Order,
+		Recipient: order.Recipient,
+		OwnMail:   true,
+		Sender:    order.Sender,
+		MessageID: order.MessageID,
+		Start:     order.Start,
+		End:       order.End,
+		Again:     order.Again,
+	}
+	if order != allowed {
+		return added, api.Problemf(http.StatusForbidden, "a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
+	}
+	v, _ := s.openView()
+	const listed = true
+	mailbox, ok := directory.Relocate(v, order.Recipient, listed)
+	v.Close()
+	if !ok || mailbox.Kind != directory.ToMailbox {
+		return added, api.Problemf(http.StatusForbidden, "a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
+	}
+	order.Recipient = mailbox.Address // the caller may have named an alias
+	return s.addRequest(r, order)
+}

@@ -1,0 +1,248 @@
+package admin
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// askAsHelpdesk sends a request of the user anna, with the certificate "web" of the role helpdesk.
+func askAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.ResponseRecorder {
+	method, target, _ := strings.Cut(request, " ")
+	r := httptest.NewRequest(method, target, strings.NewReader(body))
+	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: "web"}}}}
+	r.Header.Set(api.HeaderUser, "anna")
+	w := httptest.NewRecorder()
+	s := newServer(b)
+	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) { return api.Tracked{}, nil }
+	s.Remote(clients(tables.RoleHelpdesk)).ServeHTTP(w, r)
+	return w
+}
+
+func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
+	want := []string{
+		"GET /v1/members", "GET /v1/messages", "GET /v1/messages/{id}", "GET /v1/queues", "GET /v1/queues/summary",
+		"GET /v1/requests", "GET /v1/requests/{id}", "GET /v1/status", "GET /v1/track", "GET /v1/tracking",
+		"POST /v1/messages/retry", "POST /v1/queues/retry", "POST /v1/requests",
+	}
+	b := admintest.New(t)
+	var allowed []string
+	for _, rt := range newServer(b).routes() {
+		for _, op := range append([]ops.Op{ops.Retry}, rt.ops...) {
+			request := strings.Replace(rt.pattern, "{op}", string(op), 1)
+			if askAsHelpdesk(b, request, `{"recipient":"bob@example.test"}`).Code != http.StatusForbidden {
+				allowed = append(allowed, request)
+			}
+		}
+	}
+	slices.Sort(allowed)
+	if allowed = slices.Compact(allowed); !slices.Equal(allowed, want) {
+		t.Errorf("a helpdesk may send\n%q, want\n%q", allowed, want)
+	}
+}
+
+func TestHelpdeskCannotReachOtherRoutesByTheirSpelling(t *testing.T) {
+	b := admintest.New(t)
+	_, _, _, suspended := b.AcceptSamples()
+	b.Content[mail.ContentID{15: 4}] = "secret"
+	message := "/v1/messages/" + suspended.String()
+	before := b.Index
+	for _, request := range []string{
+		"GET " + message + "/content",
+		"HEAD " + message + "/content",
+		"GET " + message + "%2Fcontent",
+		"GET " + message + "/%63ontent",
+		"GET /v1/status/.." + strings.TrimPrefix(message, "/v1") + "/content",
+		"POST /v1/messages/retry/../resume",
+		"POST /v1/messages/retry%2F..%2Fresume",
+		"POST /v1/messages/resume?op=retry",
+		"POST /v1/messages/RETRY",
+	} {
+		if w := askAsHelpdesk(b, request, `{"all":true}`); w.Code == http.StatusOK {
+			t.Errorf("%s: %s", request, w.Body)
+		}
+	}
+	if b.Index != before {
+		t.Error("a request has changed the state")
+	}
+}
+
+// listAll returns the messages that a query selects, with their recipients.
+func listAll(t *testing.T, b *admintest.Boundary, query ...string) []api.Message {
+	t.Helper()
+	return get[api.List[api.Message]](t, newClient(t, b), "/v1/messages", append(query, "detail", "true")...).Items
+}
+
+func TestRetryOfAHelpdeskReleasesNothing(t *testing.T) {
+	b := admintest.New(t)
+	_, poison, _, suspended := b.AcceptSamples()
+	fault := mail.AttemptResult{ID: poison, Fault: &mail.Fault{Count: 2, Text: "crash"}}
+	b.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{fault}})
+	quarantined := b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
+		Content:    mail.Content{ID: mail.ContentID{15: 9}, Size: 28, NotAfter: b.Now.Add(10 * time.Minute)},
+		Envelope:   mail.Envelope{Recipients: []string{"eve@example.test"}},
+		Primary:    admintest.M1,
+		Holders:    []mail.MemberID{admintest.M1, admintest.M2},
+		Quarantine: "a virus",
+	}}).ID
+	held := listAll(t, b, "state", "suspended,poison")
+	if len(held) != 3 {
+		t.Fatalf("%d messages are held, want 3", len(held))
+	}
+	askAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s","%s","%s"]}`, poison, suspended, quarantined))
+	askAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
+	askAsHelpdesk(b, "POST /v1/messages/retry?state=suspended,poison", `{}`)
+	askAsHelpdesk(b, "POST /v1/queues/retry", `{"all":true}`)
+	askAsHelpdesk(b, "POST /v1/requests", `{"recipient":"eve@example.test","again":true}`)
+	advance(b, 1)
+	if after := listAll(t, b, "state", "suspended,poison"); !reflect.DeepEqual(after, held) {
+		t.Errorf("the held messages are\n%+v, and were\n%+v", after, held)
+	}
+	if sent := listAll(t, b, "request", "1"); len(sent) > 0 {
+		t.Errorf("mail in quarantine was sent again: %+v", sent)
+	}
+}
+
+func TestRetryOfAHelpdeskTakesNoDestination(t *testing.T) {
+	b := admintest.New(t)
+	_, deferred, _, _ := b.AcceptSamples()
+	for field, want := range map[string]int{
+		`"to":"eve@example.test"`: http.StatusBadRequest,
+		`"to_database":"DB1"`:     http.StatusBadRequest,
+		`"text":"go away"`:        http.StatusBadRequest,
+		`"reason":"a call"`:       http.StatusOK,
+	} {
+		if w := askAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s"],%s}`, deferred, field)); w.Code != want {
+			t.Errorf("%s: HTTP status %d, want %d", field, w.Code, want)
+		}
+	}
+}
+
+// Each field of the order needs a decision, also one that is added later.
+func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
+	fields := map[string]struct {
+		value     string
+		isAllowed bool
+	}{
+		"dry_run":              {value: `true`, isAllowed: true},
+		"reason":               {value: `"a call"`, isAllowed: true},
+		"by":                   {value: `"root"`, isAllowed: true}, // is replaced
+		"recipient":            {value: `"cy@example.test"`, isAllowed: true},
+		"own_mail":             {value: `false`, isAllowed: true}, // is replaced
+		"sender":               {value: `"ann@client.test"`, isAllowed: true},
+		"message_id":           {value: `"1@client.test"`, isAllowed: true},
+		"start":                {value: `"1h"`, isAllowed: true},
+		"end":                  {value: `"1m"`, isAllowed: true},
+		"again":                {value: `true`, isAllowed: true},
+		"database":             {value: `"DB1"`},
+		"resubmit_to":          {value: `"eve@example.test"`},
+		"unresponsive_primary": {value: `"m1"`},
+		"correlation_id":       {value: `"x"`},
+		"rate":                 {value: `1`},
+	}
+	b := admintest.New(t)
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.AddRequestOrder]()) {
+		if f.Anonymous {
+			continue
+		}
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		want := http.StatusForbidden
+		if fields[name].isAllowed {
+			want = http.StatusOK
+		}
+		body := fmt.Sprintf(`{"recipient":"bob@example.test",%q:%s}`, name, fields[name].value)
+		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != want {
+			t.Errorf("%s: HTTP status %d, want %d: %s", body, w.Code, want, w.Body)
+		}
+	}
+}
+
+// newBoundaryWithAliases returns a boundary that has delivered mail through an alias, a group and a forwarding.
+// After that, the alias has gone from Bob to Cy.
+func newBoundaryWithAliases(t *testing.T) *admintest.Boundary {
+	b := admintest.New(t)
+	bob := directory.Mailbox{Address: "bob@example.test", Database: "DB1", Aliases: []string{"info@example.test"}}
+	b.Must(command.KindDirectory, command.Directory{
+		Domains:   []directory.Domain{{Name: "partner.test", Kind: directory.Relay, NextHop: "smtp://127.0.0.1:25"}},
+		Mailboxes: []directory.Mailbox{bob},
+		Groups: []directory.Group{
+			{Address: "team@example.test", Members: []string{"bob@example.test", "cy@example.test"}},
+			{Address: "dan@example.test", Members: []string{"dan@example.test", "eve@example.test"}},
+		},
+	})
+	delivered := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
+	second := delivered
+	second.Recipient = 1
+	b.Report(b.Accept(1, "ann@client.test", 100, "info@example.test"), delivered)
+	b.Report(b.Accept(2, "ann@client.test", 100, "team@example.test"), delivered, second)
+	b.Report(b.Accept(3, "ann@client.test", 100, "dan@example.test"), delivered, second)
+	cy := directory.Mailbox{Address: "cy@example.test", Database: "DB1", Aliases: bob.Aliases}
+	bob.Aliases = nil
+	b.Must(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{bob}})
+	b.Must(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{cy}})
+	return b
+}
+
+func TestHelpdeskSendsAMailboxOnlyItsOwnMail(t *testing.T) {
+	for recipient, want := range map[string][]string{
+		"Bob@Example.test":  {"<1@client.test> bob@example.test", "<2@client.test> bob@example.test"},
+		"info@example.test": {"<2@client.test> cy@example.test"},
+		"dan@example.test":  {"<3@client.test> dan@example.test"},
+		"*@example.test":    nil,
+	} {
+		b := newBoundaryWithAliases(t)
+		if w := askAsHelpdesk(b, "POST /v1/requests", fmt.Sprintf(`{"recipient":%q,"own_mail":false}`, recipient)); w.Code != http.StatusOK {
+			t.Fatalf("%s: %s", recipient, w.Body)
+		}
+		advance(b, 1)
+		var sent []string
+		for _, m := range listAll(t, b, "request", "1") {
+			for _, r := range m.Detail.Recipients {
+				sent = append(sent, m.MessageID+" "+r.Address)
+			}
+		}
+		if slices.Sort(sent); !slices.Equal(sent, want) {
+			t.Errorf("%s: sent %q, want %q", recipient, sent, want)
+		}
+	}
+}
+
+func TestHelpdeskMustNameOneMailbox(t *testing.T) {
+	b := newBoundaryWithAliases(t)
+	for _, recipient := range []string{
+		"", "*", "@example.test", "team@example.test", "bob@partner.test", "bob@elsewhere.test", "bob@example.test,cy@example.test",
+	} {
+		body := fmt.Sprintf(`{"recipient":%q,"sender":"ann@client.test"}`, recipient)
+		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusForbidden {
+			t.Errorf("%q: HTTP status %d: %s", recipient, w.Code, w.Body)
+		}
+	}
+}
+
+func TestEventsNameTheClientAndItsUser(t *testing.T) {
+	b := admintest.New(t)
+	askAsHelpdesk(b, "POST /v1/requests", `{"recipient":"bob@example.test","by":"root"}`)
+	for _, by := range []string{"client:web", "anna", "client:web for anna"} {
+		events := get[api.List[api.BoundaryEvent]](t, newClient(t, b), "/v1/events", "made_by", by).Items
+		if len(events) != 1 || events[0].By != "client:web for anna" {
+			t.Errorf("events by %s: %+v", by, events)
+		}
+	}
+}
