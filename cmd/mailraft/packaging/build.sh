@@ -61,7 +61,7 @@ for ARCH in $ARCHITECTURES; do
 	for format in $FORMATS; do
 		case $format in
 		tar.gz) tar -C $out --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n >"$STAGE.tar.gz" ;;
-		image) go -C lab run ./image "$STAGE" "$ARCH" "$VERSION" >"$out/mailraft-$VERSION-image-$ARCH.tar" ;;
+		image) go -C lab run ./image "$PWD/$STAGE" "$ARCH" "$VERSION" >"$out/mailraft-$VERSION-image-$ARCH.tar" ;;
 		*) go run "$NFPM" package --config $here/nfpm.yaml --packager "$format" --target $out ;;
 		esac
 	done
