@@ -138,7 +138,6 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 	if err != nil {
 		return p, err
 	}
-	warnShardRemoval(&p, v.Settings(), m)
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
 	p.add(api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Remove})
 	p.addStep(command.KindMemberRemove, remove)
@@ -299,10 +298,10 @@ func (s *Server) createToken(r *http.Request, order api.TokenOrder) (t api.Token
 	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
-	if err := s.checkShard(order, t.Role); err != nil || order.DryRun {
+	if err := s.checkShard(order, t.Role); err != nil {
 		return t, err
 	}
-	if err := s.checkReplacement(r, order.Replace); err != nil {
+	if err := s.checkReplacement(r, order.Replace); err != nil || order.DryRun {
 		return t, err
 	}
 	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime

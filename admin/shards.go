@@ -17,14 +17,23 @@ import (
 // planSingleDisk requires consent to a removal that leaves mail on fewer than two disks. The removal of a stolen member
 // only gets a warning, because it is urgent.
 func planSingleDisk(p *plan, v *tables.View, removed tables.Member, order api.MemberOrder) error {
-	if !isSecondDisk(v, removed) {
-		return nil
+	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
+	if !removed.Witness && !slices.ContainsFunc(findRemaining(v.Settings(), removed), staysInShard) {
+		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
+			removed.Shard.Number())
 	}
 	text := "without " + removed.Name + ", some mail is no longer on two disks"
+	switch countDisksLeft(v, removed, order.Now) {
+	case enoughDisks:
+		return nil
+	case 0:
+		text = "without " + removed.Name + ", some mail may be LOST, because no other member is known to have it"
+	}
 	hasConsent := order.DryRun || order.Stolen || strings.EqualFold(order.Consent, removed.Name)
 	if !hasConsent {
 		return api.Problemf(http.StatusForbidden,
-			"%s. First add a member to its shard, or start the members that are down. If %s has failed, replace it instead. "+
+			"%s. First add a member to its shard and let it copy the mail, or start the members that are down. "+
+				"If %s has failed, replace it instead. "+
 				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
 			text, removed.Name, mail.ShellCommand("--consent", removed.Name))
 	}
@@ -37,10 +46,11 @@ func (s *Server) checkReplacement(r *http.Request, name string) error {
 	v := s.State.View()
 	defer v.Close()
 	m, isMember := v.MemberNamed(name)
-	if !isMember || !isSecondDisk(v, m) {
+	if !isMember {
 		return nil
 	}
-	if _, isRunning := s.Host.Reports(r.Context()).ByMember[m.ID]; !isRunning {
+	const atOnce = true // the member is shut out as soon as its successor joins
+	if _, isRunning := s.Host.Reports(r.Context()).ByMember[m.ID]; !isRunning || countDisksLeft(v, m, atOnce) == enoughDisks {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict,
@@ -48,33 +58,32 @@ func (s *Server) checkReplacement(r *http.Request, name string) error {
 			"and then remove %s. If you want to give up its disk now, stop it first", m.Name, m.Name)
 }
 
-// isSecondDisk reports whether a member keeps a message that fewer than two other members have or will fetch.
-func isSecondDisk(v *tables.View, m tables.Member) bool {
-	s := v.Settings()
-	others := findRemaining(s, m)
-	// Running members fetch all mail of their shard. So the messages, which may be millions, are rarely read.
-	isAtRisk := func(shard tables.Shard) bool {
-		return tables.Count(others, func(o tables.Member) bool { return o.Up && o.InShard(shard) }) < 2
+const enoughDisks = 2
+
+// countDisksLeft returns on how many disks the worst protected message of a member remains without it, but at most
+// enoughDisks. A running member of the message's shard counts, because it fetches what it lacks. A new member may need
+// hours for that, so it does not count if the member leaves at once.
+func countDisksLeft(v *tables.View, m tables.Member, atOnce bool) int {
+	others := findRemaining(v.Settings(), m)
+	fetches := map[mail.MemberID]bool{}
+	for _, o := range others {
+		fetches[o.ID] = o.Up && !(atOnce && v.IsFilling(&o))
 	}
-	if !slices.ContainsFunc(s.Shards(), isAtRisk) {
-		return false
+	// The messages, which may be millions, are read only if a shard is short of members.
+	isShort := func(shard tables.Shard) bool {
+		return tables.Count(others, func(o tables.Member) bool { return fetches[o.ID] && o.InShard(shard) }) < enoughDisks
+	}
+	disks := enoughDisks
+	if !slices.ContainsFunc(v.Settings().Shards(), isShort) {
+		return disks
 	}
 	for msg := range v.Messages(mail.ID{}) {
-		stores := func(o tables.Member) bool { return o.Has(msg) || o.Up && o.InShard(msg.Shard) }
-		if m.Keeps(msg) && !msg.Lost() && tables.Count(others, stores) < 2 {
-			return true
+		stores := func(o tables.Member) bool { return o.Has(msg) || fetches[o.ID] && o.InShard(msg.Shard) }
+		if m.Keeps(msg) && !msg.Lost() {
+			disks = min(disks, tables.Count(others, stores))
 		}
 	}
-	return false
-}
-
-// warnShardRemoval warns that tracking records, which only the members of a shard have, go with the last of them.
-func warnShardRemoval(p *plan, s *tables.Settings, removed tables.Member) {
-	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
-	if !removed.Witness && tables.Count(findRemaining(s, removed), staysInShard) == 0 {
-		p.warnf("the tracking records of shard %d are lost with its last member; \"mailraft message track\" then no longer finds its mail",
-			removed.Shard.Number())
-	}
+	return disks
 }
 
 // findRemaining returns the members that stay when the given one and those that are already leaving are gone.

@@ -23,6 +23,7 @@ func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 		warning  = "warning: without m2, some mail is no longer on two disks"
 		tracking = "warning: the tracking records of shard 2 are lost"
 	)
+	addThird := func(b *admintest.Boundary) { b.Join(4, "m4") }
 	drainShard := func(b *admintest.Boundary) {
 		b.Must(command.KindDrain, command.Drain{Member: 3})
 		b.Must(command.KindDrain, command.Drain{Member: 4})
@@ -39,6 +40,10 @@ func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 		{name: "at once", shape: pair, member: "m2", order: api.MemberOrder{Now: true}, want: refusal},
 		{name: "stolen", shape: pair, member: "m2", order: api.MemberOrder{Stolen: true}, want: warning},
 		{name: "dead", shape: pair, member: "m2", do: func(b *admintest.Boundary) { b.Fail(2) }, want: refusal},
+		{name: "after a third has joined", shape: pair, member: "m2", do: addThird},
+		{name: "before the third has the mail", shape: pair, member: "m2", order: api.MemberOrder{Now: true}, do: addThird, want: refusal},
+		{name: "the last disk", shape: twoPairs, member: "m2", order: api.MemberOrder{Now: true, Consent: "m2"}, want: "may be LOST",
+			do: func(b *admintest.Boundary) { b.Must(command.KindMemberRemove, command.MemberRemove{Member: 1}) }},
 		{name: "the witness", shape: pair, member: "w1"},
 		{name: "one of three", shape: []int{1, 1, 1}, member: "m2"},
 		{name: "the second of three", shape: []int{1, 1, 1, 2, 2}, member: "m2", want: refusal, do: func(b *admintest.Boundary) {

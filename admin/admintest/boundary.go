@@ -186,6 +186,15 @@ func (b *Boundary) AcceptOn(n byte, holders ...mail.MemberID) mail.ID {
 	}}).ID
 }
 
+// Join adds a running member to the first shard, a minute after the last log entry. It has no content and no vote yet.
+func (b *Boundary) Join(id mail.MemberID, name string) {
+	b.t.Helper()
+	b.Now = b.Now.Add(time.Minute)
+	b.Must(command.KindToken, command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour)})
+	b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: id, Name: name}})
+	b.Must(command.KindMemberUp, command.MemberChange{Member: id})
+}
+
 // Fail declares members down, and lets the others take over their messages.
 func (b *Boundary) Fail(ids ...mail.MemberID) {
 	b.t.Helper()
