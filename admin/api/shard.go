@@ -31,16 +31,6 @@ func (st *Status) Shards() (shards []Shard) {
 	return shards
 }
 
-// Witness returns the witness, or nil if the boundary has none.
-func (st *Status) Witness() *MemberInfo {
-	for i := range st.Members {
-		if m := &st.Members[i]; m.Witness && m.State != MemberRetired {
-			return m
-		}
-	}
-	return nil
-}
-
 // IsUniform reports whether all members are in the first shard, so that there is no need to speak of shards.
 func (st *Status) IsUniform() bool {
 	return !slices.ContainsFunc(st.Members, func(m MemberInfo) bool { return m.Witness || m.Shard > 1 })

@@ -169,12 +169,14 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 		}
 		groups = append(groups, g)
 	}
-	if w := m.Status.Witness(); w != nil {
-		groups = append(groups, memberGroup{
-			Title: "Witness",
-			Text:  "It votes, and stores mail only while a member is missing.",
-			Lines: describeMembers(m, []*api.MemberInfo{w}, daily),
-		})
+	for _, w := range m.Status.Members { // there are two while one of them replaces the other
+		if w.Witness && w.State != api.MemberRetired {
+			groups = append(groups, memberGroup{
+				Title: "Witness",
+				Text:  "It votes, and stores mail only while a member is missing.",
+				Lines: describeMembers(m, []*api.MemberInfo{&w}, daily),
+			})
+		}
 	}
 	return groups
 }

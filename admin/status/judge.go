@@ -43,7 +43,8 @@ type facts struct {
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	holdTime    time.Duration                      // the parameter safety-net-hold-time
-	byShard     map[int]shardMail                  // active messages by the number of their shard
+	needsCopies bool                               // mail is refused if too few members can store it
+	filling     map[mail.MemberID]bool             // see tables.IsFilling
 	suspensions []tables.Suspension                // of queues
 	waiting     map[string]int                     // active messages by database
 	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short

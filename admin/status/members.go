@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
@@ -50,8 +50,7 @@ func (j *judgement) hostOf(id mail.MemberID) string {
 }
 
 func (j *judgement) isWitness(id mail.MemberID) bool {
-	w := j.st.Witness()
-	return w != nil && w.ID == id
+	return slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.ID == id && m.Witness })
 }
 
 // judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
@@ -298,33 +297,24 @@ func (j *judgement) reportVotersDown() {
 	if len(down) == 0 {
 		return
 	}
-	onlyWitness := len(down) == 1 && down[0].Witness
 	subject := "Member " + names[0] + " is"
-	switch {
-	case onlyWitness:
-		subject = "The witness " + names[0] + " is"
-	case len(names) > 1:
+	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	spare := ", but no other member may fail."
+	spare := "but no other member may fail"
 	risk := "If another one fails, mail stops until one of them is back."
-	switch {
-	case b.Tolerance > 0:
-		spare = fmt.Sprintf(", and %d more may fail.", b.Tolerance)
-		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
-	case b.VotersUp-1 > b.Voters/2: // the quorum can spare another member, but a shard cannot
-		risk = "If another one fails, the mail of its shard may have to wait."
-	case onlyWitness && len(j.shards) == 1:
-		spare = ", but it stops if " + english.WordSeries(namesOf(j.shards[0].Running), "or") + " fails."
+	if len(j.shards) > 1 {
+		risk = "If another one fails, some or all mail may have to wait."
 	}
-	if standIns := j.describeStandIns(); len(standIns) > 0 {
-		spare = ". " + strings.Join(standIns, " ")
+	if b.Tolerance > 0 {
+		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
+		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
 	protection := fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Copies), risk)
 	p := problem{
 		key:      "voters are down",
 		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
-		headline: subject + " down. Mail still flows" + spare,
+		headline: subject + " down. Mail still flows, " + spare + "." + j.describeStandIns(),
 		answers:  api.Answers{Protected: yesBut("", j.downSince(down[0]), protection)},
 	}
 	for _, m := range down {
@@ -409,6 +399,9 @@ func (j *judgement) judgeAcceptance() {
 	if j.st.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
+	if j.needsCopies && countStoring(j.st.Members) < min(j.st.Boundary.Copies, j.st.Boundary.VotersUp) {
+		accepting = nil // a member with room passes its own checks, but finds no disk for the other copies
+	}
 	for _, c := range j.st.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
 			j.reportRefusal(j.st.Member.ID, j.st.Member.Name, c, accepting)
@@ -425,6 +418,14 @@ func (j *judgement) judgeAcceptance() {
 	}
 }
 
+// countStoring counts the running voters whose disks have room for new mail.
+func countStoring(members []api.MemberInfo) int {
+	return tables.Count(members, func(m api.MemberInfo) bool {
+		isFull := m.Refusal != nil && m.Refusal.Name == api.CheckDisk
+		return m.IsRunning() && m.Role != api.RoleNonVoter && !isFull
+	})
+}
+
 // reportRefusal reports that a member accepts no mail because of a failed check.
 func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, accepting []string) {
 	p := problem{
@@ -437,12 +438,15 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		member, why, others, english.PluralWord(len(accepting), "does", "do"))
 	p.answers.Accepted = yesBut("not on "+member, unknownSince, fmt.Sprintf("%s %s mail. Senders that use %s must try again.",
 		others, english.PluralWord(len(accepting), "accepts", "accept"), member))
+	cause := fmt.Sprintf("%s does not, because %s.", member, why)
 	if j.isWitness(id) {
-		p.headline = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
+		cause = fmt.Sprintf("The witness %s cannot stand in for a member, because %s.", member, why)
+		p.headline = cause
 		p.answers = api.Answers{}
-	} else if len(accepting) == 0 {
+	}
+	if len(accepting) == 0 {
 		p.critical = true
-		p.headline = fmt.Sprintf("No member accepts mail. %s does not, because %s.", member, why)
+		p.headline = "No member accepts mail. " + cause
 		p.answers.Accepted = no(unknownSince, sendersRetry)
 	}
 	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {

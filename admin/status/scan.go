@@ -2,7 +2,6 @@ package status
 
 import (
 	"cmp"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -110,13 +109,6 @@ type queueScan struct {
 	byDatabase map[string]int            // messages by database
 	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
 	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
-	byShard    map[int]shardMail         // by the number of the shard
-}
-
-// shardMail counts the active messages of a shard that depend on its members.
-type shardMail struct {
-	inShard        int // no member of another shard has taken them over
-	withoutStandIn int // no member outside the shard has their content
 }
 
 // queueLabels are the labels of the metrics that are made from a queueSum.
@@ -138,7 +130,6 @@ func scanQueue(v *tables.View, messagesMax int) *queueScan {
 		byDatabase:  map[string]int{},
 		overdue:     map[string]int{},
 		waiting:     map[mail.QueueKey]int{},
-		byShard:     map[int]shardMail{},
 	}
 	q.addMessages(v, messagesMax)
 	q.lost = countLostMessages(v, messagesMax)
@@ -166,7 +157,6 @@ func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 			q.addToTotal(m, state)
 			q.addToSums(m, state)
 			q.addToDestinations(m)
-			q.addToShard(v.Settings(), m)
 		}
 	}
 }
@@ -273,21 +263,6 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 		sum.bytes += m.Content.Size
 		sum.oldest = min(sum.oldest, m.Accepted)
 	}
-}
-
-func (q *queueScan) addToShard(s *tables.Settings, m *tables.Message) {
-	isStandIn := func(id mail.MemberID) bool {
-		member := s.Member(id)
-		return member != nil && member.Retired == 0 && !member.InShard(m.Shard)
-	}
-	sum := q.byShard[m.Shard.Number()]
-	if !isStandIn(m.Primary) {
-		sum.inShard++
-	}
-	if !slices.ContainsFunc(m.Holders, isStandIn) {
-		sum.withoutStandIn++
-	}
-	q.byShard[m.Shard.Number()] = sum
 }
 
 func (q *queueScan) addToDestinations(m *tables.Message) {

@@ -32,6 +32,13 @@ func reportRoom(b *admintest.Boundary, hours int64) {
 	b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {MemberStatus: witness}}
 }
 
+func reportFull(b *admintest.Boundary, ids ...mail.MemberID) {
+	b.Reported = map[mail.MemberID]api.MemberReport{}
+	for _, id := range ids {
+		b.Reported[id] = api.MemberReport{Refusal: &api.Check{Name: api.CheckDisk}}
+	}
+}
+
 func setSites(b *admintest.Boundary, sites ...string) {
 	for i, site := range sites {
 		b.Must(command.KindMemberSet, command.MemberSet{Member: mail.MemberID(i + 1), Settings: &tables.MemberSettings{Site: site}})
@@ -54,20 +61,47 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		has:      []string{"Mail is accepted on m1 and m2."},
 	}, {
 		name: "one of the pair is down", shape: pair, health: "degraded",
-		do: func(b *admintest.Boundary) {
-			reportRoom(b, 72)
-			b.AcceptOn(1, 1, 2)
-			b.AcceptOn(2, 2, 1)
-			b.Fail(2)
-			b.AcceptOn(3, 1, pairWitness)
-		},
-		headline: "Member m2 is down. Mail still flows. New mail is stored on m1 and on the witness w1, which has room for 3 days. " +
-			"2 undelivered messages are only on m1.",
+		do: func(b *admintest.Boundary) { b.Fail(2) },
+		headline: "Member m2 is down. Mail still flows, but no other member may fail. " +
+			"Some older mail is only on m1. Its new mail also goes to the witness.",
 		has: []string{"If another one fails, mail stops", "boundary token --replace m2"},
 	}, {
 		name: "the witness is down", shape: pair, health: "degraded",
 		do:       func(b *admintest.Boundary) { b.Fail(pairWitness) },
-		headline: "The witness w1 is down. Mail still flows, but it stops if m1 or m2 fails.",
+		headline: "Member w1 is down. Mail still flows, but no other member may fail.",
+	}, {
+		name: "one of the pair is drained", shape: pair, health: "healthy",
+		do:    func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 2}) },
+		lacks: "Any one member may fail",
+	}, {
+		name: "one of the pair is down, and the witness is full", shape: pair, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.Fail(2)
+			reportFull(b, pairWitness)
+		},
+		headline: "No member accepts mail. The witness w1 cannot stand in for a member, because its disk is full.",
+	}, {
+		name: "two of three are full", shape: []int{1, 1, 1}, health: "critical",
+		do:  func(b *admintest.Boundary) { reportFull(b, 2, 3) },
+		has: []string{"No member accepts mail."},
+	}, {
+		name: "one of the pair was replaced", shape: pair, health: "degraded",
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, Now: true})
+			b.Join(4, "m4")
+		},
+		has:   []string{"Older mail is only on m1, until a new member has copied it."},
+		lacks: "Every message is on",
+	}, {
+		name: "the new member has copied the mail", shape: pair, health: "healthy",
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, Now: true})
+			b.Join(4, "m4")
+			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 4, Index: b.Index}}})
+		},
+		lacks: "until a new member",
 	}, {
 		name: "the witness is small", shape: pair, health: "healthy", tolerance: 1,
 		do:  func(b *admintest.Boundary) { reportRoom(b, 5) },
@@ -77,10 +111,8 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		do:    func(b *admintest.Boundary) { reportRoom(b, 48) },
 		lacks: "room",
 	}, {
-		name: "the disk of the witness is full", shape: pair, health: "degraded", tolerance: 1,
-		do: func(b *admintest.Boundary) {
-			b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: {Refusal: &api.Check{Name: api.CheckDisk}}}
-		},
+		name: "the disk of the witness is full", shape: pair, health: "degraded",
+		do:       func(b *admintest.Boundary) { reportFull(b, pairWitness) },
 		headline: "The witness w1 cannot stand in for a member, because its disk is full.",
 		lacks:    "not on w1",
 	}, {
@@ -92,7 +124,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			}
 		},
 	}, {
-		name: "the witness is asked while both members are drained", shape: pair, health: "critical", tolerance: 1,
+		name: "the witness is asked while both members are drained", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {
 			b.Member.ID, b.Member.Name, b.Member.Leader = pairWitness, "w1", pairWitness
 			b.Reported = map[mail.MemberID]api.MemberReport{1: {}, 2: {}}
@@ -118,22 +150,15 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		headline: "Member m4 is down. Mail still flows, and 1 more may fail.",
 	}, {
 		name: "a shard is down", shape: threeShards, health: "critical",
-		do: func(b *admintest.Boundary) {
-			b.AcceptOn(1, 1, 2)
-			b.AcceptOn(2, 4, 5)
-			b.AcceptOn(3, 5, 6)
-			b.AcceptOn(4, 4, 7) // the stand-in delivers it
-			b.Fail(4, 5, 6)
-		},
-		headline: "No member of shard 2 is running. 2 messages wait for m4, m5 or m6. New mail flows.",
+		do:       func(b *admintest.Boundary) { b.Fail(4, 5, 6) },
+		headline: "No member of shard 2 is running. Its mail waits for m4, m5 or m6.",
 		has:      []string{"Yes, but not from shard 2", "Restart m4"},
 		lacks:    "boundary remove",
 	}, {
 		name: "one of two pairs is short", shape: twoPairs, health: "degraded",
-		do:       func(b *admintest.Boundary) { b.Fail(3) },
-		headline: "Member m3 is down. Mail still flows. New mail of shard 2 is stored on m4 and on a member of another shard.",
-		has:      []string{"the mail of its shard may have to wait"},
-		lacks:    "boundary remove",
+		do:    func(b *admintest.Boundary) { b.Fail(3) },
+		has:   []string{"only on m4. Its new mail also goes to a member of another shard.", "mail may have to wait"},
+		lacks: "boundary remove",
 	}, {
 		name: "a shard has one member", shape: []int{1, 1, 1, 2}, health: "degraded",
 		headline: "Shard 2 has only m4.",
@@ -145,7 +170,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 	}, {
 		name: "two sites", shape: []int{1, 1, 2, 2}, health: "healthy", tolerance: 1,
 		do:  func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1", "hall2") },
-		has: []string{"If site hall1 fails, mail stops. Add a witness at another site.", "If site hall2 fails"},
+		has: []string{"If site hall1 fails, mail stops.", "If site hall2 fails"},
 	}, {
 		name: "the witness shares a site", shape: pair, health: "healthy", tolerance: 1,
 		do:    func(b *admintest.Boundary) { setSites(b, "hall1", "hall2", "hall1") },

@@ -81,13 +81,18 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
+	filling := map[mail.MemberID]bool{}
+	for m := range v.Members() {
+		filling[m.ID] = v.IsFilling(&m)
+	}
 	judge(&st, facts{
 		reports:     reports.ByMember,
 		peers:       slices.Collect(v.Peers()),
 		minVoters:   v.Params().MinVoters,
 		expiration:  v.Params().MessageExpirationTimeout,
 		holdTime:    v.Params().SafetyNetHoldTime,
-		byShard:     q.byShard,
+		needsCopies: v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure,
+		filling:     filling,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
 		largest:     findLargestClients(v, reports),
@@ -138,19 +143,25 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		Rollback:   b.Rollback,
 	}
 	runningVoters := map[int]int{} // by the number of the shard
+	delivering := 0
 	for _, m := range members {
-		if m.IsRunning() && m.Role != api.RoleNonVoter {
-			info.VotersUp++
-			runningVoters[m.Shard]++
+		if !m.IsRunning() || m.Role == api.RoleNonVoter {
+			continue
+		}
+		info.VotersUp++
+		runningVoters[m.Shard]++
+		if m.State == api.MemberUp && !m.Witness {
+			delivering++
 		}
 	}
-	// The boundary needs a majority of the voters, and each message needs one of the members that have stored it.
+	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
+	// of the members that have stored it, and new mail needs enough disks with room.
 	info.Copies = len(b.Voters)
-	info.Tolerance = info.VotersUp - (len(b.Voters)/2 + 1)
+	info.Tolerance = min(info.VotersUp-(len(b.Voters)/2+1), delivering-1)
 	for _, shard := range v.Settings().Shards() {
 		copies := v.Settings().CopiesNeeded(shard)
 		info.Copies = min(info.Copies, copies)
-		info.Tolerance = min(info.Tolerance, copies-1, runningVoters[shard.Number()]-1)
+		info.Tolerance = min(info.Tolerance, copies-1, runningVoters[shard.Number()]-1, countStoring(members)-copies)
 	}
 	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
