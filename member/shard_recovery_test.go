@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/replica"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
@@ -19,6 +20,7 @@ import (
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/member/recovery"
+	"mailraft/store/backup"
 )
 
 // joinAs lets a configured member join with a token for the order, and starts it.
@@ -96,8 +98,8 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 			if len(r.Unheld) != 0 {
 				t.Errorf("%d messages were marked as lost", len(r.Unheld))
 			}
-			if r.ElsewhereActive == 0 {
-				t.Error("the report has no undelivered mail of other members")
+			if r.Elsewhere == 0 {
+				t.Error("the report has no mail of other members")
 			}
 			h.start(tt.survivor)
 			survivor := h.members[tt.survivor]
@@ -115,6 +117,61 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 			h.audit(s.Ledger)
 		})
+	}
+}
+
+// If no member of a shard comes back, the mail on one of its disks is delivered by a member of another shard.
+func TestSalvageDeliversTheMailOfAnotherShard(t *testing.T) {
+	h, s := queueInShape(t, secondPair...)
+	h.hasAllKept(0)
+	h.hasAllKept(2)
+	contentOf := map[mail.ID][]byte{}
+	v := h.members[2].fsm.View()
+	for id, c := range v.MessageContents(mail.ID{}) {
+		if r, err := h.members[2].content.Open(c.ID); err == nil {
+			contentOf[id], _ = io.ReadAll(r)
+			r.Close()
+		}
+	}
+	v.Close()
+	h.stopAll()
+	if _, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil {
+		t.Fatal(err)
+	}
+	h.start(0)
+	survivor := h.members[0]
+	h.until("the survivor leads", survivor.node.Lease().Valid)
+	for id := range survivor.repair.ListAbsent() {
+		if err := survivor.repair.Supply(id, bytes.NewReader(contentOf[id])); err != nil {
+			t.Fatal(err)
+		}
+	}
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
+	h.audit(s.Ledger)
+}
+
+// A backup does not wait for hosts that are off, and counts their mail as missing.
+func TestBackupDoesNotAskAShardThatIsDown(t *testing.T) {
+	h, _ := queueInShape(t, append([]api.TokenOrder{{Witness: true}}, secondPair...)...)
+	h.hasAllKept(0)
+	h.stop(3)
+	h.stop(4)
+	m := h.members[0]
+	h.until("the connections have ended", func() bool {
+		return tables.Count(m.replica.Stats().Peers, func(p replica.PeerStats) bool { return p.Connected }) == 2
+	})
+	pulls := m.replica.Stats().Pulls
+	var saved bytes.Buffer
+	if err := m.newSaver().Save(h.ctx, &saved); err != nil {
+		t.Fatal(err)
+	}
+	_, tail, err := backup.Check(&saved, nil)
+	if err != nil || tail.Absent == 0 {
+		t.Fatalf("the backup lacks %d contents: %v", tail.Absent, err)
+	}
+	// Only content for which a running member has stood in may have been fetched.
+	if n := m.replica.Stats().Pulls - pulls; n > tail.Contents {
+		t.Errorf("%d attempts to fetch for the %d contents of the backup", n, tail.Contents)
 	}
 }
 

@@ -177,9 +177,5 @@ func (r *Repairer) keeps(p tables.Placement) bool {
 	return self != nil && p.KeptBy(self)
 }
 
-func placementOf(m *tables.Message) tables.Placement {
-	return tables.Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
-}
-
 // sleep waits for d. It returns false if the member stops first.
 func (r *Repairer) sleep(d time.Duration) bool { return cluster.Sleep(r.ctx, d) }

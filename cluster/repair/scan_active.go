@@ -74,7 +74,7 @@ func (r *Repairer) scanActive() {
 				return
 			}
 			a.next = nextID(m.ID)
-			if lacks := r.findMissing(v, contents, m.ID, placementOf(m)); lacks != nil {
+			if lacks := r.findMissing(v, contents, m.ID, m.Placement()); lacks != nil {
 				found = append(found, lacks)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 
+	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -26,12 +27,13 @@ func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
 	s := v.Settings()
 	self, _ := v.Member(r.Self)
 	for id, c := range v.MessageContents(mail.ID{}) {
-		if _, isHere := contents.Stat(c.ID); isHere {
-			continue
+		_, isPresent := contents.Stat(c.ID)
+		if !c.KeptBy(&self) {
+			m, _ := v.Message(id)
+			canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.Has(m) }
+			isPresent = slices.ContainsFunc(s.Members, canSend)
 		}
-		m, _ := v.Message(id)
-		canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.Has(m) }
-		if self.Keeps(m) || !slices.ContainsFunc(s.Members, canSend) {
+		if !isPresent {
 			absent[id] = c.ID
 		}
 	}
@@ -39,7 +41,9 @@ func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
 }
 
 // Supply stores the content of a message, and returns when it is on disk. It returns an error if the bytes are
-// not those that were accepted. It does nothing if the content is here, or if the message does not exist any more.
+// not those that were accepted. It does nothing if the message does not exist any more.
+//
+// For a message of another shard, this member becomes a stand-in. Otherwise no member would know that it can deliver it.
 func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	v := r.State.View()
 	m, isWanted := v.Message(id)
@@ -47,6 +51,15 @@ func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	if !isWanted {
 		return nil
 	}
+	if err := r.storeSupplied(m, from); err != nil || r.keeps(m.Placement()) {
+		return err
+	}
+	_, err := r.proposer.ProposeAndApply(r.ctx, command.KindContentLost, command.ContentLost{IDs: []mail.ID{id}, FoundOn: r.Self})
+	return err
+}
+
+// storeSupplied writes the content of a message to the disk, unless it is there.
+func (r *Repairer) storeSupplied(m *tables.Message, from io.Reader) error {
 	if _, isHere := r.Content.Stat(m.Content.ID); isHere {
 		return nil
 	}
@@ -56,10 +69,10 @@ func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	}
 	defer w.Abort()
 	if _, err := io.Copy(w, io.LimitReader(from, m.Content.Size+1)); err != nil {
-		return fmt.Errorf("store the content of %s: %w", id, err)
+		return fmt.Errorf("store the content of %s: %w", m.ID, err)
 	}
 	if w.Size() != m.Content.Size || w.Sum() != m.Content.Sum {
-		return mail.Replyf(554, "5.6.0", "this is not the content of %s", id)
+		return mail.Replyf(554, "5.6.0", "this is not the content of %s", m.ID)
 	}
 	done := make(chan error, 1)
 	w.Commit(m.Content.NotAfter, func(err error) { done <- err })

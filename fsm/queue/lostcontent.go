@@ -30,14 +30,14 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	})
 }
 
-// addFinder records that a member has found the content of lost messages. The command Protect then finds a
-// member to deliver the messages that have none.
+// addFinder records that a member has found the content of messages that are lost, or whose shard is out of reach.
+// The command Protect then finds a member to deliver the messages that have none.
 func addFinder(t *tables.Tx, c command.ContentLost) command.Answer {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
 		return command.Refuse(550, "5.1.0", "there is no member %s", c.FoundOn)
 	}
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		if !e.ContentLost || slices.Contains(e.Holders, c.FoundOn) {
+		if slices.Contains(e.Holders, c.FoundOn) {
 			return false
 		}
 		e.Holders = append(e.Holders, c.FoundOn)

@@ -142,6 +142,11 @@ type Placement struct {
 	Shard        Shard           `cbor:"30,keyasint"`
 }
 
+// Placement returns the placement of a message.
+func (m *Message) Placement() Placement {
+	return Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
+}
+
 // KeptBy is Member.Keeps for a message of which only the placement was read.
 func (p Placement) KeptBy(m *Member) bool {
 	return m.Keeps(&Message{Shard: p.Shard, Holders: p.Holders})

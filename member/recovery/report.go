@@ -45,8 +45,7 @@ type Recovery struct {
 
 	// Elsewhere counts the messages that this member was never meant to store, because they belong to another shard, or
 	// because it is a witness. They are not marked as lost, but wait for members of their shard.
-	Elsewhere       int `json:"elsewhere"`
-	ElsewhereActive int `json:"elsewhere_active"` // those of Elsewhere that are still to be delivered
+	Elsewhere int `json:"elsewhere"`
 
 	appliedTerm uint64
 	config      []byte // encoded raft.Configuration before the recovery
@@ -84,7 +83,9 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		if id.Index() > r.CertainIndex {
 			r.Uncertain++
 		}
-		if _, ok := contents.Stat(c.ID); !ok {
+		if !c.KeptBy(&p.self) {
+			r.Elsewhere++
+		} else if _, ok := contents.Stat(c.ID); !ok {
 			p.addUnheld(id)
 		}
 	}
@@ -103,13 +104,6 @@ func (p *recoveryPlan) addUnheld(id mail.ID) {
 		return
 	}
 	r := &p.report
-	if !p.self.Keeps(e) {
-		r.Elsewhere++
-		if e.Active() {
-			r.ElsewhereActive++
-		}
-		return
-	}
 	r.Unheld = append(r.Unheld, UnheldOf(e))
 	r.UnheldBytes += e.Content.Size
 	if e.Active() {
@@ -149,9 +143,9 @@ func (r *Recovery) Warnings() (text []string) {
 			n, r.Uncertain, r.Member))
 	}
 	if r.Elsewhere > 0 {
-		text = append(text, fmt.Sprintf("%d messages (%d undelivered) are stored only by other members, and wait for them; "+
+		text = append(text, fmt.Sprintf("%d messages are stored only by other members, and wait for them; "+
 			"let the members of their shards join again with their old content directories, or these messages are lost",
-			r.Elsewhere, r.ElsewhereActive))
+			r.Elsewhere))
 	}
 	return text
 }

@@ -64,8 +64,14 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
+	placements := map[mail.ContentID]tables.Placement{}
 	if head.WithoutSafetyNet {
-		messages, contents = findUndelivered(v)
+		undelivered := map[mail.ContentID]mail.Content{} // several messages may share a content
+		messages, contents = findUndelivered(v), maps.Values(undelivered)
+		for m := range messages {
+			undelivered[m.Content.ID] = m.Content
+			placements[m.Content.ID] = m.Placement()
+		}
 	}
 	for c := range contents {
 		head.Contents++
@@ -80,7 +86,9 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := s.saveContent(ctx, w, c); err != nil {
+		if p, isKnown := placements[c.ID]; isKnown && !s.isInReach(p) {
+			w.Absent(c.ID)
+		} else if err := s.saveContent(ctx, w, c); err != nil {
 			return err
 		}
 	}
@@ -90,23 +98,28 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	return w.Close(countMessages(v, messages))
 }
 
-// findUndelivered returns the messages that must not be released from the Safety Net, and their contents. Besides the
-// queue, these are messages that a mailbox still lacks, or whose sender must still get a notice.
+// findUndelivered returns the messages that must not be released from the Safety Net. Besides the queue, these are
+// messages that a mailbox still lacks, or whose sender must still get a notice.
 // A restore keeps the same messages, see fsm.MergeShards.
-func findUndelivered(v *tables.View) (iter.Seq[*tables.Message], iter.Seq[mail.Content]) {
+func findUndelivered(v *tables.View) iter.Seq[*tables.Message] {
 	requests := slices.Collect(v.OpenRequests())
-	messages := func(yield func(*tables.Message) bool) {
+	return func(yield func(*tables.Message) bool) {
 		for m := range v.Messages(mail.ID{}) {
 			if _, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept && !yield(m) {
 				return
 			}
 		}
 	}
-	contents := map[mail.ContentID]mail.Content{} // several messages may share a content
-	for m := range messages {
-		contents[m.Content.ID] = m.Content
-	}
-	return messages, maps.Values(contents)
+}
+
+// isInReach reports whether a content is on this disk, or is kept by a connected member. If the hosts of a whole shard
+// are off, an attempt to fetch would wait for each of them, again for each message.
+func (s *Saver) isInReach(p tables.Placement) bool {
+	_, isHere := s.Content.Stat(p.ID)
+	return isHere || slices.ContainsFunc(s.Replica.Stats().Peers, func(peer replica.PeerStats) bool {
+		m := s.State.Settings().Member(peer.ID)
+		return peer.Connected && m != nil && p.KeptBy(m)
+	})
 }
 
 // saveTries is how often to try to read a content. If the first copy is damaged, the
