@@ -120,7 +120,9 @@ func (h *header) endField() {
 	case "date":
 		keep(&h.fields.Date)
 	case "subject":
-		keep(&h.fields.Subject)
+		if h.fields.Subject == "" {
+			h.fields.Subject = decodeSubject(string(h.text))
+		}
 	}
 	h.name = ""
 }

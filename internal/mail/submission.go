@@ -56,7 +56,7 @@ type Trace struct {
 }
 
 // Fields are the header fields that commands and logs show, as found in the content. Each is cut
-// to 998 bytes.
+// to 998 bytes. The subject is decoded.
 type Fields struct {
 	MessageID string `cbor:"1,keyasint,omitempty"` // with angle brackets
 	Date      string `cbor:"2,keyasint,omitempty"`
