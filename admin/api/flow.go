@@ -1,6 +1,10 @@
 package api
 
-import "mailraft/internal/mail"
+import (
+	"slices"
+
+	"mailraft/internal/mail"
+)
 
 // Flow shows where mail comes from and goes to at this moment, so that an administrator can see where it is held
 // up. It is part of the status, and the console draws it as a diagram.
@@ -52,7 +56,8 @@ const RatesMinutesMax = 7 * 24 * 60
 const RatesUnknown = -1
 
 // Rates has the numbers for the charts of the console: the mail of the boundary by minute, or by a longer step
-// for a long time. Each list has one value for each step. A negative value means that the step is unknown.
+// for a long time, which is an hour or a day if there is little mail. Each list has one value for each step.
+// A negative value means that the step is unknown. A rate times the step is the number of messages in the step.
 type Rates struct {
 	Start     mail.Time     `json:"start"` // of the first step
 	Step      mail.Duration `json:"step"`
@@ -61,4 +66,13 @@ type Rates struct {
 	Deferred  []float64     `json:"deferred"`  // failed attempts per second
 	Rejected  []float64     `json:"rejected"`  // refused recipients and messages per second
 	Queue     []int         `json:"queue"`     // active messages at the end of the step
+}
+
+// BusyRate is the number of messages per second from which on people want to see a rate. Below it, a rate is mostly
+// zero or a fraction, and a count says more.
+const BusyRate = 1
+
+// IsQuiet reports whether mail was accepted and delivered at less than BusyRate in each step.
+func (r *Rates) IsQuiet() bool {
+	return !slices.ContainsFunc(slices.Concat(r.Accepted, r.Delivered), func(rate float64) bool { return rate >= BusyRate })
 }

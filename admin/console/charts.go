@@ -23,31 +23,41 @@ import (
 type chart struct {
 	Title      string
 	Class      string // selects the colour in the style sheet
-	Unit       string // perSecond, or empty for a number of messages
+	Unit       string // follows Now
 	Values     string // separated by spaces; "-" if a minute is unknown
 	Start      int    // minute of the day, in the zone of all other times, which may not be that of the browser
 	From       *timeText
-	Now        string   // the last known value
+	Now        string // the last known value, or the sum of all
+	isSum      bool
 	Label      string   // for people who do not see the picture
 	Line, Area string   // SVG paths
 	Faults     []string // SVG paths of vertical lines
 	Last       int      // x of the last minute
 }
 
-const perSecond = "/s"
-
+// drawCharts draws messages per second. For a quiet hour, it draws the messages of each minute, and names their sum.
 func drawCharts(m moment, r api.Rates, faults []fault) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
 	}
-	// The three rates have the same scale, so that a few deferrals look like a few.
-	top := highest(r.Accepted)
+	unit, factor := "a second", 1.0
+	if r.IsQuiet() {
+		unit, factor = "in the last hour", r.Step.Std().Seconds()
+	}
+	top := factor * highest(r.Accepted) // the three rates have the same scale, so that a few deferrals look like a few
+	drawRate := func(title, class string, rates []float64) chart {
+		var values []float64
+		for _, rate := range rates {
+			values = append(values, factor*rate)
+		}
+		return drawChart(m, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: r.IsQuiet()}, values, top)
+	}
 	return []chart{
-		drawChart(m, r, faults, chart{Title: "Accepted", Class: "one", Unit: perSecond}, r.Accepted, top),
-		drawChart(m, r, faults, chart{Title: "Delivered", Class: "two", Unit: perSecond}, r.Delivered, top),
-		drawChart(m, r, faults, chart{Title: "Deferred", Class: "three", Unit: perSecond}, r.Deferred, top),
-		drawChart(m, r, faults, chart{Title: "Queue", Class: "four"}, queue, 0),
+		drawRate("Accepted", "one", r.Accepted),
+		drawRate("Delivered", "two", r.Delivered),
+		drawRate("Deferred", "three", r.Deferred),
+		drawChart(m, r, faults, chart{Title: "Queue", Class: "four", Unit: "waiting"}, queue, 0),
 	}
 }
 
@@ -66,6 +76,7 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 	isKnown := func(i int) bool { return i >= 0 && i < len(values) && values[i] >= 0 }
 	var numbers []string
 	var known []float64
+	sum := 0.0
 	begun := 0 // the minute in which the present piece of the line began
 	for i, v := range values {
 		if !isKnown(i) {
@@ -74,6 +85,7 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 		}
 		numbers = append(numbers, strconv.FormatFloat(math.Round(v*100)/100, 'f', -1, 64))
 		known = append(known, v)
+		sum += v
 		command := "L" // draw a line to the point
 		if !isKnown(i - 1) {
 			command = "M" // move to the point
@@ -93,13 +105,12 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 	c.Now = "–"
 	c.Label = c.Title + ", last hour: not known"
 	if len(known) > 0 {
-		format := formatRate
-		if c.Unit == "" {
-			format = func(v float64) string { return formatCount(int(v)) }
-		}
-		c.Now = format(known[len(known)-1])
+		c.Now = formatRate(known[len(known)-1])
 		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s",
-			c.Title, c.Now, format(slices.Max(known)), format(slices.Min(known)))
+			c.Title, c.Now, formatRate(slices.Max(known)), formatRate(slices.Min(known)))
+		if c.isSum {
+			c.Now = formatRate(sum)
+		}
 	}
 	if len(values) == 0 {
 		return c

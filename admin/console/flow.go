@@ -70,7 +70,7 @@ func drawFlow(st *api.Status) flowPicture {
 		row := flowRow{Mark: flowMarks[in.State], Name: in.Member, state: in.State}
 		if in.State == api.FlowUp {
 			row.rate = in.Rate
-			row.Text = formatRate(in.Rate) + perSecond
+			row.Text = formatFlow(in.Rate)
 		} else { // down or stopped, so its rate of the last seconds is not true any more
 			row.Text = string(in.State)
 		}
@@ -91,7 +91,7 @@ func drawFlow(st *api.Status) flowPicture {
 }
 
 func describeOutflow(out api.Outflow) flowRow {
-	row := flowRow{Mark: flowMarks[out.State], Text: formatRate(out.Rate) + perSecond, state: out.State, rate: out.Rate}
+	row := flowRow{Mark: flowMarks[out.State], Text: formatFlow(out.Rate), state: out.State, rate: out.Rate}
 	row.Name, _ = destination(out.Queue)
 	if out.Rate == 0 && out.Waiting > 0 {
 		row.Text = formatCount(out.Waiting) + " waiting"
@@ -133,7 +133,7 @@ func joinRows(rows []flowRow) []flowRow {
 		rest.rate += r.rate
 		rest.Share += r.Share
 	}
-	rest.Text = formatRate(rest.rate) + perSecond
+	rest.Text = formatFlow(rest.rate)
 	return append(list, rest)
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"html/template"
+	"math"
 	"strings"
 	"time"
 
@@ -101,17 +102,24 @@ func formatShort(n int) string {
 	return formatCount(n)
 }
 
-// formatRate returns a number of messages per second.
+// formatRate returns a number of messages per second or per minute.
 func formatRate(rate float64) string {
-	switch {
-	case rate >= 10:
+	if rate >= 10 {
 		return formatCount(int(rate + 0.5))
-	case rate >= 0.05:
-		return fmt.Sprintf("%.1f", rate)
-	case rate > 0:
-		return "0.1"
 	}
-	return "0"
+	return humanize.FtoaWithDigits(math.Round(10*rate)/10, 1)
+}
+
+// formatFlow returns the rate of a member or a destination. It is measured over ten seconds, so a low rate is shown
+// as the few messages that were counted.
+func formatFlow(perSecond float64) string {
+	switch {
+	case perSecond >= api.BusyRate:
+		return formatRate(perSecond) + "/s"
+	case perSecond > 0:
+		return formatRate(10*perSecond) + " just now"
+	}
+	return "idle"
 }
 
 func formatBytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }

@@ -57,10 +57,10 @@ func (j *judgement) describeAccepted() string {
 	for _, in := range j.st.Flow.In {
 		rate += in.Rate
 	}
-	if rate == 0 {
-		return "Mail is accepted " + on
+	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
+		return amount + ", " + on
 	}
-	return formatRate(rate) + " messages a second, " + on
+	return "Mail is accepted " + on
 }
 
 // findAccepting returns the names of the voters that accept mail, and the running voters that refuse mail.
@@ -96,8 +96,8 @@ func (j *judgement) describeDelivered() (text string) {
 	for _, out := range j.st.Flow.Out {
 		rate += out.Rate
 	}
-	if rate > 0 {
-		text = formatRate(rate) + " a second. "
+	if amount := describeAmount(rate, j.day.delivered, "delivery"); amount != "" {
+		text = amount + ". "
 	}
 	if j.st.Queue.Truncated {
 		text += "At least "
@@ -115,6 +115,17 @@ func (j *judgement) describeDelivered() (text string) {
 // countMessages returns the subject and the verb of a sentence, such as "2 messages wait".
 func countMessages(n int, singular, plural string) string {
 	return english.Plural(n, "message", "") + " " + english.PluralWord(n, singular, plural)
+}
+
+// describeAmount says how much mail there is, in the unit that suits the traffic. It returns "" if there is none.
+func describeAmount(perSecond float64, lastDay uint64, noun string) string {
+	switch {
+	case perSecond >= api.BusyRate:
+		return formatRate(perSecond) + " " + english.PluralWord(2, noun, "") + " a second"
+	case lastDay > 0:
+		return humanize.Comma(int64(lastDay)) + " " + english.PluralWord(int(lastDay), noun, "") + " in 24 hours"
+	}
+	return ""
 }
 
 func formatRate(perSecond float64) string {

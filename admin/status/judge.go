@@ -40,6 +40,7 @@ func (p *problem) health() int {
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
 	peers       []tables.Peer                      // front ends, and clients of the API
+	day         dayCount                           // mail of the last 24 hours
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	holdTime    time.Duration                      // the parameter safety-net-hold-time

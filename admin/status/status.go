@@ -43,6 +43,7 @@ type Reporter struct {
 	Logger  hclog.Logger
 	scans   scans
 	memory  memory
+	day     dayCounter
 }
 
 // Status returns the status of the boundary as of v. If the queue is long, its numbers may be some seconds old.
@@ -95,6 +96,7 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		filling:     filling,
 		suspensions: suspensions,
 		waiting:     q.byDatabase,
+		day:         r.day.countDay(v),
 		largest:     findLargestClients(v, reports),
 	})
 	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values

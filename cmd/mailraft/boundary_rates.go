@@ -21,7 +21,7 @@ func boundaryRatesCommand() *cli.Command {
 		Usage:       "show how much mail was accepted, delivered, deferred and rejected",
 		Description: "All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "last", Value: "1h", Usage: "`TIME` until now, at most 7d"},
+			&cli.StringFlag{Name: "last", Value: "24h", Usage: "`TIME` until now, at most 7d"},
 		}, append(connectionFlags(), outputFlag(outputTable, outputJSON))...),
 		Action: askMember(noArguments, showRates),
 	}

@@ -3,6 +3,7 @@ package rates
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -199,7 +200,7 @@ func TestMinutesWithoutQuorumAreProposedLater(t *testing.T) {
 		time.Sleep(time.Minute / 2)
 		const minutes = command.MailCountsMax + 20
 		for range minutes {
-			b.member(1).change(func(c *Totals) { c.Rejected += 6 })
+			b.member(1).change(func(c *Totals) { c.Accepted, c.Rejected = c.Accepted+60, c.Rejected+6 })
 			time.Sleep(time.Minute)
 		}
 		b.change(func() { b.noQuorum = false })
@@ -243,7 +244,7 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 		defer b.stop()
 		time.Sleep(time.Minute / 2)
 		for range 2 * 60 {
-			b.member(1).change(func(c *Totals) { c.Accepted += 6 })
+			b.member(1).change(func(c *Totals) { c.Accepted += 120 })
 			time.Sleep(time.Minute)
 		}
 		for _, c := range []struct {
@@ -256,8 +257,26 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 			if len(r.Accepted) != c.values || r.Step.Std() != c.step || len(r.Queue) != len(r.Accepted) {
 				t.Errorf("%d minutes: %d values with step %s, want %d with %s", c.minutes, len(r.Accepted), r.Step.Std(), c.values, c.step)
 			}
-			if last := r.Accepted[len(r.Accepted)-1]; last != 0.1 {
-				t.Errorf("%d minutes: %v messages per second at last, want 0.1", c.minutes, last)
+			if last := r.Accepted[len(r.Accepted)-1]; last != 2 {
+				t.Errorf("%d minutes: %v messages per second at last, want 2", c.minutes, last)
+			}
+		}
+	})
+}
+
+func TestLittleMailIsCountedByHourOrDay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1)
+		defer b.stop()
+		b.member(1).change(func(c *Totals) { c.Accepted = 7 })
+		time.Sleep(3 * time.Minute)
+		for minutes, step := range map[int]time.Duration{60: time.Minute, 24 * 60: time.Hour, api.RatesMinutesMax: 24 * time.Hour} {
+			r := b.sum(minutes)
+			if r.Step.Std() != step {
+				t.Errorf("%d minutes: step %s, want %s", minutes, r.Step.Std(), step)
+			}
+			if count := math.Round(slices.Max(r.Accepted) * step.Seconds()); count != 7 {
+				t.Errorf("%d minutes: %v messages in a step that has just begun, want 7", minutes, count)
 			}
 		}
 	})

@@ -1,7 +1,6 @@
 package rates
 
 import (
-	"math"
 	"time"
 
 	"mailraft/admin/api"
@@ -9,22 +8,33 @@ import (
 	"mailraft/internal/mail"
 )
 
-const (
-	// settleTime is how long after its end a minute is shown. By then, all members have proposed their counts.
-	settleTime = 10 * time.Second
-	// valuesMax limits how many values there are for a long time.
-	valuesMax = 360
+// settleTime is how long after its end a minute is shown. By then, all members have proposed their counts.
+const settleTime = 10 * time.Second
+
+// The possible intervals between two values, for much and for little mail, and how many values there are at most.
+var (
+	busySteps  = []time.Duration{time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute}
+	quietSteps = []time.Duration{time.Minute, time.Hour, 24 * time.Hour}
 )
 
-// steps are the possible intervals between two values.
-var steps = []time.Duration{time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute}
+const busyValuesMax, quietValuesMax = 360, 120
 
-// Sum returns the mail of all members in the last minutes before now.
+// Sum returns the mail of all members in the last minutes before now. A quiet boundary gets longer steps, because most
+// short ones would be empty.
 func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 	span := time.Duration(minutes) * time.Minute
+	rates := sumSteps(t, now, span, busySteps, busyValuesMax)
+	if rates.IsQuiet() {
+		return sumSteps(t, now, span, quietSteps, quietValuesMax)
+	}
+	return rates
+}
+
+// sumSteps returns the rates for the shortest of the steps that gives at most valuesMax values.
+func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.Duration, valuesMax int) api.Rates {
 	var step time.Duration
 	for _, step = range steps {
-		if span <= valuesMax*step {
+		if int(span/step) <= valuesMax {
 			break
 		}
 	}
@@ -33,6 +43,7 @@ func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 	rates := api.Rates{Start: begin, Step: mail.Duration(step.Milliseconds())}
 	for at := begin; at < end; at = at.Add(step) {
 		s := sumMinutes(t, at, min(at.Add(step), end))
+		s.step = step
 		rates.Accepted = append(rates.Accepted, s.perSecond(s.Accepted))
 		rates.Delivered = append(rates.Delivered, s.perSecond(s.Delivered))
 		rates.Deferred = append(rates.Deferred, s.perSecond(s.Deferred))
@@ -45,28 +56,25 @@ func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 // sum is the mail of all members in some minutes.
 type sum struct {
 	Totals
-	minutes int // for which a member has counts
-	queue   int // at the end, or api.RatesUnknown
+	step    time.Duration
+	isKnown bool // a member has counts for one of the minutes
+	queue   int  // at the end, or api.RatesUnknown
 }
 
-// perSecond returns the average of a total over the minutes that have counts.
+// perSecond returns the average of a total over the whole step, so that clients can compute the total again.
 func (s *sum) perSecond(total uint64) float64 {
-	if s.minutes == 0 {
+	if !s.isKnown {
 		return api.RatesUnknown
 	}
-	const precision = 10_000
-	return math.Round(precision*float64(total)/(60*float64(s.minutes))) / precision
+	return float64(total) / s.step.Seconds()
 }
 
 // sumMinutes adds up the minutes in [begin, end).
 func sumMinutes(t tables.Tables, begin, end mail.Time) sum {
 	s := sum{queue: api.RatesUnknown}
-	var lastMinute, queueMinute mail.Time
+	var queueMinute mail.Time
 	for count := range t.MailCounts(begin, end) {
-		if count.Minute != lastMinute {
-			lastMinute = count.Minute
-			s.minutes++
-		}
+		s.isKnown = true
 		s.Accepted += count.Accepted
 		s.Rejected += count.Rejected
 		s.Delivered += count.Delivered

@@ -257,10 +257,10 @@ function readCharts(share) {
 function endReading() {
   reading = false;
   for (const chart of document.querySelectorAll(".chart")) {
-    const now = chart.querySelector("[data-now]"), value = chart.dataset.values.split(" ").at(-1);
+    const now = chart.querySelector("[data-now]");
     chart.querySelector("line.cursor")?.remove();
-    now.firstChild.data = value === "-" ? "–" : number(+value);
-    now.lastChild.textContent = chart.dataset.unit ? " a second" : " waiting";
+    now.firstChild.data = chart.dataset.caption;
+    now.lastChild.textContent = " " + chart.dataset.unit;
   }
 }
 

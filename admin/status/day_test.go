@@ -1,0 +1,35 @@
+package status
+
+import (
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+func TestTheUnitOfTheAnswersSuitsTheTraffic(t *testing.T) {
+	b := admintest.New(t)
+	minute := b.Now.Truncate(time.Minute)
+	b.Must(command.KindMailCounts, command.MailCounts{Counts: []tables.MailCount{
+		{Minute: minute.Add(-25 * time.Hour), Accepted: 5},
+		{Minute: minute.Add(-23 * time.Hour), Accepted: 1200},
+		{Minute: minute.Add(-5 * time.Minute), Accepted: 34, Delivered: 1},
+	}})
+	for rate, want := range map[float64]string{
+		0:   "1,234 messages in 24 hours, on all 3 members.",
+		0.1: "1,234 messages in 24 hours, on all 3 members.",
+		2.5: "2.5 messages a second, on all 3 members.",
+	} {
+		b.Reported = map[mail.MemberID]api.MemberReport{1: {AcceptRate: rate}, 2: {}, 3: {}}
+		if got := currentStatus(t, b).Answers.Accepted.Text; got != want {
+			t.Errorf("at %v a second: %q, want %q", rate, got, want)
+		}
+	}
+	if got, want := currentStatus(t, b).Answers.Delivered.Text, "1 delivery in 24 hours. No message waits."; got != want {
+		t.Errorf("delivered: %q, want %q", got, want)
+	}
+}
