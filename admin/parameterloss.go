@@ -47,7 +47,7 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 		add("returns %s from the queue after one more attempt", n, n == lossCountMax)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime && s.Tracking != nil {
-		found, err := s.Tracking(ctx, api.TrackingQuery{End: soon.Add(-next.TrackingHoldTime), Limit: lossRecordsMax})
+		found, err := s.Tracking(ctx, api.TrackingQuery{End: soon.Add(-next.TrackingHoldTime), Records: true, Limit: lossRecordsMax})
 		if err != nil {
 			return nil, err
 		}

@@ -25,6 +25,7 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 		return found, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
 	}
 	found, err = s.Tracking(r.Context(), q)
+	found.NoSubjects = q.Words != "" && !v.Params().TrackingSubjects
 	if found.Items == nil {
 		found.Items = []api.Message{} // an empty list in JSON, not null
 	}
@@ -34,7 +35,7 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 // findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may
 // be empty, and only its first ID counts.
 func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api.Event, silent []string, err error) {
-	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Limit: math.MaxInt}
+	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
 		q.ID = ids[0]
 	}
@@ -46,7 +47,7 @@ func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api
 		return nil, nil, err
 	}
 	if found.More {
-		return nil, nil, api.BadRequestf(`too many messages match to list their events; add --limit N to "mailraft message track"`)
+		return nil, nil, api.BadRequestf(`there are too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
@@ -76,5 +77,5 @@ func explainNoRecord(silent []string) error {
 	}
 	return api.NotFoundf(
 		"there is no record of a message with this ID or Message-ID: it was never accepted here, " +
-			"or tracking-hold-time is over; to search for an address, use \"mailraft message track --address NAME@DOMAIN\"")
+			"or tracking-hold-time is over; to search for an address, use \"mailraft message track NAME@DOMAIN\"")
 }

@@ -75,6 +75,7 @@ type Recipient struct {
 	Notify      string      `json:"notify,omitempty"`             // NOTIFY for this recipient (RFC 3461)
 	ORCPT       string      `json:"original_recipient,omitempty"` // ORCPT with its address type (RFC 3461)
 	To          string      `json:"redirected_to,omitempty"`      // address and destination that the recipient was redirected to
+	SentAgain   State       `json:"sent_again,omitempty"`         // state in the latest resubmission that the boundary still has
 }
 
 // Event is one event in the history of a message.

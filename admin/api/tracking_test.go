@@ -52,11 +52,12 @@ func TestASearchForARecipientShowsItsResult(t *testing.T) {
 	for wanted, want := range map[string][3]string{
 		"Anna@example.org": {"anna@example.org", string(StateSafetyNet), ""},
 		"@example.net":     {"bob@example.net", string(StateSafetyNet), "550 5.1.1 unknown"},
+		"invoice BOB":      {"bob@example.net", string(StateSafetyNet), "550 5.1.1 unknown"},
 		"cy@example.com":   {"cy@example.com", string(StateDeferred), "451 4.3.0 mailbox busy"},
 		"na@example.org":   {"anna@example.org", string(StateDeferred), "451 4.3.0 mailbox busy"}, // not a recipient
 		"":                 {"anna@example.org", string(StateDeferred), "451 4.3.0 mailbox busy"},
 	} {
-		if got := m.ForRecipient(wanted); [3]string{got.FirstRecipient, string(got.State), got.Reason} != want {
+		if got := m.ForRecipient(url.Values{"words": {wanted}}); [3]string{got.FirstRecipient, string(got.State), got.Reason} != want {
 			t.Errorf("%q: %s is %s (%s), want %q", wanted, got.FirstRecipient, got.State, got.Reason, want)
 		}
 	}

@@ -514,23 +514,6 @@ func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
 	}
 }
 
-func TestSearchUnderstandsWhatPeopleType(t *testing.T) {
-	for text, want := range map[string]string{
-		"":                  "",
-		"anna@example.test": "address=anna%40example.test",
-		"@example.test":     "address=%40example.test",
-		"<1@example.test>":  "message_id=%3C1%40example.test%3E",
-		"192.0.2.1":         "client=192.0.2.1",
-		"[2001:db8::1]":     "client=2001%3Adb8%3A%3A1",
-		testID.String():     "id=" + testID.String(),
-		"invoice december":  "subject=invoice+december",
-	} {
-		if got := parseSearch(text).Encode(); got != want {
-			t.Errorf("parseSearch(%q) = %s, want %s", text, got, want)
-		}
-	}
-}
-
 func TestADayIsOneOfTheTimeZoneOfThePage(t *testing.T) {
 	q := url.Values{}
 	if err := selectDay(q, "2026-12-18", time.FixedZone("", 3600)); err != nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"path"
 	"regexp"
@@ -22,16 +21,19 @@ import (
 // messagesPage has the results of a search, the newest first.
 type messagesPage struct {
 	moment
-	Query    string // as the administrator has typed it
-	Day      string // only messages of this day, such as 2026-12-18
-	Only     string // the group of waiting messages that is shown, if they were selected in the queues
-	Results  []resultFilter
-	Messages []messageLine
-	Older    string    // link to the next messages
-	First    string    // how many of the waiting messages are shown, if there are more
-	Since    *timeText // when the records begin
-	Silent   []string  // members whose rejected mail is missing
-	Problem  string    // why nothing can be found
+	Query         string // as the administrator has typed it
+	Day           string // only messages of this day, such as 2026-12-18
+	IsLater       bool   // an earlier page has the newer messages
+	Only          string // the group of waiting messages that is shown, if they were selected in the queues
+	Results       []resultFilter
+	Messages      []messageLine
+	Older         string    // link to the next messages
+	First         string    // how many of the waiting messages are shown, if there are more
+	Since         *timeText // when the records begin
+	Newer, Before *timeText // the period that the query names
+	StoppedAt     *timeText // older mail was not searched, because the search took too long
+	Gaps          []string  // other reasons why mail may be missing
+	Problem       string    // why nothing can be found
 }
 
 // resultFilter selects messages by the result for a recipient.
@@ -76,7 +78,7 @@ func (c *Console) loadMessages(r *http.Request, m moment) (view, error) {
 		p.Only = q.Get(groupings[i].filter)
 		list, err = c.listWaiting(r, &p, groupings[i])
 	} else {
-		p.Day = q.Get("day")
+		p.Day, p.IsLater = q.Get("day"), q.Has("before")
 		list, err = c.searchMessages(r, &p)
 		var problem *api.Problem
 		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError {
@@ -120,7 +122,7 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 			Current: string(result.state) == state,
 		})
 	}
-	q := parseSearch(p.Query)
+	q := api.ParseSearch(p.Query, p.Now.Std().In(p.zone))
 	if err := selectDay(q, p.Day, p.zone); err != nil {
 		return nil, err
 	}
@@ -131,14 +133,19 @@ func (c *Console) searchMessages(r *http.Request, p *messagesPage) ([]api.Messag
 	if err != nil {
 		return nil, err
 	}
-	p.Silent = found.Unreachable
+	start, end, _ := api.ParsePeriod(q, p.Now) // the member has checked the period
+	p.Newer, p.Before = p.Minute(start), p.Minute(end)
+	p.Gaps = found.DescribeGaps()
 	p.Since = p.Minute(found.Since)
-	if n := len(found.Items); found.More && n > 0 {
-		given.Set("before", found.Items[n-1].ID.String())
+	if found.TimedOut {
+		p.StoppedAt = p.Minute(found.Next.Time())
+	}
+	if found.More {
+		given.Set("before", found.Next.String())
 		p.Older = "/messages?" + given.Encode()
 	}
 	for i := range found.Items {
-		found.Items[i] = found.Items[i].ForRecipient(q.Get("address"))
+		found.Items[i] = found.Items[i].ForRecipient(q)
 	}
 	return found.Items, nil
 }
@@ -148,26 +155,6 @@ func setIfGiven(q url.Values, name, value string) {
 	if value != "" {
 		q.Set(name, value)
 	}
-}
-
-// parseSearch returns the parameters for what an administrator has typed: a queue ID, a Message-ID in angle
-// brackets, an address or "@domain", the IP address of a client, or else words of the subject.
-func parseSearch(text string) url.Values {
-	_, errID := mail.ParseID(text)
-	_, errIP := netip.ParseAddr(strings.Trim(text, "[]"))
-	switch {
-	case text == "":
-		return url.Values{}
-	case errID == nil:
-		return url.Values{"id": {text}}
-	case strings.HasPrefix(text, "<") && strings.Contains(text, "@"):
-		return url.Values{"message_id": {text}}
-	case errIP == nil:
-		return url.Values{"client": {strings.Trim(text, "[]")}}
-	case strings.Contains(text, "@") && !strings.Contains(text, " "):
-		return url.Values{"address": {text}}
-	}
-	return url.Values{"subject": {text}}
 }
 
 // selectDay limits a search to a day in the time zone of the page. An empty day selects all.
@@ -207,9 +194,11 @@ func describeMessage(m moment, x *api.Message) messageLine {
 		l.Mark, l.Word = markNo, "Not delivered"
 	case hasRecipient(x, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Deleted"
-	case hasRecipient(x, api.StateUndelivered):
+	case wasSentAgain(x, api.StatePending):
+		l.Mark, l.Word = markAgain, "Is being sent again"
+	case hasRecipient(x, api.StateUndelivered), wasSentAgain(x, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not delivered again"
-	case x.Request != "":
+	case x.Request != "", wasSentAgain(x, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, sent again"
 	case hasRecipient(x, api.StateRelayed):
 		l.Mark, l.Word = markOK, "Relayed"
@@ -232,6 +221,12 @@ var activeStates = map[api.State]struct{ mark, word string }{
 // hasRecipient reports whether a message has a recipient in a state.
 func hasRecipient(x *api.Message, state api.State) bool {
 	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
+}
+
+// wasSentAgain reports whether the latest resubmission to a recipient of a message has one of the states.
+func wasSentAgain(x *api.Message, states ...api.State) bool {
+	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.SentAgain) }
+	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, hasState)
 }
 
 // messagePage shows one message.

@@ -117,8 +117,12 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	if m.HeldBy(tables.HoldPoison) {
 		detail.Poison = m.Hold
 	}
+	sentAgain := map[string]api.State{} // by address
 	for x := range v.Resubmissions(m.ID) {
 		detail.Resubmitted = append(detail.Resubmitted, x.ID)
+		for i := range x.Recipients {
+			sentAgain[x.Recipients[i].Address] = api.State(x.Recipients[i].State.String())
+		}
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -138,6 +142,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Notify:      m.Asked(r).Notify.String(),
 			ORCPT:       m.Asked(r).Original,
 			To:          describeRedirect(m, r),
+			SentAgain:   sentAgain[r.Address],
 		})
 	}
 	return detail

@@ -9,28 +9,6 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
-	now := time.Date(2026, 3, 1, 0, 30, 0, 0, time.FixedZone("", 3600))
-	for _, c := range []struct{ text, want string }{
-		{"today", "2026-03-01T00:00:00+01:00"},
-		{"yesterday", "2026-02-28T00:00:00+01:00"},
-		{"13:50", "2026-03-01T13:50:00+01:00"},
-		{"13:50:07", "2026-03-01T13:50:07+01:00"},
-		{"2026-12-21", "2026-12-21T00:00:00+01:00"},
-		{"2026-12-21 13:50", "2026-12-21T13:50:00+01:00"},
-		{"2026-12-21T13:50", "2026-12-21T13:50:00+01:00"},
-		{"2h", ""},
-		{"2026-12-21T13:50:00Z", ""},
-		{"25:00", ""},
-		{"", ""},
-	} {
-		got, ok := parseLocalTime(c.text, now)
-		if ok != (c.want != "") || ok && got.Format(time.RFC3339) != c.want {
-			t.Errorf("%q: %v %t, want %q", c.text, got, ok, c.want)
-		}
-	}
-}
-
 func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 	zone := time.FixedZone("", 3600)
 	for _, c := range []struct{ text, want string }{
@@ -50,10 +28,7 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
 	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
 	shown := mail.LocalizeTimes(at.String(), time.FixedZone("", -9000))
-	if _, isLocal := parseLocalTime(shown, time.Now()); isLocal {
-		t.Errorf("%s depends on the time zone of the host", shown)
-	}
-	if m, err := api.ParseMoment(shown); err != nil || m.Of(0) != at {
+	if m, err := api.ParseLocalMoment(shown, time.Now()); err != nil || m.Of(0) != at {
 		t.Errorf("%s means %s, want %s: %v", shown, m.Of(0), at, err)
 	}
 }

@@ -1,15 +1,15 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )
@@ -17,31 +17,39 @@ import (
 // trackCommand answers a user's question "where is my mail?". The members keep records of messages after the messages
 // themselves are gone, and also of mail that they rejected.
 func trackCommand() *cli.Command {
+	flags := newFilterFlags(api.TrackingNames, api.TrackingStates)
+	// Here a message has only one time, so the flags for the time of delivery in other commands mean the same.
+	findFlag(flags, "newer").(*cli.StringFlag).Aliases = []string{"start"}
+	findFlag(flags, "older").(*cli.StringFlag).Aliases = []string{"end"}
 	return &cli.Command{
 		Name:      "track",
 		Usage:     "find out what became of messages, also weeks later, and of rejected mail",
-		ArgsUsage: "[ID|MESSAGE-ID]",
+		ArgsUsage: "[WORD...|ID|<MESSAGE-ID>]",
 		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
-			example("mailraft message track --recipient anna@example.org --newer 3d --state rejected"),
-		Flags:  memberFlags(newFilterFlags(api.TrackingNames, api.TrackingStates)...),
-		Action: askMember(optionalArgument, trackMessages),
+			"A word is an address, or a part of an address or of the subject. \"since\" and \"before\" take a time.\n" +
+			example("mailraft message track anna@example.org invoice since friday"),
+		Flags:  memberFlags(flags...),
+		Action: askMember(anyArguments, trackMessages),
 	}
 }
 
 func trackMessages(s *session) error {
-	q, err := s.readQuery(api.TrackingNames...)
+	flags, err := s.readQuery(api.TrackingNames...)
 	if err != nil {
 		return err
 	}
-	onlyID := len(q) == 0 && s.Args().Present()
-	if name := s.Args().First(); s.Args().Present() {
-		key := "id"
-		if _, err := mail.ParseID(name); err != nil {
-			key = "message_id"
-		}
-		q.Set(key, name)
+	text := strings.Join(s.Args().Slice(), " ")
+	q := api.ParseSearch(text, time.Now())
+	if s.Args().Present() && len(q) == 0 { // probably an unset variable of a script
+		return usageError("%q has no word to search for", text)
 	}
-	if !onlyID {
+	maps.Copy(q, flags)
+	isAlone := len(flags) == 0 && len(strings.Fields(text)) == 1
+	switch {
+	case isAlone && q.Has("id"):
+	case isAlone && strings.HasPrefix(text, "<"):
+		q = url.Values{"message_id": {text}}
+	default:
 		return searchTracking(s, q)
 	}
 	return printList(s, apiPath("track"), q, listing[api.Event]{
@@ -62,36 +70,39 @@ func searchTracking(s *session, q url.Values) error {
 	for _, m := range found.Items {
 		ids = append(ids, m.ID.String())
 	}
-	if s.output == outputID && (found.More || len(found.Unreachable) > 0) {
+	if s.output == outputID && (found.More || len(found.DescribeGaps()) > 0) {
 		fmt.Fprintln(s.App.ErrWriter, "mailraft: the list is incomplete; to see why, leave out --output id")
 	}
 	return printDocument(s, found, strings.Join(ids, "\n"), func(w io.Writer) {
-		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\treply")
+		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\tsubject\treply")
 		for _, m := range slices.Backward(found.Items) {
-			t.addRow(trackingRow(m, cmp.Or(q.Get("recipient"), q.Get("address")))...)
+			t.addRow(trackingRow(m, q)...)
 		}
 		t.Flush()
 		fmt.Fprintf(w, "%d found", len(found.Items))
-		if found.More {
+		if found.TimedOut {
+			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
+			fmt.Fprintf(w, " so far; the search took too long, to continue it add --older %s", reached)
+		} else if found.More {
 			fmt.Fprint(w, "; there are more, use --limit N or --older TIME to show them")
 		}
 		if found.Since != 0 {
 			fmt.Fprintf(w, "; the records begin at %s", formatTime(found.Since))
 		}
 		fmt.Fprintln(w)
-		if len(found.Unreachable) > 0 {
-			fmt.Fprintf(w, "%s did not reply; mail that was rejected there is missing\n",
-				strings.Join(found.Unreachable, " and "))
+		for _, gap := range found.DescribeGaps() {
+			fmt.Fprintln(w, gap)
 		}
 	})
 }
 
 // trackingRow describes a message by the recipient that the search was for, or else by the first one.
-func trackingRow(m api.Message, wanted string) []string {
+func trackingRow(m api.Message, q url.Values) []string {
 	others := len(m.Detail.Recipients) - 1
-	m = m.ForRecipient(wanted)
+	m = m.ForRecipient(q)
+	subject := truncateText(orDash(m.Subject), 50)
 	if hasNoRecipient := others < 0; hasNoRecipient {
-		return []string{formatTime(m.Accepted), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State)}
+		return []string{formatTime(m.Accepted), m.ID.String(), m.Detail.Client, senderText(m.Sender), "-", string(m.State), subject}
 	}
 	r := m.Detail.Recipients[0]
 	at := m.Accepted
@@ -107,8 +118,11 @@ func trackingRow(m api.Message, wanted string) []string {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
+	if r.SentAgain != "" {
+		result += ", again: " + string(r.SentAgain)
+	}
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}
-	return []string{formatTime(at), m.ID.String(), m.Detail.Client, senderText(m.Sender), recipient, result, reply}
+	return []string{formatTime(at), m.ID.String(), m.Detail.Client, senderText(m.Sender), recipient, result, subject, reply}
 }

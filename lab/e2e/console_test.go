@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"net/smtp"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -214,6 +215,7 @@ func TestConsole(t *testing.T) {
 	v.suspendQueue()
 	v.openDialogInTab()
 	v.activateCopy()
+	v.findMailThatWasSentAgain()
 	v.changeHoldTime()
 	v.showLongWords()
 	v.watchMembers()
@@ -296,6 +298,33 @@ func (v *visitor) activateCopy() {
 	v.awaitText("#databases-list", "copy b is active")
 	v.awaitActiveCopy("DB2", "b")
 	v.checkPages("requests/1")
+}
+
+// findMailThatWasSentAgain searches for what a caller says, in the console and on the command line.
+func (v *visitor) findMailThatWasSentAgain() {
+	v.t.Helper()
+	const subject, words = "Rechnung für März", "berta lieferant märz since yesterday"
+	v.eventually("a message is accepted", func() error {
+		text := "Subject: =?iso-8859-1?Q?Rechnung_f=FCr_M=E4rz?=\r\n\r\nHello\r\n"
+		return smtp.SendMail(v.Members[0].SMTP, nil, "office@lieferant.test", []string{"berta@sales.test"}, []byte(text))
+	})
+	awaitRows := func(result string) { // if the client had to repeat the message, it may have several rows
+		v.eventually("each message has one row, which says "+result, func() error {
+			out := v.cli(append([]string{"message", "track"}, strings.Fields(words)...)...)
+			if rows := strings.Count(out, subject); rows == 0 || rows != strings.Count(out, result+"  ") { // a whole cell
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	awaitRows("delivered")
+	v.cli("resubmit", "add", "--recipient", "berta@sales.test", "--start", "yesterday")
+	awaitRows("delivered, again: delivered")
+	v.eventually("the member of the console has applied it", func() error {
+		v.open("messages?q="+url.QueryEscape(words), 390)
+		return v.check(`document.querySelector("main tbody")?.textContent.includes("Delivered, sent again")`)
+	})
+	v.awaitText("main tbody", subject)
 }
 
 // showLongWords opens the pages of a message whose addresses and subject have no space at which a line could end.

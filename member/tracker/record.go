@@ -2,7 +2,6 @@ package tracker
 
 import (
 	"fmt"
-	"mime"
 	"slices"
 	"strings"
 	"unicode"
@@ -11,7 +10,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 
-	"github.com/emersion/go-message/charset"
 	"github.com/fxamacker/cbor/v2"
 )
 
@@ -150,13 +148,15 @@ func appendAddress(terms []string, kind, address string) []string {
 // subjectWordsMax limits how many words of a subject can be found.
 const subjectWordsMax = 24
 
-// subjectWords returns the words of a subject in lower case. Encoded words (RFC 2047) are decoded.
+// isUnspaced reports whether a character belongs to a script whose words have no spaces between them, or have
+// endings attached. The index cannot have such words.
+func isUnspaced(r rune) bool {
+	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
+}
+
+// subjectWords returns the words of a subject that the index has, in lower case.
 func subjectWords(subject string) []string {
-	decoder := mime.WordDecoder{CharsetReader: charset.Reader}
-	if text, err := decoder.DecodeHeader(subject); err == nil {
-		subject = text
-	}
-	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) || isUnspaced(r) }
 	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
 	return words[:min(len(words), subjectWordsMax)]
 }

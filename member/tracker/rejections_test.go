@@ -29,7 +29,8 @@ func rejectionOf(client string, recipients ...string) Rejection {
 // rejected returns the recipients of all rejected mail of a client, and the number of its records and attempts.
 func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, records, attempts int) {
 	t.Helper()
-	found, err := tr.Search(t.Context(), api.TrackingQuery{Client: client, States: []api.State{"rejected"}, Limit: 100})
+	page, err := tr.Search(t.Context(), api.TrackingQuery{Client: client, States: []api.State{"rejected"}, Limit: 100})
+	found := page.Messages
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,9 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"regexp"
 	"slices"
-	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -14,91 +13,174 @@ import (
 	"mailraft/store/tracking"
 )
 
-// Search returns the messages that a query of "mailraft track" selects, the newest first. The newest messages
-// have no record yet, so Search reads the replicated state first, and then the records of this member.
+// This file finds messages on one member. The index has no parts of words and no patterns, so a search may have to
+// read millions of records. It therefore returns after a short time, and says where the next page begins.
+
+// Page is a part of the result of a search.
+type Page struct {
+	Messages []*tables.Message // all matches from Next on, the newest first
+	Next     mail.ID           // TrackingQuery.Before for the next page; zero if there is none
+}
+
+// Search returns a page of the messages that a query selects. The page may be empty, although there is a next one.
 //
-// If more messages match than q.Limit allows, it returns one more. A message that is selected by its ID comes
-// with its resubmissions. If tracking-subjects is false, no subject is found or returned, although messages in
-// the state, and older records, still have theirs.
-//
-// A resubmission is a repeated delivery of a message, with an ID of its own. A term is a key of the index, such as a
-// sender or a word of the subject (record.go).
-func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (found []*tables.Message, err error) {
+// It reads three sources: the newest messages of the replicated state, which have no record yet, the records of this
+// member, and messages that the state keeps for longer than their records, such as suspended ones.
+// If tracking-subjects is false, no subject is found or returned, although the state and older records have them.
+func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (Page, error) {
+	if _, hasShard := t.Shard(); !hasShard {
+		return Page{}, nil // a witness has no records, and would read its whole state instead
+	}
 	v := t.State.View()
 	defer v.Close()
 	// Write the latest rejections first, so that they are found. If that fails, flushRegularly reports the error.
 	_ = t.writeRejections(changedRecords)
-	wanted, patterns, err := conditionsOf(q)
+	c, err := conditionsOf(q)
 	if err != nil {
-		return nil, err
+		return Page{}, err
 	}
-	subjects := v.Params().TrackingSubjects
-	before := q.Before // zero: no limit
-	if q.End != 0 && (before.IsZero() || q.End <= before.Time()) {
+	p := v.Params()
+	s := searcher{tracker: t, view: v, query: q, conditions: c, subjects: p.TrackingSubjects}
+	before := mail.NewID(endOfTime, 0, 0)
+	if q.End != 0 {
 		before = mail.NewID(q.End, 0, 0)
 	}
-	isBefore := func(id mail.ID) bool { return before.IsZero() || bytes.Compare(id[:], before[:]) < 0 }
-	// add keeps a message if the query selects it, and returns whether more are wanted. Within a millisecond, the
-	// records are not in the order of their IDs, so a search reads all of its first and its last millisecond.
-	add := func(m *tables.Message) bool {
-		if len(found) > q.Limit && m.ID.Time() < found[q.Limit].ID.Time() {
-			return false
-		}
-		if !subjects {
-			m.Fields.Subject = ""
-		}
-		last := m.ID.Time()
-		if isRejection(m.ID) {
-			last = m.Finished // the latest attempt of this client
-		}
-		if last >= q.Start && isBefore(m.ID) && meetsAll(m, wanted) && matchesAll(m, patterns) {
-			found = append(found, m)
-		}
-		return true
+	if !q.Before.IsZero() {
+		before = olderID(before, q.Before)
 	}
 	t.mu.Lock()
 	recorded := t.at.Created // the newest message that has a record
 	t.mu.Unlock()
-	pending := slices.Equal(q.States, []api.State{api.StatePending})
-	if pending {
-		recorded = mail.ID{} // all pending messages are in the state, so read all of the state and no records
-	}
-	if isBefore(recorded) {
-		for m := range v.MessagesBack(recorded, before) {
-			if m.ID != recorded && !add(m) {
-				break
-			}
-			if ctx.Err() != nil {
-				return nil, ctx.Err()
-			}
+	if slices.Equal(q.States, []api.State{api.StatePending}) {
+		s.readState(mail.ID{}, before) // all pending messages are in the state
+	} else {
+		s.readState(recorded, before)
+		err = s.readRecords(before)
+		if expired := v.Tables.Applied().Time.Add(-p.TrackingHoldTime); expired > 0 && !q.Records {
+			s.readState(mail.ID{}, olderID(before, mail.NewID(expired, 0, 0)))
 		}
 	}
-	if pending {
-		return found[:min(len(found), q.Limit+1)], nil
+	return s.finishPage(), errors.Join(err, ctx.Err())
+}
+
+// endOfTime is later than all messages, and still a day that the store can name.
+const endOfTime mail.Time = 1 << 42
+
+func compareIDs(a, b mail.ID) int { return bytes.Compare(a[:], b[:]) }
+
+func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, compareIDs) }
+
+// searcher collects one page.
+type searcher struct {
+	tracker *Tracker
+	view    *tables.View
+	query   api.TrackingQuery
+	conditions
+	subjects bool // the parameter tracking-subjects
+
+	found    []*tables.Message
+	complete mail.Time // from this time on, all sources were read; zero if they were read to their end
+}
+
+// beginSource returns a function that the reader of a source calls with each ID, the newest first. The function returns
+// false when the source has filled a page or has used up its time. It does so only between two milliseconds, because
+// the records of one millisecond are not in the order of their IDs, and only after some progress.
+func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
+	began, foundEarlier := time.Now(), len(s.found)
+	var lastRead mail.Time
+	return func(id mail.ID) bool {
+		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(began) >= s.tracker.sourceTime
+		if isDone && id.Time() < lastRead {
+			s.complete = max(s.complete, id.Time()+1)
+			return false
+		}
+		if compareIDs(id, before) < 0 {
+			lastRead = id.Time()
+		}
+		return true
 	}
-	// Rejected mail can be newer than the messages without a record, so both lists get the full limit, and are merged.
-	unrecorded := found
-	found = nil
+}
+
+// readState adds the matches among the messages of the state whose IDs are between after and before.
+func (s *searcher) readState(after, before mail.ID) {
+	if compareIDs(after, before) >= 0 {
+		return
+	}
+	mayRead := s.beginSource(before)
+	for m := range s.view.MessagesBack(after, before) {
+		isTooOld := m.ID == after || m.ID.Time() < max(s.query.Start, s.complete)
+		if isTooOld || !mayRead(m.ID) {
+			return
+		}
+		if s.selects(m) {
+			s.found = append(s.found, m)
+		}
+	}
+}
+
+// readRecords adds the matches among the records whose IDs are lower than before.
+func (s *searcher) readRecords(before mail.ID) error {
+	mayRead := s.beginSource(before)
+	query := tracking.Query{Terms: s.terms, Since: max(hourOf(s.query.Start), s.complete), Before: mail.NewID(before.Time()+1, 0, 0)}
 	var damaged error
-	query := tracking.Query{Terms: wanted, Since: hourOf(q.Start)}
-	if !before.IsZero() {
-		query.Before = mail.NewID(before.Time()+1, 0, 0)
-	}
-	err = t.searchStore(q.ID, query, func(r tracking.Record) bool {
-		m, ok := v.Message(r.ID) // prefer the state, because the record may be older
-		if ok && bytes.Compare(r.ID[:], recorded[:]) > 0 {
-			return true // recorded a moment ago, so it was found above
+	err := s.tracker.searchStore(s.query.ID, query, func(r tracking.Record) bool {
+		if !mayRead(r.ID) {
+			return false
 		}
+		// A record has its texts as they are, so most records need not be decoded.
+		if compareIDs(r.ID, before) >= 0 || !containsAll(r.Body, s.parts) {
+			return true
+		}
+		m, ok := s.view.Message(r.ID) // prefer the state, because the record may be older
 		if !ok {
 			if m, damaged = tables.DecodeMessage(r.ID, r.Body); damaged != nil {
 				return false
 			}
 		}
-		return add(m) && ctx.Err() == nil
+		if s.selects(m) {
+			s.found = append(s.found, m)
+		}
+		return true
 	})
-	found = append(found, unrecorded...)
-	slices.SortFunc(found, func(a, b *tables.Message) int { return bytes.Compare(b.ID[:], a.ID[:]) })
-	return found[:min(len(found), q.Limit+1)], errors.Join(err, damaged, ctx.Err())
+	return errors.Join(err, damaged)
+}
+
+// selects reports whether a message meets the conditions and is new enough. It removes a subject that must not be shown.
+func (s *searcher) selects(m *tables.Message) bool {
+	if !s.subjects {
+		m.Fields.Subject = ""
+	}
+	last := m.ID.Time()
+	if isRejection(m.ID) {
+		last = m.Finished // the latest attempt of this client
+	}
+	return last >= s.query.Start && s.areMetBy(m)
+}
+
+// finishPage merges the matches of the sources.
+func (s *searcher) finishPage() (p Page) {
+	found := slices.DeleteFunc(s.found, func(m *tables.Message) bool { return m.ID.Time() < s.complete })
+	slices.SortFunc(found, func(a, b *tables.Message) int { return compareIDs(b.ID, a.ID) })
+	found = slices.CompactFunc(found, func(a, b *tables.Message) bool { return a.ID == b.ID })
+	p.Next = mail.NewID(s.complete, 0, 0)
+	if limit := s.query.Limit; len(found) > limit {
+		found, p.Next = found[:limit], found[limit-1].ID
+	}
+	p.Messages = slices.DeleteFunc(found, s.repeatsOriginal)
+	return p
+}
+
+// repeatsOriginal reports whether m is a resubmission, which is a repeated delivery with an ID of its own, and the search
+// also finds the original message. To a user, both are the same mail.
+func (s *searcher) repeatsOriginal(m *tables.Message) bool {
+	if m.Request == 0 || s.query.Records || !s.query.ID.IsZero() {
+		return false
+	}
+	original, ok := s.view.Message(m.Origin)
+	if !ok {
+		original, _ = s.tracker.find(m.Origin) // after an error, the resubmission is listed
+	}
+	return original != nil && s.selects(original)
 }
 
 // searchStore calls yield with the records that may meet a query, the newest first. If an ID is given, these are its
@@ -130,85 +212,6 @@ func (t *Tracker) find(id mail.ID) (*tables.Message, error) {
 		return nil, err
 	}
 	return tables.DecodeMessage(id, b)
-}
-
-// pattern is a condition with "*". The index cannot find it, so each record must be read and compared.
-type pattern struct {
-	kinds []string // beginnings of the terms that are compared
-	text  *regexp.Regexp
-}
-
-// conditionsOf translates a query into lists of terms, which are the keys of the index, and patterns. A message
-// must have at least one term of each list, and match each pattern.
-func conditionsOf(q api.TrackingQuery) (all [][]string, patterns []pattern, err error) {
-	add := func(value string, terms ...string) {
-		if value != "" {
-			all = append(all, terms)
-		}
-	}
-	addName := func(value string, kinds ...string) {
-		if strings.Contains(value, "*") {
-			text, invalid := api.CompileAddress(value)
-			err = errors.Join(err, invalid)
-			patterns = append(patterns, pattern{kinds: kinds, text: text})
-			return
-		}
-		var terms []string
-		for _, kind := range kinds {
-			terms = append(terms, kind+strings.ToLower(strings.Trim(value, "<>")))
-		}
-		add(value, terms...)
-	}
-	if !q.ID.IsZero() {
-		all = append(all, []string{termID + q.ID.String(), termOrigin + q.ID.String()})
-	}
-	addName(q.Address, termSender, termRecipient)
-	addName(q.Sender, termSender)
-	addName(q.Recipient, termRecipient)
-	add(q.MessageID, termMessageID+q.MessageID, termMessageID+"<"+q.MessageID+">")
-	add(q.Client, termClient+q.Client, termClient+"IPv6:"+strings.ToLower(q.Client))
-	addName(q.User, termUser)
-	var outcomes []string
-	for _, state := range q.States {
-		outcomes = append(outcomes, termOutcome+string(state))
-	}
-	if len(outcomes) > 0 {
-		all = append(all, outcomes)
-	}
-	for _, word := range subjectWords(q.Subject) {
-		add(word, termSubject+word)
-	}
-	return all, patterns, err
-}
-
-func matchesAll(m *tables.Message, patterns []pattern) bool {
-	for _, p := range patterns {
-		if !slices.ContainsFunc(termsOf(m), p.matches) {
-			return false
-		}
-	}
-	return true
-}
-
-func (p pattern) matches(term string) bool {
-	return slices.ContainsFunc(p.kinds, func(kind string) bool {
-		value, ok := strings.CutPrefix(term, kind)
-		return ok && p.text.MatchString(value)
-	})
-}
-
-// meetsAll reports whether a message has at least one term of each list.
-func meetsAll(m *tables.Message, wanted [][]string) bool {
-	if len(wanted) == 0 {
-		return true
-	}
-	terms := append(termsOf(m), termID+m.ID.String())
-	for _, alternatives := range wanted {
-		if !slices.ContainsFunc(alternatives, func(term string) bool { return slices.Contains(terms, term) }) {
-			return false
-		}
-	}
-	return true
 }
 
 // Oldest returns the time from which on there are records, or zero if there are none.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"mailraft/admin/api"
@@ -20,45 +21,58 @@ var searchMethod = link.Method[api.TrackingQuery, api.Tracked]{Kind: 0x29}
 
 // Limits of a search. It reads the records in pages, because a reply of another member has a limited size.
 const (
-	searchTimeout  = 3 * time.Second // how long a search waits for a page of another member
+	searchTime     = 10 * time.Second       // after this time, a search begins no further page
+	sourceTime     = 500 * time.Millisecond // how long a member reads each of its sources for one page
+	searchTimeout  = 3 * time.Second        // how long a search waits for a page of another member
 	pageRecordsMax = 500
 	foundBytesMax  = 32 << 20 // of JSON; the result is in memory, and a client with the role reader can choose any limit
 )
 
-// SearchAll searches the records of all members, because only the member that has rejected mail has a record of
-// it, and a new member may still copy records. It returns the newest matches without holes, except for the records
-// of the members in Unreachable. It sets More if q.Limit or foundBytesMax has left out older matches.
+// SearchAll searches the records of all members, because a member has only those of its shard and of the mail that it
+// has rejected, and a new member may still copy records. It returns the newest matches without holes, except for the
+// records of the members in Unreachable. It sets More if q.Limit, foundBytesMax or searchTime has ended the search.
 func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
-	peers, limit := maps.Clone(t.Peers()), q.Limit
-	for size := 0; ; {
-		q.Limit = min(limit-len(found.Items), pageRecordsMax)
+	peers, limit, began := maps.Clone(t.Peers()), q.Limit, time.Now()
+	q.Limit = min(limit, pageRecordsMax)
+	for size := 0; ; q.Before = found.Next {
 		page := t.searchPage(ctx, peers, q)
 		found.Items = append(found.Items, page.Items...)
 		found.Unreachable = append(found.Unreachable, page.Unreachable...)
-		found.More, found.Since = page.More, page.Since
+		found.Next, found.Since = page.Next, page.Since
 		encoded, err := json.Marshal(page.Items)
-		size += len(encoded)
-		isFull := len(found.Items) == limit || size >= foundBytesMax
-		if err != nil || !page.More || isFull {
-			found.Unreachable = slices.Compact(slices.Sorted(slices.Values(found.Unreachable)))
+		if err != nil {
 			return found, err
 		}
-		q.Before = page.Items[len(page.Items)-1].ID
+		size += len(encoded)
+		isComplete := found.Next.IsZero()
+		isFull := len(found.Items) >= limit || size >= foundBytesMax
+		found.TimedOut = !isComplete && !isFull && time.Since(began) >= t.searchTime
+		if isComplete || isFull || found.TimedOut {
+			break
+		}
 	}
+	if len(found.Items) > limit {
+		found.Items, found.Next = found.Items[:limit], found.Items[limit-1].ID
+	}
+	found.More = !found.Next.IsZero()
+	found.Unreachable = slices.Compact(slices.Sorted(slices.Values(found.Unreachable)))
+	return found, nil
 }
 
 // searchPage asks this member and its peers once, and merges their replies. It deletes the members that fail from
 // peers, so that a search waits for them only once.
 func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string, q api.TrackingQuery) (found api.Tracked) {
-	own, err := t.SearchHere(ctx, q)
+	var err error
+	var searching sync.WaitGroup
+	searching.Go(func() { found, err = t.SearchHere(ctx, q) })
+	callCtx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	replies, failures := searchMethod.CallAll(callCtx, t.Caller, peers, q)
+	searching.Wait()
 	if err != nil {
 		t.Logger.Warn("cannot search the own tracking records", "error", err)
 		found.Unreachable = []string{t.Name}
 	}
-	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
-	defer cancel()
-	replies, failures := searchMethod.CallAll(ctx, t.Caller, peers, q)
-	found.Since = own.Since
 	v := t.State.View()
 	names := view.NamesOf(v)
 	v.Close()
@@ -67,20 +81,16 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 		found.Unreachable = append(found.Unreachable, names.Name(id))
 		delete(peers, id)
 	}
-	// A member that has more results has sent only the newest ones. Older results of the other members are left for
-	// the next page, because the list would have holes there. complete is the oldest ID up to which no result is missing.
-	var complete mail.ID
-	isBeforeComplete := func(m api.Message) bool { return slices.Compare(m.ID[:], complete[:]) < 0 }
-	for _, reply := range slices.AppendSeq([]api.Tracked{own}, maps.Values(replies)) {
-		if n := len(reply.Items); reply.More && n > 0 && !isBeforeComplete(reply.Items[n-1]) {
-			complete, found.More = reply.Items[n-1].ID, true
-		}
+	for _, reply := range replies {
 		found.Items = append(found.Items, reply.Items...)
+		found.Next = slices.MaxFunc([]mail.ID{found.Next, reply.Next}, compareIDs)
+		if reply.Since != 0 && (found.Since == 0 || reply.Since < found.Since) {
+			found.Since = reply.Since
+		}
 	}
-	found.Items = slices.DeleteFunc(mergeTracked(found.Items), isBeforeComplete)
-	if len(found.Items) > q.Limit {
-		found.Items, found.More = found.Items[:q.Limit], true
-	}
+	// The page ends where the first member has stopped. Older results are left for the next page, because the list
+	// would have holes there.
+	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return compareIDs(m.ID, found.Next) < 0 })
 	return found
 }
 
@@ -88,7 +98,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 // keeps one that has finished.
 func mergeTracked(all []api.Message) []api.Message {
 	slices.SortStableFunc(all, func(a, b api.Message) int {
-		if order := slices.Compare(b.ID[:], a.ID[:]); order != 0 {
+		if order := compareIDs(b.ID, a.ID); order != 0 {
 			return order
 		}
 		return int(b.Finished - a.Finished)
@@ -111,27 +121,25 @@ func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Tracki
 		if err != nil || len(b) <= trackedBytesMax || len(found.Items) <= 1 {
 			return found, err
 		}
-		found.Items, found.More = found.Items[:len(found.Items)/2], true
+		half := len(found.Items) / 2
+		found.Items, found.Next = found.Items[:half], found.Items[half-1].ID
 	}
 }
 
-// SearchHere searches the records of this member, and returns them as documents of the API.
+// SearchHere returns one page of the records of this member, as documents of the API.
 func (t *Tracker) SearchHere(ctx context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
-	messages, err := t.Search(ctx, q)
+	page, err := t.Search(ctx, q)
 	if err != nil {
 		return found, fmt.Errorf("search the tracking records: %w", err)
-	}
-	if len(messages) > q.Limit {
-		messages, found.More = messages[:q.Limit], true
 	}
 	v := t.State.View()
 	defer v.Close()
 	names, now := view.NamesOf(v), v.Tables.Applied().Time
-	for _, x := range messages {
+	for _, x := range page.Messages {
 		doc := view.Message(x, names, now)
 		doc.Detail = view.Detail(v, x, names)
 		found.Items = append(found.Items, doc)
 	}
-	found.Since = t.Oldest()
+	found.Next, found.Since = page.Next, t.Oldest()
 	return found, nil
 }

@@ -109,7 +109,7 @@ func TestASearchSaysThatThereIsMoreIfItsResultGetsTooLarge(t *testing.T) {
 	answerSearches(tr, func(context.Context, pki.Identity, api.TrackingQuery) (api.Tracked, error) {
 		left--
 		large := api.Message{ID: mail.NewID(1, uint64(left), 0), Sender: strings.Repeat("a", trackedBytesMax)}
-		return api.Tracked{Items: []api.Message{large}, More: left > 0}, nil
+		return api.Tracked{Items: []api.Message{large}, Next: large.ID}, nil
 	})
 	found, ids := searchAll(t, tr, math.MaxInt)
 	if most := foundBytesMax/trackedBytesMax + 1; len(ids) > most {

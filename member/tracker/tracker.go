@@ -51,6 +51,8 @@ type Tracker struct {
 	Config
 	rejected rejections
 
+	sourceTime, searchTime time.Duration // limits of a search; tests change them
+
 	following sync.Mutex       // held by Follow
 	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
 	shares    shares           // guarded by following
@@ -78,7 +80,7 @@ type gap struct {
 
 // New returns a tracker that continues where the last process has stopped.
 func New(c Config) (*Tracker, error) {
-	t := &Tracker{Config: c, rejected: rejections{self: c.Self}}
+	t := &Tracker{Config: c, rejected: rejections{self: c.Self}, sourceTime: sourceTime, searchTime: searchTime}
 	b, err := c.Store.Position()
 	if err = errors.Join(err, t.resumeRejections()); err != nil || b == nil {
 		return t, err

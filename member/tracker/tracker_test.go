@@ -23,12 +23,12 @@ import (
 
 // boundary is a replicated state to which tests add messages.
 type boundary struct {
-	t  *testing.T
+	t  testing.TB
 	db *state.DB
 	at tables.Applied
 }
 
-func newBoundary(t *testing.T) *boundary {
+func newBoundary(t testing.TB) *boundary {
 	fatal := func(err error) { t.Error(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
 	if err != nil {
@@ -87,13 +87,13 @@ func (b *boundary) newTracker(self mail.MemberID, others ...*Tracker) *Tracker {
 	return newTracker(b.t, b, self, others...)
 }
 
-func newTracker(t *testing.T, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
+func newTracker(t testing.TB, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
 	t.Helper()
 	return openTracker(t, vfs.NewMem(), state, self, others...)
 }
 
 // openTracker returns a tracker with the store of a disk.
-func openTracker(t *testing.T, disk vfs.FS, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
+func openTracker(t testing.TB, disk vfs.FS, state interface{ View() *tables.View }, self mail.MemberID, others ...*Tracker) *Tracker {
 	t.Helper()
 	store, err := tracking.Open(disk, "tracking", hclog.NewNullLogger())
 	if err != nil {
@@ -116,6 +116,7 @@ func openTracker(t *testing.T, disk vfs.FS, state interface{ View() *tables.View
 	if err != nil {
 		t.Fatal(err)
 	}
+	tracker.sourceTime, tracker.searchTime = time.Hour, time.Hour // a busy machine must not end a search
 	t.Cleanup(func() { _ = tracker.Close() })
 	return tracker
 }
@@ -130,7 +131,8 @@ func follow(t *testing.T, tr *Tracker) {
 func search(t *testing.T, tr *Tracker, q api.TrackingQuery) (results []string) {
 	t.Helper()
 	q.Limit = 100
-	found, err := tr.Search(t.Context(), q)
+	page, err := tr.Search(t.Context(), q)
+	found := page.Messages
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,11 +145,11 @@ func search(t *testing.T, tr *Tracker, q api.TrackingQuery) (results []string) {
 func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	id := b.accept("anna@example.org", "=?UTF-8?Q?Gr=C3=BC=C3=9Fe_from?= Rome")
+	id := b.accept("anna@example.org", "Grüße from Rome")
 	b.accept("bob@example.org", "lunch")
 	queries := map[string]api.TrackingQuery{
 		"ID": {ID: id}, "Message-ID": {MessageID: "2@example.net"}, "recipient": {Recipient: "Anna@example.org"}, "address": {Address: "<anna@example.org>"},
-		"encoded word": {Subject: "grüße"}, "words in another order": {Subject: "ROME from"}, "several conditions": {Sender: "@example.net", Client: "192.0.2.7", User: "Ann", Subject: "rome"},
+		"word": {Subject: "grüße"}, "words in another order": {Subject: "ROME from"}, "several conditions": {Sender: "@example.net", Client: "192.0.2.7", User: "Ann", Subject: "rome"},
 	}
 	check := func(when, want string) {
 		t.Helper()
@@ -506,7 +508,8 @@ func TestNoSearchShowsSubjectsThatMustNotBeTracked(t *testing.T) {
 	if got := search(t, tr, api.TrackingQuery{Subject: "secret"}); got != nil {
 		t.Errorf("found %q by subject", got)
 	}
-	found, err := tr.Search(t.Context(), api.TrackingQuery{Limit: 10})
+	page, err := tr.Search(t.Context(), api.TrackingQuery{Limit: 10})
+	found := page.Messages
 	if err != nil || len(found) != 3 {
 		t.Fatalf("found %d messages: %v", len(found), err)
 	}
@@ -535,7 +538,8 @@ func TestARecordHasTheNoticeAboutItsMessage(t *testing.T) {
 	})
 	follow(t, tr)
 	b.expire(id)
-	found, err := tr.Search(t.Context(), api.TrackingQuery{Recipient: "anna@example.org", Limit: 1})
+	page, err := tr.Search(t.Context(), api.TrackingQuery{Recipient: "anna@example.org", Limit: 1})
+	found := page.Messages
 	if err != nil || len(found) != 1 || len(found[0].Events) != 1 || found[0].Events[0].Text != notice.String() {
 		t.Errorf("found %+v, expected one message with the notice %s (%v)", found, notice, err)
 	}

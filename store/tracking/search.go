@@ -1,6 +1,7 @@
 package tracking
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -23,7 +24,7 @@ type Query struct {
 }
 
 // Search calls yield with the selected records, the newest first, until yield returns false. The
-// index has only hashes of terms, so in rare cases a record does not match, and the caller must check
+// index has only hashes of terms, and seek may give up, so in rare cases a record does not match, and the caller must check
 // each record. Record.Terms is not set. yield must not call methods of the store.
 func (s *Store) Search(q Query, yield func(Record) bool) error {
 	return s.use(func(db *pebble.DB) error { return searchDays(db, q, yield) })
@@ -123,6 +124,9 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 	if err := matches.begin(at); err != nil {
 		return err
 	}
+	if len(q.Terms) == 0 {
+		return matches[0][0].scan(d, q.Since, yield)
+	}
 	for at != noRef {
 		var refs []ref
 		for len(refs) < batch {
@@ -186,6 +190,21 @@ func (l *list) seek(target ref) error {
 	return l.rows.Error()
 }
 
+// scan calls yield with the rest of the list of all records of a day. This is much faster than looking up each record.
+func (l *list) scan(d day, since mail.Time, yield func(Record) bool) error {
+	for ; l.rows.Valid(); l.rows.Next() {
+		v := l.rows.Value()
+		if len(v) < 4 {
+			continue
+		}
+		id := ref(l.rows.Key()[len(l.prefix):]).id(d, binary.BigEndian.Uint32(v))
+		if id.Time() < since || !yield(Record{ID: id, Body: slices.Clone(v[4:])}) {
+			break
+		}
+	}
+	return l.rows.Error()
+}
+
 // conditions has the lists of the terms of a query. A record must be in one list of each
 // condition.
 type conditions [][]*list
@@ -241,11 +260,13 @@ func (c conditions) begin(target ref) error {
 
 // seek returns the first reference from target on that meets all conditions, or noRef. The conditions take
 // turns, and each skips ahead to the reference that the previous condition has found. So if one term is
-// rare, most references of a frequent term are never read.
+// rare, most references of a frequent term are never read. Two frequent terms may have no record in common for
+// millions of turns. So after turnsMax, seek returns the reference that it has reached, and the caller of Search can stop.
 func (c conditions) seek(target ref) (ref, error) {
-	for i, met := 0, 0; met < len(c) && target != noRef; i = (i + 1) % len(c) {
+	const turnsMax = 1000
+	for turn, met := 0, 0; met < len(c) && target != noRef && turn < turnsMax; turn++ {
 		first := noRef
-		for _, l := range c[i] {
+		for _, l := range c[turn%len(c)] {
 			if err := l.seek(target); err != nil {
 				return noRef, err
 			}

@@ -56,6 +56,22 @@ func search(t *testing.T, s *Store, q Query) (bodies []string) {
 	return bodies
 }
 
+// The caller can end a search only when it gets a record.
+func TestFrequentTermsWithoutACommonRecordLetTheCallerStop(t *testing.T) {
+	s := mustOpen(t, vfs.NewMem())
+	defer s.Close()
+	var records []Record
+	for i := range 3000 {
+		records = append(records, Record{ID: mail.NewID(monday, uint64(i), 0), Terms: []string{fmt.Sprint(i % 2)}})
+	}
+	if err := s.Write(records, nil); err != nil {
+		t.Fatal(err)
+	}
+	if got := len(search(t, s, Query{Terms: [][]string{{"0"}, {"1"}}})); got == 0 || got > 3 {
+		t.Errorf("the caller got %d records, want one after each thousand", got)
+	}
+}
+
 func TestSearch(t *testing.T) {
 	s := mustOpen(t, vfs.NewMem())
 	defer s.Close()

@@ -1,0 +1,68 @@
+package api
+
+import (
+	"net/url"
+	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+)
+
+// sunday is half an hour after midnight, so that it is still Saturday in UTC.
+var sunday = time.Date(2026, 3, 1, 0, 30, 0, 0, time.FixedZone("", 3600))
+
+func TestSearchUnderstandsWhatCallersSay(t *testing.T) {
+	const friday, saturday = "2026-02-26T23:00:00.000Z", "2026-02-27T23:00:00.000Z"
+	id := mail.NewID(mail.At(sunday), 7, 0).String()
+	for text, want := range map[string]string{
+		"":                           "",
+		"anna":                       "words=anna",
+		` anna@a.org,  "Invoice 3" `: "words=anna@a.org Invoice 3",
+		"anna@a.org @b.net":          "words=anna@a.org @b.net",
+		"From @b.net to anna@a.org":  "recipient=anna@a.org&sender=@b.net",
+		"from lieferant to anna":     "words=lieferant anna",
+		"anna since Friday":          "newer=" + friday + "&words=anna",
+		"since last friday, anna":    "newer=" + friday + "&words=anna",
+		"since friday before today":  "newer=" + friday + "&older=2026-02-28T23:00:00.000Z",
+		"since 2026-02-27 13:50 bob": "newer=2026-02-27T12:50:00.000Z&words=bob",
+		"anna since yesterday":       "newer=" + saturday + "&words=anna",
+		"anna yesterday invoice":     "newer=" + saturday + "&words=anna invoice",
+		"since 2h":                   "newer=2h",
+		"customer since 1990":        "words=customer since 1990",
+		"today@a.org":                "words=today@a.org",
+		"<1@a.org>":                  "words=<1@a.org>",
+		"192.0.2.1":                  "client=192.0.2.1",
+		"[2001:db8::1] anna":         "client=2001:db8::1&words=anna",
+		id:                           "id=" + id,
+	} {
+		if got, _ := url.QueryUnescape(ParseSearch(text, sunday).Encode()); got != want {
+			t.Errorf("%q: %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
+	for text, want := range map[string]string{
+		"today":                "2026-03-01T00:00:00+01:00",
+		"yesterday":            "2026-02-28T00:00:00+01:00",
+		"Friday":               "2026-02-27T00:00:00+01:00",
+		"friday 9:05":          "2026-02-27T09:05:00+01:00",
+		"sunday":               "2026-02-22T00:00:00+01:00",
+		"13:50":                "2026-03-01T13:50:00+01:00",
+		"13:50:07":             "2026-03-01T13:50:07+01:00",
+		"2026-12-21":           "2026-12-21T00:00:00+01:00",
+		"21.12.2026":           "2026-12-21T00:00:00+01:00",
+		"2026-12-21 13:50":     "2026-12-21T13:50:00+01:00",
+		"2026-12-21T13:50":     "2026-12-21T13:50:00+01:00",
+		"2026-12-21T13:50:00Z": "2026-12-21T14:50:00+01:00",
+		"2h":                   "2026-02-28T22:30:00+01:00",
+	} {
+		m, err := ParseLocalMoment(text, sunday)
+		if got := m.Of(mail.At(sunday)).Std().In(sunday.Location()).Format(time.RFC3339); err != nil || got != want {
+			t.Errorf("%q: %s (%v), want %s", text, got, err, want)
+		}
+	}
+	if _, err := ParseLocalMoment("25:00", sunday); err == nil {
+		t.Error("25:00 is taken for a time")
+	}
+}

@@ -1,0 +1,45 @@
+package console
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+func TestOnlyACompleteSearchSaysThatNoMessageMatches(t *testing.T) {
+	c := startConsole(t)
+	for want, found := range map[string]api.Tracked{
+		"No message matches":         {},
+		"Continue the search":        {More: true, TimedOut: true, Next: testID},
+		"m2 did not reply":           {Unreachable: []string{"m2"}},
+		"Subjects were not searched": {NoSubjects: true},
+	} {
+		c.member.set("GET /v1/tracking", found)
+		_, page := c.get(c.base + "/messages?q=anna")
+		if !strings.Contains(page, want) {
+			t.Errorf("the page does not say %q", want)
+		}
+		if want != "No message matches" && strings.Contains(page, "No message") {
+			t.Errorf("the page with %q also says that there is no message", want)
+		}
+		if found.More && !strings.Contains(page, "before="+testID.String()) {
+			t.Error("the page has no link to the rest of the search")
+		}
+	}
+}
+
+func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
+	for again, want := range map[api.State]string{
+		"":                   "Delivered",
+		api.StatePending:     "Is being sent again",
+		api.StateDelivered:   "Delivered, sent again",
+		api.StateUndelivered: "Not delivered again",
+	} {
+		recipients := []api.Recipient{{State: api.StateDelivered, SentAgain: again}}
+		m := api.Message{State: api.StateSafetyNet, Detail: &api.MessageDetail{Recipients: recipients}}
+		if got := describeMessage(moment{clock: newClock(now)}, &m).Word; got != want {
+			t.Errorf("with a resubmission that is %q: %q, want %q", again, got, want)
+		}
+	}
+}

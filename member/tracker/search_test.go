@@ -1,0 +1,225 @@
+package tracker
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/store/tracking"
+)
+
+func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	ids := []mail.ID{
+		b.accept("anna@example.org", "Monatsrechnung für MÄRZ"),
+		b.accept("johanna@example.org", "ABC社の請求書を送ります"),
+		b.accept("bmeier@lieferant.test", "Invoice"),
+	}
+	const anna, johanna, meier = "anna@example.org delivered", "johanna@example.org delivered", "bmeier@lieferant.test delivered"
+	check := func(when string) {
+		for _, c := range []struct {
+			query api.TrackingQuery
+			want  []string
+		}{
+			{api.TrackingQuery{Words: "Anna"}, []string{johanna, anna}},
+			{api.TrackingQuery{Words: "anna@example.org"}, []string{anna}},
+			{api.TrackingQuery{Words: "<anna@example.org>"}, []string{anna}},
+			{api.TrackingQuery{Words: "meier lieferant"}, []string{meier}},
+			{api.TrackingQuery{Words: "@liefer*"}, []string{meier}},
+			{api.TrackingQuery{Words: "anna@example.org rechnung märz"}, []string{anna}},
+			{api.TrackingQuery{Words: "anna@example.org @example.net"}, []string{anna}},
+			{api.TrackingQuery{Words: "anna@example.org @lieferant.test"}, nil},
+			{api.TrackingQuery{Words: "anna invoice"}, nil},
+			{api.TrackingQuery{Words: "DB1"}, nil}, // is in the record, but not in an address
+			{api.TrackingQuery{Words: "2@example.net"}, []string{anna}},
+			{api.TrackingQuery{Words: "請求書"}, []string{johanna}},
+			{api.TrackingQuery{Subject: "請求書 abc"}, []string{johanna}},
+			{api.TrackingQuery{Subject: "書請"}, nil},
+		} {
+			if got := search(t, tr, c.query); !slices.Equal(got, c.want) {
+				t.Errorf("%s, %q: found %q, expected %q", when, c.query.Words+c.query.Subject, got, c.want)
+			}
+		}
+	}
+	for _, id := range ids {
+		b.deliver(id)
+	}
+	check("not recorded yet")
+	follow(t, tr)
+	check("in the Safety Net")
+	for _, id := range ids {
+		b.expire(id)
+	}
+	check("expired")
+}
+
+func TestWordsAreNotFoundInSubjectsThatMustNotBeTracked(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	b.accept("anna@example.org", "secret")
+	follow(t, tr)
+	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-subjects", "false") })
+	if got := search(t, tr, api.TrackingQuery{Words: "secret"}); got != nil {
+		t.Errorf("found %q", got)
+	}
+}
+
+// resubmit adds a pending resubmission of a message.
+func (b *boundary) resubmit(original mail.ID, recipient string) mail.ID {
+	id := b.accept(recipient, "")
+	b.apply(func(t *tables.Tx) {
+		e := t.Open(id)
+		e.Origin, e.Request = original, 1
+		t.Save(e)
+	})
+	return id
+}
+
+func TestAMessageThatWasSentAgainIsListedOnce(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	original := b.accept("anna@example.org", "")
+	b.deliver(original)
+	b.deliver(b.resubmit(original, "anna@example.org"))
+	again := b.resubmit(original, "anna@example.org")
+	moved := b.resubmit(original, "moved@example.org")
+	b.deliver(moved)
+	follow(t, tr)
+	for name, c := range map[string]struct {
+		query api.TrackingQuery
+		want  mail.ID
+	}{
+		"all mail":                       {api.TrackingQuery{}, original},
+		"waiting mail":                   {api.TrackingQuery{States: []api.State{api.StatePending}}, again},
+		"a recipient that got it later":  {api.TrackingQuery{Words: "moved"}, moved},
+		"a period without the first one": {api.TrackingQuery{Words: "anna", Start: again.Time()}, again},
+	} {
+		c.query.Limit = 1 // so that the resubmissions are on other pages than the original
+		found, err := tr.SearchAll(t.Context(), c.query)
+		if err != nil || len(found.Items) != 1 || found.Items[0].ID != c.want || found.More {
+			t.Fatalf("%s: found %+v (%v), expected only %s", name, found, err, c.want)
+		}
+		if got := found.Items[0].Detail.Recipients[0].SentAgain; c.want == original && got != api.StatePending {
+			t.Errorf("the original says %q about its latest resubmission", got)
+		}
+	}
+}
+
+func TestASearchMergesTheRecordsOfAllShards(t *testing.T) {
+	b := newBoundary(t)
+	tr, other := b.newTracker(1), b.newTracker(2)
+	other.Shard = func() (tables.Shard, bool) { return otherShard, true }
+	answerSearches(tr, other.HandleSearch)
+	foreign, own := b.accept("anna@example.org", ""), b.accept("anna@example.org", "")
+	b.apply(func(tx *tables.Tx) {
+		e := tx.Open(foreign)
+		e.Shard = otherShard
+		tx.Save(e)
+	})
+	follow(t, tr)
+	follow(t, other)
+	b.resubmit(foreign, "anna@example.org") // has no record yet, so both members find it in the state
+	found, ids := searchAll(t, tr, 10)
+	if want := []mail.ID{own, foreign}; !slices.Equal(ids, want) {
+		t.Errorf("found %v, expected %v", ids, want)
+	}
+	if found.Since != foreign.Time() {
+		t.Errorf("the records begin at %s, expected the time of the other shard", found.Since)
+	}
+}
+
+func TestAQueuedMessageIsFoundAfterItsRecordHasExpired(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	b.accept("anna@example.org", "")
+	follow(t, tr)
+	b.at.Time = b.at.Time.Add(40 * 24 * time.Hour)
+	b.accept("bob@example.org", "")
+	follow(t, tr)
+	if err := tr.trim(); err != nil {
+		t.Fatal(err)
+	}
+	if got := search(t, tr, api.TrackingQuery{Words: "anna"}); len(got) != 1 {
+		t.Errorf("found %q", got)
+	}
+}
+
+func TestASearchThatRunsOutOfTimeSaysSoAndCanBeContinued(t *testing.T) {
+	here, there := newBoundary(t), newBoundary(t)
+	tr, other := here.newTracker(1), there.newTracker(2)
+	answerSearches(tr, other.HandleSearch)
+	tr.sourceTime, tr.searchTime, other.sourceTime = 0, 0, 0
+	const messages = 12
+	var want []mail.ID
+	for i := range messages { // the members take turns, and the newest messages have no record yet
+		b := []*boundary{here, there}[i%2]
+		if i%3 == 0 {
+			want = append(want, b.acceptAtOnce(2, "anna@example.org")...)
+		} else {
+			b.accept("bob@example.org", "")
+		}
+		here.at, there.at = b.at, b.at
+		if i == messages/2 {
+			follow(t, tr)
+			follow(t, other)
+		}
+	}
+	slices.Reverse(want)
+	var got []mail.ID
+	q := api.TrackingQuery{Words: "anna", Limit: math.MaxInt}
+	for round := range messages {
+		found, err := tr.SearchAll(t.Context(), q)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if round == 0 && !found.More {
+			t.Fatal("the search has not stopped")
+		}
+		if found.TimedOut != found.More {
+			t.Fatalf("timed out: %v, more: %v", found.TimedOut, found.More)
+		}
+		for _, m := range found.Items {
+			got = append(got, m.ID)
+		}
+		if q.Before = found.Next; !found.More {
+			break
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("found %v, expected %v", got, want)
+	}
+}
+
+// BenchmarkSearchWithoutMatch measures how many records a search for a part of a word reads in a second.
+func BenchmarkSearchWithoutMatch(b *testing.B) {
+	const records = 100_000
+	state := newBoundary(b)
+	tr := state.newTracker(1)
+	tr.sourceTime = sourceTime
+	for i := range records {
+		m := sampleMessage()
+		m.ID, m.Fields.Subject = mail.NewID(state.at.Time.Add(-time.Duration(i)*time.Second), uint64(i), 0), fmt.Sprint("Invoice ", i)
+		r, err := NewRecord(m, true)
+		if err == nil {
+			err = tr.Store.Write([]tracking.Record{r}, nil)
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	if err := tr.Store.Flush(); err != nil {
+		b.Fatal(err)
+	}
+	for b.Loop() {
+		if found, err := tr.SearchAll(b.Context(), api.TrackingQuery{Words: "lieferant", Limit: 50}); err != nil || found.More {
+			b.Fatalf("%+v: %v", found, err)
+		}
+	}
+	b.ReportMetric(float64(records*b.N)/b.Elapsed().Seconds(), "records/s")
+}
