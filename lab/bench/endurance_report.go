@@ -22,21 +22,28 @@ type resource struct {
 	source  string // name of a metric, or of a store's directory
 	isStore bool
 	unit    float64
-	limit   string // what ends its growth, if that takes longer than a run
+	limit   string // what ends its growth, if that takes longer than a few minutes
+	mayGrow bool   // the limit is too far away for a run
 }
 
 const megabyte = 1e6
 
 var resources = []resource{
-	{title: "resident memory, MB", source: "process_resident_memory_bytes", unit: megabyte},
+	{
+		title: "resident memory, MB", source: "process_resident_memory_bytes", unit: megabyte,
+		limit: "grows while the caches of the stores (48 MiB) fill; the heap may be four times its live data",
+	},
 	{title: "Go heap, MB", source: "go_memstats_heap_inuse_bytes", unit: megabyte},
 	{title: "goroutines", source: "go_goroutines", unit: 1},
 	{title: "open files", source: "process_open_fds", unit: 1},
 	{title: "content/, MB", source: "content", isStore: true, unit: megabyte},
-	{title: "state/, MB", source: "state", isStore: true, unit: megabyte},
+	{
+		title: "state/, MB", source: "state", isStore: true, unit: megabyte,
+		limit: "keeps the answer to each client's message for an hour",
+	},
 	{title: "raft/, MB", source: "raft", isStore: true, unit: megabyte},
 	{
-		title: "tracking/, MB", source: "tracking", isStore: true, unit: megabyte,
+		title: "tracking/, MB", source: "tracking", isStore: true, unit: megabyte, mayGrow: true,
 		limit: "is deleted in whole days, after `tracking-hold-time`; at most a tenth of the disk",
 	},
 }
@@ -95,7 +102,7 @@ func (c *chronicle) checkComplete() error {
 	return nil
 }
 
-// checkGrowth returns an error for each resource without a known limit that a member uses more of at the end.
+// checkGrowth returns an error for each resource that a member uses more of at the end, unless it may grow.
 func (c *chronicle) checkGrowth() (err error) {
 	for _, r := range resources {
 		for member := range memberColors {
@@ -103,7 +110,7 @@ func (c *chronicle) checkGrowth() (err error) {
 			if len(early) == 0 || len(late) == 0 {
 				return fmt.Errorf("m%d has not answered for a quarter of the run", member+1)
 			}
-			if peak := slices.Max(early); r.limit == "" && median(late) > growthMax*peak {
+			if peak := slices.Max(early); !r.mayGrow && median(late) > growthMax*peak {
 				err = errors.Join(err, fmt.Errorf("m%d grows: %s: from at most %.1f to %.1f", member+1, r.title, peak, median(late)))
 			}
 		}
@@ -133,7 +140,7 @@ after ~kill -9~. The mailbox server, a model with a replica that is %.0f seconds
 ![Memory, goroutines, open files and disk space of the three members during the run](pictures/endurance.svg)
 
 The table has the medians of m1, which never restarted. The run fails if a member's median in the last quarter is a tenth above
-its peak in the second quarter, unless the table names a limit.
+its peak in the second quarter. Only the tracking records may grow more.
 
 | quarter | 1 | 2 | 3 | 4 | limit |
 |---|--:|--:|--:|--:|---|
