@@ -107,7 +107,7 @@ func TestKeysAreDocumented(t *testing.T) {
 		config any
 		docs   []string
 	}{
-		{&config.Config{}, []string{"docs/configure.md", "docs/install.md"}},
+		{&config.Config{}, []string{"docs/configure.md", "docs/install.md", "docs/dovecot.md"}},
 		{&frontend.Config{}, []string{"docs/frontend.md", "docs/configure.md"}},
 	} {
 		var all strings.Builder
@@ -215,19 +215,48 @@ func keysOf(t reflect.Type) (keys []string) {
 
 var (
 	fence = regexp.MustCompile("(?s)```.*?```")
-	link  = regexp.MustCompile(`\]\(([^)#\s]+)(?:#[^)]*)?\)`)
+	link  = regexp.MustCompile(`\]\(([^)#\s]*)(?:#([^)]*))?\)`)
+
+	heading     = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation = regexp.MustCompile(`[^\w -]`)
 )
 
-// Links between files of the repository must have an existing target.
+// Links between files of the repository must lead to an existing file, and to an existing heading in it.
 func TestLinks(t *testing.T) {
 	for _, p := range documents(t) {
 		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(read(t, p), ""), -1) {
-			if strings.Contains(m[1], "://") || strings.HasPrefix(m[1], "mailto:") {
+			target, anchor := p, m[2]
+			switch {
+			case strings.Contains(m[1], "://") || strings.HasPrefix(m[1], "mailto:"):
 				continue
+			case m[1] != "":
+				target = filepath.Join(filepath.Dir(p), m[1])
 			}
-			if _, err := os.Stat(filepath.Join(filepath.Dir(p), m[1])); err != nil {
+			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s links to %s: %v", p, m[1], err)
+			} else if anchor != "" && !slices.Contains(anchorsOf(read(t, target)), anchor) {
+				t.Errorf("%s links to the heading %s, which %s does not have", p, anchor, target)
 			}
+		}
+	}
+}
+
+// anchorsOf returns the names by which links refer to the headings of a page.
+func anchorsOf(page string) (anchors []string) {
+	for _, m := range heading.FindAllStringSubmatch(fence.ReplaceAllString(page, ""), -1) {
+		words := punctuation.ReplaceAllString(strings.ToLower(m[1]), "")
+		anchors = append(anchors, strings.ReplaceAll(words, " ", "-"))
+	}
+	return anchors
+}
+
+// A reader must find each page from the index.
+func TestIndexLinksToEveryPage(t *testing.T) {
+	pages, _ := filepath.Glob("docs/*.md")
+	index := read(t, "docs/README.md")
+	for _, p := range pages {
+		if name := filepath.Base(p); name != "README.md" && !strings.Contains(index, "]("+name) {
+			t.Errorf("docs/README.md does not link to %s", name)
 		}
 	}
 }
