@@ -31,7 +31,7 @@ func main() {
 	os.Exit(code)
 }
 
-// listCommands returns the top-level commands. Help and docs/commands.md group
+// listCommands returns the top-level commands. Help and the manual page group
 // them by category, in alphabetical order of the categories. Commands that only
 // scripts and tests need are hidden from the help and from completion.
 func listCommands() []*cli.Command {

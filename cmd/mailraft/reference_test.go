@@ -24,28 +24,65 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// docs/commands.md describes all commands and flags.
+// docs/commands.md lists all commands. The manual page has the same introduction, and describes them with all flags.
 func TestCommandsDocument(t *testing.T) {
-	const path = "../../docs/commands.md"
 	const mark = "<!-- made by go test ./cmd/mailraft -run TestCommandsDocument -rewrite -->\n"
-	old, err := os.ReadFile(path)
+	page, err := os.ReadFile("../../docs/commands.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	head, _, ok := strings.Cut(string(old), mark)
+	head, _, ok := strings.Cut(string(page), mark)
 	if !ok {
-		t.Fatalf("%s: no line %s", path, mark)
+		t.Fatalf("docs/commands.md has no line %s", mark)
 	}
-	text := head + mark + blankLines.ReplaceAllString(describeCommands(listCommands()), "\n\n")
-	switch {
-	case text == string(old):
-	case !*rewrite:
-		t.Errorf("%s is out of date: go test ./cmd/mailraft -run TestCommandsDocument -rewrite", path)
-	default:
-		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
+	for path, body := range map[string]string{
+		"../../docs/commands.md": tabulateCommands(listCommands()),
+		"packaging/manual.md":    describeCommands(listCommands()),
+	} {
+		intro := head
+		if path == "packaging/manual.md" {
+			_, intro, _ = strings.Cut(head, "\n## Conventions\n")
+			intro = "## Conventions\n" + intro
+		}
+		text := intro + mark + blankLines.ReplaceAllString(body, "\n\n")
+		switch old, _ := os.ReadFile(path); {
+		case text == string(old):
+		case !*rewrite:
+			t.Errorf("%s is out of date: go test ./cmd/mailraft -run TestCommandsDocument -rewrite", path)
+		default:
+			if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+				t.Fatal(err)
+			}
 		}
 	}
+}
+
+// tabulateCommands returns the everyday commands, and a row with the subcommands of each command.
+func tabulateCommands(all []*cli.Command) string {
+	var b strings.Builder
+	b.WriteString(describeEverydayCommands())
+	b.WriteString("\n## All commands\n\n| Command | Purpose | Subcommands |\n|---|---|---|\n")
+	for _, c := range all {
+		var names []string
+		visitCommands(c.Subcommands, "", func(name string, sub *cli.Command) {
+			if !sub.Hidden && len(sub.Subcommands) == 0 {
+				names = append(names, "`"+name+"`")
+			}
+		})
+		if !c.Hidden {
+			fmt.Fprintf(&b, "| `%s` | %s | %s |\n", c.Name, c.Usage, strings.Join(names, ", "))
+		}
+	}
+	fmt.Fprintf(&b, "\n## Filters\n\nThese flags select messages. A message must match all of them.\n\n%s", describeFlags(filterFlags()))
+	return b.String()
+}
+
+func describeEverydayCommands() string {
+	text := "\n## Everyday commands\n\n| Command | Use it to |\n|---|---|\n"
+	for _, c := range everydayCommands {
+		text += fmt.Sprintf("| `%s` | %s |\n", c.name, c.purpose)
+	}
+	return text
 }
 
 var blankLines = regexp.MustCompile(`\n{3,}`)
@@ -53,10 +90,7 @@ var blankLines = regexp.MustCompile(`\n{3,}`)
 func describeCommands(all []*cli.Command) string {
 	var b strings.Builder
 	seen := map[string]string{}
-	b.WriteString("\n## Everyday commands\n\n| Command | Use it to |\n|---|---|\n")
-	for _, c := range everydayCommands {
-		fmt.Fprintf(&b, "| `%s` | %s |\n", c.name, c.purpose)
-	}
+	b.WriteString(describeEverydayCommands())
 	for i, c := range all {
 		if i == 0 || c.Category != all[i-1].Category {
 			fmt.Fprintf(&b, "\n## %s\n", c.Category)

@@ -20,7 +20,7 @@ import (
 
 const defaultSocket = "/var/lib/mailraft/mailraft.sock"
 
-// Categories of flags that many commands share. docs/commands.md describes these
+// Categories of flags that many commands share. The manual page describes these
 // flags only once.
 const (
 	flagsConnection = "Connection"
@@ -189,6 +189,6 @@ func (s *session) readNames(skip int) ([]string, error) {
 // apiPath returns the path of an API resource. It is not escaped yet; api.Client does that.
 func apiPath(parts ...string) string { return "/v1/" + strings.Join(parts, "/") }
 
-// example returns the end of a command's description. docs/commands.md prints the
+// example returns the end of a command's description. The manual page prints the
 // command line as code.
 func example(commandLine string) string { return "Example:\n  " + commandLine }

@@ -27,7 +27,7 @@ build_program() {
 write_manual() {
 	{
 		printf '%% mailraft 8\n\n# NAME\n\nmailraft - replicated mail queue\n\n'
-		sed -E -e '/^<!--/d' -e 's/<br>/\n\n/' -e 's/\[([^]]+)\]\([^)]*\)/\1/g' docs/commands.md
+		sed -E -e '/^<!--/d' -e 's/<br>/\n\n/' -e 's/\[([^]]+)\]\([^)]*\)/\1/g' cmd/mailraft/packaging/manual.md
 	} >"$out/manual.md"
 	go run github.com/cpuguy83/go-md2man/v2 -in "$out/manual.md" -out "$out/mailraft.8"
 	gzip -9n "$out/mailraft.8"
