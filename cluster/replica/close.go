@@ -164,8 +164,8 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	u.updateVoters(u.r.Peers())
 	var again resends
 	defer again.stopAll()
-	var extraTimer *time.Timer
-	var extraTimeout <-chan time.Time
+	var patience <-chan time.Time // begins when the own disk has synced the content
+	isImpatient := false
 	for {
 		v := u.countVotes()
 		need := u.r.Need(v.voters)
@@ -178,29 +178,28 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		case hasMajority && u.r.Enough(u.Holders()):
 			// The content is safe. Wait a little longer only if a peer may still fulfil Extra.
 			holders := u.Holders()
-			if u.r.Extra == nil || v.unanswered == 0 || u.r.Extra(holders) {
+			if u.r.Extra == nil || v.unanswered == 0 || isImpatient || u.r.Extra(holders) {
 				return holders, nil
-			}
-			if extraTimer == nil {
-				extraTimer = time.NewTimer(u.r.ExtraWait)
-				defer extraTimer.Stop()
-				extraTimeout = extraTimer.C
 			}
 		case v.confirmed+v.possible < need, // a majority is out of reach
 			hasMajority && v.possible+v.unanswered == 0: // no peer is left that could satisfy Enough
 			return u.Holders(), u.noMajority(errRefused)
-		case v.confirmed+v.streaming < need, // a majority needs voters that were left out
+		case v.confirmed+v.streaming < need, // a majority needs voters that were left out, or stand-ins
 			hasMajority && v.streaming == 0: // Enough needs them
 			again.start(ctx, u)
 		}
 		if v.stored && (hasMajority || again.u != nil) {
 			recheck = time.After(recheckTime)
 		}
+		if v.stored && patience == nil {
+			patience = time.After(u.r.ExtraWait)
+		}
 		select {
 		case <-u.wake:
 		case <-recheck:
-		case <-extraTimeout:
-			return u.Holders(), nil
+		case <-patience:
+			isImpatient = true
+			u.markOverdue()
 		case <-ctx.Done():
 			return u.Holders(), u.noMajority(context.Cause(ctx))
 		case <-u.r.ctx.Done():
@@ -235,7 +234,7 @@ func (u *Upload) updateVoters(peers []Peer) {
 type votes struct {
 	voters    int
 	confirmed int
-	streaming int  // voters that got every frame and have not answered yet
+	streaming int  // voters that got every frame, have not answered yet, and are not overdue
 	possible  int  // voters that may still confirm: those streaming, left out or spare
 	stored    bool // the own disk has synced the content
 	ownErr    error
@@ -262,7 +261,9 @@ func (u *Upload) countVotes() votes {
 		case confirmed:
 			v.confirmed++
 		case streaming:
-			v.streaming++
+			if !t.isOverdue {
+				v.streaming++
+			}
 			v.possible++
 		case leftOut, spare:
 			v.possible++

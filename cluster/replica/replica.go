@@ -51,7 +51,7 @@ type Config struct {
 	Suffice func(voters []mail.MemberID) bool
 
 	// Extra is a wish for the holders, for example that one is at another site.
-	// Upload.Close waits for it for at most ExtraWait after Need and Enough are met.
+	// Upload.Close waits for it until ExtraWait after the own disk has synced the content.
 	Extra     func(holders []mail.MemberID) bool
 	ExtraWait time.Duration // 2 s
 

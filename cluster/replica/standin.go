@@ -12,6 +12,7 @@ import (
 //
 // An upload asks for stand-ins at its first frame, so that they get the content while the client is sending it. It
 // asks again in Close, if a peer has dropped out meanwhile. Then the stand-in gets the content from the own disk.
+// A peer whose syncs are slow or hang stays connected, so it also counts as missing if its answer is ExtraWait overdue.
 
 // Rank says in which order peers are asked to store or to send a content.
 type Rank byte
@@ -31,7 +32,7 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 	}
 	takingPart := append(make([]mail.MemberID, 0, 8), u.r.Self)
 	for _, t := range u.targets {
-		if t.peer.Voter && (t.state == streaming || t.state == confirmed) {
+		if t.peer.Voter && (t.state == streaming && !t.isOverdue || t.state == confirmed) {
 			takingPart = append(takingPart, t.peer.ID)
 		}
 	}
@@ -49,6 +50,15 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 		candidates = candidates[1:]
 	}
 	return chosen
+}
+
+// markOverdue lets stand-ins replace the peers that have not answered yet. If such a peer answers first, it still counts.
+func (u *Upload) markOverdue() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, t := range u.targets {
+		t.isOverdue = t.state == streaming
+	}
 }
 
 // listCandidates returns the spare voters that are connected, by rank. Within a rank, the order depends on the

@@ -143,6 +143,22 @@ func TestStandInReplacesAPeerThatFreezesDuringTheUpload(t *testing.T) {
 	})
 }
 
+func TestStandInReplacesAPeerWhoseDiskHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newShardOfTwo(t, nil, anyTwo, Witness)
+		gate := make(chan struct{})
+		defer close(gate)
+		tc.disks[1].set(func() { tc.disks[1].commitGate = gate })
+		_, _, holders, err := uploadContent(tc.replicas[0], newID(), randomBytes(100), 100)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(holders, []mail.MemberID{1, 3}) {
+			t.Errorf("the holders are %v", holders)
+		}
+	})
+}
+
 func TestUploadUsesAStandInThatConnectsLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newShardOfTwo(t, unplug("b", "c"), anyTwo, Witness)

@@ -53,8 +53,9 @@ type target struct {
 	queued   int64       // bytes in the queue of sess; guarded by sess.mu
 	blocked  bool        // it is in sess.blocked; guarded by sess.mu
 
-	state targetState // guarded by upload.mu
-	err   error       // why the peer does not have the content; guarded by upload.mu
+	state     targetState // guarded by upload.mu
+	isOverdue bool        // it is streaming, but the upload no longer relies on its answer; guarded by upload.mu
+	err       error       // why the peer does not have the content; guarded by upload.mu
 }
 
 type targetState byte
