@@ -63,7 +63,7 @@ type Duties struct {
 	undecided     []mail.MemberID                 // members whose MemberDown has an unknown result
 	downSince     map[mail.MemberID]time.Duration // when this term declared the member down
 	passes        map[mail.MemberID]pass          // over all messages, to empty a drained or retired member
-	drainedAt     map[departure]uint64            // the last log index when this term first saw the member drained
+	drainedAt     map[departure]uint64            // the last log index when this term first saw the departure
 	pauseUntil    time.Duration                   // boot time before which no change of the members is tried
 }
 

@@ -16,7 +16,7 @@ import (
 
 // This file adds members to Raft and removes them, without losing mail. The content of a message is not
 // in the log, so Raft does not see to it that the remaining members have it. Therefore a new member votes
-// only when it has the undelivered mail of its shard, and a running member leaves only when other members
+// only when it has the undelivered mail of its shard, and a member leaves only when other members
 // have all that it stores.
 
 const (
@@ -24,10 +24,12 @@ const (
 	errorPause  = 5 * time.Second  // before another change, if Raft reported an error
 )
 
-// departure identifies the removal of a drained member. If its drain begins anew, that is another departure.
+// departure identifies the removal of a member that is drained or down. If its drain begins anew, or it comes
+// back in between, that is another departure.
 type departure struct {
 	member  mail.MemberID
 	drained mail.Time
+	since   mail.Time // of the last change of Up
 }
 
 // reconcileVoters changes Raft's configuration step by step until it agrees with
@@ -87,9 +89,9 @@ func (d *Duties) reconcileMember(
 	ctx context.Context, term uint64, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
 ) (changed bool, err error) {
 	hasLeftRaft := !configured && m.Drained != 0
-	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // it died, and other members have its messages
+	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // other members deliver its messages, but its disk may return
 	switch {
-	case m.Leaving && (hasLeftRaft || isTakenOver):
+	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
 		err = d.proposeChange(ctx, term, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
 	case mustLeave(m):
 		return false, nil
@@ -143,8 +145,8 @@ func (d *Duties) canVote(id mail.MemberID) bool {
 }
 
 // canLeave reports whether the boundary can do without the disk of a member that must leave. A retired member
-// is shut out already, so waiting would not help. A running voter may have stood in for any shard, so each shard
-// must have its content without this member, up to the log index at which this term first saw the member drained.
+// is shut out already, so waiting would not help. Any other voter may have stood in for any shard, so each shard
+// must have its content without this member, up to the log index at which this term first saw the departure.
 func (d *Duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
@@ -152,7 +154,7 @@ func (d *Duties) canLeave(leaving tables.Member) bool {
 	if leaving.Retired != 0 || !after.Voter(leaving.ID) {
 		return true
 	}
-	key := departure{member: leaving.ID, drained: leaving.Drained}
+	key := departure{member: leaving.ID, drained: leaving.Drained, since: leaving.Since}
 	if _, ok := d.drainedAt[key]; !ok {
 		d.drainedAt[key] = v.Tables.Applied().Index
 	}
