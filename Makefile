@@ -138,8 +138,9 @@ mailboxes: | $(DOVECOT24)
 
 # Simulates members in virtual time while disks, networks and clocks fail. A failed seed prints
 # the command that repeats it. To run it longer: make soak SOAKTIME=8h
+# The seeds use the six shapes in turn, unless SIM_SHAPE names one.
 # Then each partial fault is tried ROUNDS times, and the longest waits of mail are printed.
-SEEDS ?= 20
+SEEDS ?= 18
 ROUNDS ?= 1
 SOAKTIME ?= 1h
 
@@ -147,12 +148,14 @@ sim:
 	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
 
 # Runs real processes under load while members, disks, links and clocks fail. Cutting links and
-# filling disks requires root. Then it tries each partial fault, which takes seven more minutes.
+# filling disks requires root. Then it tries each partial fault, which takes seven to ten more minutes.
+# It does both for each of the SHAPES.
+SHAPES ?= 3 2+witness 2x2+witness
 TORTURETIME ?= 10m
 
 torture: lab
-	bin/mailraft-lab torture --time $(TORTURETIME)
-	bin/mailraft-lab partial
+	for shape in $(SHAPES); do bin/mailraft-lab torture --shape $$shape --time $(TORTURETIME) || exit 1; done
+	for shape in $(SHAPES); do bin/mailraft-lab partial --shape $$shape || exit 1; done
 
 # Runs a new seed for one minute, and briefly seed 231, which begins with a full disk and has
 # found an error before. The partial fault ends as soon as mail flows again.
@@ -166,7 +169,7 @@ torture-ci: lab
 POWERCUTTIME ?= 10m
 
 powercut: lab
-	bin/mailraft-lab powercut --time $(POWERCUTTIME)
+	for shape in $(SHAPES); do bin/mailraft-lab powercut --shape $$shape --time $(POWERCUTTIME) || exit 1; done
 
 powercut-ci: lab
 	timeout 180 bin/mailraft-lab powercut --time 40s
@@ -182,7 +185,7 @@ endurance: lab
 controls:
 	go -C lab test -count=1 -timeout 45m ./controls -controls
 
-# Leaves out the rules for partial outages, which would take ten more minutes.
+# Leaves out the rules for partial outages and for shapes, which would take a quarter of an hour more.
 controls-ci:
 	go -C lab test -count=1 -timeout 15m -run 'TestControls$$' ./controls -controls
 

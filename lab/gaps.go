@@ -21,9 +21,10 @@ func gapsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "gaps",
 		Usage: "measure for how long clients cannot send mail while members are drained, reloaded and restarted",
-		Description: `Three clients send one message after the other. Each begins at another member, and tries the next one after a failure.
+		Description: `Clients send one message after the other. Each begins at another member, and tries the next one after a failure.
 The output has the longest time between two messages that any of the clients could send.`,
 		Flags: []cli.Flag{
+			shapeFlag(),
 			&cli.IntFlag{Name: "rounds", Value: 3, Usage: "repeat everything `N` times"},
 		},
 		Action: runGaps,
@@ -46,7 +47,7 @@ func runGaps(c *cli.Context) error {
 	if err := build.Mailraft(exe); err != nil {
 		return err
 	}
-	b, err := loopback.Start(c.Context, loopback.Options{Exe: exe, Dir: dir, Members: 3, Domain: "example.test"})
+	b, err := loopback.Start(c.Context, shapeOf(c).Options(exe, dir))
 	if err != nil {
 		return err
 	}
@@ -54,8 +55,9 @@ func runGaps(c *cli.Context) error {
 	g := &gaps{Boundary: b}
 	ctx, stop := context.WithCancel(c.Context)
 	defer stop()
-	for i := range b.Members {
-		g.startClient(ctx, i)
+	servers := shapeOf(c).Servers(b)
+	for i := range servers {
+		g.startClient(ctx, slices.Concat(servers[i:], servers[:i]))
 	}
 	w := tabwriter.NewWriter(c.App.Writer, 0, 8, 2, ' ', 0)
 	defer w.Flush()
@@ -84,13 +86,10 @@ func runGaps(c *cli.Context) error {
 	return nil
 }
 
-// startClient starts a client that begins at member i.
-func (g *gaps) startClient(ctx context.Context, i int) {
-	s := &ledger.Sender{Ledger: ledger.New(), From: "sender@example.org", Sessions: 1, Every: 5 * time.Millisecond,
+// startClient starts a client that begins at the first of the servers.
+func (g *gaps) startClient(ctx context.Context, servers []string) {
+	s := &ledger.Sender{Ledger: ledger.New(), Targets: servers, From: "sender@example.org", Sessions: 1, Every: 5 * time.Millisecond,
 		Recipient: func(int) string { return "user@example.test" }, Size: func(int) int { return 1000 }}
-	for k := range g.Members {
-		s.Targets = append(s.Targets, g.Members[(i+k)%len(g.Members)].SMTP)
-	}
 	g.clients = append(g.clients, s.Ledger)
 	go s.Run(ctx)
 }

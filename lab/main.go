@@ -11,10 +11,19 @@ import (
 	"os/signal"
 	"syscall"
 
+	"mailraft/lab/shape"
 	"mailraft/member"
 
 	"github.com/urfave/cli/v2"
 )
+
+// shapeFlag returns the flag "shape", which shapeOf reads.
+func shapeFlag() cli.Flag {
+	value := shape.Three
+	return &cli.GenericFlag{Name: "shape", Value: &value, Usage: "`SHAPE` of the boundary: " + shape.Names()}
+}
+
+func shapeOf(c *cli.Context) shape.Shape { return *c.Generic("shape").(*shape.Shape) }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

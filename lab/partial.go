@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"mailraft/lab/build"
+	"mailraft/lab/shape"
 	"mailraft/lab/torture"
 
 	"github.com/urfave/cli/v2"
@@ -28,17 +29,18 @@ const outcomeFile = "outcome.json"
 
 func partialCommand() *cli.Command {
 	var names []string
-	for _, e := range torture.Episodes() {
+	for _, e := range torture.Episodes(shape.Three) {
 		names = append(names, e.Fault)
 	}
 	return &cli.Command{
 		Name:      "partial",
 		Usage:     "measure how soon mail flows again while one member is half alive, and check what status says meanwhile",
-		ArgsUsage: "[FAULT[:leader|:follower]...]",
+		ArgsUsage: "[FAULT[:leader|:follower|:witness]...]",
 		Description: `Each episode gives one fault to one member of a new boundary. Without arguments, all episodes run. Requires root.
 Exit code: 0 if every check passed, 1 if one failed. Then the data directories and logs stay.
 The faults are: ` + strings.Join(slices.Compact(names), ", "),
 		Flags: []cli.Flag{
+			shapeFlag(),
 			&cli.DurationFlag{Name: "time", Value: 70 * time.Second, Usage: "how long a fault lasts at least; it stays until mail flows"},
 			&cli.IntFlag{Name: "parallel", Value: 7, Usage: "number `N` of episodes that run at the same time"},
 			&cli.StringFlag{Name: "exe", Usage: "`PATH` of a binary with build.Clock and build.Disk; default: compiled from the source"},
@@ -49,7 +51,7 @@ The faults are: ` + strings.Join(slices.Compact(names), ", "),
 }
 
 func runPartial(c *cli.Context) error {
-	episodes, err := chooseEpisodes(c.Args().Slice())
+	episodes, err := chooseEpisodes(shapeOf(c), c.Args().Slice())
 	if err != nil {
 		return err
 	}
@@ -76,7 +78,7 @@ func runPartial(c *cli.Context) error {
 		fmt.Fprintln(c.App.Writer, "beginning", e)
 		running.Go(func() {
 			defer func() { <-slots }()
-			o := torture.Options{Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Time: c.Duration("time")}
+			o := torture.Options{Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Shape: shapeOf(c), Time: c.Duration("time")}
 			if err := startEpisode(c.Context, o, e, &outcomes[i]); err != nil {
 				outcomes[i] = torture.Outcome{Episode: e, Violations: []string{"the episode did not run: " + err.Error()}}
 			}
@@ -94,8 +96,8 @@ func runPartial(c *cli.Context) error {
 }
 
 // chooseEpisodes returns the episodes that the arguments name, or all of them if there are no arguments.
-func chooseEpisodes(names []string) (chosen []torture.Episode, err error) {
-	all := torture.Episodes()
+func chooseEpisodes(s shape.Shape, names []string) (chosen []torture.Episode, err error) {
+	all := torture.Episodes(s)
 	if len(names) == 0 {
 		return all, nil
 	}
@@ -129,7 +131,8 @@ func startEpisode(ctx context.Context, o torture.Options, e torture.Episode, out
 	cmd := exec.CommandContext(ctx, "nice", "-n", "-10", os.Args[0], "episode")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-	cmd.Args = append(cmd.Args, "--exe", o.Exe, "--dir", o.Dir, "--time", o.Time.String(), e.Fault, string(e.On))
+	cmd.Args = append(cmd.Args, "--exe", o.Exe, "--dir", o.Dir, "--shape", o.Shape.String())
+	cmd.Args = append(cmd.Args, "--time", o.Time.String(), e.Fault, string(e.On))
 	cmd.Stdout, cmd.Stderr = log, &problem
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(problem.String()))
@@ -147,7 +150,7 @@ func episodeCommand() *cli.Command {
 		Hidden:    true,
 		Usage:     `run one episode for the command "partial"`,
 		ArgsUsage: "FAULT ROLE",
-		Flags:     []cli.Flag{&cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
+		Flags:     []cli.Flag{shapeFlag(), &cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
 		Action:    runEpisode,
 	}
 }
@@ -156,7 +159,7 @@ func runEpisode(c *cli.Context) error {
 	if ran, err := torture.RunInNamespaces(); ran {
 		return exitLike(err)
 	}
-	o := torture.Options{Exe: c.String("exe"), Dir: c.String("dir"), Time: c.Duration("time"), Out: c.App.Writer}
+	o := torture.Options{Exe: c.String("exe"), Dir: c.String("dir"), Shape: shapeOf(c), Time: c.Duration("time"), Out: c.App.Writer}
 	outcome, err := torture.RunEpisode(c.Context, o, torture.Episode{Fault: c.Args().Get(0), On: torture.Role(c.Args().Get(1))})
 	if err != nil {
 		return err
@@ -170,7 +173,7 @@ func runEpisode(c *cli.Context) error {
 
 func printOutcomes(out io.Writer, outcomes []torture.Outcome) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "\nFAULT\tON\tHEALTHY MEMBERS ACCEPT NO MAIL FOR\tLONGEST WAIT FOR DELIVERY\tCHECK WARNS AFTER\tELECTIONS")
+	fmt.Fprintln(w, "\nFAULT\tON\tHEALTHY MEMBERS ACCEPT NO MAIL FOR\tTHEY REFUSE\tLONGEST WAIT FOR DELIVERY\tCHECK WARNS AFTER\tELECTIONS")
 	for _, o := range outcomes {
 		warned := "-"
 		if o.Warned {
@@ -180,7 +183,7 @@ func printOutcomes(out io.Writer, outcomes []torture.Outcome) {
 		if o.Outage == 0 {
 			outage = "under " + torture.PromptLimit.String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%.0fs\t%s\t%d\n", o.Fault, o.On, outage, o.Wait.Seconds(), warned, o.Elections)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%.0fs\t%s\t%d\n", o.Fault, o.On, outage, o.Refused, o.Wait.Seconds(), warned, o.Elections)
 	}
 	w.Flush()
 	for _, o := range outcomes {

@@ -25,6 +25,7 @@ after a power cut, any part of the data that was not flushed can be missing.
 This requires root, FUSE and loop devices. Without them, the test is skipped, and the exit code is 0.
 Exit code: 0 if every check passed, 1 if one failed. Then the data directories stay.`,
 		Flags: []cli.Flag{
+			shapeFlag(),
 			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the power cuts; default: a new one for each run"},
 			&cli.DurationFlag{
 				Name:  "time",
@@ -88,6 +89,7 @@ func runPowercut(c *cli.Context) error {
 	r, err := powercut.Run(c.Context, powercut.Options{
 		Exe:     exe,
 		Dir:     dir,
+		Shape:   shapeOf(c),
 		Seed:    seed,
 		Time:    c.Duration("time"),
 		Formats: formats,
@@ -98,9 +100,11 @@ func runPowercut(c *cli.Context) error {
 	}
 	fmt.Fprintf(c.App.Writer, "\nseed %d: %s, %s accepted, %s\n", seed, english.Plural(r.Cuts, "power cut", ""),
 		english.Plural(r.Accepted, "message", ""), english.Plural(r.Duplicates, "duplicate", ""))
+	fmt.Fprintln(c.App.Writer, r.Refusals)
 	if len(r.Violations) == 0 {
 		return os.RemoveAll(dir)
 	}
-	return fmt.Errorf("%s; data and logs are in %s. To repeat a similar run:\n  %s powercut --seed %d --time %s --fs %s",
-		english.Plural(len(r.Violations), "violation", ""), dir, os.Args[0], seed, c.Duration("time"), strings.Join(formats, ","))
+	return fmt.Errorf("%s; data and logs are in %s. To repeat a similar run:\n  %s powercut --shape %v --seed %d --time %s --fs %s",
+		english.Plural(len(r.Violations), "violation", ""), dir, os.Args[0],
+		shapeOf(c), seed, c.Duration("time"), strings.Join(formats, ","))
 }

@@ -27,6 +27,7 @@ func tortureCommand() *cli.Command {
 this happens in namespaces of their own. The output lists the faults that are left out.
 Exit code: 0 if every check passed, 1 if one failed. Then the output has the command that repeats the run, and the data directories stay.`,
 		Flags: []cli.Flag{
+			shapeFlag(),
 			&cli.Uint64Flag{Name: "seed", Usage: "`NUMBER` that determines the order of faults; default: a new one for each run"},
 			&cli.DurationFlag{
 				Name:  "time",
@@ -55,7 +56,8 @@ func runTorture(c *cli.Context) error {
 	if err := build.Mailraft(exe, slices.Concat(build.Clock, build.Disk)...); err != nil {
 		return err
 	}
-	r, err := torture.Run(c.Context, torture.Options{Exe: exe, Dir: dir, Seed: seed, Time: c.Duration("time"), Out: c.App.Writer})
+	o := torture.Options{Exe: exe, Dir: dir, Shape: shapeOf(c), Seed: seed, Time: c.Duration("time"), Out: c.App.Writer}
+	r, err := torture.Run(c.Context, o)
 	if err != nil {
 		return fmt.Errorf("%w; data and logs are in %s", err, dir)
 	}
@@ -66,8 +68,8 @@ func runTorture(c *cli.Context) error {
 		}
 		return nil
 	}
-	return fmt.Errorf("%s; data and logs are in %s. To repeat the run:\n  %s torture --seed %d --time %s",
-		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], seed, c.Duration("time"))
+	return fmt.Errorf("%s; data and logs are in %s. To repeat the run:\n  %s torture --shape %v --seed %d --time %s",
+		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], o.Shape, seed, o.Time)
 }
 
 // makeDir returns the absolute path of the flag "dir". Without the flag, it creates a temporary directory.
@@ -91,6 +93,7 @@ func exitLike(err error) error {
 func printTorture(out io.Writer, r torture.Result) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "\n%s, %s accepted\n", english.Plural(r.Steps, "step", ""), english.Plural(r.Accepted, "message", ""))
+	fmt.Fprintln(w, r.Refusals)
 	fmt.Fprintln(w, "\nFAULT\tTIMES")
 	for _, f := range slices.Sorted(maps.Keys(r.Faults)) {
 		fmt.Fprintf(w, "%s\t%d\n", f, r.Faults[f])

@@ -160,6 +160,41 @@ var outageControls = []control{
 		[]string{"TestEpisodes/image-of-a-drill/leader"}, "the image of a drill stops a working majority"},
 }
 
+// shapeControls has the rules for shards and the witness.
+var shapeControls = []control{
+	{build.Edit{File: "fsm/join.go", Old: "row.Shard, row.Witness = old.Shard, old.Witness", New: ""},
+		[]string{"TestScripts/witness", "TestScripts/shards"}, "the replacement of a member gets another role"},
+	{build.Edit{File: "fsm/queue/accept.go", Old: "e.Shard = t.Settings().Member(s.Primary).Shard", New: ""},
+		[]string{"TestScripts/shards"}, "members count as holders of the mail of another shard"},
+	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "e.Shard, e.ContentLost = old.Shard,", New: "e.ContentLost ="},
+		[]string{"TestScripts/shards"}, "a resubmitted message moves to a shard that does not have its content"},
+	{build.Edit{File: "fsm/tables/shard.go", Old: "return m.InShard(msg.Shard) && hasFetched", New: "return hasFetched"},
+		[]string{"TestScripts/shards", "TestSeeds"}, "a member takes over a message whose content it does not have"},
+	{build.Edit{File: "fsm/tables/shard.go", Old: "return max(size/2+1, min(2, len(s.Boundary.Voters)))", New: "return size/2 + 1"},
+		[]string{"TestScripts/witness"}, "a shard with one voter needs only one disk"},
+	{build.Edit{File: "fsm/queue/takeover.go", Old: "isAllowed && !mb.Witness &&", New: "isAllowed &&"},
+		[]string{"TestScripts/witness"}, "a witness takes over a message that it can never deliver"},
+	{build.Edit{File: "fsm/queue/holders.go", Old: "return !holder.Witness && (", New: "return ("},
+		[]string{"TestScripts/witness"}, "a witness gets a Primary Safety Net that it can never send again"},
+	{build.Edit{File: "cluster/leader/databases.go", Old: "s.Voter(m.ID) && !m.Witness", New: "s.Voter(m.ID)"},
+		[]string{"TestOnlyRunningMembersWithoutTheWitnessJudgeCopies"}, "a database of two servers never fails over"},
+	{build.Edit{File: "cluster/replica/close.go", Old: "u.markOverdue()", New: ""},
+		[]string{"TestStandInReplacesAPeerWhoseDiskHangs"}, "a shard of two refuses all mail while one of its disks hangs"},
+
+	// The simulation must notice a missing rule by what is on the disks.
+	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.keeps(c) {", New: "if false {"},
+		[]string{"TestSeeds"}, "each member fetches all mail"},
+	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.Suffice(takingPart) {", New: "if false {"},
+		[]string{"TestSeeds"}, "a stand-in stores mail although all members of the shard are well"},
+	{build.Edit{File: "cluster/repair/sweep.go", Old: "v.HasContent(c.ID); ok ||", New: "v.HasContent(c.ID); ok && !v.Settings().Member(r.Self).Witness ||"},
+		[]string{"TestStandInHasTheLastCopy"}, "a witness deletes the last copy of a message"},
+	{build.Edit{File: "cluster/leader/voters.go", Old: "mustLeave(m) && d.canLeave(m)", New: "mustLeave(m)"},
+		[]string{"TestMemberLeavesAfterTheRefill"}, "a member leaves while the Safety Net is on only one other disk"},
+	{build.Edit{File: "cluster/leader/voters.go", Old: "isTakenOver && d.canLeave(m)", New: "isTakenOver"},
+		[]string{"TestMemberLeavesAfterTheRefill"}, "a restart during its removal shuts out a member that has the only second copy"},
+}
+
+func TestShapeControls(t *testing.T)  { removeChecks(t, shapeControls) }
 func TestControls(t *testing.T)       { removeChecks(t, controls) }
 func TestOutageControls(t *testing.T) { removeChecks(t, outageControls) }
 
@@ -179,6 +214,9 @@ func removeChecks(t *testing.T, list []control) {
 				cmd := exec.Command("go", "-C", filepath.Join("../..", packageOfTest(c.edit.File, test)), "test",
 					"-vet=off", "-count=1", "-timeout=150s", "-overlay="+overlay, "-run=^"+test+"$")
 				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=3") // for TestEpisodes
+				if test == "TestSeeds" {
+					cmd.Env = append(cmd.Env, "SIM_SEEDS=2", "SIM_LENGTH=30s", "SIM_SHAPE=2x2+witness")
+				}
 				out, err := cmd.CombinedOutput()
 				if err == nil || !strings.Contains(string(out), "--- FAIL: "+test) && !strings.Contains(string(out), "panic:") {
 					t.Errorf("%s does not fail although %s: %v\n%.3000s", test, c.harm, err, out)
@@ -192,6 +230,9 @@ func removeChecks(t *testing.T, list []control) {
 var unusualPackages = map[string]string{
 	"TestPartialFaultsAreNoStop":          "./admin/status",
 	"TestEarlierSuccessDoesNotHideAFault": "./member/queue",
+	"TestSeeds":                           "./lab/simulation",
+	"TestStandInHasTheLastCopy":           "./lab/simulation",
+	"TestMemberLeavesAfterTheRefill":      "./lab/simulation",
 	"TestLostQuorumLeavesAnEvent":         "./admin",
 }
 

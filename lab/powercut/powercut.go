@@ -10,15 +10,17 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
+	"mailraft/lab/refusals"
+	"mailraft/lab/shape"
 )
 
 const (
-	members      = 3
 	recoveryTime = time.Minute      // until all members accept mail after a power cut
 	deliveryTime = 90 * time.Second // until all mail is delivered after the last one
 )
@@ -27,6 +29,7 @@ const (
 type Options struct {
 	Exe     string // a mailraft binary with build.ShortLog
 	Dir     string // absolute path for all data of the run
+	Shape   shape.Shape
 	Seed    uint64
 	Time    time.Duration // how long power is cut; recovery and checks take longer
 	Formats []string      // file systems of the members, used in turn
@@ -37,6 +40,7 @@ type Options struct {
 type Result struct {
 	Cuts       int // number of disks that lost power, including repeated cuts
 	Accepted   int
+	Refusals   refusals.Count
 	Duplicates int
 	Violations []string
 }
@@ -114,16 +118,18 @@ func (r *run) setUp() (err error) {
 	if r.images, err = serveImages(dir); err != nil {
 		return err
 	}
-	for i := range members {
-		format := r.Formats[(int(r.Seed%members)+i)%len(r.Formats)]
-		v, err := newVolume(r.images, filepath.Join(r.Dir, fmt.Sprintf("m%d", i+1)), format)
+	for i := range r.Shape.Hosts() {
+		format := r.Formats[(int(r.Seed%2)+i)%len(r.Formats)]
+		v, err := newVolume(r.images, filepath.Join(r.Dir, r.Shape.Name(i)), format)
 		if err != nil {
 			return err
 		}
 		r.volumes = append(r.volumes, v)
-		r.log("m%d has its data on %s", i+1, format)
+		r.log("%s has its data on %s", v.name, format)
 	}
-	r.b, err = loopback.Start(r.ctx, loopback.Options{Exe: r.Exe, Dir: r.Dir, Members: members, Domain: "example.test", Edit: editConfig})
+	o := r.Shape.Options(r.Exe, r.Dir)
+	o.Edit = editConfig
+	r.b, err = loopback.Start(r.ctx, o)
 	if err != nil {
 		return err
 	}
@@ -146,6 +152,7 @@ func (r *run) cutUnderLoad() error {
 	sizes := []int{300, 3000, 40_000, 300_000}
 	s := &ledger.Sender{
 		Ledger:    r.ledger,
+		Targets:   r.Shape.Servers(r.b),
 		From:      "sender@example.org",
 		Sessions:  4,
 		Every:     20 * time.Millisecond,
@@ -154,27 +161,24 @@ func (r *run) cutUnderLoad() error {
 		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) },
 		Size:      func(n int) int { return sizes[n%len(sizes)] },
 	}
-	for _, m := range r.b.Members {
-		s.Targets = append(s.Targets, m.SMTP)
-	}
-	ended := make(chan struct{}, 2)
-	go func() { s.Run(load); ended <- struct{}{} }()
-	go func() { r.writeBack(load); ended <- struct{}{} }()
+	var running sync.WaitGroup
+	running.Go(func() { s.Run(load) })
+	running.Go(func() { r.report.Refusals = refusals.NewClient(r.ledger, s.Targets).Run(load) })
+	running.Go(func() { r.writeBack(load) })
 	var err error
 	for end := time.Now().Add(r.Time); err == nil && time.Now().Before(end) && len(r.report.Violations) == 0 && r.ctx.Err() == nil; {
 		r.pause(300*time.Millisecond, 5*time.Second)
 		err = r.cutAndRecover()
 	}
 	stop()
-	<-ended
-	<-ended
+	running.Wait()
 	return err
 }
 
 func (r *run) writeBack(ctx context.Context) {
 	rng := rand.New(rand.NewPCG(r.Seed, 2))
 	for ctx.Err() == nil {
-		_ = r.volumes[rng.IntN(members)].writeBack(rng) // fails while the power is off
+		_ = r.volumes[rng.IntN(len(r.volumes))].writeBack(rng) // fails while the power is off
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -186,13 +190,16 @@ func (r *run) pause(least, most time.Duration) {
 	}
 }
 
-// choices lists the members that lose power together.
-var choices = [][]int{{0}, {1}, {2}, {0, 1}, {1, 2}, {0, 2}, {0, 1, 2}, {0, 1, 2}}
+// chooseMembers draws the members that lose power together. Each number of members is equally likely.
+func (r *run) chooseMembers() []int {
+	hosts := r.Shape.Hosts()
+	return r.rng.Perm(hosts)[:1+r.rng.IntN(hosts)]
+}
 
 // cutAndRecover cuts the power of some members, and often again while they start. Then it waits
 // until all members accept mail.
 func (r *run) cutAndRecover() error {
-	who := choices[r.rng.IntN(len(choices))]
+	who := r.chooseMembers()
 	for range 1 + r.rng.IntN(4) {
 		if err := r.cutPower(who); err != nil || len(r.report.Violations) > 0 {
 			return err

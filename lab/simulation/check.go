@@ -48,7 +48,7 @@ func (w *world) watchLeases() map[mail.MemberID]bool {
 			defer v.Close()
 			if at := v.Tables.Applied().Index; at >= newest {
 				newest = at
-				for m := range v.Members() {
+				for _, m := range v.Settings().Members {
 					is[m.ID] = !m.Up
 				}
 			}
@@ -81,9 +81,10 @@ func (w *world) watchTime() {
 	})
 }
 
-// compare regularly compares the state hashes of all members.
+// compare regularly compares the state hashes of all members, and the state with the disks.
 func (w *world) compare(stop <-chan struct{}) {
 	for !sleep(stop, 5*time.Second) {
+		w.checkPlaces()
 		if a, err := w.propose(command.KindMark, command.Mark{}); err == nil {
 			sleep(stop, 2*time.Second)
 			w.compareAt(a.Index)
@@ -144,12 +145,15 @@ func (w *world) check() {
 		return
 	}
 	w.forEachProcess(w.checkMessages)
+	w.checkPlaces()
+	w.checkTwoCopies(nil)
 	w.linearizable()
+	w.checkCalm()
 	w.checkExpiry()
 }
 
 // idle reports whether no delivery is due, no report to a sender is pending, and
-// every member runs and has all content.
+// every member runs and has all content that it must keep.
 func (w *world) idle() bool {
 	idle := true
 	var at []uint64
@@ -165,12 +169,12 @@ func (w *world) idle() bool {
 					idle = false
 				}
 			}
-			if _, ok := p.engine.Content().Stat(m.Content.ID); !ok {
+			if p.lacks(m) {
 				idle = false // still being copied
 			}
 		}
 	})
-	return idle && len(at) == len(w.machines)
+	return idle && len(at) == w.Shape.Hosts()
 }
 
 // checkStates checks that all members reach the same state.
@@ -187,13 +191,13 @@ func (w *world) checkStates() bool {
 				reached++
 			}
 		})
-		return reached == len(w.machines)
+		return reached == w.Shape.Hosts()
 	}
 	if err := w.waitFor("all members apply the last entry", settleTime, all); err != nil {
 		w.violate("after healing: %v", err)
 		return false
 	}
-	if n := w.compareAt(a.Index); n < len(w.machines) {
+	if n := w.compareAt(a.Index); n < w.Shape.Hosts() {
 		w.violate("after healing: only %d members have a hash of their state", n)
 	}
 	return true
@@ -208,6 +212,7 @@ func (w *world) checkMessages(p *process) {
 	hold := v.Params().SafetyNetHoldTime
 	subs := w.ledger.all()
 	rows := map[string]*tables.Message{}
+	countsDuplicates := p.machine == w.members()[0] // so that each is counted once
 	for m := range v.Messages(mail.ID{}) {
 		if !m.Origin.IsZero() {
 			w.checkContent(p, m, m.Content.Sum)
@@ -225,7 +230,7 @@ func (w *world) checkMessages(p *process) {
 		case s.outcome == refused && w.jumped():
 			// The member retried the submission after the boundary had forgotten the first
 			// answer, because an hour of state machine time passed at once.
-			if p.machine.i == 0 {
+			if countsDuplicates {
 				w.count.countDuplicate("the client got 451 after a clock jump")
 			}
 		case s.outcome == refused:
@@ -241,7 +246,7 @@ func (w *world) checkMessages(p *process) {
 				p.machine.name, field, s.id)
 		}
 	}
-	if p.machine.i == 0 {
+	if countsDuplicates {
 		w.countRepeated(subs, rows)
 	}
 }
@@ -284,6 +289,9 @@ func (w *world) countRepeated(subs map[string]submission, rows map[string]*table
 }
 
 func (w *world) checkContent(p *process, m *tables.Message, want uint64) {
+	if !p.mustKeep(m) {
+		return
+	}
 	r, err := p.engine.Content().Open(m.Content.ID)
 	if err != nil {
 		w.violate("%s lacks the content of %s: %v", p.machine.name, m.ID, err)

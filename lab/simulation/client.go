@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
 	"github.com/cespare/xxhash/v2"
@@ -29,6 +30,7 @@ type submission struct {
 	outcome outcome
 	id      mail.ID // acked
 	content mail.ContentID
+	shard   tables.Shard // of the member that was asked
 }
 
 // outcome is the result of a submission as its client knows it.
@@ -63,11 +65,21 @@ func (l *ledger) recent(rng *rand.Rand) (submission, bool) {
 	return *l.last[len(l.last)-1-rng.IntN(n)], true
 }
 
-// recordContent records the content ID under which the members know a submission.
-func (l *ledger) recordContent(s *submission, id mail.ContentID) {
+// recordContent records the content ID under which the members know a submission, and the shard that stores it.
+func (l *ledger) recordContent(s *submission, id mail.ContentID, shard tables.Shard) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s.content = id
+	s.content, s.shard = id, shard
+}
+
+func (l *ledger) shardOf(field string) (tables.Shard, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s, ok := l.subs[field]
+	if !ok {
+		return 0, false
+	}
+	return s.shard, true
 }
 
 func (l *ledger) recordOutcome(s *submission, what outcome, id mail.ID) {
@@ -106,7 +118,8 @@ func (w *world) client(n int, stop <-chan struct{}) {
 		chacha.Read(body)
 		message, rcpts := n*1_000_000+seq, recipients(rng)
 		for attempt := 1; ; attempt++ {
-			m := w.machines[rng.IntN(len(w.machines))]
+			members := w.mailMembers()
+			m := members[rng.IntN(len(members))]
 			s := &submission{
 				message: message,
 				field:   fmt.Sprintf("<%d.%d@simulation>", message, attempt),
@@ -170,10 +183,11 @@ func (w *world) submit(m *machine, s *submission, body []byte) bool {
 	}
 	defer p.leave()
 	if p.engine.Queue().Ready() != nil {
+		w.count.refused.Add(1)
 		return false
 	}
 	w.ledger.add(s)
-	call := w.history.now()
+	call, disksGone := w.history.now(), w.disksGone.Load()
 	defer func() { w.submitted(call, p, s) }()
 	id, err := p.enqueue(s, body)
 	var r *mail.Reply
@@ -181,12 +195,33 @@ func (w *world) submit(m *machine, s *submission, body []byte) bool {
 	case err == nil && !p.dead() && w.net.travel(m.i, w.outside()) && !w.chance(300):
 		w.ledger.recordOutcome(s, acked, id)
 		w.count.acked.Add(1)
+		w.checkPromise(s, disksGone)
 		return true
 	case !p.dead() && errors.As(err, &r) && r.Code != 421:
 		w.ledger.recordOutcome(s, refused, id)
 		w.count.refused.Add(1)
 	}
 	return false
+}
+
+// sendOnce submits a short message whose last line is its Message-ID, and does not retry.
+func (m *machine) sendOnce(s *submission) error {
+	p := m.process()
+	if p == nil || !p.enter() {
+		return errRefused
+	}
+	defer p.leave()
+	if err := p.engine.Queue().Ready(); err != nil {
+		return err
+	}
+	body := []byte("Subject: once\r\n\r\n" + s.field + "\r\n")
+	s.sum = xxhash.Sum64(body)
+	m.world.ledger.add(s)
+	id, err := p.enqueue(s, body)
+	if err == nil {
+		m.world.ledger.recordOutcome(s, acked, id)
+	}
+	return err
 }
 
 // enqueue submits a message to the queue as an smtpd session does.
@@ -196,7 +231,7 @@ func (p *process) enqueue(s *submission, body []byte) (mail.ID, error) {
 		return mail.ID{}, err
 	}
 	if u, ok := u.(interface{ Submission() mail.ContentID }); ok {
-		p.machine.world.ledger.recordContent(s, u.Submission())
+		p.machine.world.ledger.recordContent(s, u.Submission(), p.role.shard)
 	}
 	for piece := 64 << 10; len(body) > 0; body = body[min(piece, len(body)):] {
 		if _, err := u.Write(body[:min(piece, len(body))]); err != nil {

@@ -8,6 +8,9 @@
 // and SMTP clients. The clients and the mailbox server record every operation,
 // and the checks compare these records with the state of the members.
 //
+// The boundary has one of the shapes of package shape. shapes.go has the checks
+// that each message is on the disks where it belongs, and on no others.
+//
 // Run injects a storm of short faults, and asks whether mail is lost. RunEpisode
 // keeps one fault in place, and asks whether mail flows meanwhile. Neither runs
 // the status, which needs a whole member.Member with real ports and files.

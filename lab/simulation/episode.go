@@ -13,7 +13,7 @@ import (
 // Episode names a fault, and the member that gets it.
 type Episode struct {
 	Fault    string
-	OnLeader bool // otherwise on a follower that the seed chooses
+	OnLeader bool // otherwise on a follower that the seed chooses, which may be the witness
 }
 
 // String returns a name that can be part of the name of a test.
@@ -37,7 +37,8 @@ func Episodes() (all []Episode) {
 
 // EpisodeResult reports how long mail has waited in an episode, and the promises that were broken.
 type EpisodeResult struct {
-	Accepting  time.Duration // from the fault until all members but one accepted each message promptly again
+	Accepting  time.Duration // from the fault until the healthy members accepted each message promptly again
+	Refused    int           // messages that the healthy members did not accept at the only attempt
 	Delivering time.Duration // the longest time from the 250 of a message until the mailbox server had it
 	Queued     time.Duration // that time for a deferred message that the member had in its queue when it got the fault
 	Violations []string
@@ -47,6 +48,7 @@ type EpisodeResult struct {
 type scene struct {
 	*world
 	victim *machine
+	failed []*machine    // members that may refuse mail; if it is empty, any one member may
 	over   chan struct{} // closed when the fault is repaired
 	image  image         // see images.go
 }
@@ -70,6 +72,9 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 		return err
 	}
 	s.victim = s.choose(e.OnLeader)
+	for fault.needsMail && s.victim.role.isWitness {
+		s.victim = s.choose(e.OnLeader)
+	}
 	if fault.prepare != nil {
 		if err := fault.prepare(s); err != nil {
 			return fmt.Errorf("prepare the fault: %w", err)
@@ -77,9 +82,11 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 	}
 	clients := s.startTraffic()
 	time.Sleep(s.between(3*time.Second, 8*time.Second))
-	queued, err := clients.queueLetter(s.victim)
-	if err != nil {
-		s.violate("%s refuses mail before the fault: %v", s.victim.name, err)
+	var queued []*letter
+	if s.victim.role.isWitness {
+		s.failed = []*machine{s.victim}
+	} else {
+		queued = append(queued, clients.queueLetter(s.victim))
 	}
 
 	s.event("%s: %s", e, s.victim.name)
@@ -87,15 +94,28 @@ func (s *scene) play(e Episode, r *EpisodeResult) error {
 	fault.begin(s)
 	time.Sleep(s.Length)
 	clients.stop()
-	r.Accepting = clients.checkAccepting(began)
+	healthy := clients.findHealthy(s.failed, began)
+	r.Accepting = clients.checkAccepting(healthy, began)
+	refused := clients.findRefused(healthy)
+	r.Refused = len(refused)
+	if len(refused) > 0 && !e.OnLeader && !fault.mayRefuse {
+		s.violate("healthy members refuse %d messages without an election; %s got: %v", len(refused), refused[0].field, refused[0].err)
+	}
 	r.Delivering = clients.checkDelivering(slices.Concat(clients.byMember...)...)
-	r.Queued = clients.checkDelivering(queued)
+	r.Queued = clients.checkDelivering(queued...)
+	if fault.check != nil {
+		fault.check(s)
+	}
 
 	s.event("the fault is repaired")
 	close(s.over)
 	s.removeIntruder()
 	s.heal()
-	return s.waitFor("after the repair, all members vote and accept mail", settleTime, s.isWhole)
+	if err := s.waitFor("after the repair, all members vote and accept mail", settleTime, s.isWhole); err != nil {
+		return err
+	}
+	s.checkPlaces()
+	return nil
 }
 
 // choose returns the leader, or a random follower.

@@ -59,7 +59,8 @@ func (f *faults) run() {
 }
 
 func (f *faults) begin(x fault, length time.Duration) {
-	m := f.machines[f.rng.IntN(len(f.machines))]
+	members := f.members()
+	m := members[f.rng.IntN(len(members))]
 	f.event("%s: %s for %v", x.name, m.name, length)
 	f.count.countFault(x.name)
 	f.tasks.Go(func() { x.do(f, m, length) })
@@ -244,7 +245,7 @@ func (f *faults) setAllClocks(chosen *machine, length time.Duration) {
 }
 
 // noteClocks records how far the clocks of a majority were ever ahead. State machine
-// time may be that far ahead, but not further.
+// time may be that far ahead, but not further. During a removal, the majority is that of one voter fewer.
 func (w *world) noteClocks() {
 	for _, at := range w.machines {
 		n := 0
@@ -254,7 +255,7 @@ func (w *world) noteClocks() {
 			}
 		}
 		w.mu.Lock()
-		if n > len(w.machines)/2 {
+		if n > (w.Shape.Hosts()-1)/2 {
 			w.ahead = max(w.ahead, at.clock.off())
 		}
 		w.mu.Unlock()

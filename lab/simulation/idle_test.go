@@ -4,11 +4,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/lab/shape"
 )
 
 // inIdleWorld runs a test with three members that have had nothing to do for half a minute.
 func inIdleWorld(t *testing.T, test func(t *testing.T, w *world)) {
-	o := Options{Seed: 3, Members: 3, Span: 30 * time.Second, Dir: t.TempDir()} // with this seed, logs are not truncated
+	o := Options{Seed: 3, Shape: shape.Three, Span: 30 * time.Second, Dir: t.TempDir()} // with this seed, logs are not truncated
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(o)
 		defer func() {

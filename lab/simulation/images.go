@@ -87,7 +87,7 @@ func (s *scene) runDrill() error {
 // recoverInEarnest recovers the boundary itself, and replaces the other members. The image is the disk of one of
 // these, which was not lost after all.
 func (s *scene) recoverInEarnest() error {
-	survivor := s.machines[s.number(len(s.machines))]
+	survivor := s.machines[s.number(s.Shape.Members())] // not the witness, which has no mail
 	s.victim = s.machines[(survivor.i+1)%len(s.machines)]
 	for _, m := range s.machines {
 		m.kill()
@@ -148,6 +148,7 @@ func (w *world) replaceLost(survivor *machine) error {
 func (s *scene) startIntruder() {
 	m := &machine{world: s.world, i: s.outside() + 1, name: "intruder", clock: &clock{start: time.Now().Add(-time.Hour), rate: 1}}
 	m.insert(s.image)
+	m.role = s.victim.role
 	if s.chance(2) {
 		m.name = s.victim.name
 		s.victim.kill()

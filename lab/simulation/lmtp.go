@@ -74,6 +74,7 @@ func (p *process) newTransport() deliver.Transport {
 
 func (p *process) dialMailbox(ctx context.Context, _, _ string) (net.Conn, error) {
 	w := p.machine.world
+	p.checkNoWitness()
 	if err := w.net.reach(ctx, p.machine.i, w.outside()); err != nil {
 		return nil, err
 	}

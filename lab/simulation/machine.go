@@ -27,6 +27,7 @@ type machine struct {
 
 	mu       sync.Mutex
 	id       mail.MemberID // member to which the disk belongs
+	role     role
 	disk     *disk
 	starts   uint64
 	running  *process // nil if the member is stopped
@@ -67,6 +68,7 @@ func (c *clock) set(wrong time.Duration) {
 type process struct {
 	machine  *machine
 	id       mail.MemberID
+	role     role
 	disk     *disk
 	ctx      context.Context // canceled when the process ends
 	cancel   context.CancelFunc
@@ -126,8 +128,9 @@ func (m *machine) process() *process {
 
 // config returns the configuration of the member.
 func (m *machine) config() (config.Config, error) {
-	c := config.Config{Name: m.name, Site: fmt.Sprint("site", m.i%2), Hostname: m.name + ".example.test", Dir: "/data"}
+	c := config.Config{Name: m.name, Site: m.currentRole().site, Hostname: m.name + ".example.test", Dir: "/data"}
 	c.Cluster.Listen, c.Disk.SpaceMin = "127.0.0.1:1", "1MiB"
+	c.Content.RefillRate = m.world.refillRate
 	if m.world.shortLogs {
 		c.Log.EntriesMax, c.Log.SnapshotEntries, c.Log.SnapshotEvery = 60, 60, time.Second
 	}
@@ -146,7 +149,7 @@ func (m *machine) start() error {
 	m.mu.Lock()
 	m.starts++
 	m.excused = false
-	p := &process{machine: m, id: m.id, disk: m.disk, contents: newListener()}
+	p := &process{machine: m, id: m.id, role: m.role, disk: m.disk, contents: newListener()}
 	id := &datadir.Identity{ID: m.id, Name: m.name, Addr: m.name, Starts: m.starts}
 	m.mu.Unlock()
 	p.ctx, p.cancel = context.WithCancel(context.Background())

@@ -112,6 +112,7 @@ func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Rec
 func (p *process) Probe(ctx context.Context, _ string) error {
 	w := p.machine.world
 	p.sleep(ctx, w.deliveryDelay()/4)
+	p.checkNoWitness()
 	if p.dead() || !w.net.travel(p.machine.i, w.outside()) || !w.net.travel(w.outside(), p.machine.i) {
 		return errors.New("no answer")
 	}
@@ -195,6 +196,7 @@ type referee struct{ w *world }
 
 // checkPending checks that all recipients are still pending in the member's own state.
 func (r referee) checkPending(p *process, a *deliver.Attempt) {
+	p.checkNoWitness()
 	v := p.engine.State().View()
 	defer v.Close()
 	m, ok := v.Message(a.ID)

@@ -7,13 +7,12 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
 // operator changes the membership, one member at a time: a member loses its disk
 // and is replaced, is drained, or is removed and joins again later. Each change
-// starts when all members are up and have all data, because the loss of a second
+// starts when all members are up and have all their data, because the loss of a second
 // disk before that may lose mail. Other faults can happen during the change.
 type operator struct {
 	*world
@@ -27,13 +26,15 @@ var memberChanges = []string{"disk lost", "removal", "drain"}
 // run starts changes until stop is closed. Use finish to wait for the last one.
 func (o *operator) run(stop <-chan struct{}) {
 	for !sleep(stop, time.Duration(1+o.rng.IntN(8))*time.Second) {
-		m := o.machines[o.rng.IntN(len(o.machines))]
+		members := o.members()
+		m := members[o.rng.IntN(len(members))]
 		change := o.rng.IntN(5)
 		for !o.isComplete() {
 			if sleep(stop, 200*time.Millisecond) {
 				return
 			}
 		}
+		o.checkTwoCopies(nil)
 		switch change {
 		case 0, 1:
 			o.loseDisk(m)
@@ -63,8 +64,8 @@ func (o *operator) finish() {
 	<-done
 }
 
-// isComplete reports whether all members are up and vote, and have all entries and content
-// that any of them had a moment ago.
+// isComplete reports whether all members are up and vote, and have all entries that any of them had a moment ago,
+// and the content that they must keep.
 func (o *operator) isComplete() bool {
 	var furthest uint64
 	o.forEachProcess(func(p *process) {
@@ -75,7 +76,7 @@ func (o *operator) isComplete() bool {
 	o.forEachProcess(func(p *process) {
 		v := p.engine.State().View()
 		defer v.Close()
-		if p.engine.Queue().Ready() != nil || v.Tables.Applied().Index < furthest {
+		if !p.isReady() || v.Tables.Applied().Index < furthest {
 			return
 		}
 		b, _ := v.Boundary()
@@ -86,17 +87,17 @@ func (o *operator) isComplete() bool {
 			}
 			n++
 		}
-		if n != len(o.machines) || len(b.Voters) != n {
+		if n != o.Shape.Hosts() || len(b.Voters) != n {
 			return
 		}
 		for m := range v.Messages(mail.ID{}) {
-			if _, ok := p.engine.Content().Stat(m.Content.ID); !ok {
+			if p.lacks(m) {
 				return
 			}
 		}
 		running++
 	})
-	return running == len(o.machines)
+	return running == o.Shape.Hosts()
 }
 
 // retry retries a change every second until it succeeds.
@@ -116,6 +117,7 @@ func (o *operator) retry(name string, do func() error) {
 
 // loseDisk destroys the disk of a member and replaces the member.
 func (o *operator) loseDisk(m *machine) {
+	o.disksGone.Add(1)
 	m.setAway(true)
 	p := m.process()
 	if p == nil || !p.crash() {
@@ -136,19 +138,10 @@ func (o *operator) join(m *machine, replaced string) {
 	m.id, m.disk, m.starts = mail.MemberID(o.lastID.Load()), newDisk(seed), 0
 	m.mu.Unlock()
 	time.Sleep(pause)
-	token := [32]byte{2, byte(o.lastID.Load())}
-	o.retry("token for "+m.name, func() error {
-		_, err := o.propose(command.KindToken, command.TokenAdd{
-			Hash:    token,
-			Role:    tables.RoleMember,
-			Until:   mail.At(time.Now().Add(1000 * days)),
-			Uses:    1,
-			Replace: replaced,
-		})
-		return err
-	})
+	token := m.newToken(replaced)
+	o.retry("token for "+m.name, o.step(command.KindToken, token))
 	o.retry("joining of "+m.name, func() error {
-		_, err := o.propose(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token})
+		_, err := o.propose(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token.Hash})
 		return err
 	})
 	o.event("%s joins as %v", m.name, m.row().ID)
@@ -156,11 +149,16 @@ func (o *operator) join(m *machine, replaced string) {
 	o.restart(m)
 }
 
-// remove removes a member from the boundary, and lets its machine join again.
+// remove removes a member from the boundary, and lets its machine join again. In a shard of two, the spare machine
+// joins first instead, because the mail would otherwise stay on one disk.
 func (o *operator) remove(m *machine) {
-	id := m.row().ID
+	id, role := m.row().ID, m.currentRole()
 	o.event("%s (%v) is removed", m.name, id)
 	o.count.countFault("removal")
+	usesSpare := o.Shape.Size == 2 && !role.isWitness
+	if usesSpare {
+		o.addSpare(role)
+	}
 	err := errors.New("not requested yet")
 	o.retry("removal of "+m.name, func() error {
 		if o.isFormer(id) {
@@ -171,11 +169,30 @@ func (o *operator) remove(m *machine) {
 		}
 		return errors.Join(err, errors.New("it is still a member"))
 	})
+	o.checkTwoCopies(m)
+	o.disksGone.Add(1)
 	m.setAway(true)
-	if p := m.process(); p != nil {
-		p.crash()
+	m.kill()
+	if usesSpare {
+		o.spare.Store(m)
+	} else {
+		o.join(m, "")
 	}
+}
+
+// addSpare lets the spare machine join, and waits until it votes. It may still lack the delivered mail then.
+func (o *operator) addSpare(r role) {
+	m := o.spare.Swap(nil)
+	m.mu.Lock()
+	m.role = r
+	m.mu.Unlock()
 	o.join(m, "")
+	o.retry("vote of "+m.name, func() error {
+		if p := m.process(); p != nil && p.engine.State().Settings().Voter(p.id) {
+			return nil
+		}
+		return errors.New("it is no voter")
+	})
 }
 
 func (o *operator) isFormer(id mail.MemberID) (was bool) {
@@ -195,22 +212,27 @@ func (o *operator) drain(m *machine, stop <-chan struct{}) {
 	o.event("%s is drained", m.name)
 	o.count.countFault("drain")
 	o.retry("draining of "+m.name, func() error { _, err := o.propose(command.KindDrain, command.Drain{Member: id}); return err })
-	drained := func() (is bool) {
-		o.forEachProcess(func(p *process) {
-			v := p.engine.State().View()
-			defer v.Close()
-			row, _ := v.Member(id)
-			is = is || row.Drained != 0
-		})
-		return is
+	for end := time.Now().Add(time.Minute); !o.isDrained(id) && time.Now().Before(end) && !sleep(stop, time.Second); {
 	}
-	for end := time.Now().Add(time.Minute); !drained() && time.Now().Before(end) && !sleep(stop, time.Second); {
-	}
-	o.event("%s is drained: %v", m.name, drained())
+	o.event("%s is drained: %v", m.name, o.isDrained(id))
 	o.retry("end of draining "+m.name, func() error {
 		_, err := o.propose(command.KindDrain, command.Drain{Member: id, Stop: true})
 		return err
 	})
+}
+
+func (w *world) isDrained(id mail.MemberID) (is bool) {
+	w.forEachProcess(func(p *process) {
+		row := p.engine.State().Settings().Member(id)
+		is = is || row != nil && row.Drained != 0
+	})
+	return is
+}
+
+func (m *machine) isAway() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.away
 }
 
 func (m *machine) setAway(is bool) {

@@ -1,15 +1,23 @@
 package simulation
 
-import "time"
+import (
+	"slices"
+	"time"
+
+	"mailraft/fsm/command"
+)
 
 // A member that is half alive is harder to notice than a dead one, because it still sends heartbeats. This file
 // has these faults for episodes. Each lasts until the episode repairs it.
 
 // lastingFault is the fault of an episode.
 type lastingFault struct {
-	prepare func(*scene) error // before mail is sent; may be nil
-	begin   func(*scene)
-	hitsAll bool // it makes no difference which member is chosen
+	prepare   func(*scene) error // before mail is sent; may be nil
+	begin     func(*scene)
+	check     func(*scene) // before the repair; may be nil
+	hitsAll   bool         // it makes no difference which member is chosen
+	needsMail bool         // it makes no sense on a witness
+	mayRefuse bool         // healthy members may refuse mail for a while even if the victim is a follower
 }
 
 var lastingFaults = map[string]lastingFault{
@@ -20,14 +28,16 @@ var lastingFaults = map[string]lastingFault{
 	"slow-disk":        {begin: func(s *scene) { s.breakDisk(diskSlow) }},
 	"frozen-disk":      {begin: func(s *scene) { s.breakDisk(diskFrozen) }},
 	"frozen-content":   {begin: func(s *scene) { s.breakDisk(diskContentFrozen) }},
-	"mailbox-drops":    {begin: func(s *scene) { s.net.setRule(drop, s.victim.i, s.outside()) }},
-	"mailbox-refuses":  {begin: func(s *scene) { s.net.setRule(refuse, s.victim.i, s.outside()) }},
+	"mailbox-drops":    {begin: func(s *scene) { s.net.setRule(drop, s.victim.i, s.outside()) }, needsMail: true},
+	"mailbox-refuses":  {begin: func(s *scene) { s.net.setRule(refuse, s.victim.i, s.outside()) }, needsMail: true},
+	"site-fails":       {begin: (*scene).failSite},
+	"drain":            {begin: (*scene).drainVictim, check: (*scene).checkDrained},
 	"restart-loop":     {begin: (*scene).killAgainAndAgain},
 	"clock-jumps":      {begin: func(s *scene) { s.jumpClocks(s.victim) }},
 	"all-clocks-jump":  {begin: func(s *scene) { s.jumpClocks(s.machines...) }, hitsAll: true},
-	"old-image":        {prepare: (*scene).takeImage, begin: (*scene).startIntruder},
-	"image-of-a-fork":  {prepare: (*scene).runFork, begin: (*scene).startIntruder},
-	"image-of-a-drill": {prepare: (*scene).runDrill, begin: (*scene).startIntruder},
+	"old-image":        {prepare: (*scene).takeImage, begin: (*scene).startIntruder, mayRefuse: true},
+	"image-of-a-fork":  {prepare: (*scene).runFork, begin: (*scene).startIntruder, mayRefuse: true},
+	"image-of-a-drill": {prepare: (*scene).runDrill, begin: (*scene).startIntruder, mayRefuse: true, needsMail: true},
 	"lost-member":      {prepare: (*scene).recoverInEarnest, begin: (*scene).startIntruder, hitsAll: true},
 }
 
@@ -52,6 +62,41 @@ func (s *scene) cutOneLink() {
 		other = s.choose(false)
 	}
 	s.net.cut(true, [2]int{s.victim.i, other.i})
+}
+
+// failSite cuts the power of the victim's site, so that its connections hang. If the site has half of the votes or
+// more, only the victim fails.
+func (s *scene) failSite() {
+	s.failed = slices.DeleteFunc(s.members(), func(m *machine) bool { return m.role.site != s.victim.role.site })
+	if 2*len(s.failed) >= s.Shape.Hosts() {
+		s.failed = []*machine{s.victim}
+	}
+	if leader := s.choose(true); leader != s.victim { // a fault of a follower must not need an election
+		s.failed = slices.DeleteFunc(s.failed, func(m *machine) bool { return m == leader })
+	}
+	for _, m := range s.failed {
+		for _, other := range s.machines {
+			s.net.cut(true, [2]int{m.i, other.i}, [2]int{other.i, m.i})
+		}
+		m.kill()
+	}
+}
+
+// drainVictim drains the victim until the fault is repaired.
+func (s *scene) drainVictim() {
+	id := s.victim.row().ID
+	s.failed = []*machine{s.victim}
+	s.ops.retry("drain", s.step(command.KindDrain, command.Drain{Member: id}))
+	s.tasks.Go(func() {
+		<-s.over
+		s.ops.retry("end of the drain", s.step(command.KindDrain, command.Drain{Member: id, Stop: true}))
+	})
+}
+
+func (s *scene) checkDrained() {
+	if !s.isDrained(s.victim.row().ID) {
+		s.violate("the drain of %s does not end", s.victim.name)
+	}
 }
 
 func (s *scene) breakDisk(t diskFault) {

@@ -67,6 +67,7 @@ func (c *counts) classifyDuplicate(first delivery, second *process) {
 type Result struct {
 	Virtual    time.Duration
 	Acked      int64
+	Refused    int64 // attempts that a running member has refused
 	Delivered  int64
 	Crashes    int64
 	Stops      int64
@@ -96,8 +97,8 @@ func (r Result) String() string {
 			done = append(done, fmt.Sprintf("%d × %s", n, change))
 		}
 	}
-	return fmt.Sprintf("%v virtual, %d acknowledged, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d notices, %d marks, %d reads; duplicates: %s",
-		r.Virtual.Round(time.Second), r.Acked, r.Delivered, faults, strings.Join(done, ", "),
+	return fmt.Sprintf("%v virtual, %d acknowledged, %d refused, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d notices, %d marks, %d reads; duplicates: %s",
+		r.Virtual.Round(time.Second), r.Acked, r.Refused, r.Delivered, faults, strings.Join(done, ", "),
 		r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Notices, r.Marks, r.Reads, strings.Join(duplicates, ", "))
 }
 
@@ -124,6 +125,7 @@ func Run(o Options) Result {
 	return Result{
 		Virtual:    time.Since(w.began),
 		Acked:      c.acked.Load(),
+		Refused:    c.refused.Load(),
 		Delivered:  c.delivered.Load(),
 		Crashes:    c.crashes.Load(),
 		Stops:      c.stops.Load(),

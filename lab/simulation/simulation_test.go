@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/lab/shape"
+
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -38,12 +40,12 @@ func check(t *testing.T, o Options) {
 	t.Helper()
 	began := time.Now()
 	r := simulate(t, o)
-	t.Logf("seed %d, %d members: %v (%.1fs)", o.Seed, o.Members, r, time.Since(began).Seconds())
+	t.Logf("seed %d, shape %v: %v (%.1fs)", o.Seed, o.Shape, r, time.Since(began).Seconds())
 	for _, v := range r.Violations {
 		t.Error(v)
 	}
 	if len(r.Violations) > 0 {
-		t.Errorf("run it again with: SIM_SEED=%d SIM_MEMBERS=%d SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go -C lab test -v -run 'TestSeed$' ./simulation", o.Seed, o.Members, o.Clients, o.Length)
+		t.Errorf("run it again with: SIM_SEED=%d SIM_SHAPE=%v SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go -C lab test -v -run 'TestSeed$' ./simulation", o.Seed, o.Shape, o.Clients, o.Length)
 	}
 }
 
@@ -73,19 +75,34 @@ func duration(t *testing.T, name string, otherwise time.Duration) time.Duration 
 	return d
 }
 
+// shapeOf returns the shape in SIM_SHAPE. Without this variable, seeds use the shapes in turn.
+func shapeOf(t *testing.T, seed int64) shape.Shape {
+	t.Helper()
+	s := shape.All[seed%int64(len(shape.All))]
+	if name := os.Getenv("SIM_SHAPE"); name != "" {
+		if err := s.Set(name); err != nil {
+			t.Fatalf("SIM_SHAPE: %v", err)
+		}
+	}
+	return s
+}
+
 // TestSimulation runs two seeds briefly. TestSeeds runs more of them for longer.
 func TestSimulation(t *testing.T) {
-	for _, o := range []Options{{Seed: 1, Members: 3, Length: 30 * time.Second}, {Seed: 2, Members: 5, Length: 20 * time.Second}} {
-		t.Run(fmt.Sprintf("%d/%d", o.Members, o.Seed), func(t *testing.T) {
+	for _, o := range []Options{
+		{Seed: 1, Shape: shape.Three, Length: 30 * time.Second},
+		{Seed: 2, Shape: shape.TwoPairs, Length: 20 * time.Second},
+	} {
+		t.Run(fmt.Sprintf("%v/%d", o.Shape, o.Seed), func(t *testing.T) {
 			o.Clients = 3
 			check(t, o)
 		})
 	}
 }
 
-// TestSeeds runs many seeds, every fourth with five members. SIM_SEEDS sets their
-// number, SIM_LENGTH the virtual time of each (default 2m), and SIM_TIME=1h
-// continues with further seeds for one hour.
+// TestSeeds runs many seeds, in the shapes of shapeOf. SIM_SEEDS sets their
+// number, SIM_LENGTH the virtual time of each (default 2m; half of it with more than five members),
+// and SIM_TIME=1h continues with further seeds for one hour.
 func TestSeeds(t *testing.T) {
 	n, length := number(t, "SIM_SEEDS", 0), duration(t, "SIM_LENGTH", 2*time.Minute)
 	end := time.Now().Add(duration(t, "SIM_TIME", 0))
@@ -100,9 +117,12 @@ func TestSeeds(t *testing.T) {
 			t.Parallel() // one simulation cannot use two processors
 			for seed := next.Add(1) - 1; seed < first+n || time.Now().Before(end); seed = next.Add(1) - 1 {
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
-					o := Options{Seed: seed, Members: 3, Clients: 4, Length: length}
-					if seed%4 == 0 {
-						o.Members, o.Clients = 5, 2
+					o := Options{Seed: seed, Shape: shapeOf(t, seed), Clients: 4, Length: length}
+					if o.Shape.Hosts() > 3 {
+						o.Clients = 2 // because each message costs time on each member
+					}
+					if o.Shape.Hosts() > 5 {
+						o.Length /= 2
 					}
 					check(t, o)
 				})
@@ -117,7 +137,9 @@ func TestWithoutGuards(t *testing.T) {
 	for guard, fault := range map[string]string{"lease": "isolate", "sync": "power loss everywhere", "linearize": "isolate"} {
 		t.Run(guard, func(t *testing.T) {
 			for seed := range int64(5) {
-				if r := simulate(t, Options{Seed: seed, Members: 3, Clients: 3, Length: time.Minute, Span: 6 * time.Second, Without: guard, Only: fault}); len(r.Violations) > 0 {
+				o := Options{Seed: seed, Shape: shape.Three, Clients: 3, Length: time.Minute, Span: 6 * time.Second}
+				o.Without, o.Only = guard, fault
+				if r := simulate(t, o); len(r.Violations) > 0 {
 					t.Logf("seed %d: %v\nnoticed: %s", seed, r, r.Violations[0])
 					return
 				}
@@ -132,6 +154,7 @@ func TestSeed(t *testing.T) {
 	if os.Getenv("SIM_SEED") == "" {
 		t.Skip("SIM_SEED is not set")
 	}
-	check(t, Options{Seed: number(t, "SIM_SEED", 0), Members: int(number(t, "SIM_MEMBERS", 3)), Clients: int(number(t, "SIM_CLIENTS", 4)),
+	seed := number(t, "SIM_SEED", 0)
+	check(t, Options{Seed: seed, Shape: shapeOf(t, seed), Clients: int(number(t, "SIM_CLIENTS", 4)),
 		Length: duration(t, "SIM_LENGTH", 2*time.Minute)})
 }

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -24,7 +25,7 @@ type traffic struct {
 	*world
 	done     chan struct{} // closed to stop sending
 	clients  sync.WaitGroup
-	byMember [][]*letter // oldest first; may be read after stop
+	byMember [][]*letter // oldest first, without the witness; may be read after stop
 }
 
 // letter is a message that is submitted once.
@@ -38,10 +39,11 @@ type letter struct {
 func (l *letter) wasPrompt() bool { return l.err == nil && l.accepted.Sub(l.sent) <= promptLimit }
 
 func (w *world) startTraffic() *traffic {
-	t := &traffic{world: w, done: make(chan struct{}), byMember: make([][]*letter, len(w.machines))}
+	members := w.mailMembers()
+	t := &traffic{world: w, done: make(chan struct{}), byMember: make([][]*letter, len(members))}
 	t.clients.Go(func() {
-		for n := 0; !sleep(t.done, sendInterval/time.Duration(len(w.machines))); n++ {
-			m := w.machines[n%len(w.machines)]
+		for n := 0; !sleep(t.done, sendInterval/time.Duration(len(members))); n++ {
+			m := members[n%len(members)]
 			l := &letter{field: fmt.Sprintf("<%d.%s@episode>", n, m.name), sent: time.Now()}
 			t.byMember[m.i] = append(t.byMember[m.i], l)
 			t.clients.Go(func() { l.send(m) })
@@ -57,17 +59,7 @@ func (t *traffic) stop() {
 }
 
 func (l *letter) send(m *machine) {
-	p := m.process()
-	if p == nil || !p.enter() {
-		l.err = errRefused
-		return
-	}
-	defer p.leave()
-	if l.err = p.engine.Queue().Ready(); l.err != nil {
-		return
-	}
-	s := &submission{field: l.field, rcpts: []string{"user@example.test"}}
-	if _, l.err = p.enqueue(s, []byte("Subject: episode\r\n\r\n"+l.field+"\r\n")); l.err == nil {
+	if l.err = m.sendOnce(&submission{field: l.field, rcpts: []string{"user@example.test"}}); l.err == nil {
 		l.accepted = time.Now()
 	}
 }
@@ -77,32 +69,53 @@ const queuedField = "<queued@episode>"
 
 // queueLetter gives a member a letter that the mailbox server defers for as long as a lease lasts. Otherwise a member
 // that loses its lease would have delivered all its mail by then, and the others would have nothing to take over.
-func (t *traffic) queueLetter(m *machine) (*letter, error) {
+func (t *traffic) queueLetter(m *machine) *letter {
 	t.lmtp.defers.Store(true)
 	time.AfterFunc(cluster.LeaseMax, func() { t.lmtp.defers.Store(false) })
 	l := &letter{field: queuedField, sent: time.Now()}
 	l.send(m)
-	return l, l.err
+	if l.err != nil {
+		t.violate("%s refuses mail before the fault: %v", m.name, l.err)
+	}
+	return l
 }
 
-// checkAccepting returns how long after the fault all members but one have accepted each further message promptly.
-// It does not say which member may fail, because either end of a broken link may be the one that is left out.
-func (t *traffic) checkAccepting(began time.Time) time.Duration {
-	var outages []time.Duration
-	var details []string
-	for i, letters := range t.byMember {
-		outage, last := findOutage(letters, began)
-		outages = append(outages, outage)
+// findHealthy returns the members that must accept mail during the fault: all that have not failed. If no member is
+// known to have failed, the one with the longest outage is excused, because either end of a broken link may be left out.
+func (t *traffic) findHealthy(failed []*machine, began time.Time) []*machine {
+	members := t.mailMembers()
+	if len(failed) == 0 {
+		outageOf := func(m *machine) time.Duration {
+			outage, _ := findOutage(t.byMember[m.i], began)
+			return outage
+		}
+		failed = []*machine{slices.MaxFunc(members, func(a, b *machine) int { return cmp.Compare(outageOf(a), outageOf(b)) })}
+	}
+	return slices.DeleteFunc(members, func(m *machine) bool { return slices.Contains(failed, m) })
+}
+
+// checkAccepting returns how long after the fault the healthy members have accepted each further message promptly.
+func (t *traffic) checkAccepting(healthy []*machine, began time.Time) (longest time.Duration) {
+	for _, m := range healthy {
+		outage, last := findOutage(t.byMember[m.i], began)
 		if outage > acceptLimit {
-			details = append(details, fmt.Sprintf("%s after %v (error: %v)", t.machines[i].name, last.sent.Sub(began), last.err))
+			t.violate("%s is still slow or refuses mail after %v (error: %v)", m.name, last.sent.Sub(began), last.err)
+		}
+		longest = max(longest, outage)
+	}
+	return longest
+}
+
+// findRefused returns the letters that the healthy members have not accepted.
+func (t *traffic) findRefused(healthy []*machine) (refused []*letter) {
+	for _, m := range healthy {
+		for _, l := range t.byMember[m.i] {
+			if l.err != nil {
+				refused = append(refused, l)
+			}
 		}
 	}
-	slices.Sort(outages)
-	outage := outages[len(outages)-2] // the second longest, because one member may fail
-	if outage > acceptLimit {
-		t.violate("several members are slow or refuse mail for more than %v: %q", acceptLimit, details)
-	}
-	return outage
+	return refused
 }
 
 // findOutage returns the last letter that a member has not accepted promptly, and how long after began the member has

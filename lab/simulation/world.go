@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -14,6 +15,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/lab/shape"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -22,7 +24,7 @@ import (
 // Options describe the boundary and the faults of a run.
 type Options struct {
 	Seed    int64
-	Members int
+	Shape   shape.Shape
 	Clients int
 	Length  time.Duration // how long faults are injected
 	Span    time.Duration // shadow-resubmit-time-span; 0 lets the seed choose
@@ -46,21 +48,26 @@ type world struct {
 	dir      string
 	span     time.Duration
 	machines []*machine
-	hold     time.Duration // safety-net-hold-time
+	// spare is the machine that is no member now, or nil. Shards of two need it, because their mail stays on
+	// two disks only if a new member joins before an old one leaves.
+	spare atomic.Pointer[machine]
+	hold  time.Duration // safety-net-hold-time
 	// shortLogs makes members truncate their logs early, so that a member that
 	// was away for a few seconds needs a snapshot.
-	shortLogs bool
-	net       *network
-	mailbox   *mailbox
-	ledger    *ledger
-	history   *history
-	referee   referee
-	lastID    atomic.Int64 // highest member ID in use
-	count     counts
-	tasks     sync.WaitGroup
-	ops       operator
-	lmtp      lmtpServer              // in episodes
-	intruder  atomic.Pointer[machine] // in episodes; see images.go
+	shortLogs  bool
+	refillRate string // content.refill-rate; empty for the default
+	net        *network
+	mailbox    *mailbox
+	ledger     *ledger
+	history    *history
+	referee    referee
+	lastID     atomic.Int64 // highest member ID in use
+	disksGone  atomic.Int64 // disks that were lost, or have left with their members
+	count      counts
+	tasks      sync.WaitGroup
+	ops        operator
+	lmtp       lmtpServer              // in episodes
+	intruder   atomic.Pointer[machine] // in episodes; see images.go
 
 	mu         sync.Mutex
 	rng        *rand.Rand
@@ -92,13 +99,30 @@ func newWorld(o Options) *world {
 	if w.span == 0 {
 		w.span = []time.Duration{6, 10, 30}[w.number(3)] * time.Second
 	}
-	for i := range o.Members {
-		w.machines = append(w.machines, &machine{world: w, i: i, id: mail.MemberID(i + 1), name: fmt.Sprintf("m%d", i+1),
-			clock: &clock{start: w.began.Add(-time.Duration(i+1) * time.Hour), rate: 1 + 0.005*float64(i%3-1)},
-			disk:  newDisk(o.Seed + 10 + int64(i))})
+	for i := range o.Shape.Hosts() {
+		w.addMachine(o.Shape.Name(i)).role = w.roleOf(i)
+	}
+	if o.Shape.Size == 2 && o.episode == "" {
+		spare := w.addMachine("spare")
+		spare.away = true
+		w.spare.Store(spare)
 	}
 	w.lastID.Store(int64(len(w.machines)))
 	return w
+}
+
+func (w *world) addMachine(name string) *machine {
+	i := len(w.machines)
+	m := &machine{
+		world: w,
+		i:     i,
+		id:    mail.MemberID(i + 1),
+		name:  name,
+		clock: &clock{start: w.began.Add(-time.Duration(i+1) * time.Hour), rate: 1 + 0.005*float64(i%3-1)},
+		disk:  newDisk(w.Seed + 10 + int64(i)),
+	}
+	w.machines = append(w.machines, m)
+	return m
 }
 
 // outside returns the network position of the mailbox server and the clients.
@@ -242,22 +266,17 @@ func (w *world) createBoundary() error {
 	if err != nil {
 		return err
 	}
-	token := [32]byte{1}
 	db := command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
 		w.step(command.KindFound, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
-		w.step(command.KindToken, command.TokenAdd{
-			Hash:  token,
-			Role:  tables.RoleMember,
-			Until: mail.At(time.Now().Add(time.Hour)),
-			Uses:  len(w.machines),
-		}),
 	}
-	for _, m := range w.machines[1:] {
-		steps = append(steps, w.step(command.KindMemberAdd, command.MemberAdd{Member: m.row(), Token: token}), m.start)
+	for _, m := range w.members()[1:] {
+		token := m.newToken("")
+		join := command.MemberAdd{Member: m.row(), Token: token.Hash}
+		steps = append(steps, w.step(command.KindToken, token), w.step(command.KindMemberAdd, join), m.start)
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -271,11 +290,12 @@ const boundaryName = "simulated"
 
 // parameters returns the parameters of the boundary. Episodes keep the defaults, for which the times are promised.
 func (w *world) parameters() map[string]string {
+	minVoters := fmt.Sprint(w.Shape.Hosts())
 	if w.episode != "" {
-		return map[string]string{"min-voters": fmt.Sprint(len(w.machines))}
+		return map[string]string{"min-voters": minVoters}
 	}
 	return map[string]string{
-		"min-voters":                 fmt.Sprint(len(w.machines)),
+		"min-voters":                 minVoters,
 		"safety-net-hold-time":       mail.FormatDuration(w.hold),
 		"message-expiration-timeout": mail.FormatDuration(expiration),
 		"commit-timeout":             "10s",
@@ -291,19 +311,34 @@ func (w *world) step(k command.Kind, body any) func() error {
 func (m *machine) row() tables.Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return tables.Member{ID: m.id, Name: m.name, Addr: m.name, Site: fmt.Sprint("site", m.i%2), Host: m.name + ".example.test"}
+	return tables.Member{ID: m.id, Name: m.name, Addr: m.name, Site: m.role.site, Host: m.name + ".example.test"}
 }
 
-// ready reports whether every member runs and accepts mail.
+// newToken returns the command that invites the machine. If it replaces a member, it inherits the role from that one.
+func (m *machine) newToken(replaced string) command.TokenAdd {
+	token := command.TokenAdd{
+		Hash:    sha256.Sum256([]byte(m.row().ID.String())),
+		Role:    tables.RoleMember,
+		Until:   mail.At(time.Now().Add(1000 * days)),
+		Uses:    1,
+		Replace: replaced,
+	}
+	if r := m.currentRole(); replaced == "" {
+		token.Shard, token.Witness = r.shard, r.isWitness
+	}
+	return token
+}
+
+// ready reports whether every member runs and is ready.
 func (w *world) ready() bool {
-	for _, m := range w.machines {
+	for _, m := range w.members() {
 		p := m.process()
 		if p == nil || !p.enter() {
 			return false
 		}
-		err := p.engine.Queue().Ready()
+		isReady := p.isReady()
 		p.leave()
-		if err != nil {
+		if !isReady {
 			return false
 		}
 	}

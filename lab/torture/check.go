@@ -76,7 +76,7 @@ func (r *run) check() {
 		if err := r.read(&h, "state", "hash"); err != nil {
 			return err
 		}
-		if len(h.Items) != members || !h.Equal {
+		if len(h.Items) != r.Shape.Hosts() || !h.Equal {
 			return fmt.Errorf("%+v", h.Items)
 		}
 		return nil
@@ -263,7 +263,7 @@ func (r *run) finish() (err error) {
 	}
 	if r.report.Kept != "" {
 		r.report.Kept = filepath.Join(r.Dir, "kept")
-		err = keepDisks(r.Dir, r.report.Kept)
+		err = keepDisks(r.Dir, r.report.Kept, r.Shape)
 	}
-	return errors.Join(err, unmountDisks(r.Dir))
+	return errors.Join(err, unmountDisks(r.Dir, r.Shape))
 }

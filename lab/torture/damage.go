@@ -112,7 +112,8 @@ func (r *run) checkRecovery(upTo *uint64) error {
 	if err != nil {
 		return err
 	}
-	if of.Boundary.Voters != members || of.Boundary.VotersUp != members || len(of.Members) != members {
+	hosts := r.Shape.Hosts()
+	if of.Boundary.Voters != hosts || of.Boundary.VotersUp != hosts || len(of.Members) != hosts {
 		return fmt.Errorf("%d of %d voters are up, %d members", of.Boundary.VotersUp, of.Boundary.Voters, len(of.Members))
 	}
 	if *upTo == 0 { // wait for all entries that are committed now

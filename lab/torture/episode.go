@@ -30,6 +30,7 @@ const (
 type Outcome struct {
 	Episode
 	Outage     time.Duration // longest time in which a healthy member accepted no message promptly
+	Refused    int           // messages that healthy members did not accept
 	Wait       time.Duration // longest time from the acceptance of a message to its delivery
 	Warned     bool          // "check" was not OK on a healthy member
 	WarnedAt   time.Duration // when that happened first
@@ -96,21 +97,28 @@ func (e *episode) chooseVictim(role Role) error {
 				e.leader = i
 			}
 		}
+		if e.Shape.IsWitness(e.leader) {
+			return errors.New("the witness leads")
+		}
 		return nil
 	})
 	if len(e.report.Violations) > 0 {
 		return errors.New(e.report.Violations[0])
 	}
-	e.victim = e.leader
-	if role == Follower {
-		e.victim = (e.leader + 1) % members
+	switch role {
+	case Leader:
+		e.victim = e.leader
+	case Follower:
+		e.victim = (e.leader + 1) % e.Shape.Members()
+	case Witness:
+		e.victim = e.Shape.Members()
 	}
 	return nil
 }
 
 // findTerm returns the highest term of the healthy members.
 func (e *episode) findTerm() (term uint64) {
-	for i := range members {
+	for i := range e.Shape.Hosts() {
 		if i != e.victim {
 			term = max(term, e.ask(e.ctx, i).term)
 		}
@@ -123,8 +131,10 @@ func (e *episode) play(role Role) (observation, error) {
 	ctx, stop := context.WithCancel(e.ctx)
 	defer e.watchers.Wait()
 	defer stop()
-	for i := range members {
+	for i := range e.Shape.Members() {
 		e.watchers.Go(func() { e.sendMail(ctx, i) })
+	}
+	for i := range e.Shape.Hosts() {
 		e.watchers.Go(func() { e.monitor(ctx, i) })
 	}
 	e.pause(warmUpTime)
@@ -139,7 +149,7 @@ func (e *episode) play(role Role) (observation, error) {
 	e.pause(warmUpTime)
 	term := e.findTerm()
 
-	e.log("%s of %s begins; %s leads", e.fault.name, memberName(e.victim), memberName(e.leader))
+	e.log("%s of %s begins; %s leads", e.fault.name, e.Shape.Name(e.victim), e.Shape.Name(e.leader))
 	began := time.Now()
 	defer time.AfterFunc(e.fault.hold, release).Stop()
 	defer func() {
@@ -189,7 +199,7 @@ func (e *episode) supervise(began time.Time) observation {
 func (e *episode) observe(began time.Time) observation {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	o := observation{began: began, ended: time.Now(), victim: e.victim}
+	o := observation{shape: e.Shape, began: began, ended: time.Now(), victim: e.victim}
 	o.attempts = slices.Clone(e.attempts)
 	o.samples = slices.DeleteFunc(slices.Clone(e.samples), func(s sample) bool { return e.fault.isStranger && s.member == e.victim })
 	for i := range o.attempts {
@@ -224,7 +234,7 @@ func (e *episode) sendMail(ctx context.Context, member int) {
 			a := &e.attempts[n]
 			a.marker, a.err, a.end = marker, err, time.Now()
 			if !a.isPrompt() {
-				e.log("message %d to %s took %.1fs: %v", n, memberName(member), a.end.Sub(a.begin).Seconds(), err)
+				e.log("message %d to %s took %.1fs: %v", n, e.Shape.Name(member), a.end.Sub(a.begin).Seconds(), err)
 			}
 		})
 	}
@@ -236,7 +246,7 @@ func (e *episode) monitor(ctx context.Context, member int) {
 	for sleep(ctx, askInterval) {
 		s := e.ask(ctx, member)
 		if s.headline != last && ctx.Err() == nil {
-			e.log("status of %s is %s: %s", memberName(member), api.HealthName(s.health), s.headline)
+			e.log("status of %s is %s: %s", e.Shape.Name(member), api.HealthName(s.health), s.headline)
 			last = s.headline
 		}
 		e.mu.Lock()

@@ -39,10 +39,10 @@ func (r *run) begin(s Step) (end func()) {
 	switch s.Fault {
 	case Kill:
 		return r.kill(s.Member)
-	case KillTwo:
-		return r.kill(s.Member, (s.Member+1)%members)
+	case KillMost:
+		return r.kill(r.hostsFrom(s.Member)[:r.Shape.Hosts()/2+1]...)
 	case KillAll:
-		return r.kill(0, 1, 2)
+		return r.kill(r.hostsFrom(0)...)
 	case Freeze:
 		r.logError(m.Signal(syscall.SIGSTOP))
 		return func() { r.logError(m.Signal(syscall.SIGCONT)) }
@@ -119,6 +119,14 @@ func (r *run) logError(err error) {
 	}
 }
 
+// hostsFrom returns the indexes of all hosts, beginning with first.
+func (r *run) hostsFrom(first int) (hosts []int) {
+	for i := range r.Shape.Hosts() {
+		hosts = append(hosts, (first+i)%r.Shape.Hosts())
+	}
+	return hosts
+}
+
 func (r *run) kill(which ...int) (end func()) {
 	for _, i := range which { // kill all before one of them can react
 		if pid := r.b.Members[i].PID(); pid != 0 {
@@ -139,10 +147,7 @@ func (r *run) kill(which ...int) (end func()) {
 
 func (r *run) cutOff(s Step) (end func()) {
 	var pairs [][2]int
-	for k := range members {
-		if k == s.Member {
-			continue
-		}
+	for _, k := range r.hostsFrom(s.Member)[1:] {
 		if s.Fault != Mute {
 			pairs = append(pairs, [2]int{k, s.Member})
 		}
@@ -177,14 +182,29 @@ func (r *run) fill(s Step) (end func()) {
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		// Retry with less, because the member keeps writing.
-		for err = syscall.ENOSPC; errors.Is(err, syscall.ENOSPC) && size > 0; size -= 64 << 10 {
-			err = syscall.Fallocate(int(f.Fd()), 0, 0, size)
-		}
+		err = allocate(f, size)
 		f.Close()
 	}
 	r.logError(err)
 	return func() { r.logError(os.Remove(file)) }
+}
+
+// allocate extends a file to size, or until the disk is full, because the member keeps writing. It goes in steps,
+// since an allocation that fails is undone as a whole, which takes long for a large one.
+func allocate(f *os.File, size int64) error {
+	const page = 4 << 10
+	for done, step := int64(0), int64(4<<20); done < size && step >= page; {
+		n := min(step, size-done)
+		switch err := syscall.Fallocate(int(f.Fd()), 0, done, n); {
+		case err == nil:
+			done += n
+		case errors.Is(err, syscall.ENOSPC):
+			step /= 2
+		case !errors.Is(err, syscall.EINTR):
+			return err
+		}
+	}
+	return nil
 }
 
 func (r *run) setDiskFault(i int, text string) (end func()) {

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"mailraft/lab/shape"
 )
 
 // envInside is set while the command runs in its own namespaces.
@@ -67,12 +69,12 @@ func command(line string, a ...any) error {
 }
 
 // newNetwork creates the namespaces. It returns nil outside of RunInNamespaces.
-func newNetwork() (*network, error) {
+func newNetwork(hosts int) (*network, error) {
 	if os.Getenv(envInside) == "" {
 		return nil, nil
 	}
 	lines := []string{"ip link set lo up", "ip addr add " + mailboxHost + "/32 dev lo", "mount -t tmpfs tmpfs /run"}
-	for i := range members {
+	for i := range hosts {
 		host := func(format string, a ...any) { lines = append(lines, fmt.Sprintf(format, a...)) }
 		host("ip netns add h%d", i)
 		host("ip link add v%d type veth peer name eth0 netns h%d", i, i)
@@ -112,12 +114,12 @@ func (n *network) stopLoss(i int) error  { return command(n.loss.end, i) }
 
 // mountDisks mounts a small file system for each member below dir. It returns false
 // outside of RunInNamespaces.
-func mountDisks(dir string) (bool, error) {
+func mountDisks(dir string, s shape.Shape) (bool, error) {
 	if os.Getenv(envInside) == "" {
 		return false, nil
 	}
-	for i := range members {
-		d := filepath.Join(dir, memberName(i))
+	for i := range s.Hosts() {
+		d := filepath.Join(dir, s.Name(i))
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return false, fmt.Errorf("make a disk: %w", err)
 		}
@@ -129,22 +131,20 @@ func mountDisks(dir string) (bool, error) {
 }
 
 // unmountDisks unmounts the file systems of mountDisks.
-func unmountDisks(dir string) error {
+func unmountDisks(dir string, s shape.Shape) error {
 	var errs []error
-	for i := range members {
-		errs = append(errs, command("umount -l %s", filepath.Join(dir, memberName(i))))
+	for i := range s.Hosts() {
+		errs = append(errs, command("umount -l %s", filepath.Join(dir, s.Name(i))))
 	}
 	return errors.Join(errs...)
 }
 
-func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }
-
 // keepDisks copies the data of all members, because their file systems end with this
 // process.
-func keepDisks(dir, to string) error {
+func keepDisks(dir, to string, s shape.Shape) error {
 	var errs []error
-	for i := range members {
-		errs = append(errs, os.CopyFS(filepath.Join(to, memberName(i)), os.DirFS(filepath.Join(dir, memberName(i)))))
+	for i := range s.Hosts() {
+		errs = append(errs, os.CopyFS(filepath.Join(to, s.Name(i)), os.DirFS(filepath.Join(dir, s.Name(i)))))
 	}
 	return errors.Join(errs...)
 }

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"strings"
 	"time"
 
+	"mailraft/lab/shape"
 	"mailraft/member/config"
 )
 
@@ -19,20 +21,23 @@ type Role string
 // The roles of a victim.
 const (
 	Leader   Role = "leader"
-	Follower Role = "follower"
+	Follower Role = "follower" // one that accepts mail
+	Witness  Role = "witness"
 )
 
 // partialFault is a fault that lasts for a whole episode.
 type partialFault struct {
 	name   string
 	inject func(e *episode) error
-	only   Role // the only role for which the fault makes sense; empty for both roles
+	only   Role // the only role for which the fault makes sense; empty for all roles
 
 	// hold is how long the mailbox server lets the deliveries of the victim wait, from just before the fault.
 	// Otherwise the victim would have no mail that other members must take over.
 	hold time.Duration
 	// uptimes are the times after which the victim is killed, in turn, after each start.
 	uptimes []time.Duration
+	// needsMail says that the fault concerns only deliveries, so it makes no sense on a witness.
+	needsMail bool
 	// isStranger says that the victim becomes a member of another boundary, so its status does not count.
 	isStranger bool
 }
@@ -53,8 +58,9 @@ var partialFaults = []partialFault{
 	{name: "slow-disk", inject: disturbDisk(slowSync.String())},
 	{name: "frozen-disk", inject: disturbDisk("freeze"), hold: beyondLease},
 	{name: "frozen-content", inject: (*episode).freezeContent, hold: beyondLease},
-	{name: "mailbox-refuses", inject: addRule("input", "ip saddr $victim ip daddr $mailbox meta l4proto tcp reject with tcp reset")},
-	{name: "mailbox-drops", inject: addRule("input", "ip saddr $victim ip daddr $mailbox drop")},
+	{name: "mailbox-refuses", needsMail: true,
+		inject: addRule("input", "ip saddr $victim ip daddr $mailbox meta l4proto tcp reject with tcp reset")},
+	{name: "mailbox-drops", needsMail: true, inject: addRule("input", "ip saddr $victim ip daddr $mailbox drop")},
 	{name: "restart-loop", hold: forEver, uptimes: []time.Duration{4 * time.Second}},
 	{name: "uneven-restarts", hold: forEver, uptimes: []time.Duration{4 * time.Second, 300 * time.Millisecond}},
 	{name: "clock-jumps", inject: (*episode).advanceClock},
@@ -70,10 +76,13 @@ type Episode struct {
 
 func (e Episode) String() string { return e.Fault + ":" + string(e.On) }
 
-// Episodes returns each partial fault with each role for which it makes sense.
-func Episodes() (all []Episode) {
+// Episodes returns each partial fault with each role for which it makes sense in a shape.
+func Episodes(s shape.Shape) (all []Episode) {
 	for _, f := range partialFaults {
-		for _, role := range []Role{Leader, Follower} {
+		for _, role := range []Role{Leader, Follower, Witness} {
+			if role == Witness && (!s.Witness || f.needsMail) {
+				continue
+			}
 			if f.only == "" || f.only == role {
 				all = append(all, Episode{Fault: f.name, On: role})
 			}
@@ -87,7 +96,7 @@ func dropPackets(match string) func(*episode) error { return addRule("forward", 
 
 // addRule returns a fault that adds a rule of nftables to the router. The mailbox servers run on the router.
 func addRule(hook, rule string) func(*episode) error {
-	const script = "nft define victim = %s ; define others = { %s, %s } ; define leader = %s ; define mailbox = %s ; define port = %s ; " +
+	const script = "nft define victim = %s ; define others = { %s } ; define leader = %s ; define mailbox = %s ; define port = %s ; " +
 		"add table ip partial ; add chain ip partial rules { type filter hook %s priority 0 ; } ; add rule ip partial rules %s"
 	return func(e *episode) error {
 		c, err := config.Load(e.b.Members[e.victim].Config)
@@ -99,8 +108,11 @@ func addRule(hook, rule string) func(*episode) error {
 			return err
 		}
 		e.undo = func() { e.logError(command("nft delete table ip partial")) }
-		victim, second, third := hostAddr(e.victim), hostAddr((e.victim+1)%members), hostAddr((e.victim+2)%members)
-		return command(script, victim, second, third, hostAddr(e.leader), mailboxHost, port, hook, rule)
+		var others []string
+		for _, i := range e.hostsFrom(e.victim)[1:] {
+			others = append(others, hostAddr(i))
+		}
+		return command(script, hostAddr(e.victim), strings.Join(others, ", "), hostAddr(e.leader), mailboxHost, port, hook, rule)
 	}
 }
 
@@ -117,7 +129,11 @@ func (e *episode) advanceClock() error {
 }
 
 func (e *episode) advanceAllClocks() error {
-	return e.replaceFiles(year.String(), "0s", e.clockFile(0), e.clockFile(1), e.clockFile(2))
+	var clocks []string
+	for i := range e.Shape.Hosts() {
+		clocks = append(clocks, e.clockFile(i))
+	}
+	return e.replaceFiles(year.String(), "0s", clocks...)
 }
 
 // replaceFiles writes the text of a fault into control files, and the normal text when the fault ends.

@@ -11,7 +11,7 @@ type Fault string
 // The faults of one member, unless the comment names others.
 const (
 	Kill     Fault = "kill"            // SIGKILL of one member
-	KillTwo  Fault = "kill a majority" // at the same time
+	KillMost Fault = "kill a majority" // at the same time
 	KillAll  Fault = "kill all"        // at the same time
 	Freeze   Fault = "freeze"          // SIGSTOP, SIGCONT
 	Restart  Fault = "restart"         // clean stop and start
@@ -40,8 +40,8 @@ var faults = []struct {
 	fault  Fault
 	weight int
 }{
-	{Kill, 6}, {KillTwo, 3}, {KillAll, 2}, {Freeze, 4}, {Restart, 2}, {Isolate, 4}, {Deaf, 3}, {Mute, 3}, {Lossy, 3}, {Full, 2}, {Tight, 2},
-	{SlowDisk, 3}, {BadDisk, 3}, {Clock, 2}, {Wipe, 3},
+	{Kill, 6}, {KillMost, 3}, {KillAll, 2}, {Freeze, 4}, {Restart, 2}, {Isolate, 4}, {Deaf, 3}, {Mute, 3}, {Lossy, 3},
+	{Full, 2}, {Tight, 2}, {SlowDisk, 3}, {BadDisk, 3}, {Clock, 2}, {Wipe, 3},
 	{FlipMail, 3}, {CutMail, 2}, {FlipLog, 2}, {FlipRows, 2}, {Failover, 4}, {Activate, 2}, {Lead, 2},
 }
 
@@ -70,9 +70,14 @@ type Step struct {
 
 // plan draws the steps of a seed. They are the same on every machine. Steps that a
 // machine does not support are skipped.
-type plan struct{ rng *rand.Rand }
+type plan struct {
+	rng   *rand.Rand
+	hosts int
+}
 
-func newPlan(seed uint64) *plan { return &plan{rand.New(rand.NewPCG(seed, 0x70747572))} }
+func newPlan(seed uint64, hosts int) *plan {
+	return &plan{rng: rand.New(rand.NewPCG(seed, 0x70747572)), hosts: hosts}
+}
 
 func (p *plan) next() Step {
 	total := 0
@@ -87,7 +92,7 @@ func (p *plan) next() Step {
 		}
 	}
 	s.Second = secondFaults[p.rng.IntN(len(secondFaults))]
-	s.Member, s.Draw = p.rng.IntN(members), p.rng.Uint64()
+	s.Member, s.Draw = p.rng.IntN(p.hosts), p.rng.Uint64()
 	s.For = time.Duration(1000+p.rng.IntN(7000)) * time.Millisecond
 	s.Pause = time.Duration(p.rng.IntN(3000)) * time.Millisecond
 	return s

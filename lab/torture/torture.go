@@ -9,15 +9,17 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/fixedport"
 	"mailraft/internal/ledger"
+	"mailraft/lab/refusals"
+	"mailraft/lab/shape"
 )
 
 const (
-	members  = 3
 	diskSize = 512 << 20 // of each member, if it has its own disk
 	spaceMin = "32MiB"   // setting space-min of the members
 	sessions = 3
@@ -35,11 +37,12 @@ var shortTimes = map[string]string{
 
 // Options configure a run.
 type Options struct {
-	Exe  string // a mailraft binary with build.Clock and build.Disk
-	Dir  string // absolute path for all data of the run
-	Seed uint64
-	Time time.Duration // how long faults are injected; recovery and checks take longer
-	Out  io.Writer     // receives a log of the run
+	Exe   string // a mailraft binary with build.Clock and build.Disk
+	Dir   string // absolute path for all data of the run
+	Shape shape.Shape
+	Seed  uint64
+	Time  time.Duration // how long faults are injected; recovery and checks take longer
+	Out   io.Writer     // receives a log of the run
 }
 
 // Result is the result of a run.
@@ -48,6 +51,7 @@ type Result struct {
 	Faults      map[Fault]int
 	Unsupported []Fault // not supported by this machine
 	Accepted    int
+	Refusals    refusals.Count
 	Duplicates  map[string]int // number of duplicates by cause
 	Resent      int            // messages sent again by resubmit requests
 	Violations  []string
@@ -88,6 +92,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	defer r.b.Stop()
 	s := &ledger.Sender{
 		Ledger:    r.ledger,
+		Targets:   o.Shape.Servers(r.b),
 		From:      "sender@example.org",
 		Sessions:  sessions,
 		Every:     every,
@@ -96,15 +101,20 @@ func Run(ctx context.Context, o Options) (Result, error) {
 		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%7) },
 		Size:      func(n int) int { return 300 + n*7919%24_000 },
 	}
-	for _, m := range r.b.Members {
-		s.Targets = append(s.Targets, m.SMTP)
-	}
+	once := refusals.NewClient(r.ledger, s.Targets)
 	load, stop := context.WithCancel(ctx)
-	sent := make(chan struct{})
-	go func() { s.Run(load); close(sent) }()
+	var clients sync.WaitGroup
+	var count refusals.Count
+	clients.Go(func() { s.Run(load) })
+	clients.Go(func() { count = once.Run(load) })
 	r.injectFaults()
 	stop()
-	<-sent
+	clients.Wait()
+	r.report.Refusals = count
+	r.eventually("each member accepts mail at the first attempt", func() error {
+		_, reasons := once.SendRound(ctx)
+		return reasons
+	})
 	r.heal()
 	r.check()
 	return r.report, r.finish()
@@ -128,26 +138,18 @@ func (r *run) violation(format string, a ...any) {
 
 // setUp starts the network, the disks, the mailbox servers and the boundary.
 func (r *run) setUp(params map[string]string, copies ...string) (err error) {
-	if r.net, err = newNetwork(); err != nil {
+	if r.net, err = newNetwork(r.Shape.Hosts()); err != nil {
 		return err
 	}
-	if r.disks, err = mountDisks(r.Dir); err != nil {
+	if r.disks, err = mountDisks(r.Dir, r.Shape); err != nil {
 		return err
 	}
-	o := loopback.Options{
-		Exe:     r.Exe,
-		Dir:     r.Dir,
-		Members: members,
-		Domain:  "example.test",
-		Wait:    time.Minute,
-		Edit:    r.editConfig,
-		Wrap:    r.wrapCommand,
-		Params:  params,
-	}
+	o := r.Shape.Options(r.Exe, r.Dir)
+	o.Edit, o.Wrap, o.Params = r.editConfig, r.wrapCommand, params
 	if r.net != nil {
 		o.Host = hostAddr
 	}
-	for i := range members {
+	for i := range r.Shape.Hosts() {
 		for _, file := range []string{r.clockFile(i), r.diskFile(i), r.logDiskFile(i)} {
 			if err := os.WriteFile(file, nil, 0o600); err != nil {
 				return fmt.Errorf("make %s: %w", file, err)
@@ -164,7 +166,7 @@ func (r *run) setUp(params map[string]string, copies ...string) (err error) {
 		return err
 	}
 	r.baseline = r.measure()
-	r.log("seed %d: three members, %s", r.Seed, r.baseline)
+	r.log("seed %d: shape %v, %s", r.Seed, r.Shape, r.baseline)
 	return nil
 }
 
@@ -228,7 +230,7 @@ func (r *run) addMailboxServers(copies []string) error {
 
 // injectFaults injects faults until the time is over.
 func (r *run) injectFaults() {
-	p, end := newPlan(r.Seed), time.Now().Add(r.Time)
+	p, end := newPlan(r.Seed, r.Shape.Hosts()), time.Now().Add(r.Time)
 	for time.Now().Before(end) && r.ctx.Err() == nil {
 		s := p.next()
 		if why := r.whyUnsupported(s.Fault); why != "" {
@@ -254,7 +256,7 @@ func (r *run) step(s Step, end time.Time) {
 		}
 	}
 	r.report.Faults[s.Fault]++
-	r.log("%s of %s for %s%s", s.Fault, memberName(s.Member), s.For, describeSecond(s.Second))
+	r.log("%s of %s for %s%s", s.Fault, r.Shape.Name(s.Member), s.For, describeSecond(s.Second))
 	at := time.Now()
 	after := r.begin(s)
 	undo := r.beginSecond(s)

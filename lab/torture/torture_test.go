@@ -16,7 +16,8 @@ import (
 // Repeated runs of a seed must be equal, and all faults must occur.
 func TestPlan(t *testing.T) {
 	same, other := 0, 0
-	a, b, c := newPlan(7), newPlan(7), newPlan(8)
+	const hosts = 5
+	a, b, c := newPlan(7, hosts), newPlan(7, hosts), newPlan(8, hosts)
 	seen := map[Fault]int{}
 	for range 2000 {
 		s := a.next()
@@ -24,7 +25,7 @@ func TestPlan(t *testing.T) {
 		if s.Second != "" && s.Second.damages() {
 			t.Fatalf("%s secondFaults %s", s.Second, s.Fault)
 		}
-		if s.Member < 0 || s.Member >= members || s.For <= 0 || s.Pause < 0 {
+		if s.Member < 0 || s.Member >= hosts || s.For <= 0 || s.Pause < 0 {
 			t.Fatalf("%+v", s)
 		}
 		if s == b.next() {

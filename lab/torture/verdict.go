@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/lab/shape"
 )
 
 // This file judges an episode by what senders, recipients and monitoring saw, and by nothing inside of the members:
@@ -27,6 +28,7 @@ const PromptLimit = 3 * time.Second
 
 // observation has the results of clients and monitoring during a fault.
 type observation struct {
+	shape        shape.Shape
 	began, ended time.Time
 	victim       int
 	attempts     []attempt // in the order of their beginnings
@@ -74,7 +76,17 @@ func (o observation) isSettled(due time.Time) bool {
 			accepting[a.member] = true
 		}
 	}
-	return len(accepting) == members-1
+	return len(accepting) == len(o.findHealthy())
+}
+
+// findHealthy returns the members that must accept mail: all but the victim and the witness.
+func (o observation) findHealthy() (healthy []int) {
+	for member := range o.shape.Members() {
+		if member != o.victim {
+			healthy = append(healthy, member)
+		}
+	}
+	return healthy
 }
 
 // judge returns the measured times, and the first violation of each kind.
@@ -83,9 +95,12 @@ func (o observation) judge() (out Outcome) {
 	since := func(t time.Time) time.Duration { return t.Sub(o.began).Round(time.Second) }
 
 	out.Elections = o.elections
-	for member := range members {
-		if member != o.victim {
-			out.Outage = max(out.Outage, o.measureOutage(member))
+	for _, member := range o.findHealthy() {
+		out.Outage = max(out.Outage, o.measureOutage(member))
+	}
+	for _, a := range o.attempts {
+		if a.member != o.victim && a.err != nil {
+			out.Refused++
 		}
 	}
 	if out.Outage > acceptLimit {
@@ -93,7 +108,7 @@ func (o observation) judge() (out Outcome) {
 	}
 	if i := slices.IndexFunc(o.attempts, o.isLateRefusal); i >= 0 {
 		a := o.attempts[i]
-		violation("the healthy member %s still refused mail after %s: %v", memberName(a.member), since(a.begin), a.err)
+		violation("the healthy member %s still refused mail after %s: %v", o.shape.Name(a.member), since(a.begin), a.err)
 	}
 	out.Wait = o.measureWait()
 	if out.Wait > deliverLimit {
@@ -102,11 +117,12 @@ func (o observation) judge() (out Outcome) {
 
 	if i := slices.IndexFunc(o.samples, o.hidesHarm); i >= 0 {
 		s := o.samples[i]
-		violation("check is OK on %s after %s, although mail was refused or has waited for a minute", memberName(s.member), since(s.begin))
+		violation("check is OK on %s after %s, although mail was refused or has waited for a minute",
+			o.shape.Name(s.member), since(s.begin))
 	}
 	if i := slices.IndexFunc(o.samples, o.deniesFlow); i >= 0 {
 		s := o.samples[i]
-		violation("mail flows after %s, but status on %s says that it does not: %s", since(s.begin), memberName(s.member), s.headline)
+		violation("mail flows after %s, but status on %s says that it does not: %s", since(s.begin), o.shape.Name(s.member), s.headline)
 	}
 	isWarning := func(s sample) bool { return s.member != o.victim && s.end.After(o.began) && s.health != api.Healthy }
 	if i := slices.IndexFunc(o.samples, isWarning); i >= 0 {
@@ -167,7 +183,7 @@ func (o observation) hidesHarm(s sample) bool {
 			accepting[a.member] = true
 		}
 	}
-	return len(accepting) < members
+	return len(accepting) < o.shape.Members()
 }
 
 // deniesFlow reports whether "status" says that mail has stopped, although the healthy members have promptly

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/lab/shape"
 )
 
 // observeFlow returns three minutes in which all members accept and deliver all mail, and say that they are healthy.
@@ -14,10 +15,10 @@ import (
 func observeFlow(changeAttempt func(second int, a *attempt), changeSample func(second int, s *sample)) observation {
 	const seconds = 180
 	began := time.Unix(1000, 0)
-	o := observation{began: began, ended: began.Add(seconds * time.Second)}
+	o := observation{shape: shape.Three, began: began, ended: began.Add(seconds * time.Second)}
 	for second := range seconds {
 		at := began.Add(time.Duration(second) * time.Second)
-		for member := range members {
+		for member := range o.shape.Members() {
 			a := attempt{member: member, begin: at, end: at.Add(time.Millisecond), arrived: at.Add(2 * time.Millisecond)}
 			s := sample{member: member, begin: at, end: at.Add(time.Millisecond), health: api.Healthy}
 			changeAttempt(second, &a)
