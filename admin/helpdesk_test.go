@@ -246,3 +246,56 @@ func TestEventsNameTheClientAndItsUser(t *testing.T) {
 		}
 	}
 }
+
+const resendToBob = `{"recipient":"bob@example.test","again":true}`
+
+// A resubmission is a new message, which would not be held.
+func TestHelpdeskDoesNotSendHeldMailAgain(t *testing.T) {
+	b := admintest.New(t)
+	id := b.Accept(1, "ann@client.test", 100, "bob@example.test", "cy@example.test")
+	b.Report(id, mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1})
+	fault := mail.AttemptResult{ID: id, Fault: &mail.Fault{Count: 2, Text: "crash"}}
+	b.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{fault}})
+	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	advance(b, 1)
+	if sent := listAll(t, b, "request", "1"); len(sent) > 0 {
+		t.Errorf("%d poison messages were sent again", len(sent))
+	}
+}
+
+func TestHelpdeskDoesNotReplaceAHeldResubmission(t *testing.T) {
+	b := admintest.New(t)
+	b.AcceptSamples()
+	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	advance(b, 1)
+	first := listAll(t, b, "request", "1")[0]
+	b.Must(command.KindMessage, command.MessageChange{Op: ops.Suspend, IDs: []mail.ID{first.ID}})
+	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	advance(b, 2)
+	if sent := listAll(t, b, "request", "2"); len(sent) > 0 {
+		t.Errorf("%d suspended messages were sent again", len(sent))
+	}
+}
+
+func TestHelpdeskLeavesRoomForTheRequestsOfAdministrators(t *testing.T) {
+	const most = 100
+	b := admintest.New(t)
+	for range most {
+		askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	}
+	if w := askAsHelpdesk(b, "POST /v1/requests", resendToBob); w.Code == http.StatusOK {
+		t.Errorf("a helpdesk has opened more than %d requests", most)
+	}
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
+}
+
+func TestRepeatedQueueIsRetriedOnce(t *testing.T) {
+	b := admintest.New(t)
+	_, deferred, _, _ := b.AcceptSamples()
+	queue := listAll(t, b, "id", deferred.String())[0].Detail.Recipients[0].Destination
+	before := b.Index
+	askAsHelpdesk(b, "POST /v1/queues/retry", fmt.Sprintf(`{"keys":[%q,%[1]q,%[1]q]}`, queue))
+	if entries := b.Index - before; entries != 1 {
+		t.Errorf("%d log entries, want 1", entries)
+	}
+}

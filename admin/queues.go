@@ -261,6 +261,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 				By:     order.By,
 			})
 		}
+		delete(waiting, k) // an order that repeats a name must not multiply the log entries
 	}
 	return p, nil
 }

@@ -41,6 +41,7 @@ const (
 type Request struct {
 	ID            uint64
 	Activation    bool // created when another copy of the database was activated, as in a failover
+	OwnMail       bool // of a helpdesk, which must not delay an administrator
 	Rate          int  // most messages per second; 0 means no limit of its own
 	Suspended     bool
 	BackPressure  bool // suspended by a Driver because of back pressure
@@ -74,8 +75,8 @@ type Requests interface {
 	Suspend(ctx context.Context, id uint64, on bool, reason string) error
 }
 
-// Driver advances the resubmit requests, one piece at a time: first those of
-// activations, then the oldest. It respects the rate limits, slows down when new mail
+// Driver advances the resubmit requests, one piece at a time: first those of activations, last those of a
+// helpdesk, and otherwise the oldest. It respects the rate limits, slows down when new mail
 // would be delayed, and suspends the requests under back pressure.
 type Driver struct {
 	pressure func() (Level, string)
@@ -202,8 +203,11 @@ func isRefusal(err error) bool {
 // returns the time until one may be able to.
 func (t *termDriver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
 	class := func(q Request) int {
-		if q.Activation {
+		switch {
+		case q.Activation:
 			return 0
+		case q.OwnMail:
+			return 2
 		}
 		return 1
 	}

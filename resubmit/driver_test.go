@@ -251,9 +251,9 @@ func TestOrderOfRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		r.rate = 1000
-		ids := []uint64{7, 3, 5, 9}
+		ids := []uint64{7, 3, 1, 5, 9}
 		for _, id := range ids {
-			r.add(id, 1000, func(q *testRequest) { q.Activation = id >= 7 })
+			r.add(id, 1000, func(q *testRequest) { q.Activation, q.OwnMail = id >= 7, id == 1 })
 		}
 		notReady := r.add(11, 1000, func(q *testRequest) { q.Ready = false })
 		suspended := r.add(13, 1000, func(q *testRequest) { q.Suspended = true })
@@ -266,7 +266,7 @@ func TestOrderOfRequests(t *testing.T) {
 			}
 		}
 		slices.SortFunc(ids, func(a, b uint64) int { return r.requests[a].ended.Compare(r.requests[b].ended) })
-		if !slices.Equal(ids, []uint64{7, 9, 3, 5}) {
+		if !slices.Equal(ids, []uint64{7, 9, 3, 5, 1}) {
 			t.Errorf("the requests ended in the order %v", ids)
 		}
 		if notReady.messages != 0 {

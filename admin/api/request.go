@@ -160,8 +160,8 @@ type AddRequestOrder struct {
 	CorrelationID string `json:"correlation_id,omitempty"`
 	Rate          int    `json:"rate,omitempty"`  // messages per second
 	Again         bool   `json:"again,omitempty"` // store the mail even if the mailbox has it
-	// only the mail that the mailbox of recipient got itself, and no mail that this address has led to others; always
-	// set for the role helpdesk
+	// only the mail that the mailbox of recipient got itself, and no mail that this address has led to others or that
+	// is suspended or poison; always set for the role helpdesk
 	OwnMail bool `json:"own_mail,omitempty"`
 }
 

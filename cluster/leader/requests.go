@@ -40,6 +40,7 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 		list = append(list, resubmit.Request{
 			ID:            r.ID,
 			Activation:    r.Activation != 0,
+			OwnMail:       r.OwnMail,
 			Rate:          r.Rate,
 			Suspended:     r.State == tables.RequestSuspended,
 			BackPressure:  r.ByBackPressure,

@@ -31,7 +31,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 	if refusal != nil {
 		return command.Answer{Refused: refusal}
 	}
-	if n := countOpen(t.Tables); n >= requestsOpenMax {
+	if n := countOpen(t.Tables); n >= requestsOpenMax || r.OwnMail && n >= ownMailOpenMax {
 		return command.Refuse(452, "4.3.1", "%d resubmit requests are open; cancel some, or wait", n)
 	}
 	r = AddRequest(t, r)
@@ -66,6 +66,7 @@ func describeSelection(c command.RequestAdd) string {
 // Limits of requests.
 const (
 	requestsOpenMax = 1000 // each expiry checks all open requests
+	ownMailOpenMax  = 100  // leaves room for administrators, because a helpdesk cannot cancel its requests
 	requestTextMax  = 1024 // length of each text in a request
 )
 

@@ -12,7 +12,7 @@ import (
 //
 //  1. A request sends a message to each recipient only once.
 //  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
-//     for the mail in any case (Request.Again).
+//     for the mail in any case (Request.Again). With Request.OwnMail it always skips, because that message may be held.
 //  3. A finished delivery of another request is no reason to skip, because the mailbox may have lost the message since.
 //
 // There is no separate record of this. The messages that requests have created (resubmissions) are the record, and
@@ -64,7 +64,7 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 			switch {
 			case own:
 				s.add(rc.Address, sentDone)
-			case rc.State == tables.Pending && !d.request.Again:
+			case rc.State == tables.Pending && (!d.request.Again || d.request.OwnMail):
 				s.add(rc.Address, sentPending)
 			}
 		}

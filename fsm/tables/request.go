@@ -32,7 +32,8 @@ type Request struct {
 	Start     mail.Time `cbor:"9,keyasint,omitempty"` // first delivery time; zero: the oldest that is held
 	End       mail.Time `cbor:"10,keyasint"`          // deliveries before this time
 	// OwnMail limits the request to the mail that the mailbox Recipient got itself. No other mailbox gets anything,
-	// wherever the envelope has led or leads now.
+	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it releases no held mail,
+	// and other requests have priority.
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
 
 	ResubmitTo   string          `cbor:"11,keyasint,omitempty"` // mailbox that gets everything instead of the original recipients
