@@ -29,6 +29,8 @@ import (
 //
 // Behind a reverse proxy, the proxy does the login, and only the proxy can open the socket. A request must then name
 // its user. The last rule still applies, because browsers add the login to the requests of other web pages, too.
+// For the same reason, those pages may only link to the console. Otherwise an image in a mail could search in the name
+// of its reader, and a script could tell from the time of the reply whether a subject exists.
 type access struct {
 	proxySecret string // makes the tokens of forms behind a proxy; empty on the loopback interface
 
@@ -97,6 +99,11 @@ func (a *access) serveProxy(w http.ResponseWriter, r *http.Request, h http.Handl
 	users := r.Header.Values(userHeader)
 	if len(users) != 1 || users[0] == "" {
 		refuse(w, http.StatusForbidden, "The reverse proxy must log the user in, and set the header %s to the name.", userHeader)
+		return
+	}
+	isFromOtherPage := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // cross-site or same-site
+	if isFromOtherPage && r.Header.Get("Sec-Fetch-Dest") != "document" {
+		refuse(w, http.StatusForbidden, "Other web pages can only link to the console.")
 		return
 	}
 	r = r.WithContext(api.WithUser(r.Context(), users[0]))

@@ -47,6 +47,15 @@ type field struct {
 
 type option struct{ Value, Text string }
 
+// Choices returns the options, and the value if a link has given another one. Otherwise the browser would send the
+// first option, and not the value for which the preview was made.
+func (f field) Choices() []option {
+	if slices.ContainsFunc(f.Options, func(o option) bool { return o.Value == f.Value }) {
+		return f.Options
+	}
+	return append([]option{{Value: f.Value, Text: f.Value}}, f.Options...)
+}
+
 // planner returns the action for the path and the form of a request.
 type planner func(r *http.Request, m moment) (*action, error)
 

@@ -91,6 +91,39 @@ func TestRequestsCannotBeForgedBehindAProxy(t *testing.T) {
 	}
 }
 
+func TestOtherSitesCanOnlyLinkToTheConsole(t *testing.T) {
+	c, _ := startBehindProxy(t)
+	for _, request := range []struct {
+		site, use string
+		want      int
+	}{
+		{site: "cross-site", use: "image", want: http.StatusForbidden},
+		{site: "same-site", use: "iframe", want: http.StatusForbidden},
+		{site: "cross-site", use: "document", want: http.StatusOK},
+		{site: "same-origin", use: "empty", want: http.StatusOK},
+	} {
+		r, _ := http.NewRequest(http.MethodGet, c.base+"/queues", nil)
+		r.Header.Set("Sec-Fetch-Site", request.site)
+		r.Header.Set("Sec-Fetch-Dest", request.use)
+		reply, err := c.browser.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		reply.Body.Close()
+		if reply.StatusCode != request.want {
+			t.Errorf("%+v: HTTP status %d", request, reply.StatusCode)
+		}
+	}
+}
+
+// Without this choice, the browser would send the first one instead of the value in the preview.
+func TestListOffersTheValueOfALink(t *testing.T) {
+	c, _ := startBehindProxy(t)
+	if _, page := c.get(c.base + "/requests/new?start=3d"); !strings.Contains(page, `<option value="3d" selected>`) {
+		t.Errorf("the list lacks the value:\n%s", page)
+	}
+}
+
 func TestHelpdeskSeesOnlyWhatItCanDo(t *testing.T) {
 	c, _ := startBehindProxy(t)
 	st := newStatus()
