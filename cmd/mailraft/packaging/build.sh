@@ -42,8 +42,8 @@ copy_documents() {
 	find "$STAGE/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
 }
 
-if [ "${VERSION%%-dev*}" != "$VERSION" ] && git rev-parse -q --verify "v${VERSION%%-dev*}" >/dev/null; then
-	echo "$VERSION would sort before a release that exists; increase nextRelease in member/version.go" >&2
+if git merge-base --is-ancestor "v${VERSION%%-dev*}" HEAD^ 2>/dev/null; then
+	echo "$VERSION would not sort after an earlier release; increase nextRelease in member/version.go" >&2
 	exit 1
 fi
 rm -rf $out
