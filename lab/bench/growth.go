@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -84,6 +85,7 @@ func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
 		g.measureResubmission,
 		g.measureOverview,
 		g.measureBackup,
+		g.measureDrain,
 		g.measureReplacement,
 	}
 	for _, step := range steps {
@@ -193,7 +195,31 @@ func (g *Growth) measureBackup(ctx context.Context, _ *safetyNet, s *system) err
 	return os.Remove(file)
 }
 
-// measureReplacement measures how long a member needs after the loss of its disk.
+// measureDrain measures how long a member needs until no message depends on it, and puts it back into service.
+func (g *Growth) measureDrain(ctx context.Context, _ *safetyNet, s *system) error {
+	m := s.boundary.Members[1]
+	began := time.Now()
+	if _, err := s.boundary.CLI(ctx, "boundary", "drain", m.Name); err != nil {
+		return err
+	}
+	isDrained := func(i api.MemberInfo) bool { return i.Name == m.Name && i.State == api.MemberDrained }
+	for {
+		status, err := s.boundary.Status(ctx, m)
+		if err == nil && slices.ContainsFunc(status.Members, isDrained) { // retry errors, because the member can be too busy to answer
+			break
+		}
+		if err := sleep(ctx, 200*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	g.note("drain of a member", "s", true, time.Since(began).Seconds())
+	if _, err := s.boundary.CLI(ctx, "boundary", "undrain", m.Name); err != nil {
+		return err
+	}
+	return s.boundary.Ready(ctx)
+}
+
+// measureReplacement measures how long a new member needs, which joins with an empty disk in place of another one.
 func (g *Growth) measureReplacement(ctx context.Context, _ *safetyNet, s *system) error {
 	m := s.boundary.Members[1]
 	began := time.Now()
