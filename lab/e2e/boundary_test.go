@@ -89,7 +89,7 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 // checkNoPanic fails the test if a member has panicked. Otherwise this could go unnoticed,
 // because the other members take over its work.
 func checkNoPanic(t *testing.T, dir string) {
-	files, _ := filepath.Glob(filepath.Join(dir, "m*", "mailraft.log"))
+	files, _ := filepath.Glob(filepath.Join(dir, "[mw]*", "mailraft.log"))
 	for _, f := range files {
 		text, _ := os.ReadFile(f)
 		for _, trace := range []string{"\npanic: ", "\nfatal error: "} {
@@ -102,7 +102,7 @@ func checkNoPanic(t *testing.T, dir string) {
 
 // printLogs prints the last 30 lines of each member's log.
 func printLogs(t *testing.T, dir string) {
-	files, _ := filepath.Glob(filepath.Join(dir, "m*", "mailraft.log"))
+	files, _ := filepath.Glob(filepath.Join(dir, "[mw]*", "mailraft.log"))
 	for _, f := range files {
 		text, _ := os.ReadFile(f)
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
