@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes controls controls-ci ci
+.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -93,7 +93,7 @@ lint:
 
 # Scenarios with the real program and other mail programs.
 e2e:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestShape' $(E2E)
 
 # Kills a Dovecot whose replica is behind, brings it back, and audits the mailboxes of 30 users.
 # It needs both cores, so it does not run beside other scenarios. Requires root.
@@ -135,6 +135,12 @@ mailboxes: | $(DOVECOT24)
 	$(MAKE) failover FAILOVERFLAGS='-dovecot24 $(DOVECOT24)'
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run 'TestCyrus$$' $(E2E)
 	$(MAKE) hosts HOSTTEST='TestMailboxesOnDebian1[23]'
+
+# Tests a witness and shards with much mail, and prints the figures of docs/sizing.md. SHAPEFLAGS=-short sends
+# a tenth of the mail. Then it cuts the power of one of two fresh servers with a witness. Requires root.
+shapes:
+	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run TestShape ./e2e $(SHAPEFLAGS)
+	$(MAKE) hosts HOSTTEST=TestTwoServersAndWitness
 
 # Simulates members in virtual time while disks, networks and clocks fail. A failed seed prints
 # the command that repeats it. To run it longer: make soak SOAKTIME=8h

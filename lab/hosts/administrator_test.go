@@ -12,10 +12,12 @@ import (
 
 // administrator types the commands of the documents on the machines.
 type administrator struct {
-	t        *testing.T
-	token    string // the last one that a command has printed
-	secret   string // of Dovecot, the last one that a command has printed
-	commands int    // number of typed commands
+	t          *testing.T
+	hasWitness bool   // host3 is a witness, and the mailbox servers run on the two other members
+	token      string // the first one of the last command that has printed tokens
+	lastToken  string // the last one of that command, which is for the witness if there are two
+	secret     string // of Dovecot, the last one that a command has printed
+	commands   int    // number of typed commands
 }
 
 var (
@@ -23,9 +25,19 @@ var (
 	printedSecret = regexp.MustCompile(`(?m)^[A-Z2-7]{26}$`)
 )
 
+// mailboxHosts returns the machines that the documents call mbx1 and mbx2.
+func (a *administrator) mailboxHosts() []string {
+	if a.hasWitness {
+		return allHosts[:2]
+	}
+	return []string{mbx1, mbx2}
+}
+
 // places maps comments in the documents to the machine on which a command is typed.
-var places = map[string]string{"on m2": "host2", "on another member": "host1", "on any member": "host1", "on a member": "host1",
-	"on mbx1": mbx1, "on mbx2": mbx2}
+func (a *administrator) places() map[string]string {
+	return map[string]string{"on m2": "host2", "on another member": "host1", "on any member": "host1", "on a member": "host1",
+		"on mbx1": a.mailboxHosts()[0], "on mbx2": a.mailboxHosts()[1]}
+}
 
 // play types the commands of a code block on a machine. A comment can name another machine for its
 // line, or for all lines below it.
@@ -34,7 +46,7 @@ func (a *administrator) play(host, block string) {
 	for line := range strings.Lines(block) {
 		command, comment, _ := strings.Cut(strings.TrimSpace(line), "#")
 		at := host
-		for text, place := range places {
+		for text, place := range a.places() {
 			if strings.Contains(comment, text) {
 				at = place
 			}
@@ -64,8 +76,8 @@ func (a *administrator) typeCommand(host, command string) string {
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	if m := printedToken.FindStringSubmatch(out); m != nil {
-		a.token = m[1]
+	if tokens := printedToken.FindAllString(out, -1); tokens != nil {
+		a.token, a.lastToken = tokens[0], tokens[len(tokens)-1]
 	}
 	a.secret = cmp.Or(printedSecret.FindString(out), a.secret)
 	return out

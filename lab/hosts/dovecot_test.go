@@ -49,7 +49,7 @@ quota user {
 // newMailboxes starts two Dovecots with IMAP and the same users. It leaves the package of mailraft on their machines.
 func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 	a.t.Helper()
-	for _, host := range []string{mbx1, mbx2} {
+	for _, host := range a.mailboxHosts() {
 		a.installPackages(host, "dovecot-imapd")
 		debianHosts(a.t, "", "download", host, "dovecot-lmtpd", "dovecot-sieve")
 		a.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
@@ -57,7 +57,7 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 		a.writeFile(host, "/etc/dovecot/local.conf", siteSettings[version])
 		a.typeCommand(host, "systemctl restart dovecot && dovecot --version | grep ^"+version)
 	}
-	copyPackage(a.t, packageDir, mbx1, mbx2)
+	copyPackage(a.t, packageDir, a.mailboxHosts()...)
 	return &mailboxes{administrator: a, Page: page.Read(a.t, "dovecot")}
 }
 
@@ -85,13 +85,19 @@ func (m *mailboxes) checkRights() {
 // followWithHAProxy lets anna read her mail through the first member.
 func (m *mailboxes) followWithHAProxy() {
 	m.t.Helper()
+	m.openHTTPPorts()
+	m.writeBlock("host1", m.Block("haproxy.cfg"))
+	m.typeCommand("host1", "systemctl reload haproxy")
+	m.checkInbox("host1")
+}
+
+// openHTTPPorts lets HAProxy reach all members.
+func (m *mailboxes) openHTTPPorts() {
+	m.t.Helper()
 	for _, host := range allHosts {
 		m.typeCommand(host, `sed -i '/^\[http\]/,/^listen/s/^listen.*/listen = ":8125"/' /etc/mailraft/mailraft.toml && systemctl restart mailraft`)
 		m.awaitHealthy()
 	}
-	m.writeBlock("host1", m.Block("haproxy.cfg"))
-	m.typeCommand("host1", "systemctl reload haproxy")
-	m.checkInbox("host1")
 }
 
 // failOver cuts the power of the first server while the second one lacks some mail.
@@ -219,7 +225,7 @@ func (m *mailboxes) awaitDatabase(what string, isMet func(api.Database) bool) {
 	m.t.Helper()
 	retry(m.t, func() error {
 		var answer struct{ Item api.Database }
-		out, err := tryDebianHosts("", "run", "host1", "--", "mailraft", "database", "show", "DB1", "-o", "json")
+		out, err := tryDebianHosts("", "run", "host2", "--", "mailraft", "database", "show", "DB1", "-o", "json")
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &answer)
 		}
@@ -245,17 +251,23 @@ func (m *mailboxes) awaitComplete(name string) {
 	})
 }
 
-// checkInbox waits until mailraft has delivered and sent again everything. Then anna must find each message once
-// by IMAP, and none that she has deleted.
-func (m *mailboxes) checkInbox(host string) {
+// awaitDelivery waits until mailraft has delivered all mail to anna, and has ended all resubmit requests.
+func (m *mailboxes) awaitDelivery() {
 	m.t.Helper()
 	retry(m.t, func() error {
-		out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", "mailraft resubmit list && mailraft message list --recipient anna@example.org")
+		out, err := tryDebianHosts("", "run", "host2", "--", "sh", "-c", "mailraft resubmit list && mailraft message list --recipient anna@example.org")
 		if err != nil || !strings.HasPrefix(out, "0 open requests") || !strings.Contains(out, "\n0 messages") {
 			return fmt.Errorf("mail to anna is not delivered yet: %w\n%s", err, out)
 		}
 		return nil
 	})
+}
+
+// checkInbox waits until mailraft has delivered and sent again everything. Then anna must find each message once
+// by IMAP, and none that she has deleted.
+func (m *mailboxes) checkInbox(host string) {
+	m.t.Helper()
+	m.awaitDelivery()
 	retry(m.t, func() error {
 		if subjects, err := readSubjects(host); err != nil || !slices.Equal(subjects, m.inbox) {
 			return fmt.Errorf("anna finds %q on %s, want %q: %w", subjects, host, m.inbox, err)

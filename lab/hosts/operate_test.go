@@ -139,7 +139,7 @@ func (a *administrator) printLogs() {
 			a.t.Logf("%s:\n%s", host, out)
 		}
 	}
-	for _, host := range []string{mbx1, mbx2} {
+	for _, host := range a.mailboxHosts() {
 		out, err := tryDebianHosts("", "run", host, "--", "journalctl", "--no-pager", "-n", "40", "-u", "dovecot", "-u", "mailraft-dovecot")
 		if a.t.Failed() && err == nil { // not all tests have these machines
 			a.t.Logf("%s:\n%s", host, out)

@@ -61,10 +61,13 @@ func (a *administrator) createBoundary(packageDir string) {
 		a.play(host, install.Section("Install the package")[0])
 	}
 	create := install.Section("Create the boundary")
-	a.play("host1", create[0])
-	for _, host := range allHosts[1:] {
-		a.play(host, create[1])
+	if a.hasWitness {
+		create[0] = strings.Replace(create[0], "# for two servers and a witness, add", "", 1)
 	}
+	a.play("host1", create[0])
+	a.play("host2", create[1])
+	a.token = a.lastToken
+	a.play("host3", create[1])
 	a.awaitHealthy()
 }
 
@@ -102,9 +105,12 @@ func (a *administrator) nameMachines() {
 func (a *administrator) writeNames(others ...string) string {
 	a.t.Helper()
 	names := "127.0.0.1 localhost\n192.0.2.1 client relay.example.net\n192.0.2.9 postfix.example.org host6.example.org host6\n" +
-		"192.0.2.14 mbx1.example.org host4.example.org host4\n192.0.2.15 mbx2.example.org host5.example.org host5\n"
+		"192.0.2.14 host4.example.org host4\n192.0.2.15 host5.example.org host5\n"
 	for i, host := range allHosts {
 		names += fmt.Sprintf("192.0.2.%d %s.example.org %[2]s mx%d.example.org mailraft.example.org\n", 11+i, host, i+1)
+	}
+	for i, host := range a.mailboxHosts() {
+		names = strings.Replace(names, host+".example.org", fmt.Sprintf("mbx%d.example.org %s.example.org", i+1, host), 1)
 	}
 	for _, host := range append(others, allHosts...) {
 		a.writeFile(host, "/etc/hosts", names)

@@ -1,0 +1,220 @@
+//go:build e2e
+
+// Most small sites own two servers. This file checks that the documents alone take such a site to a
+// setup in which either server can lose its power.
+
+package hosts
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/internal/ledger"
+	"mailraft/lab/page"
+)
+
+// The longest times after the power cut that the documents promise.
+const (
+	acceptWithin = 10 * time.Second
+	followWithin = time.Minute
+)
+
+// Two hosts each run a member, Dovecot and HAProxy, and a third one is the witness. The host with the leader and the
+// active copy loses its power under load, and returns. "make shapes" runs this test.
+func TestTwoServersAndWitness(t *testing.T) {
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+	m := installTwoServers(t, packages+"/this")
+	mail := &ledger.Sender{Ledger: ledger.New(), Targets: []string{"host1:25", "host2:25"}, From: "you@example.net", Sessions: 4,
+		Recipient: func(int) string { return "anna@example.org" }, Size: func(n int) int { return 2000 + n*997%50_000 },
+		Pause: 100 * time.Millisecond, Every: time.Second, Timeout: 20 * time.Second}
+	stopWatching := watchInbox(t, mail.Ledger)
+	defer stopWatching()
+
+	// The second server has some of the mail, and lacks all that arrives after the synchronization.
+	stopSending := runInBackground(t, mail.Run)
+	defer stopSending()
+	awaitAccepted(t, mail.Ledger, 20)
+	m.awaitComplete("b")
+	m.typeCommand("host1", "mailraft boundary transfer-leader host1")
+	awaitAccepted(t, mail.Ledger, 40)
+	cut := time.Now()
+	debianHosts(t, "", "kill", "host1")
+	retry(t, func() error {
+		_, err := countInInbox("host2")
+		return err
+	})
+	checkTime(t, "users reached their mailboxes again", time.Since(cut), followWithin)
+	awaitAccepted(t, mail.Ledger, 20)
+	checkTime(t, "mail was accepted again", mail.Ledger.LongestGap(cut, time.Now()), acceptWithin)
+	stopSending()
+	m.checkAcceptedMail(mail.Ledger, "host2")
+	t.Logf("users had all mail again after %.0f seconds", time.Since(cut).Seconds())
+
+	back := m.Section("Return to the first server after a failure")
+	debianHosts(t, "", "start", "host1")
+	m.awaitComplete("a")
+	m.awaitHealthy()
+	m.checkAcceptedMail(mail.Ledger, "host1")
+	m.play("host1", back[0]+back[1])
+	m.awaitActive("a")
+	mail.Count = 10
+	mail.Run(t.Context())
+	m.checkAcceptedMail(mail.Ledger, "host1")
+	m.checkAcceptedMail(mail.Ledger, "host2")
+}
+
+// installTwoServers follows docs/install.md and docs/dovecot.md.
+func installTwoServers(t *testing.T, packageDir string) *mailboxes {
+	a := &administrator{t: t, hasWitness: true}
+	t.Cleanup(a.printLogs)
+	a.writeNames()
+	a.createBoundary(packageDir)
+	install := page.Read(t, "install")
+	rest := install.Section("Add a database, a domain and a mailbox")[0] + install.Section("Send a test message")[0]
+	if n := a.commands + strings.Count(rest, "\n"); n > commandsMax {
+		t.Errorf("docs/install.md needs %d commands with a witness, and may need %d", n, commandsMax)
+	}
+	a.typeCommand("host1", "mailraft boundary members | grep 'host3.*witness'")
+
+	m := newMailboxes(a, packageDir, "2.3")
+	own := m.Section("Run everything on two servers")
+	for _, host := range a.mailboxHosts() {
+		a.writeBlock(host, own[0])
+		a.typeCommand(host, "systemctl restart dovecot")
+	}
+	m.setUpPair()
+	a.play("host1", m.Block("mailraft database add")+own[1])
+	a.typeCommand("host1", "mailraft directory mailbox add anna@example.org --database DB1")
+	m.awaitComplete("b")
+	m.openHTTPPorts()
+	proxy := strings.NewReplacer("mbx1.example.org", "mbx1.example.org:+10000", "mbx2.example.org", "mbx2.example.org:+10000")
+	for _, host := range a.mailboxHosts() {
+		a.installPackages(host, "haproxy")
+		a.writeBlock(host, proxy.Replace(m.Block("haproxy.cfg")))
+		a.typeCommand(host, "systemctl reload haproxy")
+	}
+	return m
+}
+
+// runInBackground runs f until stop is called. stop waits for f, and can be called again.
+func runInBackground(t *testing.T, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { f(ctx) })
+	return func() { cancel(); running.Wait() }
+}
+
+// awaitAccepted waits until n further messages are accepted.
+func awaitAccepted(t *testing.T, l *ledger.Ledger, n int) {
+	t.Helper()
+	want := l.Accepted() + n
+	retry(t, func() error {
+		if got := l.Accepted(); got < want {
+			return fmt.Errorf("%d messages were accepted, want %d", got, want)
+		}
+		return nil
+	})
+}
+
+func checkTime(t *testing.T, event string, got, limit time.Duration) {
+	t.Helper()
+	t.Logf("%s after %.1f seconds", event, got.Seconds())
+	if got > limit {
+		t.Errorf("%s too late, the limit is %s", event, limit)
+	}
+}
+
+// markerInEnvelope finds the marker of a ledger in the Message-ID.
+var markerInEnvelope = regexp.MustCompile(`<([\w-]+)@ledger\.invalid>`)
+
+// countInInbox reads anna's inbox through the HAProxy of a host, and returns how often each marker is there.
+func countInInbox(host string) (map[string]int, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second) // a mail program tries again, too
+	defer cancel()
+	out, err := fetchEnvelopes(ctx, host)
+	counts := map[string]int{}
+	for _, m := range markerInEnvelope.FindAllStringSubmatch(out, -1) {
+		counts[m[1]]++
+	}
+	return counts, err
+}
+
+// fetchEnvelopes returns the answer of an IMAP server to a request for all envelopes in anna's inbox.
+func fetchEnvelopes(ctx context.Context, host string) (string, error) {
+	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} // Debian's Dovecot has signed its own certificate
+	c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, "993"))
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	fmt.Fprint(c, "a LOGIN anna secret\r\nb EXAMINE INBOX\r\nfetch UID FETCH 1:* ENVELOPE\r\n")
+	var answer strings.Builder
+	for lines := bufio.NewScanner(c); lines.Scan() && !strings.HasPrefix(lines.Text(), "fetch BAD"); {
+		if strings.HasPrefix(lines.Text(), "fetch OK") {
+			return answer.String(), nil
+		}
+		answer.WriteString(lines.Text() + "\n")
+	}
+	return "", fmt.Errorf("%s has not listed the inbox: %.300s", host, answer.String())
+}
+
+// findDuplicates returns the markers that are in the inbox more often than their sender has sent them. A sender
+// repeats a message if the power cut has destroyed its 250.
+func findDuplicates(l *ledger.Ledger, inbox map[string]int) (markers []string) {
+	for _, e := range l.Entries() {
+		if inbox[e.Marker] > e.Attempts {
+			markers = append(markers, e.Marker)
+		}
+	}
+	return markers
+}
+
+// watchInbox reads anna's inbox every second until stop is called, because she must never see a message twice.
+func watchInbox(t *testing.T, l *ledger.Ledger) (stop func()) {
+	return runInBackground(t, func(ctx context.Context) {
+		for ; ctx.Err() == nil; time.Sleep(time.Second) {
+			inbox, _ := countInInbox("host2") // it fails during the failover
+			if twice := findDuplicates(l, inbox); len(twice) > 0 {
+				t.Errorf("anna sees these messages twice: %q", twice)
+				return
+			}
+		}
+	})
+}
+
+// checkAcceptedMail waits until mailraft has delivered everything. Then anna must find each accepted message once.
+func (m *mailboxes) checkAcceptedMail(l *ledger.Ledger, proxy string) {
+	m.t.Helper()
+	m.awaitDelivery()
+	retry(m.t, func() error {
+		inbox, err := countInInbox(proxy)
+		if err != nil {
+			return err
+		}
+		for _, e := range l.Entries() {
+			if !e.Acked.IsZero() && inbox[e.Marker] == 0 {
+				return fmt.Errorf("anna misses message %s with the queue id %s", e.Marker, e.QueueID)
+			}
+		}
+		if twice := findDuplicates(l, inbox); len(twice) > 0 {
+			m.t.Errorf("anna has these messages twice: %q", twice)
+		}
+		m.t.Logf("%d messages were accepted, and anna finds %d different ones through %s", l.Accepted(), len(inbox), proxy)
+		return nil
+	})
+	if refusals := l.Refusals(); len(refusals) > 0 {
+		m.t.Errorf("%d messages were refused permanently, such as: %s", len(refusals), refusals[0])
+	}
+}
