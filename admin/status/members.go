@@ -414,8 +414,28 @@ func (j *judgement) judgeAcceptance() {
 	}
 	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
 	if len(accepting)+len(refusing) == 0 && j.isWitness(j.st.Member.ID) {
-		j.add(problem{critical: true, text: "no member accepts mail", answers: api.Answers{Accepted: no(unknownSince, sendersRetry)}})
+		j.add(problem{
+			critical: true,
+			text:     "no member accepts mail",
+			answers:  api.Answers{Accepted: no(unknownSince, sendersRetry)},
+			remedies: j.endDrains(),
+		})
 	}
+}
+
+// endDrains returns the commands that put running members back into service. A drained member accepts and delivers
+// nothing, even if it is the last one that could.
+func (j *judgement) endDrains() (remedies []api.Action) {
+	for _, m := range j.st.Members {
+		if !m.Witness && (m.State == api.MemberDraining || m.State == api.MemberDrained) {
+			remedies = append(remedies, api.Action{
+				Label:   "End the drain of " + m.Name,
+				Command: mail.ShellCommand("mailraft boundary undrain", m.Name),
+				Effect:  "It accepts and delivers mail again.",
+			})
+		}
+	}
+	return remedies
 }
 
 // countStoring counts the running voters whose disks have room for new mail.
@@ -448,11 +468,12 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.critical = true
 		p.headline = "No member accepts mail. " + cause
 		p.answers.Accepted = no(unknownSince, sendersRetry)
+		p.remedies = j.endDrains()
 	}
 	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {
-		p.remedies = j.freeDisk(j.hostOf(id))
+		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
 	} else {
-		p.remedies = []api.Action{{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)}}
+		p.remedies = append(p.remedies, api.Action{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)})
 	}
 	j.add(p)
 }

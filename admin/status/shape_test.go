@@ -132,6 +132,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 			b.Must(command.KindDrain, command.Drain{Member: 2})
 		},
 		headline: "No member accepts mail.",
+		has:      []string{"mailraft boundary undrain m1", "mailraft boundary undrain m2"},
 	}, {
 		name: "a member that was down for long waits for the dead one", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {

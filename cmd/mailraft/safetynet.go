@@ -115,7 +115,7 @@ func printDiskUsage(w io.Writer, list api.CoverageList) {
 	}
 	t.Flush()
 	if projected > 0 {
-		fmt.Fprintf(w, "at the rate of the last hour, the content will occupy %s on the disk of each member\n",
+		fmt.Fprintf(w, "at the rate of the last hour, the content will occupy %s on the disk of each member; shards divide this\n",
 			formatSize(projected))
 	}
 }

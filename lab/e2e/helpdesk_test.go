@@ -158,7 +158,7 @@ func (b *boundary) startHelpdesk() string {
 	paths := []string{"/etc/mailraft", dir, "/etc/nginx", dir, "/run/mailraft-console", dir, "/var/lib", dir}
 	p := page.Read(b.t, "console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
 		"192.0.2.11:8025", b.clusterAddr(b.Members[0]), "192.0.2.12:8025", b.clusterAddr(b.Members[1]))
-	setup := exec.Command("bash", "-c", playedByHelpdeskTest+p.Block("--role helpdesk")+"chmod a+r helpdesk.passwd")
+	setup := exec.Command("bash", "-c", playedByHelpdeskTest+p.Block("--role helpdesk"))
 	setup.Dir = dir
 	setup.Env = append(os.Environ(), "EXE="+b.Exe, "MAILRAFT_SOCKET="+b.Members[0].Socket)
 	if out, err := setup.CombinedOutput(); err != nil {
