@@ -52,7 +52,7 @@ func (d *Database) DescribeResends(c Copy, r Resends) string {
 	remedy := "see: mailraft database report --help"
 	if d.MayBeLive() {
 		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
-		remedy = "if it is replicated all the time: " + declareLive + "; otherwise " + remedy
+		remedy = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + remedy
 	}
 	return fmt.Sprintf("database %s: a failover to copy %s would send all mail in the Safety Net again, "+
 		"%sbecause it is not known which mail the copy has; %s", d.Name, c.Name, number, remedy)

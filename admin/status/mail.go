@@ -274,9 +274,13 @@ func (j *judgement) judgeQueue() {
 			countMessages(q.Poison, "is", "are")+" set aside as poison", listMessages(api.StatePoison))
 	}
 	if q.Waiting > 0 {
-		j.warnAs("messages wait for their content",
-			english.Plural(q.Waiting, "message", "")+" cannot be delivered: no running member has the content",
-			listMessages(api.StateWaiting), salvageContent)
+		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
+		j.add(problem{
+			key:      "messages wait for their content",
+			text:     text,
+			answers:  api.Answers{Delivered: yesBut("", unknownSince, sentence(text))},
+			remedies: []api.Action{listMessages(api.StateWaiting), salvageContent},
+		})
 	}
 	if q.Unrouted > 0 {
 		j.warnAs("messages have no destination",

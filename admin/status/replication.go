@@ -69,7 +69,7 @@ func adviseLive(d *api.Database, c api.DatabaseCopy) []api.Action {
 		return nil
 	}
 	return []api.Action{{
-		Label:   "If copy " + c.Name + " is replicated all the time",
+		Label:   "Only if the storage of copy " + c.Name + " is shared or replicated synchronously",
 		Command: mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live"),
 	}}
 }

@@ -77,7 +77,7 @@ func (j *judgement) describeStandIns() (text string) {
 	}
 	for _, s := range j.shards {
 		if len(s.Running) == 1 && len(s.Members) > 1 {
-			text += fmt.Sprintf(" Some older mail is only on %s. Its new mail also goes to %s.", s.Running[0].Name, standIn)
+			text += fmt.Sprintf(" Some older mail is only on %s. New mail is also stored on %s.", s.Running[0].Name, standIn)
 		}
 	}
 	return text

@@ -63,7 +63,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		name: "one of the pair is down", shape: pair, health: "degraded",
 		do: func(b *admintest.Boundary) { b.Fail(2) },
 		headline: "Member m2 is down. Mail still flows, but no other member may fail. " +
-			"Some older mail is only on m1. Its new mail also goes to the witness.",
+			"Some older mail is only on m1. New mail is also stored on the witness.",
 		has: []string{"If another one fails, mail stops", "boundary token --replace m2"},
 	}, {
 		name: "the witness is down", shape: pair, health: "degraded",
@@ -158,7 +158,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 	}, {
 		name: "one of two pairs is short", shape: twoPairs, health: "degraded",
 		do:    func(b *admintest.Boundary) { b.Fail(3) },
-		has:   []string{"only on m4. Its new mail also goes to a member of another shard.", "mail may have to wait"},
+		has:   []string{"only on m4. New mail is also stored on a member of another shard.", "mail may have to wait"},
 		lacks: "boundary remove",
 	}, {
 		name: "a shard has one member", shape: []int{1, 1, 1, 2}, health: "degraded",

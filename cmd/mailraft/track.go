@@ -90,6 +90,9 @@ func searchTracking(s *session, q url.Values) error {
 			fmt.Fprintf(w, "; the records begin at %s", formatTime(found.Since))
 		}
 		fmt.Fprintln(w)
+		if len(found.Items) == 0 && s.NArg() > 1 {
+			fmt.Fprintln(w, "each word must occur in the sender, a recipient or the subject; try fewer words")
+		}
 		for _, gap := range found.DescribeGaps() {
 			fmt.Fprintln(w, gap)
 		}
