@@ -234,7 +234,7 @@ func TestFewerCopies(t *testing.T) {
 	})
 	s.Run(b.ctx)
 	b.awaitIncomplete(11, 11)
-	b.awaitHealth("degraded", "11 messages may be on fewer members")
+	b.awaitHealth("degraded", "11 messages may be on too few members")
 	b.cli("config", "set", "reject-message-on-shadow-failure=true")
 	for _, m := range others {
 		b.editConfig(m, noSpace, space)
