@@ -15,10 +15,13 @@ import (
 // shard stores nothing about shards. People see Number.
 type Shard uint8
 
+// FirstShard is the shard of the member that has created the boundary.
+const FirstShard Shard = 0
+
+// The limits of a boundary. Each member votes, and the leader sends every entry to each.
 const (
-	FirstShard Shard = 0  // the shard of the member that has created the boundary
-	ShardsMax        = 8  // with two members in each, they fill a boundary
-	MembersMax       = 17 // including the witness; each member votes, and the leader sends every entry to each
+	MembersMax = 17 // including the witness
+	ShardsMax  = 8  // with two members in each, they fill a boundary
 )
 
 // Number returns the number of the shard in commands, texts and JSON, from 1 to ShardsMax.

@@ -168,13 +168,12 @@ func sendOnNewConnection(ctx context.Context, target string, l letter) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	session, err := realMail.connect(ctx, target)
-	defer session.Close()
-	if err != nil {
-		return err
+	if err == nil {
+		err = session.sendLetter(l)
 	}
-	if err := session.sendLetter(l); err != nil {
-		return err
+	if err == nil {
+		_ = session.command("QUIT\r\n", "221") // the message is accepted already
 	}
-	_ = session.command("QUIT\r\n", "221") // the message is accepted already
-	return nil
+	session.Close() // also if STARTTLS has failed
+	return err
 }
