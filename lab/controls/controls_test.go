@@ -213,7 +213,7 @@ func removeChecks(t *testing.T, list []control) {
 			for _, test := range c.tests {
 				cmd := exec.Command("go", "-C", filepath.Join("../..", packageOfTest(c.edit.File, test)), "test",
 					"-vet=off", "-count=1", "-timeout=150s", "-overlay="+overlay, "-run=^"+test+"$")
-				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=3") // for TestEpisodes
+				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=8") // for TestEpisodes; some harm shows only with every third seed
 				if test == "TestSeeds" {
 					cmd.Env = append(cmd.Env, "SIM_SEEDS=2", "SIM_LENGTH=30s", "SIM_SHAPE=2x2+witness")
 				}
