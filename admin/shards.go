@@ -61,7 +61,7 @@ func (s *Server) checkReplacement(r *http.Request, name string) error {
 const enoughDisks = 2
 
 // countDisksLeft returns on how many disks the worst protected message of a member remains without it, but at most
-// enoughDisks. A running member of the message's shard counts, because it fetches what it lacks. A new member may need
+// enoughDisks. A running member of the message's shard counts, because it fetches missing content. A new member may need
 // hours for that, so it does not count if the member leaves at once.
 func countDisksLeft(v *tables.View, m tables.Member, atOnce bool) int {
 	others := findRemaining(v.Settings(), m)

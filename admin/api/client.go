@@ -37,8 +37,8 @@ const HeaderRole = "Mailraft-Role"
 // HeaderAdministrator is the request header with Client.Administrator.
 const HeaderAdministrator = "Mailraft-Administrator"
 
-// HeaderUser is the request header with the user for whom a client acts. Members record the name beside that of the
-// client, and use it for nothing else.
+// HeaderUser is the request header that names the logged-in user of a client. Members record this name beside the
+// client's name, and use it for nothing else.
 const HeaderUser = "Mailraft-User"
 
 type userKey struct{}

@@ -93,7 +93,7 @@ func (a *access) protect(h http.Handler) http.Handler {
 
 func (a *access) isBehindProxy() bool { return a.proxySecret != "" }
 
-// serveProxy passes a request to h, in the name of the user whom the proxy has logged in. A request with two names is
+// serveProxy passes a request to h, in the name of the user that the proxy has logged in. A request with two names is
 // refused, because the browser may have sent one of them.
 func (a *access) serveProxy(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	users := r.Header.Values(userHeader)

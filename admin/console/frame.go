@@ -22,7 +22,7 @@ type frame struct {
 	Seen             *timeText // time of the status
 	LastContact      *timeText // last contact of the member with a majority; nil while it has contact
 	Zone             string    // of all times, such as "CET"
-	User             string    // whom the proxy has logged in
+	User             string    // login name from the proxy
 	Connected        bool      // a member has replied
 }
 

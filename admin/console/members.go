@@ -59,7 +59,7 @@ func (m *members) role() api.TokenRole {
 }
 
 // isHelpdesk reports whether the pages are for a helpdesk, which has no shell and cannot operate the boundary. The
-// pages then leave out what it cannot do. The members enforce that.
+// pages then leave out the actions that the role forbids. The members enforce the role.
 func (m *members) isHelpdesk() bool { return m.role() == api.TokenHelpdesk }
 
 // skip moves the unreachable member c to the end of the list, unless another request has done so already.

@@ -230,7 +230,7 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 	return list
 }
 
-// describeStored describes how much of the mail of its shard a member stores. Refill is its progress in fetching what it lacks.
+// describeStored describes how much of the mail of its shard a member stores. Refill is its progress in fetching missing content.
 func describeStored(m moment, x *api.MemberInfo) string {
 	switch {
 	case x.Witness:

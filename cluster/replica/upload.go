@@ -201,8 +201,8 @@ func (u *Upload) sendBuffer(ctx context.Context, timeout time.Duration) error {
 }
 
 // joinSessions chooses the session for each peer of the shard, and for the stand-ins that are
-// needed. An upload never changes to a later session, because the peer discards what it
-// received when a connection ends.
+// needed. An upload never changes to a later session, because the peer discards incomplete
+// content when a connection ends.
 func (u *Upload) joinSessions() {
 	for _, t := range u.targets {
 		if t.peer.Rank == OwnShard {

@@ -38,7 +38,7 @@ type Peer struct {
 // Unix user cannot contain a colon, so a client cannot pass for a user on a member.
 const ClientPrefix = "client:"
 
-// ForUser stands between the name of a client and that of the user for whom it acts, such as "client:web for anna".
+// ForUser separates the name of a client from the name of its logged-in user, such as "client:web for anna".
 // The name of a client cannot contain it.
 const ForUser = " for "
 

@@ -181,7 +181,7 @@ var shapeControls = []control{
 	{build.Edit{File: "cluster/replica/close.go", Old: "u.markOverdue()", New: ""},
 		[]string{"TestStandInReplacesAPeerWhoseDiskHangs"}, "a shard of two refuses all mail while one of its disks hangs"},
 
-	// The simulation must notice a missing rule by what is on the disks.
+	// The simulation must notice a missing rule by looking at the content on the disks.
 	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.keeps(c) {", New: "if false {"},
 		[]string{"TestSeeds"}, "each member fetches all mail"},
 	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.Suffice(takingPart) {", New: "if false {"},
