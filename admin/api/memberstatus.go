@@ -107,7 +107,10 @@ type MemberReport struct {
 }
 
 // AcceptsMail reports whether the member has a leader and a lease, and nothing keeps it from accepting mail.
-func (r MemberReport) AcceptsMail() bool { return r.Leader != 0 && r.LeaseLeft > 0 && r.Refusal == nil }
+func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == nil }
+
+// HasLease reports whether the member knows a leader, and has a lease that has not ended.
+func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }
 
 // Reports has the reports that one member has collected. The status of the boundary is a function of
 // these reports and the replicated state.

@@ -83,9 +83,9 @@ func (j *judgement) judgeQuorum() {
 	majority := b.Voters/2 + 1
 	lacksQuorum := b.VotersUp < majority || j.st.Member.Leader == 0
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
-	switch working := j.findWorking(); {
-	case lacksQuorum && len(working) > 0:
-		j.reportLeftOut(working)
+	switch {
+	case lacksQuorum && j.othersHaveQuorum():
+		j.reportLeftOut()
 	case b.Voters-len(unreached) < majority:
 		j.reportMajorityLost(unreached, majority)
 	case lacksQuorum:
@@ -135,6 +135,12 @@ func namesOf(members []*api.MemberInfo) (names []string) {
 func (j *judgement) hasReplied(m *api.MemberInfo) bool {
 	_, replied := j.reports[m.ID]
 	return replied || m.ID == j.st.Member.ID
+}
+
+// othersHaveQuorum reports whether another member has a lease, which only a leader with a quorum can grant.
+// A witness or a member that refuses mail proves that as well as any other.
+func (j *judgement) othersHaveQuorum() bool {
+	return slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.ID != j.st.Member.ID && j.reports[m.ID].HasLease() })
 }
 
 // findWorking returns the names of the other members that report that they accept mail.
@@ -275,15 +281,22 @@ func (j *judgement) reportNoLeader() {
 	})
 }
 
-// reportLeftOut reports that this member has no quorum, while the working members accept mail.
-func (j *judgement) reportLeftOut(working []string) {
+// reportLeftOut reports that this member has no quorum, while the other members have one.
+// It says that mail flows only if a member has reported that it accepts mail.
+func (j *judgement) reportLeftOut() {
 	self := j.st.Member.Name
-	elsewhere := yesBut("not on "+self, unknownSince, "The other members have a leader, and work without "+self+".")
+	others := "The other members have a leader, and work without " + self + "."
+	elsewhere := no(unknownSince, others)
+	elsewhere.Short = "Not on " + self
+	advice := "The other members have one. Ask them whether mail flows."
+	if working := j.findWorking(); len(working) > 0 {
+		elsewhere = yesBut("not on "+self, unknownSince, others)
+		advice = "Mail flows on " + english.WordSeries(working, "and") + "."
+	}
 	j.add(problem{
 		critical: true,
 		text:     self + ": it has no contact to the leader",
-		headline: fmt.Sprintf("%s accepts no mail, because it has no contact to the leader. Mail flows on %s.",
-			self, english.WordSeries(working, "and")),
+		headline: self + " accepts no mail, because it has no contact to the leader. " + advice,
 		answers:  api.Answers{Accepted: elsewhere, Delivered: elsewhere},
 		remedies: []api.Action{{Label: "Check its firewall", Host: j.hostOf(j.st.Member.ID), Command: "nft list ruleset"}},
 	})

@@ -20,6 +20,8 @@ func working(leader mail.MemberID) api.MemberReport {
 	return api.MemberReport{MemberStatus: api.MemberStatus{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}}
 }
 
+const askOthers = "m1 accepts no mail, because it has no contact to the leader. The other members have one. Ask them whether mail flows."
+
 // In each case m1 is asked, and some member accepts mail or may do so.
 func TestPartialFaultsAreNoStop(t *testing.T) {
 	const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
@@ -42,6 +44,13 @@ func TestPartialFaultsAreNoStop(t *testing.T) {
 			b.Unreachable = map[mail.MemberID]mail.Duration{m3: 75_000}
 			b.Reported = byMember{m2: working(m3)}
 		}, "Yes, but not on m1", "m1 accepts no mail, because it has no contact to the leader. Mail flows on m2."},
+		{"m1 reaches only a follower that refuses mail", func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			b.Unreachable = map[mail.MemberID]mail.Duration{m3: 75_000}
+			full := working(m3)
+			full.Refusal = &api.Check{Name: api.CheckDisk}
+			b.Reported = byMember{m2: full}
+		}, "Not on m1", askOthers},
 		{"the leader cannot send content to the others", func(b *admintest.Boundary) {
 			b.Member.Leader = m2
 			leader := working(m2)

@@ -142,6 +142,15 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		},
 		has: []string{"or a minute if one of them was down for long"},
 	}, {
+		name: "a member reaches only the witness, which follows the other one", shape: pair, health: "critical",
+		do: func(b *admintest.Boundary) {
+			b.Member.Leader = 0
+			b.Reported = map[mail.MemberID]api.MemberReport{pairWitness: working(2)}
+			b.Unreachable = map[mail.MemberID]mail.Duration{2: 75_000}
+		},
+		headline: askOthers,
+		lacks:    "stopped",
+	}, {
 		name: "three shards", shape: threeShards, health: "healthy", tolerance: 1,
 		headline: "Mail flows. Any one member may fail. Each member stores a third of the mail.",
 		has:      []string{"Every message is on at least 2 members. 1 of 9 members may fail."},
