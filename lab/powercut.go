@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -22,6 +23,7 @@ func powercutCommand() *cli.Command {
 		Usage: "cut the power of members under load on this host; then check that no mail is lost",
 		Description: `Each member has its own disk with a volatile write cache:
 after a power cut, any part of the data that was not flushed can be missing.
+Every 150 seconds, the test checks the mail and begins again with a new boundary and the next seed.
 This requires root, FUSE and loop devices. Without them, the test is skipped, and the exit code is 0.
 Exit code: 0 if every check passed, 1 if one failed. Then the data directories stay.`,
 		Flags: []cli.Flag{
@@ -49,6 +51,7 @@ const envPowercut = "MAILRAFT_POWERCUT_INSIDE"
 // unmounts all disks when the command ends, even if it is killed.
 func runInMountNamespace() error {
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
+	cmd.Args[0] = os.Args[0] // for the command that repeats a run
 	cmd.Env = append(os.Environ(), envPowercut+"=1")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGTERM}
@@ -86,25 +89,30 @@ func runPowercut(c *cli.Context) error {
 	if !c.IsSet("seed") {
 		seed = uint64(time.Now().UnixNano()) % 1_000_000
 	}
-	r, err := powercut.Run(c.Context, powercut.Options{
-		Exe:     exe,
-		Dir:     dir,
-		Shape:   shapeOf(c),
-		Seed:    seed,
-		Time:    c.Duration("time"),
-		Formats: formats,
-		Out:     c.App.Writer,
-	})
-	if err != nil {
-		return fmt.Errorf("%w; data and logs are in %s", err, dir)
+	o := powercut.Options{Exe: exe, Shape: shapeOf(c), Seed: seed, Formats: formats, Out: c.App.Writer}
+	for left := c.Duration("time"); left > 0 && c.Context.Err() == nil; left -= o.Time {
+		o.Time = min(left, powercut.TimeMax)
+		o.Dir = filepath.Join(dir, fmt.Sprint(o.Seed))
+		if err := cutBoundary(c.Context, o); err != nil {
+			return err
+		}
+		o.Seed++
 	}
-	fmt.Fprintf(c.App.Writer, "\nseed %d: %s, %s accepted, %s\n", seed, english.Plural(r.Cuts, "power cut", ""),
+	return os.RemoveAll(dir)
+}
+
+// cutBoundary runs the test on one new boundary, and prints the result. The data stays if the test fails.
+func cutBoundary(ctx context.Context, o powercut.Options) error {
+	r, err := powercut.Run(ctx, o)
+	if err != nil {
+		return fmt.Errorf("%w; data and logs are in %s", err, o.Dir)
+	}
+	fmt.Fprintf(o.Out, "\nseed %d: %s, %s accepted, %s\n", o.Seed, english.Plural(r.Cuts, "power cut", ""),
 		english.Plural(r.Accepted, "message", ""), english.Plural(r.Duplicates, "duplicate", ""))
-	fmt.Fprintln(c.App.Writer, r.Refusals)
+	fmt.Fprintln(o.Out, r.Refusals)
 	if len(r.Violations) == 0 {
-		return os.RemoveAll(dir)
+		return os.RemoveAll(o.Dir)
 	}
 	return fmt.Errorf("%s; data and logs are in %s. To repeat a similar run:\n  %s powercut --shape %v --seed %d --time %s --fs %s",
-		english.Plural(len(r.Violations), "violation", ""), dir, os.Args[0],
-		shapeOf(c), seed, c.Duration("time"), strings.Join(formats, ","))
+		english.Plural(len(r.Violations), "violation", ""), o.Dir, os.Args[0], o.Shape, o.Seed, o.Time, strings.Join(o.Formats, ","))
 }

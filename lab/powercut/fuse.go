@@ -23,6 +23,7 @@ func serveImages(dir string) (*images, error) {
 	var err error
 	r.server, err = fs.Mount(dir, r, &fs.Options{MountOptions: fuse.MountOptions{
 		DirectMountStrict: true, MaxWrite: 1 << 20, FsName: "powercut", Name: "powercut",
+		DisableSplice: true, // a pipe is too small for the largest read, and each such read would be logged
 	}})
 	if err != nil {
 		return nil, fmt.Errorf("mount a FUSE file system at %s: %w", dir, err)

@@ -25,13 +25,16 @@ const (
 	deliveryTime = 90 * time.Second // until all mail is delivered after the last one
 )
 
+// TimeMax is the longest Options.Time. The disks are in memory and keep all mail, so a longer run would fill them.
+const TimeMax = 150 * time.Second
+
 // Options configure a run.
 type Options struct {
 	Exe     string // a mailraft binary with build.ShortLog
 	Dir     string // absolute path for all data of the run
 	Shape   shape.Shape
 	Seed    uint64
-	Time    time.Duration // how long power is cut; recovery and checks take longer
+	Time    time.Duration // how long power is cut, at most TimeMax; recovery and checks take longer
 	Formats []string      // file systems of the members, used in turn
 	Out     io.Writer     // receives a log of the run
 }
@@ -90,6 +93,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	if err == nil {
 		err = r.cutUnderLoad()
 	}
+	r.report.Accepted = r.ledger.Accepted()
 	if err == nil && len(r.report.Violations) == 0 {
 		r.check()
 	}
@@ -273,7 +277,7 @@ func (r *run) check() {
 	if err != nil {
 		r.violation("cannot read the mailboxes: %v", err)
 	}
-	r.report.Accepted, r.report.Duplicates = a.Accepted, a.Duplicates
+	r.report.Duplicates = a.Duplicates
 	if len(a.Lost)+len(a.Damaged) > 0 {
 		r.violation("%d messages are lost, %d are damaged: %.5q %.5q", len(a.Lost), len(a.Damaged), a.Lost, a.Damaged)
 	}
