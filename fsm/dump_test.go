@@ -127,6 +127,9 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.Original != "" {
 			b.WriteString(" from=" + r.Original)
 		}
+		if r.Detail != "" {
+			b.WriteString(" detail=" + r.Detail)
+		}
 		if r.PendingNotices != 0 {
 			b.WriteString(" owes=" + r.PendingNotices.String())
 		}

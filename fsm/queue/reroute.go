@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"cmp"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -85,7 +87,8 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		if to.Original == "" {
 			to.Original = to.Address
 		}
-		to.Address, to.Detail = now.Address, now.Detail
+		to.Address = now.Address
+		to.Detail = directory.CheckDetail(t, now.Address, cmp.Or(now.Detail, to.Detail))
 	}
 	to.Database, to.NextHop, to.HasDomainRoute = now.Database, now.NextHop, now.Listed
 	return to, true

@@ -182,7 +182,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	case g != nil:
 		r = Resolved{Address: g.Key(), Kind: Failed, Reply: mail.Replyf(550, "5.2.4", "the message reaches more than %d groups", groupsMax)}
 	case r.Kind == ToMailbox && r.Detail == "":
-		r.Detail = checkDetail(x.lookup, r.Address, parent.Detail)
+		r.Detail = CheckDetail(x.lookup, r.Address, parent.Detail)
 	}
 	r.Original, r.Via = original, via
 	x.reached[original] = true

@@ -121,7 +121,7 @@ func (m match) findDestination(l Lookup) Resolved {
 func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	a, _ := mail.ParseAddress(m.Address) // Validate has checked the address
 	home, _ := findDomain(l, a)
-	detail = checkDetail(l, m.Address, detail)
+	detail = CheckDetail(l, m.Address, detail)
 	database := cmp.Or(m.Database, home.Database)
 	switch {
 	case home.Kind == Relay && (home.HasList || database == ""):
@@ -133,9 +133,9 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	return Resolved{Address: a.String(), Kind: ToMailbox, Database: database, Detail: detail}
 }
 
-// checkDetail returns the detail if it can be added to the address of a mailbox, and otherwise "". The result must be
+// CheckDetail returns the detail if it can be added to the address of a mailbox, and otherwise "". The result must be
 // a valid address, and must not belong to another mailbox, which would get the mail.
-func checkDetail(l Lookup, mailbox, detail string) string {
+func CheckDetail(l Lookup, mailbox, detail string) string {
 	if len(detail) <= 1 { // at most a delimiter
 		return ""
 	}
