@@ -15,7 +15,8 @@ import (
 //     and keeps a copy. Only such a group may share its address with a mailbox, and it comes first.
 //  2. The mailbox, alias or group of the user, if the address is user+detail.
 //  3. The group *@DOMAIN, if its only member is *@OTHER. DOMAIN is then an alias domain, and the search begins
-//     again with the same local part in OTHER. So an alias domain refuses the addresses that OTHER refuses.
+//     again with the same local part in OTHER. So an alias domain refuses the addresses that OTHER refuses,
+//     and accepts all addresses if the directory does not have OTHER.
 //  4. Any other group *@DOMAIN, which is a catch-all. It gets only addresses that are known not to exist, so it
 //     never takes the mail of a mailbox that only the mailbox server knows.
 

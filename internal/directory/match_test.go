@@ -10,7 +10,8 @@ import (
 // site returns a directory with all that the tables of Postfix can express.
 func site() *tables {
 	l := example()
-	for _, name := range []string{"all.example", "old.example", "older.example", "ping.example", "pong.example", "ask2.example"} {
+	for _, name := range []string{"all.example", "old.example", "older.example", "ping.example", "pong.example", "ask2.example",
+		"sold.example"} {
 		l.domain(Domain{Name: name, Kind: Accepted, Database: "DB1", Delimiters: "+-"})
 	}
 	l.domain(Domain{Name: "ask.example", Kind: Accepted, Database: "DB2", Verify: true})
@@ -29,6 +30,7 @@ func site() *tables {
 	l.group("*@ping.example", "*@pong.example")
 	l.group("*@pong.example", "*@ping.example")
 	l.group("*@ask2.example", "*@ask.example")
+	l.group("*@sold.example", "*@far.example")
 	l.group("boss@old.example", "bob@corp.example")
 	return l
 }
@@ -44,6 +46,8 @@ func TestMailOfStrangerEndsAt(t *testing.T) {
 		"boss@older.example":      "bob@corp.example",
 		"typo@old.example":        "refused",
 		"*@old.example":           "refused",
+		"typo@sold.example":       "typo@far.example", // only the foreign domain knows its users
+		"x%y@sold.example":        "refused",
 		"anna@ping.example":       "refused",
 		"cy@all.example":          "Cy@all.example, cy@far.example",
 		"c+X@all.example":         "Cy@all.example +X, cy@far.example",
