@@ -224,6 +224,7 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 		}
 		return plan{}, p
 	}
+	d.plan.warnings = append(d.plan.warnings, d.verifyCheck.warnings...)
 	for _, u := range d.needsForce {
 		d.plan.warnings = append(d.plan.warnings, u.Text)
 	}

@@ -28,6 +28,7 @@ type verifyCheck struct {
 	recipients Recipients                 // asks the servers; if it is nil, every server passes
 	cannotAsk  error                      // why this member must not connect to the servers, or nil
 	databases  map[string]tables.Database // that the same change adds or sets, by name in lower case
+	warnings   []string
 }
 
 func (s *Server) newVerifyCheck(r *http.Request, v *tables.View) *verifyCheck {
@@ -85,6 +86,15 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	if err := c.recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
 		return api.Problemf(http.StatusConflict, "domain %s: nothing was changed: %v", d.Name, err)
 	}
+	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
+	postmaster := "postmaster@" + d.Key()
+	_, isMailbox := c.v.Mailbox(postmaster)
+	_, isGroup := c.v.Group(postmaster, directory.CurrentVersion)
+	isUnlisted := d.Kind == directory.Accepted && !isMailbox && !isGroup
+	if isUnlisted && c.recipients.IsUnknown(c.ctx, server, postmaster) {
+		c.warnings = append(c.warnings, "the mailbox server does not know "+postmaster+", whose mail is accepted and then returned, "+
+			"unless you forward it: "+mail.ShellCommand("mailraft directory group add", postmaster, "--member", "ADDRESS"))
+	}
 	return nil
 }
 
@@ -100,6 +110,7 @@ func (c *verifyCheck) planSettings(d, next tables.Database, order api.Order) (p 
 			}
 		}
 	}
+	p.warnings = c.warnings
 	p.add(setItem(api.ChangeItem{Kind: ops.Database, Name: d.Name, From: formatSettings(d), To: formatSettings(next)}))
 	p.addStep(command.KindDatabase, command.DatabaseChange{
 		Op:          ops.Set,

@@ -55,6 +55,8 @@ type Config struct {
 type Recipients interface {
 	// Check returns an error if a server cannot be asked for recipients of a domain.
 	Check(ctx context.Context, server, domain string) error
+	// IsUnknown reports whether a server says that a recipient does not exist.
+	IsUnknown(ctx context.Context, server, address string) bool
 	// LastAnswer returns the last answer that this member has got about a recipient, and its time, which
 	// is zero if there is none.
 	LastAnswer(mail.Address) (text string, at mail.Time)

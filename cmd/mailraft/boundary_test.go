@@ -260,6 +260,9 @@ func (b *testBoundary) Check(_ context.Context, server, _ string) error {
 	return nil
 }
 
+// IsUnknown returns true, because the mailbox servers of the scripts have no postmaster.
+func (b *testBoundary) IsUnknown(context.Context, string, string) bool { return true }
+
 // LastAnswer returns no answer, because no mail has arrived.
 func (b *testBoundary) LastAnswer(mail.Address) (string, mail.Time) { return "", 0 }
 

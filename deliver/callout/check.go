@@ -41,6 +41,14 @@ func (v *Verifier) Check(ctx context.Context, server, domain string) error {
 		"It must accept the domain, and the null reverse-path from all members, without greylisting", server, r.String(), invented)
 }
 
+// IsUnknown reports whether a server says that a recipient does not exist. It returns false without a clear answer.
+func (v *Verifier) IsUnknown(ctx context.Context, server, address string) bool {
+	ctx, cancel := context.WithTimeout(ctx, checkMax)
+	defer cancel()
+	_, answer, _ := v.askOnce(ctx, server, address)
+	return answer == missing
+}
+
 func inventRecipient(domain string) string {
 	return mail.Address{Local: inventName(), Domain: domain}.String()
 }

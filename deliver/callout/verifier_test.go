@@ -476,6 +476,17 @@ func TestCheck(t *testing.T) {
 	}
 }
 
+func TestOnlyAClearRefusalMakesAnAddressUnknown(t *testing.T) {
+	for reply, want := range map[string]bool{"550 5.1.1 unknown": true, "250 2.1.5 ok": false, "450 4.2.0 greylisted": false} {
+		run(t, func(t *testing.T, s *site, v *Verifier) {
+			s.set(func() { s.replies = map[string]string{"*": reply} })
+			if got := v.IsUnknown(t.Context(), "lmtp://mbx:24", "postmaster@asked.example"); got != want {
+				t.Errorf("%s: got %t, want %t", reply, got, want)
+			}
+		})
+	}
+}
+
 func TestReasonOfTheServerIsPassedOn(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.replies["anna@asked.example"] = "552 5.2.2 full"

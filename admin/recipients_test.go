@@ -1,0 +1,64 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// mailboxServer is a server that has exactly these addresses.
+type mailboxServer []string
+
+func (mailboxServer) Check(context.Context, string, string) error { return nil }
+
+func (mailboxServer) LastAnswer(mail.Address) (string, mail.Time) { return "", 0 }
+
+func (m mailboxServer) IsUnknown(_ context.Context, _, address string) bool {
+	return !slices.Contains(m, address)
+}
+
+func TestVerificationWarnsIfMailForPostmasterWouldBeReturned(t *testing.T) {
+	const postmaster = "postmaster@example.test"
+	accepted := api.Domain{Name: "example.test", Kind: api.Accepted, Database: "DB1", Verify: true}
+	relay := api.Domain{Name: "relay.test", Kind: api.Relay, NextHop: "smtp://next:25", Verify: true}
+	byDomain := api.DirectoryOrder{Domains: []api.Domain{accepted}}
+	byImport := api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Verify: new(true)}}}}
+	alias := api.Mailbox{Address: "anna@example.test", Database: "DB1", Aliases: []string{postmaster}}
+	group := api.AddressGroup{Address: postmaster, Members: []string{"anna@example.test"}}
+	for _, tt := range []struct {
+		name, path string
+		order      any
+		server     mailboxServer
+		listed     command.Directory
+		want       bool
+	}{
+		{name: "domain", path: "/v1/directory", order: byDomain, want: true},
+		{name: "database", path: "/v1/databases", order: api.DatabaseOrder{Op: ops.Set, Name: "DB1", Verify: new(true)}, want: true},
+		{name: "import", path: "/v1/import", order: byImport, want: true},
+		{name: "the server has it", path: "/v1/directory", order: byDomain, server: mailboxServer{postmaster}},
+		{name: "alias", path: "/v1/directory", order: byDomain, listed: command.Directory{Mailboxes: []api.Mailbox{alias}}},
+		{name: "group", path: "/v1/directory", order: byDomain, listed: command.Directory{Groups: []api.AddressGroup{group}}},
+		{name: "a relay domain refuses it at RCPT", path: "/v1/directory", order: api.DirectoryOrder{Domains: []api.Domain{relay}}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := admintest.New(t)
+			b.Must(command.KindDirectory, tt.listed)
+			s := newServer(b)
+			s.Recipients = tt.server
+			var change api.Change
+			if err := clientOf(t, s).Post(t.Context(), tt.path, nil, tt.order, &change); err != nil {
+				t.Fatal(err)
+			}
+			if got := strings.Contains(strings.Join(change.Warnings, "\n"), "postmaster@"); got != tt.want {
+				t.Errorf("warnings: %q", change.Warnings)
+			}
+		})
+	}
+}
