@@ -23,15 +23,17 @@ const holdTime = "safety-net-hold-time"
 // topic is a group of parameters on the page.
 type topic struct {
 	Title    string
-	words    []string // a parameter belongs to the first topic that has a part of its name
+	names    []string // of its parameters
 	Settings []setting
 }
 
 var topics = []topic{
-	{Title: "Safety Net and failover", words: []string{"safety", "failover", "slack", "unresponsive", "recipients", "rate", "request"}},
-	{Title: "Delivery", words: []string{"expiration", "delay", "size", "retry"}},
-	{Title: "Copies on several members", words: []string{"shadow", "commit", "voters"}},
-	{Title: "Records and alerts", words: []string{""}}, // and all that fit nowhere else
+	{Title: "Safety Net and failover", names: []string{holdTime, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
+		"failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
+	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule"}},
+	{Title: "Copies on several members", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
+		"reject-message-on-shadow-failure", "shadow-heartbeat-frequency", "shadow-resubmit-time-span", "commit-timeout", "min-voters"}},
+	{Title: "Records and alerts"}, // the last topic has all other parameters, also those of a member with a newer version
 }
 
 // setting is a parameter with its last change, which is empty if the events of the last year have none.
@@ -63,8 +65,7 @@ func (c *Console) loadSettings(r *http.Request, m moment) (view, error) {
 				break
 			}
 		}
-		isInName := func(word string) bool { return strings.Contains(s.Name, word) }
-		i := slices.IndexFunc(topics, func(t topic) bool { return slices.ContainsFunc(t.words, isInName) })
+		i := slices.IndexFunc(topics, func(t topic) bool { return t.names == nil || slices.Contains(t.names, s.Name) })
 		p.Topics[i].Settings = append(p.Topics[i].Settings, s)
 	}
 	return v, err

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/params"
 )
 
 // startWithHoldTime starts a console whose member plans to change the hold time from 2d to a value.
@@ -36,6 +37,16 @@ func TestParameterWithoutATopicIsShown(t *testing.T) {
 	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{{Name: "unheard-of"}}})
 	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "unheard-of") {
 		t.Errorf("the page lacks the parameter:\n%s", page)
+	}
+}
+
+func TestTopicsNameOnlyParametersThatExist(t *testing.T) {
+	for _, topic := range topics {
+		for _, name := range topic.names {
+			if _, ok := params.FindParameter(name); !ok {
+				t.Errorf("%s: there is no parameter %s", topic.Title, name)
+			}
+		}
 	}
 }
 
