@@ -380,12 +380,20 @@ func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan,
 	return p, nil
 }
 
-// planUpgradeFinish ends the wait for a newer format. The leader still checks that all members know the format.
-func planUpgradeFinish(_ *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
+// planUpgradeFinish ends the wait for a newer format. It refuses while a member does not answer, because the leader
+// begins the format only when all members report that they know it.
+func (s *Server) planUpgradeFinish(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
 	b, _ := v.Boundary()
 	if b.NextFormat == 0 {
 		return p, api.Problemf(http.StatusConflict,
 			"there is no newer format that all members know; see \"mailraft boundary members\"")
+	}
+	reports := s.Host.Reports(r.Context())
+	for m := range v.Members() {
+		if _, replied := reports.ByMember[m.ID]; !replied && m.Retired == 0 {
+			return p, api.Problemf(http.StatusConflict,
+				"%s does not answer, and may return with the old version; start or remove it first", m.Name)
+		}
 	}
 	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.FinishUpgrade})
 	p.addStep(command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: v.Tables.Applied().Time})

@@ -122,7 +122,7 @@ func (s *Server) boundaryRoutes() []route {
 			[]ops.Op{ops.Drain, ops.Undrain, ops.Remove}, s.planMember),
 		orderRoute(s, "POST /v1/members/{name}/set", "Tell this member where another one is", s.findMovedMember),
 		changeRoute(s, "POST /v1/time/confirm", "Confirm that the clocks are right after a jump", nil, planTimeConfirmation),
-		changeRoute(s, "POST /v1/upgrade/finish", "Use the format of the new version now", nil, planUpgradeFinish),
+		changeRoute(s, "POST /v1/upgrade/finish", "Use the format of the new version now", nil, s.planUpgradeFinish),
 		changeRoute(s, "POST /v1/rollback/confirm", "Confirm that mail may be missing after all members were set back",
 			nil, planConfirmation),
 		orderRoute(s, "POST /v1/leader", "Transfer the leadership", s.transferLeader),

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -158,6 +159,8 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 			b.must(command.KindMemberDown, command.MemberChange{Member: m3, Term: 1})
 		case "gone":
 			b.must(command.KindMemberDown, command.MemberChange{Member: m1, Term: 1})
+		case "upgraded":
+			b.must(command.KindUseFormat, command.UseFormat{Format: fsm.Format + 1, At: b.now.Add(time.Minute)})
 		case "later":
 			b.now = b.now.Add(time.Hour)
 		case "sent":

@@ -103,8 +103,10 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        suspended: %s; resume with: %s\n", queues, resume)
 	}
 	printDatabases(w, st)
-	if at := st.Boundary.NextFormatAt; at != 0 {
+	if at := st.Boundary.NextFormatAt; at > now {
 		fmt.Fprintf(w, "Upgrade can be undone until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
+	} else if at != 0 {
+		fmt.Fprintln(w, "Upgrade is finished as soon as all members are up")
 	}
 	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",
 		self.Name, self.Role, self.Version, formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), self.Sessions)

@@ -64,7 +64,15 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Error("the new format is used before the upgrade is finished")
 	}
 
-	t.Log(b.cli("boundary", "finish-upgrade"))
+	b.Members[2].Stop()
+	if out, err := b.CLI(t.Context(), "boundary", "finish-upgrade"); err == nil {
+		t.Errorf("the upgrade is finished while a member is down: %s", out)
+	}
+	b.restartWith(b.Members[2], next)
+	b.eventually("the upgrade is finished when all members answer", func() error {
+		_, err := b.CLI(t.Context(), "boundary", "finish-upgrade")
+		return err
+	})
 	b.eventually("entries of the new version are accepted", func() error {
 		if !b.hasNextEntry("m1") || !b.hasNextEntry("m3") {
 			return errors.New("not yet")

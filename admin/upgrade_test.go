@@ -1,0 +1,29 @@
+package admin
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+)
+
+// The leader begins a new format only while all members answer, so a success without one of them would be untrue.
+func TestUpgradeIsNotFinishedWhileAMemberDoesNotAnswer(t *testing.T) {
+	b := admintest.New(t)
+	b.Must(command.KindUseFormat, command.UseFormat{Format: fsm.Format + 1, At: b.Now + 1_000_000})
+	c := newClient(t, b)
+	finish := func() error { return c.Post(t.Context(), "/v1/upgrade/finish", nil, api.Order{}, new(api.Change)) }
+
+	b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {}}
+	if err := finish(); err == nil || !strings.Contains(err.Error(), "m3 does not answer") {
+		t.Errorf("without m3: %v", err)
+	}
+	b.Reported[admintest.M3] = api.MemberReport{}
+	if err := finish(); err != nil {
+		t.Errorf("with all members: %v", err)
+	}
+}
