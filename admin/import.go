@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 
@@ -14,6 +13,8 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // importDirectory loads domains, mailboxes, groups and databases from a document. A document with a source,
@@ -40,7 +41,7 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 	case errors.As(err, &problem) && problem.Forceable:
 		refusal.Text = mail.Truncate(problem.Objects[0].Text, refusalMax)
 		if more := len(problem.Objects) - 1; more > 0 {
-			refusal.Text += fmt.Sprintf(", and %d more reasons", more)
+			refusal.Text += ", and " + english.Plural(more, "more reason", "")
 		}
 	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
 	default: // a success with nothing to remove, or an error that "force" would not overcome

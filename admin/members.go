@@ -17,6 +17,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // This file answers the requests about the members, the processes that replicate mail to each other: it lists,
@@ -189,9 +191,9 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 			ids = nil
 		}
 	}
-	text := fmt.Sprintf(
-		"only %s has the content of %d messages (%d bytes), such as %s; "+
-			"without it they stay in the queue, and are neither delivered nor bounced", dead.Name, len(list), bytes, list[0].ID)
+	text := fmt.Sprintf("only %s has the content of %s (%d bytes), such as %s; "+
+		"without it they stay in the queue, and are neither delivered nor bounced",
+		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
 	if !order.DryRun && !strings.EqualFold(order.Consent, dead.Name) {
 		return api.Problemf(http.StatusForbidden, "%s. To list them, use --dry-run. To give them up, use %s",
 			text, mail.ShellCommand("--consent", dead.Name))
@@ -207,8 +209,8 @@ func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf(
-		"without %s only %d members are in service, fewer than min-voters (%d); another failure may stop the boundary",
-		removed.Name, n, v.Params().MinVoters)}
+		"without %s only %s in service, fewer than min-voters (%d); another failure may stop the boundary",
+		removed.Name, english.Plural(n, "member is", "members are"), v.Params().MinVoters)}
 }
 
 // checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -13,6 +12,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // Salvage rescues mail from a data directory that is out of use, for example after the boundary was recovered
@@ -39,7 +40,7 @@ func (s *Server) findStranded(r *http.Request, order api.SalvageOrder) (reply ap
 	reply.Absent = s.Repair.ListAbsent()
 	commands := listStranded(order, reply.CommonIndex)
 	if !order.DryRun {
-		count := fmt.Sprintf("%d undelivered messages", len(order.Messages))
+		count := english.Plural(len(order.Messages), "undelivered message", "")
 		items := []api.ChangeItem{{Kind: ops.Boundary, Name: b.Name, Action: ops.Salvage, To: count}}
 		for _, c := range commands {
 			a, err := s.propose(r.Context(), command.KindSalvage, addRecord(order.Order, c, items))

@@ -7,6 +7,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // Database describes a mailbox database: a group of mailboxes that is stored in one or more copies, usually on
@@ -47,7 +49,7 @@ type Resends struct {
 func (d *Database) DescribeResends(c Copy, r Resends) string {
 	number := ""
 	if !r.Counting {
-		number = fmt.Sprintf("now %d messages, ", r.Deliveries)
+		number = "now " + english.Plural(r.Deliveries, "message", "") + ", "
 	}
 	remedy := "see: mailraft database report --help"
 	if d.MayBeLive() {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 )
 
 // Pressure is the back pressure of a member, which slows down and then refuses mail before the member runs out of
@@ -71,7 +72,7 @@ func (r *Resource) HasLimit() bool { return !r.Unknown && r.Medium > 0 && r.Medi
 // Amount formats a value of the resource with its unit.
 func (r *Resource) Amount(n int64) string {
 	if r.Name == ResourceQueue {
-		return humanize.Comma(n) + " messages"
+		return english.Plural(int(n), "message", "")
 	}
 	return humanize.IBytes(uint64(max(n, 0)))
 }

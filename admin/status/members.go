@@ -323,7 +323,7 @@ func (j *judgement) reportVotersDown() {
 		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
 		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
-	protection := fmt.Sprintf("New mail is on %d members. %s", min(b.VotersUp, b.Copies), risk)
+	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Copies), "member", ""), risk)
 	p := problem{
 		key:      "voters are down",
 		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),

@@ -105,7 +105,7 @@ func refillText(r api.Refill) string {
 	if r.Counting {
 		least = "at least "
 	}
-	text := fmt.Sprintf("fetching the content of %s%s messages (%s)", least, formatCount(r.Missing), formatSize(r.MissingBytes))
+	text := fmt.Sprintf("fetching the content of %s%s (%s)", least, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
 	if r.Unavailable > 0 {
 		text += fmt.Sprintf(", %s of them on no running member", formatCount(r.Unavailable))
 	}

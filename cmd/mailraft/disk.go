@@ -29,9 +29,10 @@ func checkDisk(c *cli.Context) error {
 		return err
 	}
 	if found > 0 {
-		return fmt.Errorf("%s: found damage in %d places. "+
+		return fmt.Errorf("%s: found damage in %s. "+
 			"A running member replaces damaged content with copies from other members. "+
-			"If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME", dir, found)
+			"If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME",
+			dir, countItems(found, "place"))
 	}
 	fmt.Fprintln(c.App.Writer, dir+": ok")
 	return nil

@@ -160,7 +160,7 @@ func chooseSecret(c *cli.Context, setup *dovecot.Setup) error {
 
 // printFileChanges prints the lines that are removed from each file and added to it.
 func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
-	fmt.Fprintf(w, "Dovecot %s with %s: %d files to change.\n", setup.Version, setup.Config, len(plan.Files))
+	fmt.Fprintf(w, "Dovecot %s with %s: %s to change.\n", setup.Version, setup.Config, countItems(len(plan.Files), "file"))
 	for _, f := range plan.Files {
 		fmt.Fprintf(w, "\n%s\n", f.Path)
 		if isSecret := f.Mode&0o004 == 0; isSecret { // other users may not read the file

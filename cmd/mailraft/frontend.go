@@ -172,8 +172,8 @@ func printFrontend(s *session, st frontend.Status) error {
 		if st.Reason != "" {
 			state += " (" + st.Reason + ")"
 		}
-		fmt.Fprintf(w, "%s is %s, up %s: %d sessions, %d transactions, %d messages accepted\n\n",
-			st.Name, state, shortDuration(st.Uptime.Std()), st.Sessions, st.Transactions, st.Received)
+		fmt.Fprintf(w, "%s is %s, up %s: %s, %s, %s accepted\n\n", st.Name, state, shortDuration(st.Uptime.Std()),
+			countItems(st.Sessions, "session"), countItems(st.Transactions, "transaction"), countItems(st.Received, "message"))
 		for _, fault := range st.Faults {
 			fmt.Fprintln(w, localizeSentence(fault))
 		}

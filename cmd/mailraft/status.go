@@ -85,11 +85,11 @@ func printStatus(w io.Writer, st api.Status) {
 			self.Name, shortDuration(self.StateAge.Std()))
 	}
 	q := st.Queue
-	more := ""
+	queued := countItems(q.Messages, "message")
 	if q.Truncated {
-		more = " or more"
+		queued = formatCount(q.Messages) + " or more messages"
 	}
-	fmt.Fprintf(w, "Queue   %s%s messages, %s, %s deferred, oldest %s\n", formatCount(q.Messages), more, formatSize(q.Bytes),
+	fmt.Fprintf(w, "Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
 	if until := st.Boundary.GraceUntil; until != 0 {
 		fmt.Fprintf(w, "        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
@@ -108,8 +108,8 @@ func printStatus(w io.Writer, st api.Status) {
 	} else if at != 0 {
 		fmt.Fprintln(w, "Upgrade is finished as soon as all members are up")
 	}
-	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %d SMTP sessions\n",
-		self.Name, self.Role, self.Version, formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), self.Sessions)
+	fmt.Fprintf(w, "%-7s %s, version %s, lease %s, up %s, %s\n", self.Name, self.Role, self.Version,
+		formatLease(self.LeaseLeft), shortDuration(self.Uptime.Std()), countItems(self.Sessions, "SMTP session"))
 	fmt.Fprintf(w, "        disk %s free of %s; content %s in %s, state %s, log %s\n",
 		formatSize(self.DiskFree), formatSize(self.DiskTotal),
 		formatSize(self.ContentBytes), countItems(self.ContentSegments, "segment"), formatSize(self.StateBytes), formatSize(self.LogBytes))
@@ -123,7 +123,7 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        %s\n", refillText(self.Refill))
 	}
 	if self.Refill.Damaged > 0 {
-		fmt.Fprintf(w, "        found %d damaged copies of content, repaired %d\n", self.Refill.Damaged, self.Refill.Repaired)
+		fmt.Fprintf(w, "        found %s of content, repaired %d\n", countItems(self.Refill.Damaged, "damaged copy"), self.Refill.Repaired)
 	}
 	if self.Scrub.LastDamageTime != 0 {
 		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)

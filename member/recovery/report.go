@@ -7,6 +7,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
@@ -138,14 +140,14 @@ func (r *Recovery) Warnings() (text []string) {
 		"accepted messages, and changes by administrators; messages delivered since then are delivered again",
 		r.LastIndex, r.LastTerm, r.LastTime))
 	if n := r.LastIndex - r.CertainIndex; n > 0 {
-		text = append(text, fmt.Sprintf("%d entries with %d messages may not have been committed, but are in the log of %s; "+
+		text = append(text, fmt.Sprintf("the log of %s has %s with %s that may not have been committed; "+
 			"they count as committed, so a message may be delivered although its client was answered 4xx",
-			n, r.Uncertain, r.Member))
+			r.Member, english.Plural(int(n), "entry", ""), english.Plural(r.Uncertain, "message", "")))
 	}
 	if r.Elsewhere > 0 {
-		text = append(text, fmt.Sprintf("%d messages are stored only by other members, and wait for them; "+
+		text = append(text, fmt.Sprintf("%s for other members, because only they store the content; "+
 			"let the members of their shards join again with their old content directories, or these messages are lost",
-			r.Elsewhere))
+			english.Plural(r.Elsewhere, "message waits", "messages wait")))
 	}
 	return text
 }
