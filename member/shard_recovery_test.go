@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"io"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -108,16 +109,55 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 				t.Errorf("a salvage would look for %d contents, want %d", n, r.Elsewhere)
 			}
 
-			old := h.configs[tt.returns]
-			i := h.configure(func(c *config.Config) { c.Name = old.Name })
-			if err := os.CopyFS(h.configs[i].Path(datadir.DirContent), os.DirFS(old.Path(datadir.DirContent))); err != nil {
-				t.Fatal(err)
-			}
-			h.joinAs(i, api.TokenOrder{Replace: old.Name})
+			h.rejoinWithContent(tt.returns)
 			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 			h.audit(s.Ledger)
 		})
 	}
+}
+
+// The mailboxes are lost together with the majority. One request fills them, although it begins before shard 2 is back.
+func TestResubmissionAfterRecoverWaitsForTheOtherShard(t *testing.T) {
+	h, _ := queueInShape(t, secondPair...)
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
+	h.finished()
+	for _, i := range []int{0, 2} {
+		h.until("the member has caught up", func() bool { return h.members[i].catchUp(h.ctx) == nil })
+		h.hasAllKept(i)
+	}
+	h.stopAll()
+	delivered := h.messages()
+	mailboxes, _ := filepath.Glob(filepath.Join(h.mail(), "*"))
+	for _, dir := range mailboxes {
+		if err := os.RemoveAll(dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil {
+		t.Fatal(err)
+	}
+	h.start(0)
+	h.until("the survivor leads", h.members[0].node.Lease().Valid)
+	h.propose(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
+	h.until("the request has found all mail", func() bool {
+		v := h.members[0].fsm.View()
+		defer v.Close()
+		r, _ := v.Request(1)
+		return r.Scanned
+	})
+	h.rejoinWithContent(2)
+	h.until("all mail is in the mailboxes again", func() bool { return len(h.messages()) == len(delivered) })
+}
+
+// rejoinWithContent lets a member that a recovery has shut out join again, with its old content.
+func (h *testBoundary) rejoinWithContent(member int) {
+	h.t.Helper()
+	old := h.configs[member]
+	i := h.configure(func(c *config.Config) { c.Name = old.Name })
+	if err := os.CopyFS(h.configs[i].Path(datadir.DirContent), os.DirFS(old.Path(datadir.DirContent))); err != nil {
+		h.t.Fatal(err)
+	}
+	h.joinAs(i, api.TokenOrder{Replace: old.Name})
 }
 
 // If no member of a shard comes back, the mail on one of its disks is delivered by a member of another shard.
