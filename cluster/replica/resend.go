@@ -25,6 +25,13 @@ type resends struct {
 	running map[int]bool // by index in u.targets; guarded by u.mu
 }
 
+// ResendTime returns the time that Close needs for a content of this size, in addition to that for a small content. If a
+// peer fails during an upload, its stand-in gets the whole content after the last byte, perhaps over a slow link.
+func ResendTime(size int64) time.Duration {
+	const slowLinkRate = 1 << 20 // bytes per second that a member must at least receive
+	return time.Duration(size/slowLinkRate) * time.Second
+}
+
 // start begins to send to every voter that was left out, and to the stand-ins that are needed,
 // unless that is running already. It is called again after every change.
 func (rs *resends) start(ctx context.Context, u *Upload) {

@@ -143,6 +143,76 @@ func TestStandInReplacesAPeerThatFreezesDuringTheUpload(t *testing.T) {
 	})
 }
 
+// witnessConn writes 20 Mbit/s, like the slowest link that a witness may have.
+type witnessConn struct{ net.Conn }
+
+func (c witnessConn) Write(p []byte) (int, error) {
+	time.Sleep(time.Duration(len(p)) * 8 * time.Second / 20_000_000)
+	return c.Conn.Write(p)
+}
+
+// stoppedConn leads to a process that stops when frozen is closed. Unlike with a freezingConn, writes then block.
+type stoppedConn struct {
+	freezingConn
+	unread net.Conn // a pipe that has no reader
+}
+
+func (c *stoppedConn) Write(p []byte) (int, error) {
+	if c.isFrozen() {
+		return c.unread.Write(p)
+	}
+	return c.Conn.Write(p)
+}
+
+func (c *stoppedConn) Close() error { return errors.Join(c.Conn.Close(), c.unread.Close()) }
+
+// The content needs 13 seconds to reach the witness, so the commit-timeout alone would be too short.
+func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) {
+	const size, commitTimeout = 32 << 20, 10 * time.Second
+	b := randomBytes(size)
+	for name, frozenAt := range map[string]int{
+		"before the first byte":             0,
+		"in the middle":                     size / 2,
+		"when the rest fits into its queue": size - 200_000,
+		"after the last byte":               size,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				frozen := make(chan struct{})
+				tc := newShardOfTwo(t, func(from, to string, c net.Conn) (net.Conn, error) {
+					if from != "b" && to != "b" {
+						return witnessConn{c}, nil
+					}
+					unread, _ := net.Pipe()
+					return &stoppedConn{freezingConn: freezingConn{Conn: c, frozen: frozen}, unread: unread}, nil
+				}, anyTwo, Witness)
+				id := newID()
+				u, err := tc.replicas[0].Begin(id)
+				if err != nil {
+					t.Fatal(err)
+				}
+				_, before := u.Write(b[:frozenAt])
+				close(frozen)
+				_, after := u.Write(b[frozenAt:])
+				ctx, cancel := context.WithTimeout(t.Context(), commitTimeout+ResendTime(size))
+				defer cancel()
+				_, holders, err := u.Close(ctx, 1000)
+				if err := errors.Join(before, after, err); err != nil {
+					t.Fatal(err)
+				}
+				if !slices.Equal(holders, []mail.MemberID{1, 3}) {
+					t.Errorf("the holders are %v", holders)
+				}
+				if n := tc.replicas[0].count.resends.Load(); n != 1 {
+					t.Errorf("the content was sent again %d times", n)
+				}
+				tc.checkHolders(id, holders)
+				tc.checkContent(id, b)
+			})
+		})
+	}
+}
+
 func TestStandInReplacesAPeerWhoseDiskHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newShardOfTwo(t, nil, anyTwo, Witness)

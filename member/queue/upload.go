@@ -34,11 +34,6 @@ const notAfterTime = 10 * time.Minute
 // runs at half speed (cluster/DESIGN.md).
 const withdrawTime = 2*notAfterTime + time.Minute
 
-// slowLinkRate is the rate in bytes per second at which a member must at least receive a content. If a member fails
-// during an upload, the member that stands in gets the whole content after its last byte, perhaps over a slow link.
-// So a large message gets the time for that in addition to commit-timeout.
-const slowLinkRate = 1 << 20
-
 // Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or the client must wait for space.
 // Reports to senders are still accepted, because they use beginUpload.
 func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, error) {
@@ -134,8 +129,7 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	done := u.q.results.wait(time.Now())
 	defer done()
 	defer func() { u.q.countResult(err) }()
-	resendTime := time.Duration(u.size/slowLinkRate) * time.Second
-	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+resendTime)
+	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+replica.ResendTime(u.size))
 	defer cancel()
 	c, holders, err := u.storeContent(ctx)
 	if err != nil {
