@@ -27,7 +27,10 @@ type InFlight struct {
 	last []mail.AttemptResult // about the messages that the last process was delivering when it crashed
 	fail func(error)
 
-	isLoop atomic.Bool // see restarts.go
+	// See restarts.go.
+	isLoop        atomic.Bool
+	endsEarly     atomic.Bool
+	shortRunsPath string
 
 	mu  sync.Mutex
 	ids []mail.ID // in the records
@@ -46,7 +49,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 	if err != nil {
 		return nil, fmt.Errorf("open file of deliveries in flight: %w", err)
 	}
-	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1)}
+	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1), shortRunsPath: filepath.Join(dir, shortRunsName)}
 	interrupted, err := readReports(f)
 	if crashed {
 		fl.last = interrupted
@@ -122,4 +125,7 @@ func (fl *InFlight) Forget() error { return fl.f.Truncate(0) }
 
 // Close clears the file, because a process that stops has not crashed, even if a
 // delivery hangs.
-func (fl *InFlight) Close() error { return errors.Join(fl.f.Truncate(0), fl.f.Close()) }
+func (fl *InFlight) Close() error {
+	_ = os.Remove(fl.shortRunsPath) // it is missing after steadyTime
+	return errors.Join(fl.f.Truncate(0), fl.f.Close())
+}

@@ -12,11 +12,17 @@ import (
 // A member that is killed again and again, for example by a memory limit, gets a lease after each start. So
 // no other member takes over, and it begins the same deliveries for ever. This file notices such a loop: the
 // same message was in flight at the end of several short processes. An orderly stop leaves none in flight.
+//
+// A witness or an idle member holds up no delivery in such a loop, but the boundary cannot rely on it. So this file
+// also counts short processes that did not stop in order, whatever they have delivered. That count is only reported.
 
 const (
 	interruptedName = "interrupted" // has the number of such processes for each message
 	interruptedMax  = 3             // more than a message needs to be set aside as poison, so that poison does not spread
 	steadyTime      = time.Minute   // a process that runs for so long ends the count
+
+	shortRunsName = "short-runs" // has a byte for each process since the last steady one, or the last orderly stop
+	shortRunsMax  = 5
 )
 
 // countInterruptions adds the messages that the last process left in flight to the counts in a file, and
@@ -57,11 +63,20 @@ func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 		fl.last = suspects
 	}
 	fl.isLoop.Store(isLoop)
+	// This process counts as a short one until it has run for steadyTime. That is best effort, because it is only reported.
+	shortRuns, _ := os.ReadFile(fl.shortRunsPath)
+	_ = os.WriteFile(fl.shortRunsPath, append(shortRuns, '.'), 0o600)
+	fl.endsEarly.Store(len(shortRuns) >= shortRunsMax)
 	time.AfterFunc(steadyTime, func() {
 		_ = os.Remove(path) // if the file stays, the next process tries again
+		_ = os.Remove(fl.shortRunsPath)
 		fl.isLoop.Store(false)
+		fl.endsEarly.Store(false)
 	})
 }
+
+// EndsEarly reports whether the last processes of this member were all killed or crashed soon after their start.
+func (fl *InFlight) EndsEarly() bool { return fl.endsEarly.Load() }
 
 // KeepsRestarting reports whether other members should deliver this member's mail. It is false for nil.
 func (fl *InFlight) KeepsRestarting() bool { return fl != nil && fl.isLoop.Load() }

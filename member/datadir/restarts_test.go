@@ -53,6 +53,48 @@ func TestRestartLoop(t *testing.T) {
 	}
 }
 
+// A witness delivers nothing, so only the number of its short processes shows a loop.
+func TestMemberWithoutDeliveriesEndsEarly(t *testing.T) {
+	for name, c := range map[string]struct {
+		processes int
+		isKilled  bool
+		runTime   time.Duration
+		want      bool
+	}{
+		"killed five times":      {processes: 5, isKilled: true, want: true},
+		"killed four times":      {processes: 4, isKilled: true},
+		"killed after long runs": {processes: 5, isKilled: true, runTime: time.Hour},
+		"stopped in order":       {processes: 5},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			start := func() *InFlight {
+				fl, err := OpenInFlight(dir, false, func(err error) { t.Error(err) })
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { fl.f.Close() })
+				return fl
+			}
+			for range c.processes {
+				fl := start()
+				time.Sleep(c.runTime)
+				if !c.isKilled {
+					_ = fl.Close()
+				}
+			}
+			fl := start()
+			if fl.EndsEarly() != c.want {
+				t.Errorf("%s: ends early is not %v", name, c.want)
+			}
+			time.Sleep(2 * steadyTime)
+			if fl.EndsEarly() || start().EndsEarly() {
+				t.Errorf("%s: the warning does not end", name)
+			}
+		})
+	}
+}
+
 // A message may be the reason for the kills, for example by a memory limit. It must not go from member to member.
 func TestRestartLoopCountsAsOneCrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
