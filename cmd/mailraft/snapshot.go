@@ -249,7 +249,7 @@ func restoreBackup(c *cli.Context) error {
 	if r.Of.WithoutSafetyNet {
 		fmt.Fprintln(c.App.Writer, "all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")
 	}
-	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for the other members, which join with empty data directories:\n\n  mailraft --socket %s boundary token --uses 2\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
+	fmt.Fprintf(c.App.Writer, "Nothing is delivered yet. Start the member:\n\n  %s\n\ncreate a token for each other member, which joins with an empty data directory; add --witness for a witness, and --shard N if there were several shards:\n\n  mailraft --socket %s boundary token\n\nlook at the queues, and then start the deliveries:\n\n  mailraft --socket %s queue resume --all\n",
 		startCommand(c.String("config")), cfg.Socket, cfg.Socket)
 	return nil
 }
