@@ -140,7 +140,7 @@ type Settings struct {
 type Refill struct {
 	Missing       int64         `json:"missing"`
 	MissingBytes  int64         `json:"missing_bytes"`
-	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that no running member has
+	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that could not be fetched yet
 	Counting      bool          `json:"counting,omitempty"`       // more content may be missing than was found so far
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated remaining time
 	Fetched       int64         `json:"fetched"`

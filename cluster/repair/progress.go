@@ -87,7 +87,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 type Progress struct {
 	Missing       int64 // contents
 	MissingBytes  int64
-	Unavailable   int64         // those of Missing that no running member has
+	Unavailable   int64         // those of Missing whose fetch has failed, because of the peers or of the own disk
 	Counting      bool          // more may be missing than was counted yet
 	RemainingTime mail.Duration // estimated time until nothing is missing
 	Fetched       int64         // contents fetched from other members

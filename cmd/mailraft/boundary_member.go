@@ -107,7 +107,7 @@ func refillText(r api.Refill) string {
 	}
 	text := fmt.Sprintf("fetching the content of %s%s (%s)", least, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
 	if r.Unavailable > 0 {
-		text += fmt.Sprintf(", %s of them on no running member", formatCount(r.Unavailable))
+		text += fmt.Sprintf(", %s of them could not be fetched yet", formatCount(r.Unavailable))
 	}
 	if r.RemainingTime > 0 {
 		text += ", about " + shortDuration(r.RemainingTime.Std()) + " left"
