@@ -37,7 +37,16 @@ func (j *judgement) describeAnswers() api.Answers {
 // describeHealthy returns the headline if nothing is wrong.
 func describeHealthy(st *api.Status) string {
 	text := "Mail flows. "
+	isAnyDrained := false
+	for _, m := range st.Members {
+		if m.State == api.MemberDraining || m.State == api.MemberDrained {
+			text += fmt.Sprintf("Member %s is %s. ", m.Name, m.State)
+			isAnyDrained = true
+		}
+	}
 	switch n := st.Boundary.Tolerance; {
+	case n == 0 && isAnyDrained:
+		text += "No other member may fail. "
 	case n == 1:
 		text += "Any one member may fail. "
 	case n > 1:

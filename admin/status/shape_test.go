@@ -71,8 +71,26 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		headline: "Member w1 is down. Mail still flows, but no other member may fail.",
 	}, {
 		name: "one of the pair is drained", shape: pair, health: "healthy",
-		do:    func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 2}) },
-		lacks: "Any one member may fail",
+		do:       func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 2}) },
+		headline: "Mail flows. Member m2 is draining. No other member may fail. Every message is on m1 and m2.",
+	}, {
+		name: "one of three is drained", shape: []int{1, 1, 1}, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.Must(command.KindDrain, command.Drain{Member: 2})
+			b.Must(command.KindTakeover, command.MemberChange{Member: 2})
+		},
+		headline: "Mail flows. Member m2 is drained. Any one member may fail.",
+	}, {
+		name: "only one member of a shard can deliver its mail", shape: twoPairs, health: "healthy",
+		do:       func(b *admintest.Boundary) { b.Must(command.KindDrain, command.Drain{Member: 4}) },
+		headline: "Mail flows. Member m4 is draining. No other member may fail. Each member stores half of the mail.",
+	}, {
+		name: "a shard is drained for its removal", shape: twoPairs, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.Must(command.KindDrain, command.Drain{Member: 3})
+			b.Must(command.KindDrain, command.Drain{Member: 4})
+		},
+		has: []string{"Member m3 is draining. Member m4 is draining. Any one member may fail."},
 	}, {
 		name: "one of the pair is down, and the witness is full", shape: pair, health: "critical",
 		do: func(b *admintest.Boundary) {

@@ -145,6 +145,7 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		Rollback:   b.Rollback,
 	}
 	runningVoters := map[int]int{} // by the number of the shard
+	inService := map[int]int{}     // those of runningVoters that are not drained
 	delivering := 0
 	for _, m := range members {
 		if !m.IsRunning() || m.Role == api.RoleNonVoter {
@@ -154,16 +155,19 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 		runningVoters[m.Shard]++
 		if m.State == api.MemberUp && !m.Witness {
 			delivering++
+			inService[m.Shard]++
 		}
 	}
 	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
-	// of the members that have stored it, and new mail needs enough disks with room.
+	// of the members that have stored it, and new mail needs enough disks with room. A drained member does not take over
+	// from the other members of its shard. If all of them are drained, the shard gets no new mail to deliver.
 	info.Copies = len(b.Voters)
 	info.Tolerance = min(info.VotersUp-(len(b.Voters)/2+1), delivering-1)
 	for _, shard := range v.Settings().Shards() {
 		copies := v.Settings().CopiesNeeded(shard)
 		info.Copies = min(info.Copies, copies)
-		info.Tolerance = min(info.Tolerance, copies-1, runningVoters[shard.Number()]-1, countStoring(members)-copies)
+		keepers := cmp.Or(inService[shard.Number()], runningVoters[shard.Number()])
+		info.Tolerance = min(info.Tolerance, copies-1, keepers-1, countStoring(members)-copies)
 	}
 	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
