@@ -27,22 +27,21 @@ func Accept(t *tables.Tx, c command.Accept) command.Answer {
 	if a, ok := findAnswer(t, s.Content.ID); ok {
 		return a
 	}
-	var a command.Answer
 	// Salvages is set if an operator submits a message that was found on an old disk. The state lists such messages
 	// as stranded until they are accepted, so that each is accepted once, even if several disks have it.
-	if from := c.Salvages; from != nil && !t.IsStranded(from.Term, from.ID) {
-		a = command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished",
-			from.ID)
-	} else if admitted, refusal := admitSubmission(t, s, (*tables.Member).CanDeliver); refusal != nil {
-		a.Refused = refusal
-	} else {
-		a.ID = createMessage(t, s, admitted, mail.ID{}) // no origin, because the message is not our own DSN
-		if from != nil {
-			t.DeleteStranded(from.Term, from.ID)
-		}
+	from := c.Salvages
+	if from != nil && !t.IsStranded(from.Term, from.ID) {
+		forOperator := command.Refuse(550, "5.5.0", "message %s was sent before, or another disk shows that it is finished", from.ID)
+		return refuseSubmission(t, s.Content.ID, forOperator.Refused)
 	}
-	recordAnswer(t, s.Content.ID, a)
-	return a
+	admitted, refusal := admitSubmission(t, s, (*tables.Member).CanDeliver)
+	if refusal != nil {
+		return refuseSubmission(t, s.Content.ID, refusal)
+	}
+	if from != nil {
+		t.DeleteStranded(from.Term, from.ID)
+	}
+	return command.Answer{ID: createMessage(t, s, admitted, mail.ID{})} // no origin, because the message is not our own DSN
 }
 
 // admission has the decisions about a submission that was admitted.

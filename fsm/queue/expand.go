@@ -61,7 +61,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if len(found) == 0 {
 		return
 	}
-	piece := t.Create(e.Content)
+	piece := t.CreateFrom(e.Message)
 	piece.Status, piece.Parent = tables.StatusPiece, e.ID
 	piece.Envelope, piece.Accepted = e.Envelope, e.Accepted
 	piece.Trace, piece.Fields, piece.Overlay = e.Trace, e.Fields, e.Overlay

@@ -141,7 +141,6 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply
 // createDSN creates the message of an admitted DSN about m.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, s, a, m.ID)
-	recordAnswer(t, s.Content.ID, command.Answer{ID: id})
 	m.Note(tables.Event{Kind: tables.EventDSN, At: t.Now(), Member: s.Primary, Text: id.String()})
 }
 

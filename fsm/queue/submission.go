@@ -1,8 +1,6 @@
 package queue
 
 import (
-	"time"
-
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -13,13 +11,9 @@ import (
 // temporary error, and after its Withdraw no late Accept may succeed. So the first answer to a submission
 // is stored under the id of its content, and never changes.
 
-// SubmissionLife is how long the answer to a submission is kept, in the time of the state
-// machine. An upload is refused after its not-after time, which is at most notAfterMax
-// ahead. So when an answer is deleted, that submission can no longer be accepted.
-const (
-	SubmissionLife = time.Hour
-	notAfterMax    = SubmissionLife / 2
-)
+// notAfterMax limits how far ahead the not-after time of an upload may be. After that time, the upload is refused.
+// So when an answer is deleted, that submission can no longer be accepted.
+const notAfterMax = tables.SubmissionLife / 2
 
 // findAnswer returns the answer to a submission, if it was answered before.
 func findAnswer(t *tables.Tx, id mail.ContentID) (command.Answer, bool) {
@@ -27,9 +21,11 @@ func findAnswer(t *tables.Tx, id mail.ContentID) (command.Answer, bool) {
 	return command.Answer{ID: s.ID, Refused: s.Refused}, ok
 }
 
-// recordAnswer stores the answer to a submission.
-func recordAnswer(t *tables.Tx, id mail.ContentID, a command.Answer) {
-	t.PutSubmitted(id, tables.Submitted{At: t.Now(), ID: a.ID, Refused: a.Refused})
+// refuseSubmission stores the refusal of a submission, and returns it. An accepted submission needs no such call,
+// because the row of its content is the answer.
+func refuseSubmission(t *tables.Tx, id mail.ContentID, refusal *mail.Reply) command.Answer {
+	t.PutSubmitted(id, tables.Submitted{At: t.Now(), Refused: refusal})
+	return command.Answer{Refused: refusal}
 }
 
 // Withdraw applies the command Withdraw. If the submission has no answer yet, it is
@@ -38,13 +34,11 @@ func Withdraw(t *tables.Tx, c command.Withdraw) command.Answer {
 	if a, ok := findAnswer(t, c.Content); ok {
 		return a
 	}
-	a := command.Refuse(451, "4.3.0", "withdrawn")
-	recordAnswer(t, c.Content, a)
-	return a
+	return refuseSubmission(t, c.Content, mail.Replyf(451, "4.3.0", "withdrawn"))
 }
 
-// ForgetSubmissions deletes answers that are older than SubmissionLife, at most limit of
+// ForgetSubmissions deletes answers that are older than tables.SubmissionLife, at most limit of
 // them. It reports whether there may be more.
 func ForgetSubmissions(t *tables.Tx, limit int) bool {
-	return t.DeleteSubmitted(t.Ago(SubmissionLife), limit) == limit
+	return t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
 }

@@ -71,7 +71,7 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	_, holding := WhyHeld(t, now)
 	_, kept := t.HeldAfterRestore(now)
 	return !holding && !kept && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
-		hasOlder(tables.TabSubmitted, queue.SubmissionLife+time.Minute) ||
+		hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) ||
 		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
 		len(releasablePins(t)) > 0 ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))

@@ -220,7 +220,7 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 // needed to deliver it, and to resubmit it later.
 func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	old := c.message
-	e := t.Create(old.Content)
+	e := t.CreateFrom(old)
 	e.Envelope = mail.Envelope{
 		ReversePath: old.Envelope.ReversePath,
 		Recipients:  c.envelope,

@@ -1,27 +1,62 @@
 package tables
 
 import (
+	"fmt"
 	"iter"
 	"slices"
+	"time"
 
 	"mailraft/internal/mail"
 )
 
 // The bytes of a message, its content, are not in the state. Each member keeps them in its content store,
 // under the ID that the upload got. The two tables here have this ID as their key. One counts the messages
-// that share a content, so that members know what they must keep and what they may delete. The other has
-// the answer to each recent upload (submission), so that a repeated command creates no second message.
+// that share a content, so that members know what they must keep and what they may delete. It also shows that
+// the upload (submission) was accepted, so that a repeated command creates no second message. The other has the
+// answers to those recent submissions that have no message, because they were refused or their messages are gone.
+
+// SubmissionLife is how long the answer to a submission is kept at least, in the time of the state machine.
+const SubmissionLife = time.Hour
 
 // contentRow counts the messages that have a content. The content ID is in the key.
 type contentRow struct {
 	Refs    int          `cbor:"1,keyasint"`
 	Content mail.Content `cbor:"2,keyasint"`
+	First   mail.ID      `cbor:"3,keyasint"` // the message as which the submission was accepted
+}
+
+func contentKey(id mail.ContentID) Key { return Tab(tabContent).Bytes(id[:]) }
+
+// putContent writes the row of a content.
+func (t *Tx) putContent(id mail.ContentID, row contentRow) {
+	row.Content.ID = mail.ContentID{}
+	t.Put(contentKey(id), row)
+}
+
+// releaseContent removes the reference of a message to its content. With the last reference, the row is deleted, so
+// the answer to a recent submission moves to the other table.
+func (t *Tx) releaseContent(m *Message) {
+	id := m.Content.ID
+	var row contentRow
+	if !t.Load(contentKey(id), &row) {
+		t.Fatal(fmt.Errorf("drop %s: its content %s is not counted", m.ID, id))
+		return
+	}
+	if row.Refs--; row.Refs > 0 {
+		t.putContent(id, row)
+		return
+	}
+	t.Delete(contentKey(id))
+	t.Freed++
+	if row.First.Time() >= t.Ago(SubmissionLife) {
+		t.PutSubmitted(id, Submitted{At: t.Now(), ID: row.First})
+	}
 }
 
 // HasContent returns a content, and whether any message has it.
 func (t Tables) HasContent(id mail.ContentID) (mail.Content, bool) {
 	var c contentRow
-	ok := t.Load(Tab(tabContent).Bytes(id[:]), &c)
+	ok := t.Load(contentKey(id), &c)
 	c.Content.ID = id
 	return c.Content, ok
 }
@@ -58,11 +93,15 @@ type Submitted struct {
 // Submitted returns the answer to the submission with a content. It returns false if
 // there is none.
 func (t Tables) Submitted(id mail.ContentID) (s Submitted, ok bool) {
+	var c contentRow
+	if t.Load(contentKey(id), &c) {
+		return Submitted{At: c.First.Time(), ID: c.First}, true
+	}
 	ok = t.Load(Tab(tabSubmission).Bytes(id[:]), &s)
 	return s, ok
 }
 
-// PutSubmitted writes the answer to a submission.
+// PutSubmitted writes the answer to a submission that has no message.
 func (t *Tx) PutSubmitted(id mail.ContentID, s Submitted) {
 	t.Put(Tab(tabSubmission).Bytes(id[:]), s)
 	t.Set(Tab(TabSubmitted).Time(s.At).Bytes(id[:]), nil)

@@ -26,21 +26,30 @@ func (t *Tx) Open(id mail.ID) *Edit {
 	return &Edit{Message: m, Before: m.Indexes(), counted: m.outcomes()}
 }
 
-// Create returns a new message with the given content, and counts its reference to
-// the content. It is not stored before Save.
+// Create returns the first message of a content, and counts its reference to the content. It is not stored
+// before Save. The caller must have seen that Submitted has no answer for the content.
 //
 // The content is the bytes of the message, which are stored outside the state. Several messages may share them, and
 // members may delete them when the last reference is dropped.
 func (t *Tx) Create(c mail.Content) *Edit {
+	c.NotAfter = 0 // it only limits when an upload may become a message
+	e := t.newMessage(c)
+	t.putContent(c.ID, contentRow{Refs: 1, Content: c, First: e.ID})
+	return e
+}
+
+// CreateFrom is like Create for a further message with the content of m, which must be stored.
+func (t *Tx) CreateFrom(m *Message) *Edit {
+	var row contentRow
+	t.Load(contentKey(m.Content.ID), &row)
+	row.Refs++
+	t.putContent(m.Content.ID, row)
+	return t.newMessage(m.Content)
+}
+
+func (t *Tx) newMessage(c mail.Content) *Edit {
 	id := mail.NewID(t.Now(), t.At.Index, t.MessagesCreated)
 	t.MessagesCreated++
-	c.NotAfter = 0 // it only limits when an upload may become a message
-	k := Tab(tabContent).Bytes(c.ID[:])
-	row := contentRow{Content: c}
-	t.Load(k, &row)
-	row.Refs++
-	row.Content.ID = mail.ContentID{}
-	t.Put(k, row)
 	const eventsFew = 4 // most messages have this many when they are accepted
 	return &Edit{Message: &Message{ID: id, Content: c, Accepted: t.Now(), Events: make([]Event, 0, eventsFew)}}
 }
@@ -76,18 +85,7 @@ func (t *Tx) Drop(e *Edit) {
 	}
 	t.Delete(Tab(TabMessage).Id(e.ID))
 	t.Charge(e.Trace.Client, -e.ChargedBytes())
-	k := Tab(tabContent).Bytes(e.Content.ID[:])
-	var row contentRow
-	if !t.Load(k, &row) {
-		t.Fatal(fmt.Errorf("drop %s: its content %s is not counted", e.ID, e.Content.ID))
-		return
-	}
-	if row.Refs--; row.Refs > 0 {
-		t.Put(k, row)
-	} else {
-		t.Delete(k)
-		t.Freed++
-	}
+	t.releaseContent(e.Message)
 }
 
 func (t *Tx) deleteIndex(m *Message, k Key) {
