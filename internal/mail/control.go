@@ -26,7 +26,7 @@ type EscapingWriter struct{ io.Writer }
 // Write implements io.Writer.
 func (w EscapingWriter) Write(p []byte) (int, error) {
 	isUnsafe := func(r rune) bool { return r != '\n' && r != '\t' && IsControl(r) }
-	if !bytes.ContainsFunc(p, isUnsafe) {
+	if isPlainASCII(bytes.TrimSuffix(p, []byte("\n"))) || !bytes.ContainsFunc(p, isUnsafe) {
 		return w.Writer.Write(p)
 	}
 	var b bytes.Buffer

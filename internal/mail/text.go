@@ -19,9 +19,23 @@ func IsPrintable(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
+// isPlainASCII reports whether text has only printable ASCII characters.
+func isPlainASCII[T string | []byte](text T) bool {
+	for i := range len(text) {
+		if text[i] < ' ' || text[i] > '~' {
+			return false
+		}
+	}
+	return true
+}
+
 // CleanText turns a foreign text into one line of valid UTF-8 with at most size bytes, which can neither forge other
 // lines nor control a terminal. Call it where the text enters: a reply, a report of another host, or a file.
 func CleanText(s string, size int) string {
+	isOneLine := isPlainASCII(s) && !strings.Contains(s, "  ") && strings.TrimSpace(s) == s
+	if isOneLine && len(s) <= size { // so are nearly all texts, and each message has a dozen
+		return s
+	}
 	isSeparator := func(r rune) bool { return r == ' ' || r == '\u2028' || r == '\u2029' || IsControl(r) }
 	s = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(s, "?"), isSeparator), " ")
 	if len(s) > size {
