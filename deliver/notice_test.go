@@ -239,8 +239,8 @@ func TestFailuresOfOneAttemptShareANotice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
-			if len(a.Recipients) > recipientsMax {
-				t.Errorf("an attempt has %d recipients, want at most %d", len(a.Recipients), recipientsMax)
+			if len(a.Recipients) > lmtpMax {
+				t.Errorf("an attempt has %d recipients, want at most %d", len(a.Recipients), lmtpMax)
 			}
 			return reply(a, 550, "5.1.1")
 		}
