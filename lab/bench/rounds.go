@@ -246,6 +246,13 @@ func (p Plan) nameOf(exe string) string {
 // not deliver it.
 func startBoundary(ctx context.Context, o loopback.Options) (*system, error) {
 	o.Members, o.Domain = 3, Domain
+	edit := o.Edit
+	o.Edit = func(member int, text string) string {
+		if edit != nil {
+			text = edit(member, text)
+		}
+		return strings.Replace(text, "log-json = true\n", "", 1) // an installed member logs text
+	}
 	b, err := loopback.Start(ctx, o)
 	if err != nil {
 		return nil, err
