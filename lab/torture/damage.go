@@ -84,8 +84,9 @@ func corruptFile(file string, cut bool, rng *rand.Rand) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// recoveryTime limits how long the members may take to have all data again.
-const recoveryTime = 90 * time.Second
+// recoveryTime limits how long the members may take to have all data again. A replaced member applies the whole
+// log of the run, which took more than 90 seconds on a busy machine.
+const recoveryTime = 4 * time.Minute
 
 // awaitRecovery waits until all members are up and vote, have all content, and have checked
 // disks that were damaged.
