@@ -41,7 +41,7 @@ type delivery struct {
 	limits      *recipientLimits
 	groupLimits *recipientLimits
 	stepwise    bool // a group of commands has failed, so this delivery sends one command at a time
-	groupMax    int  // recipients that the server accepted in a group before it refused more; 0: it has refused none
+	groupMax    int  // recipients for further transactions, after the server has refused more; 0: it has refused none
 
 	// Of the present transaction:
 	reused    bool  // the session has had other transactions before

@@ -40,6 +40,7 @@ type fakeServer struct {
 	script        script
 	recipientsMax int    // in one transaction; 0: any number
 	limitReply    string // to further recipients; empty: 452 4.5.3
+	limitStep     string // "DATA" or "DOT": the server accepts further recipients, and gives limitReply only there
 	lmtp          bool
 	pipelining    bool
 	tls           *tls.Config // for STARTTLS; nil: not offered
@@ -216,6 +217,9 @@ func (s *fakeSession) handle(verb, line string) bool {
 	case "RCPT":
 		return s.addRecipient(inBrackets(line))
 	case "DATA":
+		if s.refusesAt(verb) {
+			return s.reply(verb, s.limitReply)
+		}
 		return s.reply(verb, "354 go on") && (s.scripted(verb) != "" || s.readMessage())
 	case "QUIT":
 		s.reply(verb, "221 2.0.0 bye")
@@ -257,9 +261,13 @@ func (s *fakeSession) logIn(line string) bool {
 	return s.reply("AUTH", "235 2.7.0 welcome")
 }
 
+func (s *fakeSession) refusesAt(step string) bool {
+	return s.limitStep == step && len(s.message.to) > s.recipientsMax
+}
+
 func (s *fakeSession) addRecipient(to string) bool {
 	key := "RCPT " + to
-	if s.recipientsMax > 0 && len(s.message.to) >= s.recipientsMax {
+	if s.limitStep == "" && s.recipientsMax > 0 && len(s.message.to) >= s.recipientsMax {
 		return s.reply(key, cmp.Or(s.limitReply, "452 4.5.3 too many recipients"))
 	}
 	if r := s.scripted(key); r == "" || r[0] == '2' {
@@ -285,6 +293,9 @@ func (s *fakeSession) readMessage() bool {
 			return false
 		}
 		data.WriteString(strings.TrimPrefix(line, "."))
+	}
+	if s.refusesAt("DOT") {
+		return s.reply("DOT", strings.Join(slices.Repeat([]string{s.limitReply}, len(s.message.to)), "\r\n"))
 	}
 	s.message.data = data.String()
 	s.mu.Lock()

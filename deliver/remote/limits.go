@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"mailraft/deliver"
 )
 
 // recipientLimits gets mail through to servers that fail when a transaction has many
@@ -25,6 +27,7 @@ const (
 	rcptLimitTime      = 24 * time.Hour // after a server has limited the recipients, or miscounted them
 	lostReplyLimitTime = time.Hour      // after a connection was lost, for which there may be other reasons
 	limitsKnown        = 10_000         // most servers in memory; beyond that, a random one is forgotten
+	recipientsSafe     = 100            // in one transaction; every server must take so many (RFC 5321 §4.5.3.1.8)
 )
 
 // get returns how many recipients a transaction may have.
@@ -55,6 +58,27 @@ func (l *recipientLimits) set(addr string, recipients int, life time.Duration) {
 		delete(l.byAddr, other)
 	}
 	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(life)}
+}
+
+// transactWithFallback is like transact, but does not believe the refusals of a transaction that has more recipients
+// than every server must take. A server may state its limit with any code and text, and as late as after DATA or the
+// final dot. So these recipients get a smaller transaction at once, unless the refusal is about their address.
+func (d *delivery) transactWithFallback() (reusable bool, err error) {
+	reusable, err = d.transact()
+	if len(d.named) <= recipientsSafe {
+		return reusable, err
+	}
+	for _, i := range d.named {
+		if a := d.answers[i]; !isRefusal(a.Reply) || isAboutAddress(a.Reply) || a.Uncertain {
+			continue
+		}
+		d.setAnswer(i, deliver.RecipientResult{})
+		d.groupMax = recipientsSafe
+		if !d.denied {
+			reusable, err = false, errNewConnection
+		}
+	}
+	return reusable, err
 }
 
 // sendFewer limits the recipients of the next transactions with this server if err shows that

@@ -43,6 +43,36 @@ func TestTooManyRecipientsGetAnotherTransaction(t *testing.T) {
 	}
 }
 
+func TestServerThatTakesOnlyHundredRecipientsGetsAllMail(t *testing.T) {
+	for _, step := range []string{"", "DATA", "DOT"} {
+		for _, reply := range []string{"452 4.5.3 no more", "452 4.3.1 no more", "550 no more", "554 5.5.0 no more"} {
+			withAndWithoutPipelining(t, step+" "+reply, func(t *testing.T, pipelining bool) {
+				f := &fakeServer{lmtp: true, recipientsMax: 100, limitStep: step, limitReply: reply, pipelining: pipelining}
+				answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...))
+				wantAnswers(t, answers, repeatCode("250", 200))
+				f.wantRecipients(t, "[100 100]")
+			})
+		}
+	}
+}
+
+func TestRefusalOfLargeTransactionCountsIfSmallOnesGetItToo(t *testing.T) {
+	f := &fakeServer{lmtp: true, script: script{"DOT r150@x.test": "554 5.6.0 no", "DOT r199@x.test": "552 5.2.2 full"}}
+	answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...))
+	wantAnswers(t, answers, repeatCode("250", 150)+" 554 "+repeatCode("250", 48)+" 552")
+	f.wantRecipients(t, "[200 1]")
+}
+
+func TestNoSmallerTransactionAfterFinalStepWasDenied(t *testing.T) {
+	f := &fakeServer{lmtp: true, recipientsMax: 100, limitReply: "554 5.5.0 no more"}
+	a := newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...)
+	a.Final = func() error { return errLease }
+	if last := send(t, newTransport(t), a)[199]; last.Reply.Code != 0 {
+		t.Errorf("answer %v, want none", last.Reply)
+	}
+	f.wantConnections(t, 1)
+}
+
 func TestConfiguredSettingsOfNextHop(t *testing.T) {
 	f := &fakeServer{extensions: "DSN"}
 	tr := transportWith(t, directory.NextHop{RecipientsMax: 2, MessagesMax: 1, Hello: "out.example", NoDSN: true, IPVersion: 4})

@@ -85,7 +85,8 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 // errNewConnection means that the recipients without an answer need a new connection. To
 // prevent an endless loop, a delivery returns it only if this was not the first transaction
-// on the connection, if other recipients have got an answer, or once to give up pipelining.
+// on the connection, if other recipients have got an answer, once to give up pipelining, or once to
+// give up large transactions.
 var errNewConnection = errors.New("the connection cannot be used for another message")
 
 // deliverTo delivers to one server. It tries an idle connection first, and opens new ones
@@ -115,13 +116,13 @@ func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) err
 	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
 	defer stop()
 	d.session = s
-	reusable, err := d.transact()
+	reusable, err := d.transactWithFallback()
 	for reusable && d.hasMore {
 		if t.isUsedUp(s) {
 			s.quit()
 			return errNewConnection
 		}
-		reusable, err = d.transact()
+		reusable, err = d.transactWithFallback()
 	}
 	if !reusable || !stop() {
 		s.conn.Close() // without QUIT, because a message may be incomplete
