@@ -273,3 +273,10 @@ func TestKeysOfProblemsStayTheSame(t *testing.T) {
 		t.Errorf("the keys were %q, and a minute later are %q", before, after)
 	}
 }
+
+func TestWaitWithoutLimitSaysHowToEndIt(t *testing.T) {
+	text := describeWait("7", api.RequestWait{Member: "m4", Count: 2, ContentMissing: true})
+	if !strings.HasSuffix(text, "mailraft resubmit cancel 7") {
+		t.Errorf("got %q", text)
+	}
+}

@@ -59,8 +59,7 @@ func (j *judgement) judgeMail() {
 	j.judgeImports()
 	for _, r := range j.st.Requests.Items {
 		for _, w := range r.Waiting {
-			waiting := english.Plural(int(w.Count), "delivery waits", "deliveries wait")
-			j.warnAs("resubmissions wait for "+w.Member, fmt.Sprintf("request %s: %s for %s, which is down", r.ID, waiting, w.Member))
+			j.warnAs("resubmissions wait for "+w.Member, describeWait(r.ID, w))
 		}
 	}
 	if h := j.st.SafetyNet.Held; h != nil {
@@ -69,6 +68,17 @@ func (j *judgement) judgeMail() {
 				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
 			h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
 	}
+}
+
+// describeWait says what deliveries of a resubmit request wait for. A wait for content has no limit, so the text
+// also says how to end it.
+func describeWait(request string, w api.RequestWait) string {
+	text := fmt.Sprintf("request %s: %s for %s", request, english.Plural(w.Count, "delivery waits", "deliveries wait"), w.Member)
+	if !w.ContentMissing {
+		return text + ", which is down"
+	}
+	return text + ", because no running member has the content; if no disk with it will return, " +
+		"let the other deliveries finish, and then run: mailraft resubmit cancel " + request
 }
 
 // judgeBoundary reports what remains to do after a restore or a loss of disks, a protection that is

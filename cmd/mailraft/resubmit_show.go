@@ -296,9 +296,9 @@ func printNeeded(w io.Writer, p *api.Plan) {
 
 // waitingText describes deliveries that cannot be sent again until a member is up.
 func waitingText(x api.RequestWait) string {
-	text := fmt.Sprintf("%s must wait for %s, which is down", countItems(x.Count, "delivery"), x.Member)
+	text := fmt.Sprintf("%s must wait for %s", countItems(x.Count, "delivery"), x.Member)
 	if x.ContentMissing {
 		return text + ", because no other member is known to have the content"
 	}
-	return text + ", or until its shadow servers send them after unresponsive-primary-timeout"
+	return text + ", which is down, or until its shadow servers send them after unresponsive-primary-timeout"
 }
