@@ -194,6 +194,10 @@ message, a certificate with RSA 2048, different senders and subjects, and log-no
 sessions. Processor time and written bytes are those of all three members, and include the tracking record and the expiry
 from the Safety Net.
 
+The processors limit the first two loads. With real mail, the largest cost is the RSA signature of the handshake, which
+Go computes more slowly than OpenSSL. With small mail, no part dominates: each member applies each change to its state, and
+writes a tracking record. ´mailraft-lab bench life --profiles DIR´ records profiles.
+
 `
 	acceptedText = `
 ## Accepting only
