@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -24,6 +25,9 @@ import (
 func TestMain(m *testing.M) {
 	before := runtime.NumGoroutine()
 	code := m.Run()
+	if flag.Lookup("test.fuzz").Value.String() != "" {
+		before++ // the fuzzer listens for signals, and that goroutine never ends
+	}
 	for range 100 {
 		if runtime.NumGoroutine() <= before {
 			os.Exit(code)
