@@ -12,11 +12,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"mailraft/fsm/command"
+	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
+	"mailraft/member/recovery"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
 
@@ -204,6 +207,52 @@ func TestDamagedLogAndStateAreRefused(t *testing.T) {
 	}
 	h.start(0)
 	h.ready()
+}
+
+// A damaged block of the state hides rows. The commands that read a stopped member's directory must say so, because
+// an operator would otherwise delete a directory that has undelivered mail.
+func TestDamagedRowsAreNotOverlooked(t *testing.T) {
+	const messages = 100
+	h := newTestBoundary(t, 3)
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
+	sender := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: messages, Sessions: 4, Pause: 50 * time.Millisecond,
+		Targets:   h.members[0].ports.Addrs()[:1],
+		Recipient: func(n int) string { return fmt.Sprintf("u%d@example.test", n) },
+		Size:      func(int) int { return 100 }}
+	sender.Run(h.ctx)
+	h.until("the member has caught up", func() bool { return h.members[0].catchUp(h.ctx) == nil })
+	h.stop(0)
+	h.start(0) // Pebble moves the rows from its log into a table file
+	h.ready()
+	for i := range h.members {
+		h.stop(i)
+	}
+	table, size := "", 0 // the largest one
+	for _, path := range h.files(0, "state", "*.sst") {
+		if info, err := os.Stat(path); err == nil && int(info.Size()) > size {
+			table, size = path, int(info.Size())
+		}
+	}
+	incomplete := 0
+	for at := 0; at < size; at += size / 16 {
+		flip(t, table, at)
+		if dir, err := recovery.OpenSalvage(h.configs[0].Dir, hclog.NewNullLogger()); err == nil {
+			if n := len(dir.All()); n < messages && dir.Damage() == nil {
+				t.Errorf("byte %d: salvage lists %d of %d messages, and reports no damage", at, n, messages)
+			} else if n < messages {
+				incomplete++
+			}
+			dir.Close()
+		}
+		// Each lookup in a damaged block is slow, so the check must not make one for each message.
+		if _, text := h.verify(0); strings.Count(text, "read state tables") > 10 {
+			t.Errorf("byte %d: the check has read a damaged block again and again:\n%.1000s", at, text)
+		}
+		flip(t, table, at)
+	}
+	if incomplete == 0 {
+		t.Error("no damage has hidden a message")
+	}
 }
 
 // If a segment file is missing, the member fetches its content again, before the

@@ -27,7 +27,8 @@ The member of DIR must not be running. DIR is not changed, and can also be a cop
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
 		Flags: append(connectionFlags(), outputFlag(outputTable, outputJSON),
-			consentFlag("boundary", "messages are sent that may have been delivered before")),
+			consentFlag("boundary", "messages are sent that may have been delivered before"),
+			forceFlag("the state in DIR is damaged; messages that it cannot list are given up")),
 		Action: askMember(oneArgument, salvageMessages),
 	}
 }
@@ -48,6 +49,10 @@ func salvageMessages(s *session) error {
 		return err
 	}
 	defer dir.Close()
+	if err := dir.Damage(); err != nil && !s.Bool("force") {
+		return fmt.Errorf("%w; so some undelivered messages cannot be listed. Use the directories of other members first. "+
+			"Then add --force to send what can be read, and to give up the rest", err)
+	}
 	var report salvageReport
 	report.LastIndex, report.LastTerm, report.LastTime = dir.End()
 	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{DryRun: true})

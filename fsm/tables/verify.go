@@ -15,12 +15,15 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 	t.Fatal = bad          // report a damaged row instead of stopping the process; t is a copy
 	keys := map[byte]int{} // number of expected index keys, by table
 	refs := map[mail.ContentID]int{}
+	// The lookups end at the first missing key. It may be in a damaged block, of which each read takes up to a second.
+	hasAllKeys := true
 	for m := range t.Messages(mail.ID{}) {
 		messages++
 		refs[m.Content.ID]++
 		for _, k := range m.Indexes() {
 			keys[k[1]]++
-			if !t.Has(k) {
+			if hasAllKeys && !t.Has(k) {
+				hasAllKeys = false
 				bad(fmt.Errorf("message %s: index key %q is missing", m.ID, k))
 			}
 		}

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -24,6 +25,9 @@ import (
 type Archive struct {
 	State   tables.Tables  // as if the whole log was applied
 	Content *content.Store // nil if the directory has no content
+	// Damage is the first error of reading State. Reads return no errors, and only leave out the rows that they
+	// cannot read. So the caller must look here after it has read.
+	Damage  error
 	closers []func()
 }
 
@@ -64,8 +68,7 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 // openState sets a.State. It also applies entries that may not have been committed, because their messages may
 // exist nowhere else.
 func (a *Archive) openState(dir string) error {
-	var damage error
-	fatal := func(err error) { damage = errors.Join(damage, err) }
+	fatal := func(err error) { a.Damage = cmp.Or(a.Damage, err) }
 	db, err := state.OpenReadOnly(state.Options{
 		FS:     vfs.Default,
 		Dir:    filepath.Join(dir, DirState),
@@ -94,7 +97,7 @@ func (a *Archive) openState(dir string) error {
 	}
 	var end func()
 	a.State, end = machine.Preview(func(yield func(*raft.Log) bool) {
-		for i := at + 1; i <= last && damage == nil; i++ {
+		for i := at + 1; i <= last && a.Damage == nil; i++ {
 			var l raft.Log
 			if err := log.GetLog(i, &l); err != nil {
 				fatal(fmt.Errorf("read entry %d: %w", i, err))
@@ -104,7 +107,7 @@ func (a *Archive) openState(dir string) error {
 		}
 	})
 	a.closers = append(a.closers, end)
-	return damage
+	return a.Damage
 }
 
 // Close closes the directory.

@@ -27,6 +27,7 @@ type Salvage struct {
 	archive  *datadir.Archive
 	boundary tables.Boundary
 	end      tables.Applied
+	terms    []tables.Term
 	messages map[mail.ID]*tables.Message // undelivered ones
 }
 
@@ -59,6 +60,7 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	}
 	sv := &Salvage{archive: a, end: a.State.Applied(), messages: map[mail.ID]*tables.Message{}}
 	sv.boundary, _ = a.State.Boundary()
+	sv.terms = slices.Collect(a.State.Terms())
 	for m := range a.State.AllActive() {
 		if isUndelivered(m) {
 			sv.messages[m.ID] = m
@@ -69,6 +71,10 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 
 // Close closes the directory.
 func (sv *Salvage) Close() { sv.archive.Close() }
+
+// Damage returns why the list of undelivered messages may be incomplete, or nil. The boundary takes the messages
+// that Find does not list for finished, and then refuses them from other directories too.
+func (sv *Salvage) Damage() error { return sv.archive.Damage }
 
 // End returns index, term and time of the last log entry in the directory.
 func (sv *Salvage) End() (index, term uint64, at mail.Time) {
@@ -115,7 +121,7 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 	order := api.SalvageOrder{
 		Order:    o,
 		Boundary: sv.boundary.Boundary,
-		Terms:    slices.Collect(sv.archive.State.Terms()),
+		Terms:    sv.terms,
 		End:      sv.end.Index,
 	}
 	for _, m := range sv.messages {
