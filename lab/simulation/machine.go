@@ -162,7 +162,7 @@ func (m *machine) start() error {
 		p.cancel()
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
-	db = closeOnce{Bolt: db, close: sync.OnceValue(db.Close)}
+	db = processLog{Bolt: db, process: p, close: sync.OnceValue(db.Close)}
 	p.log = raftlog.Guard(db, raftlog.Options{Path: "log of " + m.name, Logger: w.log, Fatal: p.fatal})
 	wires := member.Wires{
 		Received:  filepath.Join(w.dir, m.name, fmt.Sprint(id.Starts)),
@@ -197,14 +197,35 @@ func (m *machine) start() error {
 	return nil
 }
 
-// closeOnce is a log that may be closed twice, because an engine that fails to open may or may not have closed it.
-type closeOnce struct {
+// processLog is the Raft log of one process.
+type processLog struct {
 	raftlog.Bolt
-	close func() error
+	process *process
+	close   func() error
 }
 
-// Close implements raftlog.Bolt.
-func (c closeOnce) Close() error { return c.close() }
+// Close implements raftlog.Bolt. It may be called twice, because an engine that fails to open may or may not have closed the log.
+func (l processLog) Close() error { return l.close() }
+
+// StoreLogs implements raftlog.Bolt.
+func (l processLog) StoreLogs(logs []*raft.Log) error { return l.stopAfter(l.Bolt.StoreLogs(logs)) }
+
+// DeleteRange implements raftlog.Bolt.
+func (l processLog) DeleteRange(low, high uint64) error {
+	return l.stopAfter(l.Bolt.DeleteRange(low, high))
+}
+
+// stopAfter stops the process if a write has failed, and then hides the error. A real process would have exited.
+// Here its Raft runs a moment longer, without any effect, and would panic if it could not store a new term.
+func (l processLog) stopAfter(err error) error {
+	if err != nil {
+		l.process.fatal(err)
+	}
+	if l.process.dead() {
+		return nil
+	}
+	return err
+}
 
 // reportedLogEnd returns the last log index that a member has reported to the others.
 func (w *world) reportedLogEnd(id mail.MemberID) (index uint64) {
