@@ -120,7 +120,7 @@ var outageControls = []control{
 		[]string{"TestSupply"}, "salvage skips the only copy of a message"},
 	{build.Edit{File: "admin/status/judge.go", Old: "j.limitToOwnView()", New: ""},
 		[]string{"TestPartialFaultsAreNoStop"}, "a member that is cut off says that all mail has stopped"},
-	{build.Edit{File: "admin/status/members.go", Old: "lacksQuorum && len(working) > 0", New: "false"},
+	{build.Edit{File: "admin/status/members.go", Old: "lacksQuorum && j.othersHaveQuorum()", New: "false"},
 		[]string{"TestPartialFaultsAreNoStop"}, "the status says that mail has stopped, although a member reports that it works"},
 	{build.Edit{File: "admin/view/member.go", Old: "awayMin || works", New: "awayMin || works && false"},
 		[]string{"TestPartialFaultsAreNoStop"}, "members that accept mail are shown as down"},
