@@ -10,10 +10,11 @@ import (
 )
 
 // The bytes of a message, its content, are not in the state. Each member keeps them in its content store,
-// under the ID that the upload got. The two tables here have this ID as their key. One counts the messages
-// that share a content, so that members know what they must keep and what they may delete. It also shows that
-// the upload (submission) was accepted, so that a repeated command creates no second message. The other has the
-// answers to those recent submissions that have no message, because they were refused or their messages are gone.
+// under the ID that the upload got. The two tables here have this ID as their key.
+//
+// The table of contents counts the messages of each content. From this count, members know which contents they may
+// delete. A row there also proves that the upload (submission) was accepted, so a repeated Accept creates no second
+// message. The table of answers is for recent submissions that have no message: they were refused, or their messages are gone.
 
 // SubmissionLife is how long the answer to a submission is kept at least, in the time of the state machine.
 const SubmissionLife = time.Hour
