@@ -18,7 +18,7 @@ import (
 )
 
 // importDirectory loads domains, mailboxes, groups and databases from a document. A document with a source,
-// such as an export from LDAP, is usually imported again and again by a timer, so no person sees an error. If
+// such as a table of Postfix, is usually imported again and again by a timer, so no person sees an error. If
 // such an import is refused because it needs "force", the consent of an administrator, the refusal is therefore
 // stored. The command "check" reports it until an import of that source succeeds.
 func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.Change, err error) {

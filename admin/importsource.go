@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// importAddresses keeps the directory in step with a list in another system, such as LDAP. The name of that
+// importAddresses keeps the directory in step with a list in another system, such as Postfix. The name of that
 // list is its source, and each mailbox and group remembers which sources have added it. So an import can
 // remove what its own source no longer lists, and leave alone what an administrator or another source has set.
 //

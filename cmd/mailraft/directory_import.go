@@ -22,7 +22,7 @@ func directoryImportCommand() *cli.Command {
 		Name:  "import",
 		Usage: "add, change and remove addresses so that they match a file",
 		Description: "The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, " +
-			"/etc/aliases, LDIF, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
+			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
 			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. " +
 			"An import that would remove more than 5 % of its addresses changes nothing without --force.\n" +
 			"The output of \"directory export\" can also change routes, so it needs a name that ends in .json, or --format json. " +
@@ -46,6 +46,11 @@ func directoryImportCommand() *cli.Command {
 	}
 }
 
+const noLDIF = `mailraft does not import LDIF, because the same entry means different things in different directories.
+If your recipients are in LDAP, keep your Postfix in front of mailraft. There are two other ways:
+  Ask the mailbox server, which does not know your aliases: mailraft directory domain set DOMAIN --verify
+  Export a virtual table, which cannot restrict who sends to a group: mailraft directory import virtual`
+
 func importFile(s *session) error {
 	name := s.Args().First()
 	content, err := readFile(s, name)
@@ -61,6 +66,9 @@ func importFile(s *session) error {
 	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
 	// makes a file an export; only the command line does. A list on standard input always needs --source.
 	format := s.String("format")
+	if format == "ldif" || addressfile.IsLDIF(name, content) {
+		return exit{exitConfig, fmt.Errorf("%s: %s", name, noLDIF)}
+	}
 	isPipedExport := name == "-" && order.Source == ""
 	switch {
 	case format != "":

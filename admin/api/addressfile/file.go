@@ -1,5 +1,5 @@
 // Package addressfile reads the lists of addresses that other mail systems use: tables and alias
-// files of Postfix, LDIF and CSV. It converts them to the document that an import expects, so that
+// files of Postfix, and CSV. It converts them to the document that an import expects, so that
 // administrators can keep managing their users where they do today.
 //
 // It reads the whole file and reports all problems with their lines. It does not know which domains
@@ -28,12 +28,11 @@ const (
 	Recipients = "recipients" // Postfix relay_recipient_maps and virtual_mailbox_maps, or only addresses
 	Virtual    = "virtual"    // Postfix virtual_alias_maps
 	Aliases    = "aliases"    // /etc/aliases
-	LDIF       = "ldif"
 	CSV        = "csv"
 )
 
 // Formats returns the names of all formats.
-func Formats() []string { return []string{Recipients, Virtual, Aliases, LDIF, CSV} }
+func Formats() []string { return []string{Recipients, Virtual, Aliases, CSV} }
 
 // Options says how to read a file.
 type Options struct {
@@ -101,8 +100,6 @@ func Parse(content []byte, o Options) *File {
 		r.readVirtual(content)
 	case Aliases:
 		r.readAliases(content)
-	case LDIF:
-		r.readLDIF(content)
 	case CSV:
 		r.readCSV(content)
 	}
@@ -132,17 +129,22 @@ func (f *File) Line(kind ops.Object, address string) int {
 }
 
 var (
-	ldifLine  = regexp.MustCompile(`(?i)^(version: *1|dn::? )`)
+	ldifLine  = regexp.MustCompile(`(?im)^dn(:: |: *[a-z]+=)`)
 	aliasLine = regexp.MustCompile(`^("[^"]+"|[^\s:@]+) *:`)
 )
+
+// IsLDIF reports whether a file is an export of an LDAP directory. Such a file is never imported, because each
+// directory has its own attributes for forwarding and for allowed senders. It must not pass for a file of aliases.
+func IsLDIF(name string, content []byte) bool {
+	ext := strings.ToLower(filepath.Ext(name))
+	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(decodeText(content))
+}
 
 // Detect returns the format of a file, from its name or its content. It returns "" if neither is
 // clear.
 func Detect(name string, content []byte) string {
 	base := strings.ToLower(filepath.Base(name))
 	switch ext := filepath.Ext(base); {
-	case ext == ".ldif" || ext == ".ldf":
-		return LDIF
 	case ext == ".csv" || ext == ".tsv":
 		return CSV
 	case strings.Contains(base, "recipient"), strings.Contains(base, "virtual_mailbox"), strings.Contains(base, "vmailbox"):
@@ -156,10 +158,7 @@ func Detect(name string, content []byte) string {
 	if len(lines) == 0 {
 		return ""
 	}
-	switch first := lines[0].text; {
-	case ldifLine.MatchString(first):
-		return LDIF
-	case aliasLine.MatchString(first):
+	if aliasLine.MatchString(lines[0].text) {
 		return Aliases
 	}
 	for _, l := range lines {

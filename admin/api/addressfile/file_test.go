@@ -75,42 +75,6 @@ skipped line 6: list includes the file /etc/list, which is not possible
 			"2 ann@x.test in DB2 [a@x.test aa@x.test]\n6 bob@x.test []\n5 all@x.test -> ann@x.test,bob@x.test\n"},
 		{"csv without names of columns", Options{Format: CSV}, "ann@x.test,Ann\nbob,Bob\n", "1 ann@x.test\nline 2: bob has no domain; use --domain NAME\n"},
 		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n", "line 1: the first row has no column \"address\"\n"},
-		{"ldif", Options{Format: LDIF}, `version: 1
-
-# comment
- that goes on
-dn: CN=Ann,OU=People,DC=x
-mail: ann@x.test
-mail: a@x.test
-proxyAddresses: SMTP:ann@x.test
-proxyAddresses: smtp:aa@x.test
-proxyAddresses: X400:c=us
-jpegPhoto:< file:///photo
-
-dn:: Y249Qm9iLGRjPXg=
-uid: bob
-mail;lang-de:: Ym9iQHgudGVzdA==
-
-dn: cn=room,dc=x
-cn: room
-
-dn: cn=all,dc=x
-mail: all@x.test
-member: cn=ann, ou=people,
-  dc=x
-memberUid: bob
-rfc822MailMember: far@y.test
-
-ref: ldap://ForestDnsZones.x/DC=ForestDnsZones,DC=x
-
-search: 2
-result: 0 Success
-`, "5 ann@x.test [a@x.test aa@x.test]\n13 bob@x.test []\n20 all@x.test -> ann@x.test,bob@x.test,far@y.test\n"},
-		{"ldif that is not complete", Options{Format: LDIF}, "dn: cn=all\nmail: all@x.test\nmember;range=0-1: cn=ann\n\nsearch: 2\nresult: 4 Size limit exceeded\n", `line 1: the member cn=ann of all@x.test is not in the file, or has no mail address; to leave out such entries, use --skip-unsupported
-line 1: all@x.test is no mailbox, and has no members with a mail address; to leave out such entries, use --skip-unsupported
-line 3: the list of member is incomplete: it has only values 0 to 1
-line 5: the search was not complete: 4 Size limit exceeded
-`},
 		{"empty file", Options{Format: Recipients}, "# nothing\n", "the file contains no addresses\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -121,30 +85,18 @@ line 5: the search was not complete: 4 Size limit exceeded
 	}
 }
 
-func TestEntryOfLDIFKeepsItsMeaningOrIsNamed(t *testing.T) {
-	for entry, want := range map[string]string{
-		"objectClass: group|mail: g@x|proxyAddresses: smtp:h@x|member: cn=a":             "4 g@x -> a@x|4 h@x -> g@x",
-		"objectClass: contact|mail: c@x|targetAddress: SMTP:c@y":                         "4 c@x -> c@y",
-		"objectClass: zimbraDistributionList|mail: l@x|zimbraMailForwardingAddress: a@x": "4 l@x -> a@x",
-		"mail: bb@x|mail: b@x|zimbraMailDeliveryAddress: b@x":                            "4 b@x [bb@x]",
-		"mail: b@x|mailLocalAddress: bb@x|userPrincipalName: b@ad":                       "4 b@x [bb@x]",
-		"uid: b|mail: b@x|maildrop: b|maildrop: b@y":                                     "4 b@x|4 b@x -> b@x,b@y",
-		"mail: b@x|proxyAddresses: smtp:b@cloud|targetAddress: SMTP:b@cloud":             "4 b@x -> b@cloud",
-		"mail: b@x|authOrig: cn=a":                                                       "4 b@x []",
-		"mail: g@x|member: cn=a|msExchRequireAuthToSendTo: FALSE":                        "4 g@x -> a@x",
-		"mail: g@x|member: cn=a|msExchRequireAuthToSendTo: TRUE": "skipped line 4: g@x is not open to all senders " +
-			"(msexchrequireauthtosendto), which is not possible",
-		"mail: b@x|acmeForward: b@y":     "skipped line 4: b@x has b@y in acmeforward, whose meaning is not known",
-		"sendmailMTAAliasValue: b@y":     "skipped line 4: the entry has b@y in sendmailmtaaliasvalue, whose meaning is not known",
-		"objectClass: contact|mail: c@x": "skipped line 4: c@x is no mailbox, and has no members with a mail address",
-		"mail: b@x|otherMailbox: b@y":    "4 b@x []|warning line 4: b@y in othermailbox is ignored",
-		"mail: b@x|mail: c@x":            "4 b@x [c@x]|warning line 4: b@x becomes the mailbox of c@x, because it comes first",
-		"mail: b@x|altRecipient: cn=a":   "4 b@x []|warning line 4: b@x becomes a mailbox; its mailbox server must do the forwarding",
+func TestRowKeepsItsMeaningOrIsNamed(t *testing.T) {
+	for file, want := range map[string]string{
+		"mail,aliases,members|g@x,h@x,a@x":                "2 g@x -> a@x|2 h@x -> g@x",
+		"mail,userPrincipalName|b@x,b@ad":                 "2 b@x",
+		"mail,authOrig|b@x,ann":                           "2 b@x",
+		"mail,members,RequireSenderAuth|g@x,a@x,FALSE":    "2 g@x -> a@x",
+		"mail,members,RequireSenderAuth|g@x,a@x,TRUE|c@x": "3 c@x|skipped line 2: g@x is not open to all senders (requiresenderauth), which is not possible",
+		"mail,otherMailbox|b@x,b@y":                       "2 b@x|warning line 2: b@y in othermailbox is ignored",
 	} {
-		file := strings.ReplaceAll("dn: cn=a|mail: a@x||dn: cn=b|"+entry, "|", "\n")
-		got := describe(Parse([]byte(file), Options{Format: LDIF, Skip: true}))
-		if got = strings.ReplaceAll(got, "\n", "|"); got != "1 a@x []|"+want+"|" {
-			t.Errorf("%s:\ngot  %s\nwant %s", entry, got, want)
+		got := describe(Parse([]byte(strings.ReplaceAll(file, "|", "\n")), Options{Format: CSV, Skip: true}))
+		if got = strings.ReplaceAll(got, "\n", "|"); got != want+"|" {
+			t.Errorf("%s:\ngot  %s\nwant %s", file, got, want)
 		}
 	}
 }
@@ -174,9 +126,7 @@ func TestDetect(t *testing.T) {
 		{"vmailbox", "", Recipients},
 		{"/etc/postfix/virtual", "", Virtual},
 		{"/etc/aliases", "", Aliases},
-		{"export.LDIF", "", LDIF},
 		{"users.csv", "", CSV},
-		{"-", "dn: dc=x\n", LDIF},
 		{"-", "# c\nroot: ann\n", Aliases},
 		{"-", "ann@x.test\nbob@x.test\n", Recipients},
 		{"list", "ann@x.test bob@x.test\n", ""},

@@ -9,9 +9,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Every product has its own attributes or columns for aliases, forwarding and allowed senders, and no reader knows
+// Every product has its own columns for aliases, forwarding and allowed senders, and no reader knows
 // them all. An import that ignored such a field would send mail to the wrong place, or open a group to strangers.
-// So LDIF and CSV share these rules:
+// So the rows of CSV follow these rules:
 //
 //  1. An unknown field with an address is named in a warning. If its name suggests that it directs mail, the entry
 //     is not understood, and is refused.
@@ -27,7 +27,7 @@ var (
 		`moderation|allowed(sender|broadcaster|domain)|accesspolicy|zimbraace`)
 )
 
-// record is an entry of LDIF or a row of CSV.
+// record is a row of CSV.
 type record struct {
 	line      int
 	addresses []string            // its own, the main one first
@@ -39,10 +39,7 @@ type record struct {
 // isUnderstood applies the three rules to a record, and notes the warnings and refusals. It returns true if the record
 // can be imported.
 func (r *reader) isUnderstood(x record) bool {
-	name := "the entry"
-	if len(x.addresses) > 0 {
-		name = strings.Join(x.addresses, ", ")
-	}
+	name := strings.Join(x.addresses, ", ")
 	for _, field := range slices.Sorted(maps.Keys(x.others)) {
 		for _, value := range x.others[field] {
 			address := trimProxy(value)
@@ -61,7 +58,7 @@ func (r *reader) isUnderstood(x record) bool {
 			}
 		}
 	}
-	if len(x.addresses) > 0 && len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
+	if len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
 		r.refuse(x.line, "%s is no mailbox, and has no members with a mail address", name)
 		return false
 	}
