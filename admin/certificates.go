@@ -13,14 +13,14 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Members, front ends and clients prove who they are with certificates from the boundary's own certificate
+// Members and clients prove who they are with certificates from the boundary's own certificate
 // authority (CA). A rotation replaces the CA without an outage, in three steps: all hosts begin to trust the
 // new CA, then the new CA signs their certificates, and last they stop trusting the old CA. A host that is
 // behind when the next step is taken gets locked out, so each step waits for all hosts.
 // The steps are ops.Rotate, ops.Use and ops.Finish. The order's Now takes a step without waiting. A CA is identified
 // by its pin, which is a fingerprint.
 
-// showCA returns the CA, and which members and front ends are ready for the next step of its
+// showCA returns the CA, and which members are ready for the next step of its
 // rotation.
 func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInfo, error) {
 	b, _ := v.Boundary()
@@ -35,14 +35,6 @@ func (s *Server) showCA(_ *http.Request, v *tables.View, as api.AsOf) (api.CAInf
 				Behind:    b.Rotation != nil && m.BehindCA(b.Rotation.Next(), b.Rotation.Pin),
 			})
 		}
-	}
-	for f := range frontends(v) {
-		info.Frontends = append(info.Frontends, api.CAMember{
-			Name:      f.Name,
-			TrustedCA: f.TrustedCA,
-			SigningCA: f.SigningCA,
-			Behind:    b.Rotation != nil && f.BehindCA(b.Rotation.Next(), b.Rotation.Pin),
-		})
 	}
 	slices.SortFunc(info.Members, func(a, b api.CAMember) int { return strings.Compare(a.Name, b.Name) })
 	return info, nil
@@ -85,19 +77,15 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 	return p, nil
 }
 
-// checkRotation refuses the next step of a rotation while members or front ends are behind. If
+// checkRotation refuses the next step of a rotation while members are behind. If
 // now is true, it returns warnings about them instead.
 func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warnings []string, err error) {
 	info, err := s.showCA(r, v, api.AsOf{})
 	if err != nil {
 		return nil, err
 	}
-	for i, m := range slices.Concat(info.Members, info.Frontends) {
+	for _, m := range info.Members {
 		getToken := mail.ShellCommand("mailraft boundary token --replace", m.Name)
-		if isFrontend := i >= len(info.Members); isFrontend {
-			m.Name = "front end " + m.Name
-			getToken = "mailraft boundary token --role frontend"
-		}
 		switch {
 		case !m.Behind:
 		case now:
@@ -109,24 +97,17 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 	return warnings, nil
 }
 
-// frontends returns the front ends that have a certificate.
-func frontends(v *tables.View) iter.Seq[api.FrontendInfo] {
-	isClient := func(peer tables.Peer) bool { return peer.IsClient() }
-	return slices.Values(slices.DeleteFunc(slices.Collect(v.Peers()), isClient))
-}
-
 // apiClients returns the clients of the API that have a certificate.
-func apiClients(v *tables.View) iter.Seq[api.FrontendInfo] {
-	isFrontend := func(peer tables.Peer) bool { return !peer.IsClient() }
-	return slices.Values(slices.DeleteFunc(slices.Collect(v.Peers()), isFrontend))
+func apiClients(v *tables.View) iter.Seq[api.ClientInfo] {
+	return v.Peers()
 }
 
-// planFrontend plans to remove a front end or a client of the API, after which its certificate is refused.
-func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan, err error) {
+// planClientRemoval plans to remove a client of the API, after which its certificate is refused.
+func planClientRemoval(r *http.Request, v *tables.View, order api.PeerOrder) (p plan, err error) {
 	f, ok := v.Peer(r.PathValue("name"))
 	switch {
 	case !ok && !order.Stolen:
-		return p, api.NotFoundf("there is no front end or client %q", r.PathValue("name"))
+		return p, api.NotFoundf("there is no client %q", r.PathValue("name"))
 	case !ok: // a thief must not escape by changing names faster than the operator types them
 		f.Name = r.PathValue("name")
 		p.warnf("there is no client %q; if the name is mistyped, the stolen certificate is still valid", f.Name)
@@ -134,8 +115,8 @@ func planFrontend(r *http.Request, v *tables.View, order api.PeerOrder) (p plan,
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
-	p.add(api.ChangeItem{Kind: ops.Frontend, Name: f.Name, Action: pathOp(r), From: f.Serial})
-	p.addStep(command.KindFrontend, command.FrontendChange{
+	p.add(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: pathOp(r), From: f.Serial})
+	p.addStep(command.KindPeer, command.PeerChange{
 		Op:     ops.Remove,
 		Name:   f.Name,
 		Stolen: order.Stolen,

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Faults knows which files and listeners of a member or front end do not work, such as an invalid certificate
+// Faults knows which files and listeners of a member do not work, such as an invalid certificate
 // file or a port that is in use. The process keeps running without them. Faults checks again every few
 // seconds, so that a repair needs no restart, and keeps the result for the status.
 type Faults struct {

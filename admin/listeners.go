@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Listeners are the HTTP listeners of a member or a front end. A listener may fail to open, for example
+// Listeners are the HTTP listeners of a member. A listener may fail to open, for example
 // because its address is not available yet. The process runs without that listener, and Open tries again.
 type Listeners struct {
 	Go     func(func()) // starts background work; the process waits for it when it stops

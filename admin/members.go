@@ -279,7 +279,7 @@ func (s *Server) testAlert(r *http.Request, order api.Order) (api.AlertTest, err
 }
 
 // tokenRoles are the roles for which a token can be created.
-var tokenRoles = append([]tables.Role{tables.RoleMember, tables.RoleFrontend}, tables.ClientRoles...)
+var tokenRoles = append([]tables.Role{tables.RoleMember}, tables.ClientRoles...)
 
 const tokenLifeMax = 7 * 24 * time.Hour
 

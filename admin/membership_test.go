@@ -114,7 +114,7 @@ func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
 
 // A thief can remove the stolen member or client first, and an operator may notice a theft only after a removal.
 func TestTheftCountsAfterRemoval(t *testing.T) {
-	for path, wantStolen := range map[string]string{"/v1/members/m3/remove": "m3", "/v1/frontends/gone/remove": ""} {
+	for path, wantStolen := range map[string]string{"/v1/members/m3/remove": "m3", "/v1/clients/gone/remove": ""} {
 		b := admintest.New(t)
 		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, Now: true})
 		c := newClient(t, b)

@@ -108,7 +108,7 @@ func TestKeysAreDocumented(t *testing.T) {
 		docs   []string
 	}{
 		{&config.Config{}, []string{"docs/configure.md", "docs/install.md", "docs/dovecot.md"}},
-		{&frontend.Config{}, []string{"docs/frontend.md", "docs/configure.md"}},
+		{&frontend.Config{}, []string{"docs/frontend.md"}},
 	} {
 		var all strings.Builder
 		for _, name := range c.docs {
@@ -124,7 +124,7 @@ func TestKeysAreDocumented(t *testing.T) {
 			}
 		}
 		for _, key := range keysOf(reflect.TypeOf(c.config)) {
-			if !regexp.MustCompile(`(?m)^[# ]*` + key + ` *=`).MatchString(all.String()) {
+			if !regexp.MustCompile(`(?m)(^[# ]*|[{,] )` + key + ` *=`).MatchString(all.String()) {
 				t.Errorf("%s: no sample has the key %s", c.docs[0], key)
 			}
 		}

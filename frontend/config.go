@@ -5,46 +5,36 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"path/filepath"
-	"strings"
 
 	"mailraft/smtpd/ingress"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config is the configuration file of a front end, the SMTP proxy before a cluster. The file
-// says only how to serve clients, and how to find the cluster (the boundary) and its servers
-// (the members). Recipients, routes and mail filters are configured at the members, because
-// they decide on the mail.
+// Config is the configuration file of a front end. TLS, users, filters and all other rules are configured at the members.
 type Config struct {
-	Name     string `toml:"name"`     // name of the front end in the boundary, without spaces
-	Site     string `toml:"site"`     // members of the same site are preferred; may be empty
-	Hostname string `toml:"hostname"` // for SMTP; default: the name of the host
-	Dir      string `toml:"dir"`      // for certificates; an absolute path
-	Socket   string `toml:"socket"`   // for the command line; default: DIR/frontend.sock
-	LogLevel string `toml:"log-level"`
-	LogJSON  bool   `toml:"log-json"`
-
-	SMTP     ingress.Config `toml:"smtp"`
-	Boundary BoundaryConfig `toml:"boundary"`
-	HTTP     struct {
+	Site        string `toml:"site"`         // members of the same site are preferred
+	SessionsMax int    `toml:"sessions-max"` // of all listeners together
+	LogLevel    string `toml:"log-level"`
+	LogJSON     bool   `toml:"log-json"`
+	HTTP        struct {
 		Listen string `toml:"listen"`
-		Pprof  bool   `toml:"pprof"`
 	} `toml:"http"`
-
-	Sockets *Sockets `toml:"-"` // nil: the next front end opens its SMTP listeners anew
+	Listeners []Listener `toml:"listener"`
 }
 
-// Sockets are the sockets of SMTP listeners that stay open during a restart, so that no client
-// is refused.
-type Sockets = ingress.Sockets
+// Listener is a port for clients, with the ports of the members that serve them.
+type Listener struct {
+	Listen      string   `toml:"listen"`
+	ImplicitTLS bool     `toml:"implicit-tls"` // clients begin with TLS, so they cannot read a reply of the front end
+	Members     []Member `toml:"members"`
+}
 
-// BoundaryConfig tells the front end how to find the members.
-type BoundaryConfig struct {
-	Members []string `toml:"members"` // addresses of cluster ports; default: those known from the last run
-	Only    bool     `toml:"only"`    // use only the listed members, and do not discover others
+// Member says how to reach a member.
+type Member struct {
+	SMTP string `toml:"smtp"` // a listener that has the front end in proxy-from
+	HTTP string `toml:"http"` // serves /readyz; the default is port 8125 of the same host
+	Site string `toml:"site"`
 }
 
 // Load reads and checks a configuration file. An error names the line or the key.
@@ -53,51 +43,37 @@ func Load(path string) (c Config, err error) {
 	return c, err
 }
 
-// Complete sets defaults, and returns an error for the first invalid key. Load has
-// called it already.
+// Complete sets defaults, and returns an error for the first invalid key.
 func (c *Config) Complete() error {
-	if !isWord(c.Name) {
-		return fmt.Errorf("name: %q: want a name without spaces", c.Name)
-	}
-	if !filepath.IsAbs(c.Dir) {
-		return fmt.Errorf("dir: %q is not an absolute path", c.Dir)
-	}
-	if c.Hostname == "" {
-		h, err := os.Hostname()
-		if err != nil {
-			return fmt.Errorf("hostname: not set, and the name of the host is unknown: %w", err)
-		}
-		c.Hostname = h
-	}
-	c.Socket = cmp.Or(c.Socket, filepath.Join(c.Dir, "frontend.sock"))
+	c.SessionsMax = cmp.Or(c.SessionsMax, 10_000)
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
-	if hclog.LevelFromString(c.LogLevel) == hclog.NoLevel {
-		return fmt.Errorf("log-level: %q: want trace, debug, info, warn, error or off", c.LogLevel)
-	}
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8126")
-	if _, _, err := net.SplitHostPort(c.HTTP.Listen); err != nil {
-		return fmt.Errorf("http.listen: %q: want host:port", c.HTTP.Listen)
+	switch {
+	case c.SessionsMax < sharesOfSessions:
+		return fmt.Errorf("sessions-max: want at least %d", sharesOfSessions)
+	case hclog.LevelFromString(c.LogLevel) == hclog.NoLevel:
+		return fmt.Errorf("log-level: %q: want trace, debug, info, warn, error or off", c.LogLevel)
+	case len(c.Listeners) == 0:
+		return errors.New("listener: want at least one")
 	}
-	if err := c.SMTP.Complete(); err != nil {
-		return fmt.Errorf("smtp.%w", err)
+	errs := []error{checkAddress("http.listen", c.HTTP.Listen)}
+	for _, l := range c.Listeners {
+		errs = append(errs, checkAddress("listener.listen", l.Listen))
+		if len(l.Members) == 0 {
+			return fmt.Errorf("listener.members: %q has none", l.Listen)
+		}
+		for i, m := range l.Members {
+			host, _, _ := net.SplitHostPort(m.SMTP)
+			l.Members[i].HTTP = cmp.Or(m.HTTP, net.JoinHostPort(host, "8125"))
+			errs = append(errs, checkAddress("listener.members.smtp", m.SMTP), checkAddress("listener.members.http", l.Members[i].HTTP))
+		}
 	}
-	if len(c.SMTP.Milters) > 0 {
-		return errors.New("smtp.milter: mail filters belong in the configuration of the members")
-	}
-	return c.Boundary.check()
+	return cmp.Or(errs...)
 }
 
-func (b BoundaryConfig) check() error {
-	for _, addr := range b.Members {
-		host, _, err := net.SplitHostPort(addr)
-		if err != nil || host == "" {
-			return fmt.Errorf("boundary.members: %q: want the host:port of a member's cluster port", addr)
-		}
-	}
-	if b.Only && len(b.Members) == 0 {
-		return errors.New("boundary.only: boundary.members is empty")
+func checkAddress(key, addr string) error {
+	if _, port, _ := net.SplitHostPort(addr); port == "" {
+		return fmt.Errorf("%s: %q: want host:port", key, addr)
 	}
 	return nil
 }
-
-func isWord(s string) bool { return s != "" && !strings.ContainsAny(s, " /\\\"@\r\n\t") }

@@ -1,241 +1,147 @@
+// Package frontend gives SMTP clients one address for all members. It passes the bytes of each connection to a member
+// that accepts mail, after a PROXY header with the address of the client. It has no key, and neither parses nor stores
+// anything. So a client gets 250 only from a member, which also does TLS, logins, limits and timeouts.
 package frontend
 
 import (
 	"context"
 	"errors"
-	"io/fs"
+	"fmt"
 	"net"
-	"os"
-	"path/filepath"
+	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"mailraft/admin"
-	"mailraft/internal/files"
-	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail/reply"
-	"mailraft/smtpd"
-	"mailraft/smtpd/ingress"
+	"mailraft/internal/metric"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Frontend is a running front end: an SMTP proxy that stores no mail, and passes each
-// transaction to a member (a server of the cluster). This file starts, drains and stops its
-// parts, in an order that lets clients notice a restart as little as possible.
+// Frontend is a running front end.
 type Frontend struct {
-	cfg       Config
-	log       hclog.Logger
-	boundary  *boundary // the cluster and its members
-	smtp      *smtpd.Server
-	ports     *ingress.Ports   // for SMTP
-	listeners *admin.Listeners // for HTTP
-	faults    *admin.Faults    // retries listeners that cannot be opened, and reports them
-	counters  counters
-	started   time.Time
-	draining  atomic.Bool
-
-	ctx     context.Context
-	cancel  context.CancelFunc
-	work    sync.WaitGroup
-	closers []func() // called in reverse order
+	cfg      Config
+	log      hclog.Logger
+	sessions *Sessions
+	ports    []*port
+	health   *http.Server
+	cancel   context.CancelFunc // ends the polls of the members
 }
 
-// counters count events since the start.
-type counters struct {
-	retries   atomic.Int64 // attempts to use a member that failed before the client had an answer
-	abandoned atomic.Int64 // transactions that ended because their member failed
-
-	// Messages whose reply was lost, by the outcome found afterwards.
-	foundAccepted    atomic.Int64
-	foundNotAccepted atomic.Int64
-	uncertain        atomic.Int64 // not found: the message may be delivered twice
+// port is an open listener.
+type port struct {
+	Listener
+	open    net.Listener
+	members []*member
+	refused atomic.Int64 // connections that no member has got
 }
 
-// Start starts a front end: its connections to the members, its SMTP listeners, its
-// health listener and the socket for the command line. Listeners that cannot be opened now are
-// tried again later.
-func Start(c Config, log hclog.Logger) (_ *Frontend, err error) {
-	f := &Frontend{cfg: c, log: log, started: time.Now()}
-	f.faults = &admin.Faults{Find: f.findFaults, Logger: log}
-	f.ctx, f.cancel = context.WithCancel(context.Background())
-	defer func() {
+// Start opens all listeners, or none. The sessions belong to the caller, so that they survive a reload.
+func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	f := &Frontend{cfg: c, log: log, sessions: sessions, cancel: cancel}
+	f.health = admin.PublicServer(f.healthHandler(), log)
+	for _, l := range c.Listeners {
+		open, err := net.Listen("tcp", l.Listen)
 		if err != nil {
-			f.cancel()
-			f.close()
+			f.Stop()
+			return nil, fmt.Errorf("open SMTP listener: %w", err)
 		}
-	}()
-	for _, step := range []func() error{f.openDir, f.openBoundary, f.openSMTP} {
-		if err := step(); err != nil {
-			return nil, err
+		p := &port{Listener: l, open: open}
+		for _, m := range l.Members {
+			p.members = append(p.members, watchMember(ctx, m, log))
 		}
+		f.ports = append(f.ports, p)
+		go f.acceptClients(p)
 	}
-	f.work.Go(func() { f.boundary.run(f.ctx) })
-	f.openHTTP()
-	f.awaitMember()
-	f.faults.Update()     // opens the listeners
-	f.cfg.Sockets.Close() // the sockets of the previous front end that no listener has taken
-	f.work.Go(func() { f.faults.Run(f.ctx) })
+	health, err := net.Listen("tcp", c.HTTP.Listen)
+	if err != nil {
+		f.Stop()
+		return nil, fmt.Errorf("open HTTP listener: %w", err)
+	}
+	f.cancel = func() {
+		cancel()
+		health.Close() // Serve may not have begun yet
+	}
+	go f.health.Serve(health)
 	return f, nil
 }
 
-// awaitMember waits until a member accepts mail, so that the first clients do not get 421. It
-// gives up when all members have had time to answer.
-func (f *Frontend) awaitMember() {
-	deadline := time.Now().Add(pollTimeout)
-	for f.Ready() != nil && !f.draining.Load() && time.Now().Before(deadline) {
-		time.Sleep(10 * time.Millisecond)
-	}
-}
-
-func (f *Frontend) onClose(c func()) { f.closers = append(f.closers, c) }
-
-func (f *Frontend) close() {
-	for _, c := range slices.Backward(f.closers) {
-		c()
-	}
-	f.work.Wait()
-}
-
-// openDir locks the directory, because two processes must not renew the same
-// certificates, and reads whether the front end is drained.
-func (f *Frontend) openDir() error {
-	release, err := files.LockDir(f.cfg.Dir)
-	if err != nil {
-		return err
-	}
-	f.onClose(release)
-	_, err = os.Stat(filepath.Join(f.cfg.Dir, drainedFile))
-	f.draining.Store(err == nil)
-	return nil
-}
-
-func (f *Frontend) openBoundary() (err error) {
-	if f.boundary, err = openBoundary(&f.cfg, f.log.Named("boundary")); err != nil {
-		return err
-	}
-	f.boundary.problems = f.findProblems
-	return nil
-}
-
-// findProblems describes the present problems of the front end. Each poll sends them to a
-// member, so that administrators see them in the status of the cluster.
-func (f *Frontend) findProblems() []string {
-	problems := f.faults.List()
-	if text := f.smtp.Shortage().String(); text != "" {
-		problems = append(slices.Clone(problems), "all SMTP sessions are in use (smtp.limits.sessions-max): "+text)
-	}
-	return problems
-}
-
-func (f *Frontend) openSMTP() error {
-	s := &f.cfg.SMTP
-	log := f.log.Named("smtp")
-	users := s.OpenUsers(log)
-	f.smtp = smtpd.New(smtpd.Config{
-		Hostname:      f.cfg.Hostname,
-		DefaultDomain: s.DefaultDomain,
-		ASCII:         s.ASCII(),
-		Gate:          f,
-		Relay:         f,
-		Users:         users,
-		SizeMax:       f.boundary.messageSizeMax.Load,
-		Rejected:      f.recordRejection,
-		Limits:        s.Limits.Bounds(),
-		Logger:        log,
-	})
-	f.onClose(f.closeSMTP)
-	f.ports = &ingress.Ports{
-		Certificates: &ingress.Certificates{Log: log},
-		Users:        users,
-		Sockets:      f.cfg.Sockets,
-		Serve: func(l net.Listener, rules smtpd.Listener) {
-			f.work.Go(func() { f.logServeError("SMTP", f.smtp.Serve(l, rules)) })
-		},
-	}
-	f.ports.Use(s)
-	return nil
-}
-
-// findFaults opens the listeners that are closed, and describes what does not work.
-func (f *Frontend) findFaults() []string {
-	faults := slices.Concat(f.ports.Check(), f.listeners.Open(), logbuffer.Stderr.Faults())
-	if err := f.boundary.identity.checkExpiry(); err != nil {
-		faults = append(faults, err.Error())
-	}
-	return faults
-}
-
-// ClosedPorts returns why an SMTP listener is closed, and how many are.
-func (f *Frontend) ClosedPorts() (why string, n int) { return f.ports.Closed() }
-
-func (f *Frontend) closeSMTP() {
-	if err := f.smtp.Close(); err != nil {
-		f.log.Error("closing the SMTP server failed", "error", err)
-	}
-}
-
-// logServeError logs that a listener has failed while the front end runs.
-func (f *Frontend) logServeError(listener string, err error) {
-	if err != nil && f.ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
-		f.log.Error("listener failed", "listener", listener, "error", err)
-	}
-}
-
-// openHTTP prepares the socket for the command line and the health listener.
-func (f *Frontend) openHTTP() {
-	f.listeners = &admin.Listeners{Go: f.work.Go, Logger: f.log}
-	f.listeners.AddSocket(f.cfg.Socket, f.socketHandler())
-	f.listeners.AddHealth(f.cfg.HTTP.Listen, f.healthHandler())
-	f.onClose(func() { f.listeners.Close(0) })
-}
-
-// Ready implements smtpd.Gate. It returns nil if at least one member accepts mail.
-func (f *Frontend) Ready() error {
-	if f.draining.Load() {
-		return reply.Drained.Reply()
-	}
-	_, err := f.boundary.chooseMember(nil)
-	return err
-}
-
-// drainedFile exists while an administrator has drained the front end, which means that it
-// refuses new mail. So the front end stays drained after a restart.
-const drainedFile = "drained"
-
-func (f *Frontend) setDrained(drained bool) {
-	f.draining.Store(drained)
-	path := filepath.Join(f.cfg.Dir, drainedFile)
-	var err error
-	if drained {
-		err = files.WriteFile(path, nil)
-	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
-	if err != nil {
-		f.log.Error("cannot save whether the front end is drained; a restart may change it",
-			"drained", drained, "error", err)
-	}
-}
-
-// stopTimeout limits how long Stop waits for open transactions. New clients wait for the same time.
-const stopTimeout = 5 * time.Second
-
-// Stop accepts no new transactions, waits for the open ones, and stops the front end. Clients that connect
-// meanwhile are served by the next front end if Config.Sockets is set. Otherwise they get 421.
+// Stop closes the listeners. Open sessions continue.
 func (f *Frontend) Stop() {
-	if err := f.ports.Leave(); err != nil {
-		f.log.Warn("cannot keep the SMTP listeners open for the next start; clients may get errors meanwhile", "error", err)
-	}
-	f.draining.Store(true)
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
-	if err := f.smtp.Drain(ctx); err != nil {
-		f.log.Warn("SMTP sessions were aborted because they did not end in time", "error", err)
-	}
-	f.closeSMTP()
 	f.cancel()
-	f.close()
+	f.health.Close()
+	for _, p := range f.ports {
+		p.open.Close()
+	}
+}
+
+func (f *Frontend) acceptClients(p *port) {
+	for {
+		client, err := p.open.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil:
+			f.log.Warn("cannot accept a connection, will retry", "error", err)
+			time.Sleep(pollInterval)
+		default:
+			go f.serveClient(p, client.(*net.TCPConn))
+		}
+	}
+}
+
+// serveClient connects a client with a member, or refuses the client.
+func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
+	defer client.Close()
+	network := networkOf(client)
+	refusal := f.sessions.enter(network, f.cfg.SessionsMax)
+	if refusal == nil {
+		defer f.sessions.leave(network)
+		for _, m := range rankMembers(p.members, f.cfg.Site) {
+			if m.relay(client) {
+				return
+			}
+		}
+		refusal = reply.NoMember.Reply()
+	}
+	p.refused.Add(1)
+	f.log.Info("rejected", "remote", client.RemoteAddr(), "reply", refusal.String())
+	if !p.ImplicitTLS {
+		fmt.Fprintf(client, "%s\r\n", refusal.String())
+	}
+}
+
+// healthHandler serves /metrics, and /readyz, which answers 200 while each listener has a member that accepts mail.
+func (f *Frontend) healthHandler() http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(metric.Collector(f.writeMetrics))
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}))
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		for _, p := range f.ports {
+			if !slices.ContainsFunc(p.members, func(m *member) bool { return m.ready.Load() }) {
+				http.Error(w, "no member accepts mail for "+p.Listen, http.StatusServiceUnavailable)
+				return
+			}
+		}
+		fmt.Fprintln(w, "ok")
+	})
+	return mux
+}
+
+func (f *Frontend) writeMetrics(w metric.Writer) {
+	w.Gauge("frontend_sessions", "Open sessions.", float64(f.sessions.count()))
+	for _, p := range f.ports {
+		w.Counter("frontend_refused_total", "Connections that were refused, because of a limit or because no member accepted mail.",
+			float64(p.refused.Load()), "listener", p.Listen)
+		for _, m := range p.members {
+			w.Gauge("frontend_member_ready", "1 if a member accepts mail.",
+				metric.Bool(m.ready.Load()), "listener", p.Listen, "member", m.SMTP)
+		}
+	}
 }

@@ -1,287 +1,212 @@
 package frontend
 
 import (
+	"bufio"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+
+	"github.com/hashicorp/go-hclog"
 )
 
-const (
-	ehlo          = "EHLO client.example\r\n"
-	envelope      = "MAIL FROM:<a@b.example> BODY=8BITMIME\r\nRCPT TO:<bob@b1.example>\r\n"
-	messageText   = "Subject: x\r\n\r\nhello\r\n.dot\r\n"
-	dottedMessage = "Subject: x\r\n\r\nhello\r\n..dot\r\n.\r\n" // as sent after DATA
-)
-
-func TestTransactionIsHandedOver(t *testing.T) {
-	tb := newTestbed(t, 1)
-	c := tb.connect()
-	expect(t, c.send("", 1), "220 fe1.example")
-	expect(t, c.send(ehlo, 1), "250 fe1.example")
-	expect(t, c.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<nobody@b1.example>\r\nRCPT TO:<bob@b1.example>\r\nRCPT TO:<x@other.example>\r\nDATA\r\n", 5),
-		"250", "550 5.1.1 no mailbox of this name", "250", "550 5.7.1 relaying to other.example is not permitted", "354")
-	expect(t, c.send(dottedMessage, 1), "250 2.0.0 Ok: queued as ")
-	got := tb.boundary.takeOne(t)
-	if got.text != messageText {
-		t.Errorf("the member has got the text %q", got.text)
-	}
-	if got.env.ReversePath != "a@b.example" {
-		t.Errorf("the member has got the sender %q", got.env.ReversePath)
-	}
-	if to := strings.Join(got.env.Recipients, " "); to != "bob@b1.example" {
-		t.Errorf("the member has got the recipients %q", to)
-	}
-	tr := got.trace
-	if tr.Helo != "client.example" || tr.Address != "127.0.0.1" || tr.Protocol != "ESMTP" {
-		t.Errorf("the member does not know the client: %+v", tr)
-	}
-	if tr.By != "b1m1.example" {
-		t.Errorf("the message was received by %q", tr.By)
-	}
-	if len(tr.Session) != 16 {
-		t.Errorf("the member has got the session id %q", tr.Session)
-	}
+// fakeMember greets with its site and the PROXY header. It echoes the rest when the client has closed its side.
+type fakeMember struct {
+	Member
+	listener  net.Listener
+	isDrained atomic.Bool
+	hangs     atomic.Bool
 }
 
-func TestStreamIsReused(t *testing.T) {
-	tb := newTestbed(t, 1)
-	c := tb.greet()
-	c.sendMessage()
-	c.sendMessage()
-	if _, idle := countStreams(tb.firstMember()); idle != 1 {
-		t.Errorf("there are %d idle streams, want 1", idle)
+func startMember(t *testing.T, site string) *fakeMember {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
 	}
-	if n := tb.firstMember().transactions; n != 2 {
-		t.Errorf("%d transactions were handed over, want 2", n)
-	}
+	m := &fakeMember{listener: l}
+	health := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if m.hangs.Load() {
+			<-t.Context().Done()
+		}
+		if m.isDrained.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	t.Cleanup(func() { l.Close(); health.Close() })
+	m.Member = Member{SMTP: l.Addr().String(), HTTP: health.Listener.Addr().String(), Site: site}
+	go func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer conn.Close()
+				r := bufio.NewReader(conn)
+				header, _ := r.ReadString('\n')
+				fmt.Fprintf(conn, "220 %s %s", site, header)
+				rest, _ := io.ReadAll(r)
+				conn.Write(rest)
+			}()
+		}
+	}()
+	return m
 }
 
-func TestLargeMessageInChunks(t *testing.T) {
-	tb := newTestbed(t, 1)
-	large := strings.Repeat("0123456789abcde\n", 1<<16)
-	chunks := fmt.Sprintf("BDAT %d\r\n%sBDAT 5 LAST\r\nend\r\n", len(large), large)
-	expect(t, tb.greet().send(envelope+chunks, 4), "250", "250", "250", "250 2.0.0 Ok: queued as ")
-	if got := tb.boundary.takeOne(t).text; got != strings.ReplaceAll(large, "\n", "\r\n")+"end\r\n" {
-		t.Errorf("the member has got another text of %d bytes", len(got))
+// startFrontend starts a front end of the site "near" with 20 sessions. Its second listener has implicit TLS.
+func startFrontend(t *testing.T, members ...*fakeMember) *Frontend {
+	l := Listener{Listen: "127.0.0.1:0"}
+	for _, m := range members {
+		l.Members = append(l.Members, m.Member)
 	}
-}
-
-// A front end connects to a member only for a transaction, and gives the stream back as
-// soon as the transaction ends.
-func TestStreamIsUsedOnlyWithinTransaction(t *testing.T) {
-	tb := newTestbed(t, 1)
-	m := tb.firstMember()
-	c := tb.connect()
-	for _, step := range []struct {
-		commands   string
-		replies    int
-		busy, idle int
-	}{
-		{ehlo, 2, 0, 0},
-		{"MAIL FROM:<>\r\n", 1, 1, 0},
-		{"RSET\r\n", 1, 0, 1},
-		{envelope, 2, 1, 0},
-		{"EHLO again\r\n", 1, 0, 1},
-		{envelope, 2, 1, 0},
-		{"BDAT 3\r\nabc", 1, 1, 0},
-		{"RSET\r\n", 1, 0, 0}, // a stream with a partial message is closed
-		{envelope + "DATA\r\n", 3, 1, 0},
-		{dottedMessage, 1, 0, 1},
-		{envelope, 2, 1, 0},
-	} {
-		c.send(step.commands, step.replies)
-		if busy, idle := countStreams(m); busy != step.busy || idle != step.idle {
-			t.Fatalf("after %q there are %d busy and %d idle streams, want %d and %d", step.commands, busy, idle, step.busy, step.idle)
+	c := Config{Site: "near", SessionsMax: 20, Listeners: []Listener{l, l}}
+	c.Listeners[1].ImplicitTLS = true
+	c.HTTP.Listen = "127.0.0.1:0"
+	f, err := Start(c, new(Sessions), hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(f.Stop)
+	for _, p := range f.ports {
+		for _, m := range p.members {
+			await(t, "a member is ready", m.ready.Load)
 		}
 	}
-	c.Close()
-	tb.waitUntil("the stream is idle", func() bool { busy, idle := countStreams(m); return busy == 0 && idle == 1 })
-	tb.boundary.takeOne(t)
+	return f
 }
 
-func TestRefusalIsPassedOn(t *testing.T) {
-	tb := newTestbed(t, 1)
-	m := tb.members["b1m1"]
-	c := tb.greet()
-	m.set(func() { m.beginErr = mail.Replyf(452, "4.3.1", "the disk of m1 is almost full") })
-	expect(t, c.send(envelope+"DATA\r\n", 3), "250", "250", "452 4.3.1 the disk of m1 is almost full")
-	m.set(func() { m.beginErr, m.commitErr = nil, mail.Replyf(451, "4.4.0", "too few members") })
-	expect(t, c.send(envelope+"DATA\r\n", 3), "250", "250", "354")
-	expect(t, c.send(dottedMessage, 1), "451 4.4.0 too few members")
-	m.set(func() { m.commitErr = nil })
-	expect(t, c.send("MAIL FROM:<a@b.example> SIZE=999999999\r\n", 1), "552 5.3.4")
-	c.sendMessage()
-	tb.boundary.takeOne(t)
+func await(t *testing.T, what string, isDone func() bool) {
+	t.Helper()
+	for range 6000 {
+		if isDone() {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	t.Fatalf("waited in vain until %s", what)
 }
 
-// The member does not limit the clients of a front end, so the front end must do it.
-func TestUnknownRecipientsAreLimited(t *testing.T) {
-	tb := newTestbed(t, 1, func(c *Config) { c.SMTP.Limits.UnknownRecipientRate = "1/1h" })
-	c := tb.greet()
-	expect(t, c.send(envelope+"RCPT TO:<nobody@b1.example>\r\nRCPT TO:<carol@b1.example>\r\n", 4), "250", "250", "550 5.1.1", "250")
-	expect(t, c.send("RSET\r\nMAIL FROM:<a@b.example>\r\nRCPT TO:<noone@b1.example>\r\n", 3), "250", "250", textOf(reply.UnknownRate))
+// connect returns a connection from the address 127.0.0.host, and its first line.
+func connect(t *testing.T, p *port, host byte) (*net.TCPConn, string) {
+	t.Helper()
+	conn, err := net.DialTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}, p.open.Addr().(*net.TCPAddr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	conn.SetDeadline(time.Now().Add(2 * time.Minute))
+	line, _ := bufio.NewReader(conn).ReadString('\n')
+	return conn, strings.TrimSpace(line)
 }
 
-func TestFrontendRefusesMailWithoutMember(t *testing.T) {
-	tb := newTestbed(t, 1)
-	c := tb.greet()
-	m := tb.members["b1m1"]
-	m.set(func() { m.refusal = mail.Replyf(421, "4.3.2", "no quorum") })
-	tb.waitUntil("the front end knows it", func() bool { return tb.frontend.Ready() != nil })
-	tb.waitUntil("it is logged", func() bool {
-		return strings.Contains(tb.log.String(), `member accepts no mail: member=b1m1 address=b1m1 reason="no quorum"`)
-	})
-	expect(t, c.send(envelope, 1), textOf(reply.NoMember))
-	expect(t, []string{tb.connect().readReply()}, textOf(reply.NoMember))
+func askHealth(f *Frontend, path string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	f.health.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	return w
 }
 
-func TestChooseMember(t *testing.T) {
-	tb := newTestbed(t, 3)
-	b := tb.frontend.boundary
-	members := b.sortedMembers()
-	countChoices := func() map[string]int {
-		got := map[string]int{}
-		for range 200 {
-			if m, err := b.chooseMember(nil); err == nil {
-				got[m.name()]++
+func TestSessionPassesUnchangedAndSurvivesAReload(t *testing.T) {
+	f := startFrontend(t, startMember(t, "near"))
+	conn, greeting := connect(t, f.ports[0], 9)
+	from, to := plainAddress(conn.LocalAddr()), plainAddress(conn.RemoteAddr())
+	if want := fmt.Sprintf("220 near PROXY TCP4 127.0.0.9 127.0.0.1 %d %d", from.Port(), to.Port()); greeting != want {
+		t.Errorf("got %q, want %q", greeting, want)
+	}
+	f.Stop()
+	sent := strings.Repeat("\x16\x03\x00\xff\r\n.\r\n", 100_000)
+	io.WriteString(conn, sent)
+	conn.CloseWrite()
+	if got, err := io.ReadAll(conn); err != nil || string(got) != sent {
+		t.Errorf("%d of %d bytes came back: %v", len(got), len(sent), err)
+	}
+	await(t, "the session is no longer counted", func() bool { return f.sessions.count() == 0 })
+}
+
+func TestClientGetsTheNearestReadyMember(t *testing.T) {
+	far, near := startMember(t, "far"), startMember(t, "near")
+	f := startFrontend(t, far, near)
+	host := byte(1)
+	expect := func(p *port, want string) {
+		t.Helper()
+		for range 3 {
+			host++
+			if _, got := connect(t, p, host); !strings.HasPrefix(got, want) || want == "" && got != "" {
+				t.Errorf("got %q, want %q", got, want)
 			}
 		}
-		return got
 	}
-	if got := countChoices(); got["b1m1"] < 30 || got["b1m2"] < 30 || got["b1m3"] < 30 {
-		t.Errorf("equal members are not chosen equally often: %v", got)
+	expect(f.ports[0], "220 near")
+	if w := askHealth(f, "/readyz"); w.Code != http.StatusOK {
+		t.Errorf("/readyz answers %d", w.Code)
 	}
-
-	one, two, three := tb.members["b1m1"], tb.members["b1m2"], tb.members["b1m3"]
-	one.set(func() { one.open = 5 })
-	tb.waitUntil("the load is known", func() bool { return members[0].load() == 5 })
-	if got := countChoices(); got["b1m1"] != 0 {
-		t.Errorf("the busiest member was chosen: %v", got)
+	near.isDrained.Store(true)
+	expect(f.ports[0], "220 far")
+	far.isDrained.Store(true)
+	expect(f.ports[0], reply.NoMember.Reply().String())
+	expect(f.ports[1], "")
+	await(t, "/readyz fails", func() bool { return askHealth(f, "/readyz").Code == http.StatusServiceUnavailable })
+	if got := askHealth(f, "/metrics").Body.String(); !strings.Contains(got, `mailraft_frontend_refused_total{listener="127.0.0.1:0"} 3`) {
+		t.Errorf("the metrics do not count the refusals:\n%s", got)
 	}
-
-	two.set(func() { two.site = "east" })
-	tb.waitUntil("the site is known", func() bool { return members[1].site() == "east" })
-	if got := countChoices(); got["b1m2"] != 200 {
-		t.Errorf("members of other sites were chosen: %v", got)
-	}
-
-	three.set(func() { three.refusal = mail.Replyf(421, "4.3.2", "draining") })
-	tb.waitUntil("the refusal is known", func() bool { return members[2].checkReady(time.Now()) != nil })
-	members[1].remove()
-	if got := countChoices(); got["b1m1"] != 200 {
-		t.Errorf("members were chosen that accept no mail: %v", got)
-	}
+	near.listener.Close()
+	near.isDrained.Store(false)
+	far.isDrained.Store(false)
+	expect(f.ports[0], "220 far")
 }
 
-func TestFailedMemberIsReplacedBeforeFirstReply(t *testing.T) {
-	tb := newTestbed(t, 2)
-	dials := 0
-	tb.wrapStreams(func(nc net.Conn) net.Conn {
-		if dials++; dials == 1 {
-			nc.Close()
+func TestOneClientCannotUseUpTheSessions(t *testing.T) {
+	f := startFrontend(t, startMember(t, "near"))
+	for host := range byte(sharesOfSessions) {
+		for _, want := range []string{"220", "220", reply.BusyClient.Reply().String()} {
+			if _, got := connect(t, f.ports[0], 1+host); !strings.HasPrefix(got, want) {
+				t.Fatalf("client %d got %q, want %q", host, got, want)
+			}
 		}
-		return nc
-	})
-	c := tb.greet()
-	c.sendMessage()
-	tb.boundary.takeOne(t)
-
-	// The member may also have closed an idle stream.
-	for _, m := range tb.frontend.boundary.sortedMembers() {
-		m.mu.Lock()
-		for _, s := range m.idle {
-			s.nc.Close()
-		}
-		m.mu.Unlock()
 	}
-	c.sendMessage()
-	tb.boundary.takeOne(t)
-}
-
-func TestDrainedFrontendSendsNewClientsAway(t *testing.T) {
-	tb := newTestbed(t, 1)
-	c := tb.greet()
-	c.send(envelope, 2)
-	tb.frontend.draining.Store(true)
-	expect(t, []string{tb.connect().readReply()}, textOf(reply.Drained))
-	if s := tb.frontend.Status().State; s != "draining" {
-		t.Errorf("the state is %q during a transaction, want draining", s)
-	}
-	expect(t, c.send("DATA\r\n", 1), "354")
-	expect(t, c.send(dottedMessage, 1), "250")
-	if s := tb.frontend.Status().State; s != "drained" {
-		t.Errorf("the state is %q after the transaction, want drained", s)
-	}
-	tb.frontend.draining.Store(false)
-	expect(t, c.send(envelope, 2), "250", "250")
-}
-
-func TestFrontendStaysDrainedAfterRestart(t *testing.T) {
-	c := Config{Dir: t.TempDir()}
-	for _, drained := range []bool{true, true, false, false} {
-		(&Frontend{cfg: c, log: hclog.NewNullLogger()}).setDrained(drained)
-		f := &Frontend{cfg: c}
-		if err := f.openDir(); err != nil {
-			t.Fatal(err)
-		}
-		if got := f.draining.Load(); got != drained {
-			t.Errorf("after a restart: drained %t, want %t", got, drained)
-		}
-		f.close()
+	if _, got := connect(t, f.ports[0], 99); got != reply.Busy.Reply().String() {
+		t.Errorf("a client above sessions-max got %q", got)
 	}
 }
 
-func TestStopWaitsForTransactions(t *testing.T) {
-	tb := newTestbed(t, 1)
-	c, idle := tb.greet(), tb.greet()
-	c.send(envelope, 2)
-	stopped := make(chan struct{})
-	go func() { tb.frontend.Stop(); close(stopped) }()
-	expect(t, []string{idle.readReply()}, textOf(reply.Stopping))
-	expect(t, c.send("DATA\r\n", 1), "354")
-	expect(t, c.send(dottedMessage, 2), "250", textOf(reply.Stopping))
-	<-stopped
-	tb.boundary.takeOne(t)
+func TestSessionsOfAHangingMemberAreClosed(t *testing.T) {
+	m := startMember(t, "near")
+	f := startFrontend(t, m)
+	conn, _ := connect(t, f.ports[0], 1)
+	m.hangs.Store(true)
+	f.ports[0].members[0].poll(time.Millisecond)
+	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("the client got %v, want a closed connection", err)
+	}
 }
 
-func TestMemberThatDoesNotKnowFrontendsGetsNoMail(t *testing.T) {
-	tb := newTestbed(t, 1)
-	tb.wrapStreams(func(nc net.Conn) net.Conn { return &renamingConn{Conn: nc} })
-	c := tb.greet()
-	expect(t, c.send(envelope+"DATA\r\n", 3), "250", textOf(reply.MemberRefused), "503")
-
-	// The member has accepted MAIL on that stream, so it must not be reused. The idle
-	// streams stay open here.
-	tb.mu.Lock()
-	tb.wrap = nil
-	tb.mu.Unlock()
-	expect(t, c.send("RSET\r\n"+envelope, 3), "250", "250", "250")
+// addressed is a connection that has only addresses.
+type addressed struct {
+	net.Conn
+	remote, local string
 }
 
-// renamingConn makes the command unknown with which a front end introduces a client.
-type renamingConn struct{ net.Conn }
-
-func (c *renamingConn) Write(p []byte) (int, error) {
-	_, err := c.Conn.Write([]byte(strings.ReplaceAll(string(p), "XCLIENT", "XFOREIGN")))
-	return len(p), err
+func (c addressed) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.remote))
+}
+func (c addressed) LocalAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.local))
 }
 
-func TestMemberChargesTheClientAndNotTheFrontend(t *testing.T) {
-	for exempt, want := range map[string]mail.Client{
-		"192.0.2.0/24": {Kind: mail.StrangerClient, Name: "127.0.0.0/24"},
-		"127.0.0.0/8":  {Kind: mail.ListedClient, Name: "127.0.0.1"},
+func TestClientsOfAnIPv6Socket(t *testing.T) {
+	for c, want := range map[addressed]string{
+		{remote: "[::ffff:192.0.2.7]:9", local: "[::ffff:192.0.2.1]:25"}: "PROXY TCP4 192.0.2.7 192.0.2.1 9 25\r\n192.0.2.7/32",
+		{remote: "[2001:db8:1:2::7]:9", local: "[fe80::1%eth0]:25"}:      "PROXY TCP6 2001:db8:1:2::7 fe80::1 9 25\r\n2001:db8:1::/48",
 	} {
-		tb := newTestbed(t, 1, func(c *Config) { c.SMTP.Limits.ExemptNetworks = []string{exempt} })
-		tb.greet().sendMessage()
-		if got := tb.boundary.takeOne(t).trace.Client; got != want {
-			t.Errorf("with the exempt network %s, %+v is charged, want %+v", exempt, got, want)
+		if got := proxyHeader(c) + networkOf(c).String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

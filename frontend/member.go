@@ -1,199 +1,154 @@
 package frontend
 
 import (
-	"bufio"
 	"context"
-	"errors"
 	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"mailraft/cluster/port"
-	"mailraft/frontend/protocol"
+	"github.com/hashicorp/go-hclog"
 )
+
+// A member that is drained or dead must get no new session, so the front end asks its /readyz before each one. It also
+// polls the members, so that clients do not wait for a member that is known to be silent.
 
 const (
-	dialTimeout = 5 * time.Second
-	idleMax     = 256             // idle streams kept open for each member
-	idleTimeout = 2 * time.Minute // after which an idle stream is closed
+	pollInterval  = time.Second
+	answerTimeout = 3 * time.Second  // for a new session, until the next member is tried
+	hangTimeout   = 10 * time.Second // for a poll, until the sessions of the member are closed
+	stallTimeout  = 10 * time.Minute // for a side that reads nothing; longer than mail filters may take
 )
 
-// member is the front end's record of one server of the cluster (the boundary). It has the
-// server's last answer to a poll, from which the front end decides whether to send mail there.
-// It also has a pool of streams, which are SMTP connections to the server. They are reused, so
-// that a transaction does not wait for a TLS handshake.
+// member is a member as one listener sees it.
 type member struct {
-	boundary *boundary
-	addr     string // of its cluster port
-
-	mu           sync.Mutex
-	state        protocol.State       // last answer to a poll
-	lastAnswer   time.Time            // zero if there was none
-	err          error                // of the last poll; nil if it was answered
-	foreignLoad  int                  // open transactions of other clients, at the last answer
-	busy         map[*stream]struct{} // streams with a transaction
-	idle         []*stream            // the most recently used one is the last
-	transactions int64                // handed over since the start
-	removed      bool                 // it has left the boundary
+	Member
+	log    hclog.Logger
+	health *http.Client
+	ready  atomic.Bool  // result of the last poll
+	logged atomic.Value // readiness that was logged last; nil before the first poll
+	conns  sync.Map     // has the *net.TCPConn of each session as a key
 }
 
-func newMember(b *boundary, addr string) *member {
-	return &member{boundary: b, addr: addr, busy: map[*stream]struct{}{}}
-}
-
-// name returns the name of the member, or its address if the name is not known yet.
-func (m *member) name() string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.state.Member != "" {
-		return m.state.Member
-	}
-	return m.addr
-}
-
-func (m *member) site() string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.state.Site
-}
-
-// checkReady returns nil if the member accepts transactions, and otherwise the reason.
-func (m *member) checkReady(now time.Time) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	switch {
-	case m.removed:
-		return errors.New("removed from the boundary")
-	case m.lastAnswer.IsZero() && m.err == nil:
-		return errors.New("not polled yet")
-	case m.lastAnswer.IsZero() || m.isSilent(now):
-		return fmt.Errorf("no answer: %w", m.err)
-	case m.state.Refusal != nil:
-		return m.state.Refusal
-	}
-	return nil
-}
-
-// isSilent reports whether the member has left polls unanswered for too long. The
-// caller holds mu.
-func (m *member) isSilent(now time.Time) bool {
-	return m.err != nil && now.Sub(m.lastAnswer) > silenceMax
-}
-
-// load returns the number of open transactions at the member, as far as it is known.
-func (m *member) load() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.foreignLoad + len(m.busy)
-}
-
-// isFull reports whether the member rejects new messages because of back pressure.
-func (m *member) isFull() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.state.Full
-}
-
-// update stores the result of a poll. If the member has not answered for too long, it
-// aborts the open transactions, so that clients do not wait for minutes for a hung process.
-func (m *member) update(s protocol.State, err error, now time.Time) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if err != nil {
-		m.err = err
-		if m.isSilent(now) {
-			m.abortStreams()
+// watchMember returns a member that is polled until ctx ends.
+func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
+	const connsMax = 4 // so that a flood of clients does not fill the HTTP listener of the member
+	transport := &http.Transport{MaxConnsPerHost: connsMax, MaxIdleConnsPerHost: connsMax, IdleConnTimeout: time.Minute}
+	m := &member{Member: c, log: log.With("member", c.SMTP), health: &http.Client{Transport: transport}}
+	go func() {
+		for ctx.Err() == nil {
+			m.poll(hangTimeout)
+			time.Sleep(pollInterval)
 		}
-		return
+	}()
+	return m
+}
+
+// poll updates m.ready. It closes the sessions of a member that hangs, because their clients would wait for minutes.
+func (m *member) poll(timeout time.Duration) {
+	err := m.askReady(timeout)
+	m.ready.Store(err == nil)
+	if isKnown := m.logged.Swap(err == nil) == (err == nil); !isKnown {
+		m.log.Info("readiness of a member has changed", "ready", err == nil, "error", err)
 	}
-	m.state = s
-	m.lastAnswer = now
-	m.err = nil
-	m.foreignLoad = max(s.Open-len(m.busy), 0)
-	if s.Refusal != nil {
-		m.closeIdle(anyAge)
+	if os.IsTimeout(err) {
+		for conn := range m.conns.Range {
+			conn.(*net.TCPConn).Close()
+		}
 	}
 }
 
-// remove notes that the member has left the boundary. Open transactions continue.
-func (m *member) remove() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.removed = true
-	m.closeIdle(anyAge)
-}
-
-// abortStreams aborts all transactions at the member. The caller holds mu.
-func (m *member) abortStreams() {
-	for s := range m.busy {
-		s.abort()
-	}
-	m.closeIdle(anyAge)
-}
-
-// anyAge makes closeIdle close all idle streams.
-const anyAge = 0
-
-// closeIdle closes streams that have been idle for longer than age. The caller holds mu.
-func (m *member) closeIdle(age time.Duration) {
-	n := 0
-	for n < len(m.idle) && (age == anyAge || time.Since(m.idle[n].lastUsed) > age) {
-		go m.idle[n].nc.Close() // closing a TLS connection sends an alert, which can block
-		n++
-	}
-	m.idle = m.idle[n:]
-}
-
-// acquireStream returns a stream for a new transaction. It reuses an idle one, unless
-// the caller wants a new connection.
-func (m *member) acquireStream(ctx context.Context, newConnection bool) (*stream, error) {
-	m.mu.Lock()
-	if n := len(m.idle); n > 0 && !newConnection {
-		s := m.idle[n-1]
-		m.idle = m.idle[:n-1]
-		m.markBusy(s)
-		m.mu.Unlock()
-		return s, nil
-	}
-	m.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	nc, err := m.boundary.dial(ctx, m.addr, port.SMTP)
+// askReady returns nil if the member accepts mail now.
+func (m *member) askReady(timeout time.Duration) error {
+	client := *m.health
+	client.Timeout = timeout
+	answer, err := client.Get("http://" + m.HTTP + "/readyz")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	s := &stream{member: m, nc: nc, r: bufio.NewReaderSize(nc, 2<<10), unused: true}
-	if err := s.greet(m.boundary.hostname); err != nil {
-		nc.Close()
-		return nil, fmt.Errorf("greet %s: %w", m.addr, err)
+	defer answer.Body.Close()
+	reason, err := io.ReadAll(io.LimitReader(answer.Body, 1000))
+	if answer.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %q", answer.Status, reason)
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.markBusy(s)
-	return s, nil
+	return err
 }
 
-// markBusy counts a new transaction. The caller holds mu.
-func (m *member) markBusy(s *stream) {
-	m.busy[s] = struct{}{}
-	m.transactions++
+// rankMembers returns the members in the order in which a client tries them: the ready ones of the site, the other
+// ready ones, and the rest, which may have become ready since the last poll. Equal members are in random order.
+func rankMembers(all []*member, site string) []*member {
+	var near, far, unready []*member
+	for _, i := range rand.Perm(len(all)) {
+		switch m := all[i]; {
+		case !m.ready.Load():
+			unready = append(unready, m)
+		case m.Site == site:
+			near = append(near, m)
+		default:
+			far = append(far, m)
+		}
+	}
+	return slices.Concat(near, far, unready)
 }
 
-// releaseStream gives back a stream after its transaction. It is kept for the next
-// transaction if it is reusable and the member works.
-func (m *member) releaseStream(s *stream, reusable bool) {
-	m.mu.Lock()
-	delete(m.busy, s)
-	works := !m.removed && m.err == nil
-	keep := reusable && works && len(m.idle) < idleMax
-	s.unused = false
-	s.lastUsed = time.Now()
-	if keep {
-		m.idle = append(m.idle, s)
+// relay passes bytes in both directions until the member ends the session. It returns false if the member
+// has not taken the client, who can then try another member.
+func (m *member) relay(client *net.TCPConn) bool {
+	if m.askReady(answerTimeout) != nil {
+		return false
 	}
-	m.mu.Unlock()
-	if !keep {
-		s.abort() // so that Close does not wait until the member reads the TLS alert
-		s.nc.Close()
+	conn, err := net.DialTimeout("tcp", m.SMTP, answerTimeout)
+	if err == nil {
+		defer conn.Close()
+		_, err = io.WriteString(conn, proxyHeader(client))
 	}
+	if err != nil {
+		m.log.Warn("cannot connect to a member that is ready, will try another", "error", err)
+		return false
+	}
+	server := conn.(*net.TCPConn)
+	m.conns.Store(server, nil)
+	defer m.conns.Delete(server)
+	go func() {
+		passBytes(server, client)
+		_ = server.CloseWrite() // the client may still wait for replies
+		_ = server.SetReadDeadline(time.Now().Add(stallTimeout))
+	}()
+	passBytes(client, server)
+	return true
+}
+
+// passBytes copies until from ends or to fails. io.Copy would wait for ever for a client that does not read.
+func passBytes(to, from *net.TCPConn) {
+	buffer := make([]byte, 16<<10)
+	for {
+		n, readErr := from.Read(buffer)
+		_ = to.SetWriteDeadline(time.Now().Add(stallTimeout))
+		if _, err := to.Write(buffer[:n]); err != nil || readErr != nil {
+			return
+		}
+	}
+}
+
+// proxyHeader returns the line that names the client, in version 1 of the PROXY protocol.
+func proxyHeader(client net.Conn) string {
+	from, to := plainAddress(client.RemoteAddr()), plainAddress(client.LocalAddr())
+	family := "TCP6"
+	if from.Addr().Is4() {
+		family = "TCP4"
+	}
+	return fmt.Sprintf("PROXY %s %s %s %d %d\r\n", family, from.Addr(), to.Addr(), from.Port(), to.Port())
+}
+
+// plainAddress returns a TCP address without a zone, and with IPv4 in its own form.
+func plainAddress(addr net.Addr) netip.AddrPort {
+	a := addr.(*net.TCPAddr).AddrPort()
+	return netip.AddrPortFrom(a.Addr().Unmap().WithZone(""), a.Port())
 }

@@ -102,7 +102,7 @@ func init() {
 		command.KindRefound:       handler(restoreBoundary),
 		command.KindContentLost:   handler(queue.ContentLost),
 		command.KindCA:            handler(changeCA),
-		command.KindFrontend:      handler(changeFrontend),
+		command.KindPeer:          handler(changePeer),
 		command.KindSalvage:       handler(queue.Salvage),
 		command.KindReroute:       handler(queue.Reroute),
 		command.KindRollback:      handler(recordRollback),

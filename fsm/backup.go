@@ -142,7 +142,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 	t.PutMember(m)
 	inheritLostName(t, m)
 	t.DeleteTokens() // the tokens name the old CA
-	t.DeletePeers()  // front ends and API clients have certificates from the old CA
+	t.DeletePeers()  // API clients have certificates from the old CA
 	// Without a Key, it covers all queues.
 	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
 	openBoundary(t)

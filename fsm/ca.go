@@ -98,7 +98,7 @@ func finishRotation(t *tables.Tx, b *tables.Boundary) {
 		b.Theft = nil
 	}
 	for _, peer := range slices.Collect(t.Peers()) {
-		if peer.IsClient() && peer.SigningCA != pin {
+		if peer.SigningCA != pin {
 			removePeer(t, peer)
 		}
 	}

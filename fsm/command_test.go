@@ -70,7 +70,7 @@ func init() {
 		"refound":      (*script).refounded,
 		"content-lost": (*script).contentLost,
 		"ca":           (*script).changeCA,
-		"frontend":     (*script).changeFrontend,
+		"client":       (*script).changePeer,
 		"use-format": func(s *script, a args) string {
 			format, err := strconv.ParseUint(a.word(0), 10, 64)
 			if err != nil {
@@ -484,12 +484,12 @@ func (s *script) changeCA(a args) string {
 	return s.apply(command.KindCA, c)
 }
 
-// changeFrontend join fe1 01 token=secret; renew fe1 02 was=01; remove fe1.
-func (s *script) changeFrontend(a args) string {
-	c := command.FrontendChange{Op: ops.Op(a.word(0)), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), Site: a.get("site", ""), Client: a.get("client", "") != "", SigningCA: a.get("signer", ""), TrustedCA: a.get("believes", "")}
+// changePeer join c1 01 token=secret; renew c1 02 was=01; remove c1.
+func (s *script) changePeer(a args) string {
+	c := command.PeerChange{Op: ops.Op(a.word(0)), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), SigningCA: a.get("signer", "")}
 	c.Token[1] = a.get("token", "x")[0]
 	c.Key, c.Stolen = a.get("key", ""), a.has("stolen")
-	return s.apply(command.KindFrontend, c)
+	return s.apply(command.KindPeer, c)
 }
 
 func (s *script) configure(a args) string {

@@ -2,7 +2,7 @@
 // the same order, and therefore reach the same state.
 //
 // Start with fsm.go, which applies batches of entries, and apply.go, which has the
-// function for each command. This package applies the commands about members, front ends,
+// function for each command. This package applies the commands about members, API clients,
 // the directory, parameters and the boundary itself. It also takes and installs snapshots.
 //
 // Its subpackages apply the others: queue processes messages until their last outcome,

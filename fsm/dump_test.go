@@ -19,7 +19,7 @@ func (s *script) dump(a args) string {
 	show, ok := map[string]func(*tables.View, args) string{
 		"members": s.dumpMembers, "boundary": s.dumpBoundary, "due": s.dumpDue, "discards": s.dumpDiscards,
 		"safetynet": s.dumpSafetyNet, "contents": s.dumpContents, "all": s.dumpAll, "events": s.dumpEvents,
-		"ca": s.dumpCA, "frontends": s.dumpFrontends, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "history": s.dumpHistory, "health": s.dumpHealth,
+		"ca": s.dumpCA, "clients": s.dumpClients, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "history": s.dumpHistory, "health": s.dumpHealth,
 		"since": s.dumpSince, "held": s.dumpHeld, "params": s.dumpParams, "requests": s.dumpRequests, "directory": s.dumpDirectory, "recipients": s.dumpKnownRecipients,
 		"boundary-events": s.dumpBoundaryEvents,
 		"stored":          s.dumpStored,
@@ -147,9 +147,9 @@ func (s *script) recipients(m *tables.Message) string {
 	return b.String()
 }
 
-func (s *script) dumpFrontends(v *tables.View, _ args) (out string) {
+func (s *script) dumpClients(v *tables.View, _ args) (out string) {
 	for f := range v.Peers() {
-		out += fmt.Sprintf("%s site=%s serial=%s was=%s joined=%s renewed=%s", f.Name, f.Site, f.Serial, f.PreviousSerial, clock(f.Joined), clock(f.Renewed))
+		out += fmt.Sprintf("%s serial=%s was=%s joined=%s renewed=%s", f.Name, f.Serial, f.PreviousSerial, clock(f.Joined), clock(f.Renewed))
 		if f.Role != "" {
 			out += " role=" + string(f.Role)
 		}

@@ -89,7 +89,7 @@ var golden = map[command.Kind]struct {
 	command.KindCA:            {"ca", command.CAChange{Op: ops.Rotate, Pin: "new", CA: []byte{1}, CAKey: []byte{2}, PreviousPin: "old", Now: true, By: "op", Reason: "stolen"}},
 	command.KindDelays:        {"delays", command.Delays{IDs: []mail.ID{goldenID}}},
 	command.KindRefound:       {"refound", command.Refound{Boundary: "b2", Name: "other", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember, Index: 4700, By: "op", Reason: "fire"}},
-	command.KindFrontend:      {"frontend", command.FrontendChange{Op: ops.Join, Name: "fe1", Serial: "4f", PreviousSerial: "3e", Site: "west", Token: [32]byte{1, 31: 2}, By: "op", Reason: "new"}},
+	command.KindPeer:          {"peer", command.PeerChange{Op: ops.Join, Name: "c1", Serial: "4f", PreviousSerial: "3e", SigningCA: "old", Token: [32]byte{1, 31: 2}, By: "op", Reason: "new"}},
 	command.KindUseFormat:     {"use-format", command.UseFormat{Format: 2}},
 	command.KindReroute:       {"reroute", command.Reroute{IDs: []mail.ID{goldenID}}},
 	command.KindRecipients: {"recipients", command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "a@example.test"},
@@ -133,7 +133,6 @@ var grown = []struct {
 	{command.KindAccept, "accept-salvaged", command.Accept{Submission: goldenSub, Salvages: &command.StrandedID{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, ID: goldenID}}},
 	{command.KindAccept, "accept-dsn", command.Accept{Submission: goldenAsks()}},
 	{command.KindToken, "token-reason", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3, By: "op", Reason: "new host"}},
-	{command.KindFrontend, "frontend-believes", command.FrontendChange{Op: ops.Renew, Name: "fe1", Serial: "50", PreviousSerial: "4f", Client: true, SigningCA: "old", TrustedCA: "new"}},
 }
 
 // goldenAsks is goldenSub with DSN parameters.

@@ -483,8 +483,8 @@ func (w *world) generation() {
 	}
 	w.do(command.KindMemberCert, command.MemberCert{Member: w.member(), SigningCA: []string{"", "old", "new"}[w.rng.IntN(3)], TrustedCA: []string{"", "old", "new"}[w.rng.IntN(3)]})
 	serials := []string{"", "1", "2", "3"}
-	w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{7}, Role: "frontend", Until: begin.Add(24 * time.Hour * 365), Uses: 2})
-	w.do(command.KindFrontend, command.FrontendChange{Op: []ops.Op{ops.Join, ops.Renew, ops.Trust, ops.Remove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
+	w.do(command.KindToken, command.TokenAdd{Hash: [32]byte{7}, Role: "reader", Until: begin.Add(24 * time.Hour * 365), Uses: 2})
+	w.do(command.KindPeer, command.PeerChange{Op: []ops.Op{ops.Join, ops.Renew, ops.Renew, ops.Remove}[w.rng.IntN(4)], Name: []string{"fe1", "FE1", "fe2", ""}[w.rng.IntN(4)],
 		Serial: serials[w.rng.IntN(4)], PreviousSerial: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
 	w.do(command.KindCA, command.CAChange{Op: []ops.Op{ops.Rotate, ops.Use, ops.Finish}[w.rng.IntN(3)],
 		Pin: []string{"old", "new"}[w.rng.IntN(2)],

@@ -44,7 +44,6 @@ func benchCommand() *cli.Command {
 		Name: "bench", Usage: "measure how fast mailraft accepts and delivers mail",
 		Subcommands: []*cli.Command{
 			benchSMTPCommand(),
-			benchFrontEndCommand(),
 			benchRoundsCommand(),
 			benchLifeCommand(),
 			benchElectionsCommand(),
@@ -233,30 +232,6 @@ func benchReportCommand() *cli.Command {
 				Out:     c.App.Writer,
 			}
 			return runPlan(c, &p, func() error { return p.Report(c.Context, root) })
-		},
-	}
-}
-
-func benchFrontEndCommand() *cli.Command {
-	return &cli.Command{
-		Name: "frontend", Usage: "compare mail that is sent through a front end with mail that is sent to the members",
-		Flags: []cli.Flag{
-			exeFlag, dirFlag,
-			roundsFlag(3), timeFlag(3 * time.Second),
-			&cli.IntFlag{Name: "idle", Value: 10_000, Usage: "number `N` of idle sessions"},
-		},
-		Action: func(c *cli.Context) error {
-			var p bench.Plan
-			return runPlan(c, &p, func() error {
-				return bench.FrontEnd{
-					Exe:    p.Exes[0],
-					Dir:    p.Dir,
-					Rounds: c.Int("rounds"),
-					Time:   c.Duration("time"),
-					Idle:   c.Int("idle"),
-					Out:    c.App.Writer,
-				}.Run(c.Context)
-			})
 		},
 	}
 }

@@ -111,7 +111,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	}
 
 	last := h.oldClient(dir, "monitor", serial())
-	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "monitor"})
+	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "monitor"})
 	if err := use(); err == nil || !strings.Contains(err.Error(), "refuses this certificate") || serial() != last {
 		t.Errorf("after the removal: renewed %t, %v", serial() != last, err)
 	}
@@ -150,7 +150,7 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "monitor"})
+	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "monitor"})
 	conn.SetReadDeadline(time.Now().Add(time.Minute)) // sooner than an idle connection is closed
 	if _, err := r.ReadByte(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the connection is still open: %v", err)
@@ -180,7 +180,7 @@ func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
 		h.t.Fatal(err)
 	}
 	serial = serialOf(h.t, cert)
-	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Renew, Name: name, Serial: serial, PreviousSerial: was})
+	h.propose(command.KindPeer, command.PeerChange{Op: ops.Renew, Name: name, Serial: serial, PreviousSerial: was})
 	if err := creds.SetCertificate(cert); err != nil {
 		h.t.Fatal(err)
 	}

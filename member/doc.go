@@ -17,7 +17,6 @@
 //	member/proposal   proposing commands for the replicated log
 //	member/queue      accepting mail, and selecting what is delivered next
 //	member/copies     watching the copies of the databases
-//	member/frontends  the answers to front ends
 //	member/pressure   measuring disk space, memory and the length of the queue
 //	member/report     the status and the metrics of this member
 //	member/rates      the numbers for charts

@@ -12,7 +12,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
-	"mailraft/frontend"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -20,7 +19,7 @@ import (
 	"mailraft/member/boundary"
 )
 
-// A front end and a mailbox server follow the steps that they print when their certificates have expired.
+// A mailbox server follows the steps that it prints when its certificate has expired.
 func TestHostsWithExpiredCertificatesJoinAgain(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	addr := h.configs[0].Cluster.Listen
@@ -31,26 +30,20 @@ func TestHostsWithExpiredCertificatesJoinAgain(t *testing.T) {
 		}
 		return token
 	}
-	front, client := frontend.Config{Name: "fe1", Dir: filepath.Join(h.dir, "front")}, filepath.Join(h.dir, "client")
-	joinBoth := func() {
-		_, err := frontend.Join(h.ctx, front, addr, newToken(tables.RoleFrontend))
-		if err = errors.Join(err, boundary.Enroll(h.ctx, client, "mbx1", addr, newToken(tables.RoleMailbox))); err != nil {
+	client := filepath.Join(h.dir, "client")
+	join := func() {
+		if err := boundary.Enroll(h.ctx, client, "mbx1", addr, newToken(tables.RoleMailbox)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	joinBoth()
-	if _, err := frontend.Join(h.ctx, front, addr, newToken(tables.RoleFrontend)); err == nil {
-		t.Error("a valid certificate was replaced")
-	}
-	h.expireCertificate(front.Dir)
+	join()
 	h.expireCertificate(client)
 	if _, err := boundary.DialAPI(client); !errors.Is(err, boundary.ErrExpired) || !strings.Contains(err.Error(), "--name mbx1 HOST") {
 		t.Errorf("got %v, want the commands that help", err)
 	}
 
-	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "fe1"})
-	h.propose(command.KindFrontend, command.FrontendChange{Op: ops.Remove, Name: "mbx1"})
-	joinBoth()
+	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "mbx1"})
+	join()
 	if _, err := boundary.DialAPI(client); err != nil {
 		t.Error(err)
 	}

@@ -28,7 +28,6 @@ import (
 	"mailraft/member/config"
 	"mailraft/member/copies"
 	"mailraft/member/datadir"
-	"mailraft/member/frontends"
 	"mailraft/member/peering"
 	"mailraft/member/proposal"
 	"mailraft/member/tracker"
@@ -66,7 +65,6 @@ type Member struct {
 
 	transports map[string]deliver.Transport // by the scheme of the address
 	alerter    *alert.Alerter
-	frontends  *frontends.Server
 	users      smtpd.Users // nil if authentication is not configured
 }
 
@@ -101,7 +99,6 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 		m.openCluster,
 		m.openTracker,
 		m.openMail,
-		m.openFrontends,
 		m.openAdmin,
 		m.openPorts,
 	}
@@ -230,7 +227,6 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 func (m *Member) startServices() {
 	m.Serve(m.port.Listener(port.Content))
 	m.work.Go(func() { m.authority.ServeJoins(m.port.Listener(port.Join)) })
-	m.serveFrontends()
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
 	m.work.Go(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)

@@ -3,7 +3,6 @@
 package member
 
 import (
-	"encoding/json"
 	"errors"
 	"net"
 	"os"
@@ -12,8 +11,6 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
-	"mailraft/cluster/pki"
-	"mailraft/frontend/protocol"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 )
@@ -96,25 +93,6 @@ func TestAMemberStartsWithoutAccessToItsTrackingRecords(t *testing.T) {
 	}
 	if _, err := os.Stat(lock); err != nil {
 		t.Errorf("the records were deleted, although they are not damaged: %v", err)
-	}
-}
-
-func TestMailThatAFrontEndRejectsIsTracked(t *testing.T) {
-	h := newTestBoundary(t, 1)
-	m := h.members[0]
-	report, err := json.Marshal(protocol.Rejections{Items: []protocol.Rejection{{Client: "192.0.2.9", Sender: "x@example.net", Recipient: "anna@example.test", Reply: "450 4.7.1 too many recipients", Attempts: 7}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := m.frontends.Handler()(h.ctx, pki.Identity{Name: "fe1"}, protocol.RejectedMethod.Kind, report); err != nil {
-		t.Fatal(err)
-	}
-	if err := m.tracker.Follow(h.ctx); err != nil {
-		t.Fatal(err)
-	}
-	found, err := m.tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Client: "192.0.2.9", States: []api.State{"rejected"}, Limit: 10})
-	if err != nil || len(found.Items) != 1 || found.Items[0].Detail.Recipients[0].Attempts != 7 {
-		t.Errorf("found %+v (%v), expected one record with 7 attempts", found, err)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
-	"mailraft/smtpd/handover"
 	"mailraft/smtpd/users"
 	"mailraft/smtpd/wire"
 )
@@ -34,14 +33,6 @@ type client struct {
 	exempt   bool         // the limits for one client do not apply
 	counted  bool         // included in Server.perClient
 	messages int          // number of transactions
-
-	// A front end is a proxy that passes the transactions of many clients to this member
-	// (one server of the cluster). It introduces each client with the command XCLIENT.
-
-	frontEnd  bool            // at a member: the connection is from a front end
-	origin    handover.Client // at a member: the client that the last XCLIENT has described
-	handovers int             // at a member: number of XCLIENT commands
-	forwarded bool            // at a front end: the next reply is a rejection that the member has already recorded
 }
 
 // greetClient returns nil if the client can get the greeting 220, or the reply that it
@@ -131,11 +122,8 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 
 // reportRejection calls Config.Rejected with the client and the known parts of its envelope,
 // so that an administrator can search for rejected mail.
-// It skips a rejection that a front end has only forwarded, because the member has reported it.
 func (s *Server) reportRejection(cl *client, stage, command, line string) {
-	forwarded := cl.forwarded
-	cl.forwarded = false // the mark applies to one reply only
-	if s.cfg.Rejected == nil || forwarded {
+	if s.cfg.Rejected == nil {
 		return
 	}
 	var env mail.Envelope
@@ -178,5 +166,11 @@ func ipAddress(addr net.Addr) (netip.Addr, bool) {
 // traceAddress formats the address of a client for a Received field (RFC 5321 §4.1.3).
 func traceAddress(addr net.Addr) string {
 	a, _ := ipAddress(addr)
-	return traceIP(a)
+	switch {
+	case !a.IsValid():
+		return "unknown"
+	case a.Is6():
+		return "IPv6:" + a.String()
+	}
+	return a.String()
 }

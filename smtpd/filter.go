@@ -20,15 +20,12 @@ import (
 // connects an SMTP session with package milter: it describes the client and the sender to
 // the milters, and applies their changes of the envelope before the message is accepted.
 
-// startFilters starts a session with the milters of the listener. If the connection is from
-// a front end (a proxy), the milters are told the address of the front end's client.
+// startFilters starts a session with the milters of the listener.
 func (s *session) startFilters() *milter.Session {
 	cfg := &s.srv.cfg
 	info := milter.Client{Session: s.client.session, Hostname: cfg.Hostname, DefaultDomain: cfg.DefaultDomain, SpoolDir: cfg.SpoolDir}
 	info.Name, info.NameFailed = s.name.await()
-	if s.client.frontEnd {
-		info.Addr = netip.AddrPortFrom(s.client.origin.Address, 0)
-	} else if ap, err := netip.ParseAddrPort(s.conn.RemoteAddr().String()); err == nil {
+	if ap, err := netip.ParseAddrPort(s.conn.RemoteAddr().String()); err == nil {
 		info.Addr = netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
 	}
 	if ap, err := netip.ParseAddrPort(s.conn.LocalAddr().String()); err == nil {
@@ -45,12 +42,8 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 	if s.filter == nil {
 		s.filter = s.startFilters()
 	}
-	helo := s.helo()
-	if s.client.frontEnd {
-		helo = s.client.origin.Helo
-	}
 	return s.filter.Mail(milter.Sender{
-		Helo:   mail.CleanText(helo, heloMax),
+		Helo:   mail.CleanText(s.helo(), heloMax),
 		TLS:    s.conn.TLS(),
 		Path:   tx.env.ReversePath,
 		Params: esmtpParameters(s.conn.Command()),

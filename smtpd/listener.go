@@ -36,8 +36,8 @@ type Listener struct {
 	Auth AuthPolicy
 	// SenderCheck restricts users to their own sender addresses.
 	SenderCheck bool
-	// ProxyFrom are the networks of load balancers. Each connection from them must begin
-	// with a PROXY header, version 1 or 2. Other connections must not.
+	// ProxyFrom are the networks of front ends and load balancers. Each connection from them must
+	// begin with a PROXY header, version 1 or 2. Other connections must not.
 	ProxyFrom []netip.Prefix
 }
 
@@ -96,10 +96,7 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 // certificate is the reason, mayRelay stores its name in cl.certificate, and lets the
 // connection count as one of our own in the limit on open connections.
 func (cl *client) mayRelay(c *wire.Conn) bool {
-	switch {
-	case cl.frontEnd:
-		return cl.origin.Relay // the proxy to which the client is connected has decided
-	case cl.user != nil:
+	if cl.user != nil {
 		return true
 	}
 	if state := c.TLS(); cl.listener.RelayClient != nil && state != nil {
@@ -122,12 +119,7 @@ func containsAddr(networks []netip.Prefix, a netip.Addr) bool {
 func (s *Server) Serve(l net.Listener, port Listener) error {
 	cfg := s.wireConfig(port)
 	cfg.HandshakeFailed = func(c *wire.Conn, err error) { s.handshakeFailed(c, l.Addr(), err) }
-	return s.acceptFrom(l, cfg.Listen(l, port.TLS == TLSImplicit))
-}
-
-// acceptFrom passes the connections of wl to go-smtp until the server is closed. wl wraps
-// l.
-func (s *Server) acceptFrom(l net.Listener, wl *wire.Listener) error {
+	wl := cfg.Listen(l, port.TLS == TLSImplicit)
 	if !s.addListener(wl) {
 		l.Close()
 		return net.ErrClosed

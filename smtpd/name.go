@@ -20,11 +20,7 @@ type Resolver interface {
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
-const (
-	nameTimeout = 5 * time.Second
-	// handedOverNameTimeout is shorter, because a front end tries another member if MAIL takes three seconds.
-	handedOverNameTimeout = 2 * time.Second
-)
+const nameTimeout = 5 * time.Second
 
 // lookupsMax limits the running lookups. Each holds a socket, even after its client has left, so the limits
 // for connections do not bound them.
@@ -38,14 +34,14 @@ type nameLookup struct {
 }
 
 // lookUpName starts to look up the name of a client. It returns nil for a client on this host.
-func (s *Server) lookUpName(addr netip.Addr, timeout time.Duration) *nameLookup {
+func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
 	if s.cfg.Resolver == nil || !addr.IsGlobalUnicast() {
 		return nil
 	}
 	l := &nameLookup{done: make(chan struct{})}
 	go func() {
 		defer close(l.done)
-		ctx, cancel := context.WithTimeout(s.ctx, timeout)
+		ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
 		defer cancel()
 		select {
 		case s.lookups <- struct{}{}:

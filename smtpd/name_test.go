@@ -11,8 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/emersion/go-smtp"
-
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
 )
@@ -38,7 +36,7 @@ func (fakeResolver) LookupNetIP(context.Context, string, string) ([]netip.Addr, 
 	return []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.7")}, nil
 }
 
-func TestClientOfFrontEndGetsConfirmedName(t *testing.T) {
+func TestClientOfProxyGetsConfirmedName(t *testing.T) {
 	fake := newFakeMilter(t, 0)
 	fake.rules = []rule{{"rcpt", "trap", "reject"}}
 	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + fake.l.Addr().String()})
@@ -48,18 +46,20 @@ func TestClientOfFrontEndGetsConfirmedName(t *testing.T) {
 	q := &queue{}
 	cfg := testConfig(q)
 	cfg.Resolver = fakeResolver{}
-	_, addr := serveHandedOver(t, cfg, f)
-	p := dial(t, addr)
-	p.send(hello)
-	p.want("250")
+	_, addrs := serve(t, cfg, Listener{ProxyFrom: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Milters: []*milter.Filter{f}})
 	for _, c := range []struct{ address, name, refusal string }{
 		{address: "192.0.2.7", name: "mx.client.example", refusal: "550 5.7.1"},
 		{address: "192.0.2.8", refusal: "550 5.7.1"},
 		{address: "192.0.2.9", refusal: "550 5.7.1"},
 		{address: "192.0.2.10", refusal: reply.FilterLacksName.Reply("Rejected").String()},
 	} {
-		p.send("XCLIENT ID=1 ADDR=" + c.address + "\r\n" + envelope + "RCPT TO:<trap@example.org>\r\n")
-		p.want("250", "250", "250")
+		p := dialRaw(t, addrs[0])
+		p.send("PROXY TCP4 " + c.address + " 192.0.2.1 4000 25\r\n")
+		p.want("220")
+		p.send(hello)
+		p.want("250")
+		p.send(envelope + "RCPT TO:<trap@example.org>\r\n")
+		p.want("250", "250")
 		if got := p.reply(); !strings.HasPrefix(got, c.refusal) {
 			t.Errorf("%s: the refusal of the filter became %q", c.address, got)
 		}
@@ -78,7 +78,7 @@ func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Resolver: fakeResolver{}})
 		begun := time.Now()
-		lookup := s.lookUpName(netip.MustParseAddr("192.0.2.11"), nameTimeout)
+		lookup := s.lookUpName(netip.MustParseAddr("192.0.2.11"))
 		lookup.peek()
 		if waited := time.Since(begun); waited != 0 {
 			t.Errorf("the Received field waited %v", waited)
@@ -108,52 +108,32 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 		resolver := &countingResolver{}
 		s := New(Config{Resolver: resolver})
 		for range lookupsMax {
-			s.lookUpName(netip.MustParseAddr("192.0.2.11"), nameTimeout)
+			s.lookUpName(netip.MustParseAddr("192.0.2.11"))
 		}
 		synctest.Wait()
 		client := netip.MustParseAddr("192.0.2.7")
-		if _, failed := s.lookUpName(client, handedOverNameTimeout).await(); !failed {
-			t.Error("a client that was not looked up counts as one without a name")
-		}
+		time.Sleep(time.Second)
+		waiting := s.lookUpName(client)
+		synctest.Wait()
 		if asked := resolver.asked.Load(); asked != lookupsMax {
 			t.Errorf("the resolver got %d questions, want %d", asked, lookupsMax)
 		}
-		if name, _ := s.lookUpName(client, nameTimeout).await(); name == "" {
+		if name, _ := waiting.await(); name == "" {
 			t.Error("the client has no name, although the other lookups have ended in time")
 		}
+		for range lookupsMax {
+			s.lookups <- struct{}{}
+		}
+		if _, failed := s.lookUpName(client).await(); !failed {
+			t.Error("a client that was not looked up counts as one without a name")
+		}
 	})
-}
-
-func TestClientOfProxyGetsConfirmedName(t *testing.T) {
-	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + newFakeMilter(t, 0).l.Addr().String()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	q := &queue{}
-	cfg := testConfig(q)
-	cfg.Resolver = fakeResolver{}
-	_, addrs := serve(t, cfg, Listener{ProxyFrom: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Milters: []*milter.Filter{f}})
-	conn, err := net.Dial("tcp", addrs[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	if _, err := conn.Write([]byte("PROXY TCP4 192.0.2.7 192.0.2.1 4000 25\r\n")); err != nil {
-		t.Fatal(err)
-	}
-	client := smtp.NewClient(conn)
-	if err := client.SendMail("a@example.net", []string{"anna@example.org"}, strings.NewReader("\r\n")); err != nil {
-		t.Fatal(err)
-	}
-	if got := q.take()[0].Trace.Name; got != "mx.client.example" {
-		t.Errorf("the Received field has the name %q", got)
-	}
 }
 
 func TestLoopbackClientIsNotLookedUp(t *testing.T) {
 	s := New(Config{Resolver: fakeResolver{}})
 	for _, addr := range []string{"127.0.0.9", "::1"} {
-		if s.lookUpName(netip.MustParseAddr(addr), nameTimeout) != nil {
+		if s.lookUpName(netip.MustParseAddr(addr)) != nil {
 			t.Errorf("%s is looked up", addr)
 		}
 	}

@@ -51,7 +51,6 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	if err := s.filter.Data(); err != nil {
 		return nil, err
 	}
-	s.announceSubmission(m, up)
 	// Filters may change the message, so it is inspected twice then: as it arrives, and as it is stored.
 	stored := s.newInspector(up)
 	arriving := stored

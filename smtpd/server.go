@@ -16,14 +16,10 @@ import (
 
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
-	"mailraft/smtpd/handover"
 	"mailraft/smtpd/wire"
 )
 
 // This file has the Server and the interfaces that keep it independent of Raft and storage.
-// The same Server runs in two kinds of process. A member, which is a server of the cluster,
-// stores mail through a Queue and a Directory. A front end, which is a proxy before the
-// members, passes mail on through a Relay.
 
 // Queue accepts messages. Begin is called before the client may send the content. When
 // the server closes, ctx is canceled, and Write and Commit must return.
@@ -60,48 +56,6 @@ type Gate interface {
 	Ready() error
 }
 
-// Relay hands transactions over to another server. A front end uses it instead of a Queue
-// and a Directory. If it returns a *mail.Reply as an error, the client gets exactly this
-// reply.
-type Relay interface {
-	// Begin starts a transaction for a client. mail is the MAIL command.
-	Begin(ctx context.Context, c handover.Client, mail string) (Transaction, error)
-}
-
-// Transaction is a mail transaction that is handed over. End must always be called, even
-// after Commit.
-type Transaction interface {
-	Rcpt(context.Context, Recipient) error
-	// Data starts the message. It returns an error if the client must not send it.
-	Data(ctx context.Context) (Content, error)
-	End()
-}
-
-// Forwarded is the error that a Transaction returns for a negative reply of the member. The
-// member has recorded the rejection, so the front end does not record it again.
-type Forwarded struct{ *mail.Reply }
-
-// Unwrap returns the reply.
-func (f Forwarded) Unwrap() error { return f.Reply }
-
-// Recipient is a RCPT command that is handed over. A client may send further commands
-// without waiting for the reply (RFC 2920). Behind and Message describe these commands, so
-// that the Transaction can hand them over in the same round trip. Rcpt is still called for
-// each RCPT command, unless this server rejects the command.
-type Recipient struct {
-	Command string
-	Behind  []string // RCPT commands that the client has already sent after this one
-	Message bool     // the client has already sent DATA or BDAT after them
-}
-
-// Content is a message that is handed over. Commit is called only if the client has sent
-// the complete message, and returns the reply to it. Otherwise Transaction.End discards
-// the message. Write must not keep the slice.
-type Content interface {
-	io.Writer
-	Commit(ctx context.Context) (*mail.Reply, error)
-}
-
 // Config configures a Server.
 type Config struct {
 	Hostname      string // name of this server, used in replies and in Received fields
@@ -111,7 +65,6 @@ type Config struct {
 	Queue     Queue
 	Directory Directory
 	Gate      Gate
-	Relay     Relay // used instead of Queue and Directory, if it is set
 	Users     Users // checks passwords; may be nil if no listener offers AUTH
 
 	Resolver Resolver // finds the names of clients; nil if they are not looked up
@@ -121,7 +74,7 @@ type Config struct {
 	// loops are detected early. It may be nil.
 	Own func(host string) bool
 
-	// Rejected is called before each reply with a code of 400 or above, except Forwarded ones. The reply
+	// Rejected is called before each reply with a code of 400 or above. The reply
 	// waits for it. Empty fields of the envelope are unknown. It may be nil.
 	Rejected func(client mail.Trace, e mail.Envelope, reply string)
 
@@ -144,7 +97,7 @@ type Server struct {
 	smtp           *smtp.Server
 	stats          stats
 	rates          rates
-	places         *limit.Places // limits the open connections, except those of front ends
+	places         *limit.Places // limits the open connections
 	recipientBytes atomic.Int64  // memory used by the recipients of all open transactions
 	lookups        chan struct{} // has a value for each running lookup of a client's name
 

@@ -16,9 +16,6 @@ import (
 // session decides which senders and recipients this server accepts from one client, and
 // collects them in the envelope. receive.go then stores the message in the queue. go-smtp
 // creates the session at the first EHLO or HELO, and calls it from a single goroutine.
-//
-// The client may be a front end: a proxy that hands over the transactions of many clients on
-// one connection. The front end itself uses a relaySession instead.
 type session struct {
 	srv    *Server
 	conn   *wire.Conn
@@ -26,10 +23,7 @@ type session struct {
 	helo   func() string   // returns the name that the client gave in EHLO or HELO
 	filter *milter.Session // nil before the first MAIL, and if the listener has no milters (external mail filters)
 	name   *nameLookup     // of the client
-	// handovers is the value of client.handovers when filter and name were started. If the two
-	// differ, the front end has switched to another client.
-	handovers int
-	tx        *transaction // nil outside a transaction
+	tx     *transaction    // nil outside a transaction
 }
 
 // transaction has the data of the MAIL and RCPT commands.
@@ -49,35 +43,14 @@ const rcptFactorMax = 10
 func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 	conn := c.Conn().(*wire.Conn)
 	s.stats.sessions.Add(1)
-	cl := clientOf(conn)
-	if s.cfg.Relay != nil {
-		return &relaySession{srv: s, conn: conn, client: cl, helo: c.Hostname}, nil
-	}
-	started := &session{srv: s, conn: conn, client: cl, helo: c.Hostname}
-	if !cl.frontEnd {
-		addr, _ := ipAddress(conn.RemoteAddr())
-		started.name = s.lookUpName(addr, nameTimeout)
-	}
-	return started, nil
-}
-
-// followHandover forgets the previous client if a front end has switched to another one. A front end
-// sends the mail of many clients on one connection, but a session with the milters describes one client.
-func (s *session) followHandover() {
-	if s.handovers == s.client.handovers {
-		return
-	}
-	s.handovers = s.client.handovers
-	s.filter.Close()
-	s.filter = nil
-	s.name = s.srv.lookUpName(s.client.origin.Address, handedOverNameTimeout)
+	addr, _ := ipAddress(conn.RemoteAddr())
+	return &session{srv: s, conn: conn, client: clientOf(conn), helo: c.Hostname, name: s.lookUpName(addr)}, nil
 }
 
 // Mail implements smtp.Session.
 func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	tx, err := s.beginTransaction(from, opts)
 	if err == nil {
-		s.followHandover()
 		err = s.filterMail(tx, opts)
 	}
 	if err != nil {
@@ -111,18 +84,14 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	return tx, err
 }
 
-// findCharged returns the party that is charged for what the session uses. Behind a front end, that is the front end's client.
+// findCharged returns the party that is charged for what the session uses.
 func (s *session) findCharged(mayRelay bool) mail.Client {
 	cl := s.client
 	addr, _ := ipAddress(s.conn.RemoteAddr())
-	isExempt := cl.exempt
-	if cl.frontEnd {
-		addr, isExempt = cl.origin.Address, cl.origin.Exempt
-	}
 	switch {
-	case cl.user != nil && !isExempt: // an exempt host may be a gateway that logs in to bring the mail of many senders
+	case cl.user != nil && !cl.exempt: // an exempt host may be a gateway that logs in to bring the mail of many senders
 		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
-	case mayRelay || isExempt:
+	case mayRelay || cl.exempt:
 		return mail.Client{Kind: mail.ListedClient, Name: addr.String()}
 	}
 	network := customerNetwork(&net.TCPAddr{IP: addr.AsSlice()})
@@ -135,7 +104,6 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 	if cl.listener.Auth == AuthRequired && cl.user == nil {
 		return reply.AuthRequired.Reply()
 	}
-	// A client that a front end has handed over has no Recheck, because the front end checks its password.
 	if cl.user != nil && cl.user.Recheck != nil {
 		if err := cl.user.Recheck(s.ctx); err != nil {
 			s.log.Info("login is no longer valid, closing the session", "session", cl.session, "user", cl.user.Name, "error", err)
@@ -154,7 +122,7 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 // parseSender returns the reverse-path of a MAIL command. It returns an error if the
 // address is invalid, or if the user may not use it.
 func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (string, error) {
-	if utf8 && s.cfg.ASCII && !cl.frontEnd { // a front end has its own setting
+	if utf8 && s.cfg.ASCII {
 		return "", reply.MailParameterUnknown.Reply()
 	}
 	if from == "" {
@@ -236,9 +204,6 @@ func (s *session) Reset() {
 	}
 	s.tx, s.client.envelope = nil, nil
 	s.filter.Abort()
-	if s.client.frontEnd { // the next transaction may be from another client
-		s.filter.Close()
-	}
 }
 
 // Logout implements smtp.Session.
@@ -250,20 +215,14 @@ func (s *session) Logout() error {
 
 // newTrace returns the values of the Received field (RFC 5321 §4.4).
 func (s *session) newTrace() mail.Trace {
-	helo := s.helo()
 	used := protocol{
 		extended: s.conn.Extended(),
 		tls:      s.conn.TLS() != nil,
 		auth:     s.client.user != nil,
 		utf8:     s.tx.env.UTF8,
 	}
-	if s.client.frontEnd { // describe the client's connection to the front end
-		helo = s.client.origin.Helo
-		used.extended = s.client.origin.Proto == extendedSMTP
-		used.tls = s.client.origin.TLS
-	}
 	return mail.Trace{
-		Helo:     mail.CleanText(helo, heloMax),
+		Helo:     mail.CleanText(s.helo(), heloMax),
 		Name:     s.name.peek(),
 		Address:  s.client.address,
 		By:       s.srv.cfg.Hostname,

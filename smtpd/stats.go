@@ -22,8 +22,7 @@ type Reject struct {
 // Counts are the counters of a server since its start, and the present number of
 // connections.
 type Counts struct {
-	Open         int     // open connections, without those of front ends
-	FrontEnds    int     // open connections of front ends
+	Open         int     // open connections
 	Transactions int     // open transactions
 	Connections  int64   // accepted connections
 	Sessions     int64   // connections with an EHLO or HELO command
@@ -52,7 +51,7 @@ type Histogram struct {
 type stats struct {
 	connections, sessions, received, discarded, bytes, proxyErrors, tlsErrors atomic.Int64
 
-	open, frontEnds atomic.Int64 // open transactions, and connections of front ends
+	open atomic.Int64 // transactions
 
 	accepting limit.Meter // accepted messages
 
@@ -144,7 +143,6 @@ func (s *Server) Counts() Counts {
 	defer s.stats.mu.Unlock()
 	return Counts{
 		Open:         s.places.Len(),
-		FrontEnds:    int(s.stats.frontEnds.Load()),
 		Transactions: int(s.stats.open.Load()),
 		Connections:  s.stats.connections.Load(),
 		Sessions:     s.stats.sessions.Load(),

@@ -10,14 +10,13 @@ import (
 // identified by its pin, which is a fingerprint.
 type CAInfo struct {
 	AsOf
-	Pin       string             `json:"pin"`                // of the CA that signs certificates
-	Expires   mail.Time          `json:"expires"`            // when the CA expires
-	Rotation  *tables.CARotation `json:"rotation,omitempty"` // missing if no rotation is in progress
-	Members   []CAMember         `json:"members"`
-	Frontends []CAMember         `json:"frontends,omitempty"`
+	Pin      string             `json:"pin"`                // of the CA that signs certificates
+	Expires  mail.Time          `json:"expires"`            // when the CA expires
+	Rotation *tables.CARotation `json:"rotation,omitempty"` // missing if no rotation is in progress
+	Members  []CAMember         `json:"members"`
 }
 
-// CAMember is the progress of a member or front end in a rotation of the CA.
+// CAMember is the progress of a member in a rotation of the CA.
 type CAMember struct {
 	Name      string `json:"name"`
 	TrustedCA string `json:"trusted_ca"` // pin of the newest CA that it trusts

@@ -30,7 +30,7 @@ type Change struct {
 // ChangeItem is one object that a request changes, or skips.
 type ChangeItem struct {
 	// message, queue, parameter, domain, mailbox, group, next-hop, database, copy, member,
-	// ca, front end, request, recipient
+	// ca, client, request, recipient
 	Kind ops.Object `json:"kind"`
 	Name string     `json:"name"`
 	// add, set, remove, retry, suspend, resume, and other operations; "skip" and "none"

@@ -91,7 +91,7 @@ type MemberOrder struct {
 	Stolen bool `json:"stolen,omitempty"`
 }
 
-// PeerOrder is the body of POST /v1/frontends/{name}/{op}.
+// PeerOrder is the body of POST /v1/clients/{name}/{op}.
 type PeerOrder struct {
 	Order
 	// a thief has its key; for the role client, this also removes all tokens and all other clients of that role
@@ -116,7 +116,6 @@ type TokenRole = tables.Role
 // The roles that clients treat specially.
 const (
 	TokenClient   = tables.RoleClient
-	TokenFrontend = tables.RoleFrontend
 	TokenMailbox  = tables.RoleMailbox
 	TokenHelpdesk = tables.RoleHelpdesk
 )
@@ -124,7 +123,7 @@ const (
 // TokenOrder is the body of POST /v1/tokens.
 type TokenOrder struct {
 	Order
-	Role     TokenRole     `json:"role,omitempty"`     // member (the default), frontend, client, reader, helpdesk, monitor, mailbox
+	Role     TokenRole     `json:"role,omitempty"`     // member (the default), client, reader, helpdesk, monitor, mailbox
 	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
 	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
 	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
@@ -187,5 +186,5 @@ type Gap struct {
 // Former is a member that was removed, replaced or lost. Its connections are refused.
 type Former = tables.FormerMember
 
-// FrontendInfo is a front end or a client of the API that has a certificate.
-type FrontendInfo = tables.Peer
+// ClientInfo is a client of the API that has a certificate.
+type ClientInfo = tables.Peer

@@ -51,9 +51,6 @@ type MemberStatus struct {
 	// files, settings and listeners that do not work now, or would not after a restart
 	Faults []string `json:"faults,omitempty"`
 
-	// problems that the connected front ends report
-	FrontendProblems []string `json:"frontend_problems,omitempty"`
-
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions of members, as this member knows them
 
 	// how old the replicated state is that this member knows; only set if there is no leader

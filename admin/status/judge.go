@@ -39,7 +39,6 @@ func (p *problem) health() int {
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
-	peers       []tables.Peer                      // front ends, and clients of the API
 	day         dayCount                           // mail of the last 24 hours
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout

@@ -29,9 +29,6 @@ const (
 	overdueMax     = 15 * time.Minute     // until a message that is due for a database is attempted
 )
 
-// frontendLife is how long the certificate of a front end is valid. A test compares it with pki.CertLife.
-const frontendLife = 90 * 24 * time.Hour
-
 // Commands of several remedies.
 const (
 	listQueues = "mailraft queue list"
@@ -132,14 +129,6 @@ func (j *judgement) judgeBoundary() {
 	}
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
 		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
-	}
-	for _, f := range j.peers { // a front end with an expired certificate cannot connect, and so cannot report it
-		issued := max(f.Joined, f.Renewed)
-		if !f.IsClient() && j.now.Sub(issued) > frontendLife {
-			remove := mail.ShellCommand("mailraft boundary frontend remove", f.Name)
-			j.warn("front end "+f.Name+": its certificate has expired, so it accepts no mail",
-				api.Action{Label: "Remove it; if you need it, let it join again", Command: remove})
-		}
 	}
 	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
 		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)

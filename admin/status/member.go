@@ -37,7 +37,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	return members
 }
 
-// judgeReports reports the problems that members and front ends find in themselves, beginning with
+// judgeReports reports the problems that members find in themselves, beginning with
 // the member that replies.
 func (j *judgement) judgeReports() {
 	self := &j.st.Member
@@ -46,9 +46,6 @@ func (j *judgement) judgeReports() {
 	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
 		j.warnAs("resubmission waits because of back pressure",
 			"resubmission waits because of back pressure: "+reason)
-	}
-	for _, text := range self.FrontendProblems {
-		j.warnAs(stablePart(text), text)
 	}
 	for _, m := range j.st.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {

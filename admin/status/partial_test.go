@@ -7,9 +7,7 @@ import (
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
-	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -104,19 +102,5 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 	st := currentStatus(t, b)
 	if slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Label == "Restart m1, or connect it again" }) {
 		t.Errorf("m1 cannot reach itself: %s", st.Headline.Text)
-	}
-}
-
-func TestExpiredFrontEndIsReported(t *testing.T) {
-	now := admintest.Start.Add(pki.CertLife + time.Hour)
-	j := judgement{st: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
-	j.peers = []tables.Peer{
-		{Name: "off", Joined: admintest.Start},
-		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.CertLife)},
-		{Name: "client", Joined: admintest.Start, Role: tables.RoleClient},
-	}
-	j.judgeBoundary()
-	if len(j.problems) != 1 || j.problems[0].remedies[0].Command != "mailraft boundary frontend remove off" {
-		t.Errorf("problems: %+v", j.problems)
 	}
 }

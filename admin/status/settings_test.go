@@ -36,11 +36,10 @@ func TestProblemsOfOthers(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Faults = []string{"a file is missing"}
 	self := []string{"m1: a file is missing"}
-	b.Member.FrontendProblems = []string{"front end f1: all SMTP sessions are in use"}
 	m2 := api.MemberStatus{Name: "m2", Faults: []string{"its certificate expires"}}
 	b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {MemberStatus: m2}}
 	st := currentStatus(t, b)
-	if want := []string{"m1: a file is missing", "front end f1: all SMTP sessions are in use", "m2: its certificate expires"}; !slices.Equal(st.Reasons, want) {
+	if want := []string{"m1: a file is missing", "m2: its certificate expires"}; !slices.Equal(st.Reasons, want) {
 		t.Errorf("got %q, want %q", st.Reasons, want)
 	}
 	if got := st.Members[0].Problems; !slices.Equal(got, self) {

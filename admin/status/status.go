@@ -88,7 +88,6 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	}
 	judge(&st, facts{
 		reports:     reports.ByMember,
-		peers:       slices.Collect(v.Peers()),
 		minVoters:   v.Params().MinVoters,
 		expiration:  v.Params().MessageExpirationTimeout,
 		holdTime:    v.Params().SafetyNetHoldTime,

@@ -76,7 +76,7 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryMemberLeft:
 		return fmt.Sprintf("Member %s was %s", e.Name, e.Action)
 	case tables.BoundaryClientJoined:
-		return fmt.Sprintf("%s %s got access", clientNoun(tables.Role(e.To)), e.Name)
+		return fmt.Sprintf("Client %s got access", e.Name)
 	case tables.BoundaryTakeover:
 		return fmt.Sprintf("Other members took over the %s that %s had in its queue", english.Plural(int(e.Count), "message", ""), e.Name)
 	case tables.BoundaryActivate:
@@ -89,14 +89,6 @@ func describeEvent(e tables.BoundaryEvent) string {
 		return "A majority of the members continued with older disks, so mail may be missing"
 	}
 	return string(e.Kind) // a newer version has stored the event
-}
-
-// clientNoun returns the word for a host with a role that is not a member.
-func clientNoun(role tables.Role) string {
-	if role == tables.RoleFrontend {
-		return "Front end"
-	}
-	return "Client"
 }
 
 // rotationTexts describe the steps in which the certificate authority is replaced.

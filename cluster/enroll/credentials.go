@@ -26,7 +26,7 @@ const (
 	filePendingKey = "pending-key.pem" // of a host that has asked to join, until it has its certificate
 )
 
-// Credentials are the key, the certificate and the trusted CAs of a member, a front end or a client of
+// Credentials are the key, the certificate and the trusted CAs of a member or a client of
 // the API, with which it connects to the cluster port. They are stored in a directory. A renewed
 // certificate or a new CA is used from the next handshake on, without a restart.
 type Credentials struct {

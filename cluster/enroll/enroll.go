@@ -1,5 +1,5 @@
 // Package enroll gets a host its certificate for a boundary, which is one cluster of members, and
-// stores it on disk. Members, front ends and clients of the API join with a token from an operator.
+// stores it on disk. Members and clients of the API join with a token from an operator.
 //
 // The token contains the pin of the boundary's CA, which is the hash of its key. The new host
 // verifies the other side by the pin before it sends the token. The host's key never leaves the
@@ -31,13 +31,11 @@ const sizeMax = 64 << 10
 
 // Request is sent by a host that wants to join.
 type Request struct {
-	Token    string        `cbor:"1,keyasint"`
-	Member   tables.Member `cbor:"2,keyasint"`           // describes a new member
-	CSR      []byte        `cbor:"3,keyasint"`           // certificate request in DER
-	Frontend string        `cbor:"4,keyasint,omitempty"` // the name of a front end; Member is not used then
-	Site     string        `cbor:"5,keyasint,omitempty"` // of the front end
-	Client   string        `cbor:"6,keyasint,omitempty"` // the name of a client of the API
-	Format   uint64        `cbor:"7,keyasint,omitempty"` // newest format of log entries that a new member knows
+	Token  string        `cbor:"1,keyasint"`
+	Member tables.Member `cbor:"2,keyasint"`           // describes a new member
+	CSR    []byte        `cbor:"3,keyasint"`           // certificate request in DER
+	Client string        `cbor:"6,keyasint,omitempty"` // the name of a client of the API; Member is not used then
+	Format uint64        `cbor:"7,keyasint,omitempty"` // newest format of log entries that a new member knows
 }
 
 // Response is the answer to a Request.

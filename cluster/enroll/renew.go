@@ -18,23 +18,6 @@ type RenewRequest struct {
 	CSR []byte `json:"csr"` // DER
 }
 
-// Trust names the CAs on the disk of a front end by their pins, the hashes of their keys. The
-// cluster switches to a new CA only when each front end reports it here. Having sent the CA is
-// not enough, because the front end may not have stored it.
-type Trust struct {
-	SigningCA  string   `json:"signing_ca"`  // signed the certificate
-	TrustedCAs []string `json:"trusted_cas"` // all that are trusted
-}
-
-// TrustOf returns the CAs in creds.
-func TrustOf(creds port.Credentials) Trust {
-	t := Trust{SigningCA: pki.Pin(creds.CADER)}
-	for _, der := range creds.CAs {
-		t.TrustedCAs = append(t.TrustedCAs, pki.Pin(der))
-	}
-	return t
-}
-
 // Renewal is a new certificate with the trusted CAs.
 type Renewal struct {
 	Cert []byte   `json:"cert"` // DER

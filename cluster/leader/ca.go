@@ -8,8 +8,8 @@ import (
 )
 
 // useNewCA takes the middle step when an operator replaces the certificate authority (CA). First
-// all members and front ends learn to trust the new CA. Only then may the new CA sign, because a
-// peer that does not trust it would refuse the new certificates. The last step, to stop trusting
+// all members learn to trust the new CA. Only then may the new CA sign, because a
+// member that does not trust it would refuse the new certificates. The last step, to stop trusting
 // the old CA, is left to the operator, because its certificates are refused from then on.
 func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	v := d.state.View()
@@ -18,13 +18,13 @@ func (d *Duties) useNewCA(ctx context.Context, term uint64) error {
 	if b.Rotation == nil || b.Rotation.NewCASigns {
 		return nil
 	}
-	// Wait while a member or front end does not trust the new CA yet. The pin is the hash that identifies this CA.
+	// Wait while a member does not trust the new CA yet. The pin is the hash that identifies this CA.
 	if _, untrusted := v.BehindCA(ops.Use, b.Rotation.Pin); untrusted {
 		return nil
 	}
 	a, err := d.propose(ctx, term, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
 	if err == nil && a.Refused == nil {
-		d.log.Info("all members and front ends trust the new CA, it signs from now on", "pin", b.Rotation.Pin)
+		d.log.Info("all members trust the new CA, it signs from now on", "pin", b.Rotation.Pin)
 	}
 	return err
 }

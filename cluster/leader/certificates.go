@@ -17,9 +17,7 @@ const (
 	lapseGrace        = 30 * 24 * time.Hour // after the end of a certificate
 )
 
-// removeLapsed removes front ends and API clients whose certificates expired long ago. The leader
-// switches to a new certificate authority only when all front ends trust it, so a front end that
-// is gone for good would block that for ever. A removed peer can join again under the same name.
+// removeLapsed removes API clients whose certificates expired long ago, so that they can join again under the same name.
 func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 	boot := d.node.Boot()
 	now, ok := d.node.Time()
@@ -34,8 +32,8 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 		if !hasLapsed(peer, now) {
 			continue
 		}
-		removal := command.FrontendChange{Op: ops.Remove, Name: peer.Name}
-		if _, err := d.propose(ctx, term, command.KindFrontend, removal); err != nil {
+		removal := command.PeerChange{Op: ops.Remove, Name: peer.Name}
+		if _, err := d.propose(ctx, term, command.KindPeer, removal); err != nil {
 			return err
 		}
 		d.log.Info("removed a client, because its certificate ended long ago", "name", peer.Name, "role", peer.Role)
@@ -46,9 +44,5 @@ func (d *Duties) removeLapsed(ctx context.Context, term uint64) error {
 
 // hasLapsed reports whether the last certificate of a peer expired more than lapseGrace ago.
 func hasLapsed(peer tables.Peer, now mail.Time) bool {
-	life := pki.CertLife
-	if peer.IsClient() {
-		life = pki.ClientLife
-	}
-	return now.Sub(max(peer.Joined, peer.Renewed)) > life+lapseGrace
+	return now.Sub(max(peer.Joined, peer.Renewed)) > pki.ClientLife+lapseGrace
 }

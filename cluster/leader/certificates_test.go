@@ -17,9 +17,6 @@ func TestHasLapsed(t *testing.T) {
 		days int
 		want bool
 	}{
-		{"front end before the end of the grace period", tables.Peer{Joined: joined}, 120, false},
-		{"front end after it", tables.Peer{Joined: joined}, 121, true},
-		{"front end with a renewed certificate", tables.Peer{Joined: joined, Renewed: joined.Add(60 * day)}, 180, false},
 		{"client before the end of the grace period", tables.Peer{Joined: joined, Role: tables.RoleReader}, 395, false},
 		{"client after it", tables.Peer{Joined: joined, Role: tables.RoleReader}, 396, true},
 	} {

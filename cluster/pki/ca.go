@@ -21,7 +21,7 @@ import (
 // Lifetimes of certificates.
 const (
 	CALife   = 10 * 365 * 24 * time.Hour
-	CertLife = 90 * 24 * time.Hour // for members and front ends
+	CertLife = 90 * 24 * time.Hour // for members
 	// ClientLife is for clients of the API. They renew their certificate when they use it.
 	// A client that was unused for longer must enroll again.
 	ClientLife = 365 * 24 * time.Hour
@@ -144,7 +144,7 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	return der, nil
 }
 
-// keyUsage allows only members to be TLS servers. So a stolen certificate of a front end
+// keyUsage allows only members to be TLS servers. So a stolen certificate of a client
 // cannot be used to act as a member, even if a caller does not check the role.
 func keyUsage(role Role) []x509.ExtKeyUsage {
 	if role == RoleMember {

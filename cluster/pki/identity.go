@@ -15,12 +15,10 @@ import (
 // Role is the kind of host that a certificate belongs to.
 type Role string
 
-// Roles of a certificate. A member can connect to members, and a front end can request
-// information from members and hand over mail. A client can use only the API.
+// Roles of a certificate. A member can connect to members. A client can use only the API.
 const (
-	RoleMember   Role = "member"
-	RoleFrontend Role = "frontend"
-	RoleClient   Role = "client"
+	RoleMember Role = "member"
+	RoleClient Role = "client"
 )
 
 const (
@@ -38,7 +36,7 @@ var ErrIdentity = errors.New("invalid mailraft identity")
 // move to another host.
 type Identity struct {
 	Boundary string        // the cluster that the owner belongs to
-	Role     Role          // RoleMember, RoleFrontend or RoleClient
+	Role     Role          // RoleMember or RoleClient
 	Member   mail.MemberID // 0 unless the role is RoleMember
 	Name     string
 	Serial   string // serial number of the certificate, 32 hexadecimal digits
@@ -58,7 +56,7 @@ func (id Identity) check() error {
 	switch {
 	case !isValidBoundary(id.Boundary):
 		return fmt.Errorf("%w: boundary %q", ErrIdentity, id.Boundary)
-	case id.Role != RoleMember && id.Role != RoleFrontend && id.Role != RoleClient:
+	case id.Role != RoleMember && id.Role != RoleClient:
 		return fmt.Errorf("%w: role %q", ErrIdentity, id.Role)
 	case (id.Role == RoleMember) != (id.Member != 0):
 		return fmt.Errorf("%w: role %s with member id %s", ErrIdentity, id.Role, id.Member)

@@ -52,7 +52,6 @@ func TestCertificateContainsTheIdentity(t *testing.T) {
 	ca := newTestCA(t, "mail-a")
 	for _, id := range []Identity{
 		{Boundary: "mail-a", Role: RoleMember, Member: 0x1f, Name: "m1"},
-		{Boundary: "mail-a", Role: RoleFrontend, Name: "fe.example.com"},
 		{Boundary: "mail-a", Role: RoleClient, Name: "Jörg / Betrieb <j@example.com> 100%"},
 	} {
 		cert := issue(t, ca, id)

@@ -29,7 +29,7 @@ var (
 	ErrTokenTypo = errors.New("the join token has a typing error: its checksum is wrong")
 )
 
-// Token allows a new member, front end or client to join. An operator copies it to the new host,
+// Token allows a new member or client to join. An operator copies it to the new host,
 // and it lets both sides trust each other at their first contact. The host recognizes the cluster
 // by the pin, the hash of the CA's key. The cluster recognizes the host by the secret. The
 // token's text is mailraft1.PIN.SECRET.CHECKSUM; the checksum detects typing errors.

@@ -120,7 +120,7 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	return q, q.reserve()
 }
 
-// isFromPeer reports whether a connection comes from the address of a member, front end or
+// isFromPeer reports whether a connection comes from the address of a member or
 // client that has a connection already. Such addresses have a reserved share of the
 // handshakes in progress.
 func (p *Port) isFromPeer(raw net.Conn) bool {

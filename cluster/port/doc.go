@@ -1,6 +1,6 @@
 // Package port implements the cluster port of a member. All its connections use TLS 1.3
 // with certificates on both sides. ALPN (RFC 7301) selects one of several protocols: Raft,
-// requests between members, content, joining, two for front ends, and the HTTP API.
+// requests between members, content, joining, and the HTTP API.
 //
 // A peer is identified only by its certificate (package pki), not by a host name or
 // address. The dialling side must have a certificate that allows the protocol. Joining is

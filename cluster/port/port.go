@@ -18,11 +18,9 @@ import (
 // The protocols of the port, as used in ALPN.
 const (
 	Raft    = "mailraft-raft/2"
-	Link    = "mailraft-link/1"     // requests between members
-	Content = "mailraft-content/1"  // the bytes of messages
-	Join    = "mailraft-join/1"     // new hosts get a certificate
-	Front   = "mailraft-frontend/1" // requests from front ends
-	SMTP    = "mailraft-smtp/1"     // SMTP sessions that front ends hand over
+	Link    = "mailraft-link/1"    // requests between members
+	Content = "mailraft-content/1" // the bytes of messages
+	Join    = "mailraft-join/1"    // new hosts get a certificate
 	// API is HTTP/1.1 only: HTTP/2 has far more state that a client can attack, and
 	// faults in Go's implementation of it let clients stop a member (CVE-2026-97032).
 	API = "http/1.1"
@@ -35,8 +33,8 @@ const (
 	joinsMax         = 32
 )
 
-// connsMax limits the connections of one client or front end by protocol, because each connection can hold memory.
-var connsMax = map[string]int{API: 32, Front: 8}
+// clientConnsMax limits the connections of one API client, because each connection can hold memory.
+const clientConnsMax = 32
 
 // Credentials are the certificate of this side and the CAs that it trusts.
 type Credentials struct {
@@ -66,7 +64,7 @@ type Config struct {
 	HandshakesMax int
 }
 
-// Port is the one TCP port over which a member talks to other members, front ends and API
+// Port is the one TCP port over which a member talks to other members and API
 // clients. Several protocols share it, so that certificates are checked in one place. The Port
 // knows all its open connections, so that it can close those of a peer that has lost its access.
 type Port struct {
@@ -97,7 +95,7 @@ func Listen(cfg Config) (*Port, error) {
 	return p, nil
 }
 
-// Dialer returns a port that only dials, for a front end.
+// Dialer returns a port that only dials, for a client.
 func Dialer(cfg Config) (*Port, error) { return newPort(cfg) }
 
 func newPort(cfg Config) (*Port, error) {
@@ -217,10 +215,8 @@ func (p *Port) addConn(c *Conn) error {
 	if p.closed {
 		return net.ErrClosed
 	}
-	most, hasLimit := connsMax[c.proto]
-	isLimited := hasLimit && c.peer.Role != pki.RoleMember
-	if isLimited && p.countConns(c) >= most {
-		return fmt.Errorf("%s has %d connections already", c.peer.Name, most)
+	if c.peer.Role == pki.RoleClient && p.countConns(c) >= clientConnsMax {
+		return fmt.Errorf("%s has %d connections already", c.peer.Name, clientConnsMax)
 	}
 	p.conns[c] = struct{}{}
 	return nil

@@ -79,7 +79,7 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 	a, foreign := porttest.New(t, "mail-a"), porttest.New(t, "mail-a")
 	other := porttest.New(t, "mail-b")
 	server := a.Open(1)
-	for _, proto := range []string{port.Raft, port.Link, port.Content, port.Front, port.SMTP, port.API} {
+	for _, proto := range []string{port.Raft, port.Link, port.Content, port.API} {
 		echo(t, server, proto)
 	}
 	// Even if a member trusts the CA of another boundary, it must refuse its members.
@@ -91,7 +91,6 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 	echo(t, lax, port.Raft)
 
 	client := pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}
-	frontend := pki.Identity{Boundary: "mail-a", Role: pki.RoleFrontend, Name: "fe"}
 	with := func(creds port.Credentials) port.Credentials { creds.CA = trusting.CA; return creds }
 	foreignCreds := foreign.Issue(foreign.Member(2), pki.CertLife)
 	foreignCreds.CA = a.Pool
@@ -105,17 +104,7 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 		{"member", a.Issue(a.Member(2), pki.CertLife), server, port.Raft, true},
 		{"member to API", a.Issue(a.Member(2), pki.CertLife), server, port.API, true},
 		{"client to API", a.Issue(client, pki.CertLife), server, port.API, true},
-		{"front end to front-end requests", a.Issue(frontend, pki.CertLife), server, port.Front, true},
-		{"front end to SMTP", a.Issue(frontend, pki.CertLife), server, port.SMTP, true},
-		{"front end to API", a.Issue(frontend, pki.CertLife), server, port.API, false},
-		{"front end to content", a.Issue(frontend, pki.CertLife), server, port.Content, false},
-		{"member to SMTP", a.Issue(a.Member(2), pki.CertLife), server, port.SMTP, false},
-		{"client to SMTP", a.Issue(client, pki.CertLife), server, port.SMTP, false},
-		{"client to front-end requests", a.Issue(client, pki.CertLife), server, port.Front, false},
-		{"expired front end", a.Issue(frontend, -time.Hour), server, port.SMTP, false},
 		{"client to raft", a.Issue(client, pki.CertLife), server, port.Raft, false},
-		{"front end to raft", a.Issue(frontend, pki.CertLife), server, port.Raft, false},
-		{"front end to link", a.Issue(frontend, pki.CertLife), server, port.Link, false},
 		{"client to content", a.Issue(client, pki.CertLife), server, port.Content, false},
 		{"expired", a.Issue(a.Member(2), -time.Hour), server, port.Raft, false},
 		{"expired to API", a.Issue(client, -time.Hour), server, port.API, false},
@@ -147,7 +136,6 @@ func TestOnlyMembersMayAnswer(t *testing.T) {
 	foreignCreds.CA = a.Pool
 	for name, creds := range map[string]port.Credentials{
 		"client":     a.Issue(client, pki.CertLife),
-		"front end":  a.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleFrontend, Name: "fe"}, pki.CertLife),
 		"expired":    a.Issue(a.Member(1), -time.Hour),
 		"foreign CA": foreignCreds,
 	} {
@@ -199,7 +187,7 @@ func TestWrongClockDoesNotDisconnect(t *testing.T) {
 func TestOnlyJoinNeedsNoCertificate(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	p := b.Open(1)
-	for _, proto := range []string{port.Raft, port.Link, port.Content, port.Front, port.SMTP, port.Join, port.API} {
+	for _, proto := range []string{port.Raft, port.Link, port.Content, port.Join, port.API} {
 		echo(t, p, proto)
 	}
 	for _, c := range []struct {
@@ -211,7 +199,6 @@ func TestOnlyJoinNeedsNoCertificate(t *testing.T) {
 		{"raft", []string{port.Raft}, 0, false},
 		{"link", []string{port.Link}, 0, false},
 		{"content", []string{port.Content}, 0, false},
-		{"front end", []string{port.SMTP}, 0, false},
 		{"API", []string{port.API}, 0, false},
 		{"join", []string{port.Join}, 0, true},
 		{"join and raft", []string{port.Join, port.Raft}, 0, false},

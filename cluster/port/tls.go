@@ -23,8 +23,6 @@ var roles = map[string][]pki.Role{
 	Raft:    {pki.RoleMember},
 	Link:    {pki.RoleMember},
 	Content: {pki.RoleMember},
-	Front:   {pki.RoleFrontend},
-	SMTP:    {pki.RoleFrontend},
 	API:     {pki.RoleMember, pki.RoleClient},
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // boundaryCommand manages who belongs to the boundary, which is the cluster of members that replicate one mail queue.
-// Its subcommands add and remove members, and give front ends and remote command lines access.
+// Its subcommands add and remove members, and give remote command lines access.
 func boundaryCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "boundary",
@@ -92,7 +92,6 @@ func boundaryCommand() *cli.Command {
 			boundaryRecoverCommand(),
 			boundaryReinstateCommand(),
 			boundaryCACommand(),
-			boundaryFrontendCommand(),
 			boundaryClientCommand(),
 			boundaryEnrollCommand(),
 		},
@@ -110,7 +109,7 @@ func boundaryTokenCommand() *cli.Command {
 			&cli.StringFlag{
 				Name:  "role",
 				Value: "member",
-				Usage: "`ROLE` of the new host: member, frontend, client (command line), " +
+				Usage: "`ROLE` of the new host: member, client (command line), " +
 					"reader (command line without changes), helpdesk (search, retry, send a user's mail again), " +
 					"monitor (only status, check and metrics) or mailbox (only database report)",
 			},
@@ -153,8 +152,6 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 	life := mail.FormatDuration(token.Lifetime.Std())
 	command := "mailraft boundary join"
 	switch {
-	case token.Role == api.TokenFrontend:
-		command = "mailraft frontend join --config FILE"
 	case token.Role.IsClient():
 		command = "mailraft boundary enroll"
 	}

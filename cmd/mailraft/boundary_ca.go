@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail/ops"
@@ -11,7 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryCACommand replaces the certificate authority (CA) that signs the certificates of members and front ends.
+// boundaryCACommand replaces the certificate authority (CA) that signs the certificates of members.
 // The replacement has steps, so that the hosts can connect to each other all the time: first all hosts trust both CAs,
 // then they get certificates from the new CA, and at last the administrator ends the trust in the old CA.
 func boundaryCACommand() *cli.Command {
@@ -37,7 +36,7 @@ func boundaryCACommand() *cli.Command {
 			},
 			change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
 			change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
-				nowFlag("members and front ends that are behind; they must join again")),
+				nowFlag("members that are behind; they must join again")),
 		},
 	}
 }
@@ -55,16 +54,13 @@ func showCA(s *session) error {
 		case r.NewCASigns:
 			fmt.Fprintf(w, "it replaces %s, which is trusted until you run: mailraft boundary ca finish\n", r.PreviousPin)
 		default:
-			fmt.Fprintf(w, "%s replaces it as soon as all members and front ends trust it\n", r.Pin)
+			fmt.Fprintf(w, "%s replaces it as soon as all members trust it\n", r.Pin)
 		}
 		fmt.Fprintln(w)
 		const pinShown = 13 // characters; a pin is the hash that identifies a CA
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")
-		for i, m := range slices.Concat(ca.Members, ca.Frontends) {
+		for _, m := range ca.Members {
 			note := ""
-			if i >= len(ca.Members) {
-				m.Name = "front end " + m.Name
-			}
 			if m.Behind {
 				note = "the next step waits for it"
 			}

@@ -125,14 +125,38 @@ func boundaryEnrollCommand() *cli.Command {
 
 // boundaryClientCommand lists clients of the API and ends their access.
 func boundaryClientCommand() *cli.Command {
-	return accessCommand("client", "command line client", func(s *session) error {
-		return printList(s, apiPath("clients"), nil, listing[api.FrontendInfo]{
-			noun:   "client",
-			header: "client\trole\tjoined\tserial number\tinvited by",
-			id:     func(f api.FrontendInfo) string { return f.Name },
-			row: func(now mail.Time, f api.FrontendInfo) []string {
-				return []string{f.Name, string(f.Role), formatAge(now, f.Joined), f.Serial, orDash(f.InvitedBy)}
+	return &cli.Command{
+		Name:  "client",
+		Usage: "list command line clients, or end their access",
+		Subcommands: []*cli.Command{
+			{
+				Name:   "list",
+				Usage:  "list command line clients that have access",
+				Flags:  memberFlags(),
+				Action: askMember(noArguments, listClients),
 			},
-		})
-	}, boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role"))
+			{
+				Name:      "remove",
+				Usage:     "end the access of a command line client immediately; it needs a new token to return",
+				ArgsUsage: "NAME",
+				Flags: memberChangeFlags(
+					boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role")),
+				Action: askMember(oneArgument, func(s *session) error {
+					order := api.PeerOrder{Order: s.newOrder(), Stolen: s.Bool("stolen")}
+					return s.sendChange(apiPath("clients", s.Args().First(), "remove"), nil, order)
+				}),
+			},
+		},
+	}
+}
+
+func listClients(s *session) error {
+	return printList(s, apiPath("clients"), nil, listing[api.ClientInfo]{
+		noun:   "client",
+		header: "client\trole\tjoined\tserial number\tinvited by",
+		id:     func(c api.ClientInfo) string { return c.Name },
+		row: func(now mail.Time, c api.ClientInfo) []string {
+			return []string{c.Name, string(c.Role), formatAge(now, c.Joined), c.Serial, orDash(c.InvitedBy)}
+		},
+	})
 }

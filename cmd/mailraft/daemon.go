@@ -109,9 +109,8 @@ func (d daemon) notify(state string) {
 	}
 }
 
-// notifySystemd sends a state and open files to systemd, if it has started this process with Type=notify. See
-// sd_notify(3).
-func notifySystemd(state string, files ...*os.File) error {
+// notifySystemd sends a state to systemd, if it has started this process with Type=notify. See sd_notify(3).
+func notifySystemd(state string) error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return nil
@@ -121,10 +120,6 @@ func notifySystemd(state string, files ...*os.File) error {
 		return err
 	}
 	defer syscall.Close(fd)
-	var rights []byte
-	for _, f := range files {
-		rights = append(rights, syscall.UnixRights(int(f.Fd()))...)
-	}
 	to := &syscall.SockaddrUnix{Name: socket} // Go and systemd both write abstract sockets with a leading @
-	return syscall.Sendmsg(fd, []byte(state), rights, to, 0)
+	return syscall.Sendto(fd, []byte(state), 0, to)
 }

@@ -72,58 +72,6 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// systemd keeps the sockets of a service while it restarts.
-func TestSystemdGetsSockets(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "notify")
-	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer systemd.Close()
-	t.Setenv("NOTIFY_SOCKET", path)
-	sockets, err := inheritSockets()
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	f, err := l.(*net.TCPListener).File()
-	if err != nil {
-		t.Fatal(err)
-	}
-	sockets.Add("127.0.0.1:25", f)
-	if err := leaveSockets(sockets); err != nil {
-		t.Fatal(err)
-	}
-	text, rights := make([]byte, 100), make([]byte, 100)
-	n, m, _, _, err := systemd.ReadMsgUnix(text, rights)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := string(text[:n]); got != "FDSTORE=1\nFDNAME=127.0.0.1,25" {
-		t.Errorf("systemd got %q", got)
-	}
-	messages, err := syscall.ParseSocketControlMessage(rights[:m])
-	if err != nil || len(messages) != 1 {
-		t.Fatal(messages, err)
-	}
-	fds, err := syscall.ParseUnixRights(&messages[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := net.FileListener(os.NewFile(uintptr(fds[0]), "got"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer got.Close()
-	if got.Addr().String() != l.Addr().String() {
-		t.Errorf("systemd got the socket for %s, want %s", got.Addr(), l.Addr())
-	}
-}
-
 // "systemctl restart" waits for the message READY=1.
 func TestSystemdLearnsWhenTheDaemonIsReady(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")

@@ -111,7 +111,7 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	ts.Check(err)
 	ts.Check(os.Chdir(ts.MkAbs(".")))
 	defer func() { ts.Check(os.Chdir(before)) }()
-	for _, name := range []string{"MAILRAFT_SOCKET", "MAILRAFT_CONFIG", "MAILRAFT_ADDR", "MAILRAFT_IDENTITY", "MAILRAFT_FRONTEND_SOCKET", "SUDO_USER"} {
+	for _, name := range []string{"MAILRAFT_SOCKET", "MAILRAFT_CONFIG", "MAILRAFT_ADDR", "MAILRAFT_IDENTITY", "SUDO_USER"} {
 		ts.Check(os.Setenv(name, ts.Getenv(name)))
 	}
 	var printed strings.Builder

@@ -106,7 +106,7 @@ func boolFlag(name, usage string) *cli.BoolFlag     { return &cli.BoolFlag{Name:
 func intFlag(name, usage string) cli.Flag           { return &cli.IntFlag{Name: name, Usage: usage} }
 func listFlag(name, usage string) cli.Flag          { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
-// session is one run of a command that sends requests to a member or a front end.
+// session is one run of a command that sends requests to a member.
 type session struct {
 	*cli.Context // has the flags and the arguments
 

@@ -64,8 +64,7 @@ type Verification struct {
 }
 
 const (
-	// waitMax is how long a client waits for an answer. A front end tries another member after three
-	// seconds.
+	// waitMax is how long a client waits for an answer.
 	waitMax = 2 * time.Second
 	askMax  = 30 * time.Second // for one question, which continues after the client has got its reply
 

@@ -5,7 +5,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Members, front ends (SMTP proxies) and API clients identify themselves with certificates from the
+// Members and API clients identify themselves with certificates from the
 // cluster's own certificate authority (CA). These commands keep the CA and the valid certificates in the
 // replicated state. A pin is the hash of the public key of a CA.
 
@@ -41,29 +41,17 @@ type MemberCert struct {
 	TrustedCA string `cbor:"4,keyasint,omitempty"`
 }
 
-// FrontendChange adds a front end or a client of the API, records its certificate, or
+// PeerChange adds a client of the API, records its certificate, or
 // removes it.
-type FrontendChange struct {
-	Op             ops.Op   `cbor:"1,keyasint"` // join, renew, trust, remove
+type PeerChange struct {
+	Op             ops.Op   `cbor:"1,keyasint"` // join, renew, remove
 	Name           string   `cbor:"2,keyasint"`
 	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: of the new certificate
-	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew, trust: of the certificate that the front end presented
-	Site           string   `cbor:"5,keyasint,omitempty"` // join
+	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew: of the certificate that the client presented
 	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash
 	By             string   `cbor:"7,keyasint,omitempty"`
 	Reason         string   `cbor:"8,keyasint,omitempty"`
-	Client         bool     `cbor:"9,keyasint,omitempty"` // join: it is a client of the API
-	// SigningCA and TrustedCA: see MemberCert. Only join and trust set them.
-	SigningCA string `cbor:"10,keyasint,omitempty"`
-	TrustedCA string `cbor:"11,keyasint,omitempty"`
-	Key       string `cbor:"12,keyasint,omitempty"` // join: public key of the certificate
-	Stolen    bool   `cbor:"13,keyasint,omitempty"` // remove: a thief has its key
-}
-
-// What returns "client" or "front end", for messages to the operator.
-func (c *FrontendChange) What() string {
-	if c.Client {
-		return "client"
-	}
-	return "front end"
+	SigningCA      string   `cbor:"10,keyasint,omitempty"` // join: pin of the CA that signed the certificate
+	Key            string   `cbor:"12,keyasint,omitempty"` // join: public key of the certificate
+	Stolen         bool     `cbor:"13,keyasint,omitempty"` // remove: a thief has its key
 }

@@ -59,7 +59,7 @@ const (
 	KindDelays        Kind = 37 // Delays: notify senders that their mail is delayed
 	KindNextHop       Kind = 38 // NextHops: change how mail is passed to next hops
 	KindRefound       Kind = 39 // Refound: create another boundary from a backup
-	KindFrontend      Kind = 40 // FrontendChange: a front end joins, renews its certificate, or is removed
+	KindPeer          Kind = 40 // PeerChange: an API client joins, renews its certificate, or is removed
 	KindUseFormat     Kind = 41 // UseFormat: allow entries of a newer format
 	KindSalvage       Kind = 42 // Salvage: list undelivered messages of a data directory that is out of use
 	KindRollback      Kind = 43 // Rollback: mail may be missing, because a majority continued with older disks

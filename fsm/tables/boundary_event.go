@@ -46,7 +46,7 @@ const (
 	BoundaryMemberAddress BoundaryEventKind = "member-address" // a member has another cluster address
 	BoundaryMemberDrained BoundaryEventKind = "member-drained" // no message needs a member any more
 	BoundaryMemberLeft    BoundaryEventKind = "member-left"    // a member was removed, replaced or lost
-	BoundaryClientJoined  BoundaryEventKind = "client-joined"  // a front end or a client of the API got a certificate
+	BoundaryClientJoined  BoundaryEventKind = "client-joined"  // a client of the API got a certificate
 	BoundaryTakeover      BoundaryEventKind = "takeover"       // the queue of a member that is down has other owners
 	BoundaryCopyDown      BoundaryEventKind = "copy-down"      // a majority of the members cannot reach a database copy
 	BoundaryCopyUp        BoundaryEventKind = "copy-up"

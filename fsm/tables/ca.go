@@ -6,9 +6,9 @@ import (
 )
 
 // CARotation is an unfinished exchange of the certificate authority (CA) that signs the certificates of
-// members and front ends. First all hosts trust both CAs. Then the new CA signs (ops.Use), and at last the
-// old one is dropped (ops.Finish). A step would shut out the hosts that have not completed the one before,
-// so the BehindCA functions find these hosts. A pin is the hash of the public key of a CA.
+// members. First all members trust both CAs. Then the new CA signs (ops.Use), and at last the
+// old one is dropped (ops.Finish). A step would shut out the members that have not completed the one before,
+// so the BehindCA functions find these members. A pin is the hash of the public key of a CA.
 type CARotation struct {
 	Pin         string `cbor:"1,keyasint" json:"pin"`          // pin of the new CA
 	PreviousPin string `cbor:"2,keyasint" json:"previous_pin"` // pin of the old CA
@@ -29,17 +29,13 @@ func (r *CARotation) Next() ops.Op {
 	return ops.Use
 }
 
-// BehindCA returns the name of a member or front end that is not ready for a step, and
+// BehindCA returns the name of a member that is not ready for a step, and
 // would be shut out by it. pin identifies the new CA. ok is false if all are ready.
+// API clients never delay a step, because their users enroll them again.
 func (t Tables) BehindCA(op ops.Op, pin string) (name string, ok bool) {
 	for m := range t.Members() {
 		if m.Retired == 0 && m.BehindCA(op, pin) {
 			return m.Name, true
-		}
-	}
-	for f := range t.Peers() {
-		if f.BehindCA(op, pin) {
-			return "front end " + f.Name, true
 		}
 	}
 	return "", false
@@ -49,18 +45,8 @@ func (t Tables) BehindCA(op ops.Op, pin string) (name string, ok bool) {
 // CA before that is used, and must have a certificate from it before the old CA is
 // dropped.
 func (m *Member) BehindCA(op ops.Op, pin string) bool {
-	return behindCA(op, pin, m.TrustedCA, m.SigningCA)
-}
-
-// BehindCA is like Member.BehindCA for a front end. API clients never delay a step:
-// their users must enroll them again.
-func (p *Peer) BehindCA(op ops.Op, pin string) bool {
-	return !p.IsClient() && behindCA(op, pin, p.TrustedCA, p.SigningCA)
-}
-
-func behindCA(op ops.Op, pin, trustedCA, signingCA string) bool {
 	if op == ops.Use {
-		return trustedCA != pin
+		return m.TrustedCA != pin
 	}
-	return signingCA != pin
+	return m.SigningCA != pin
 }

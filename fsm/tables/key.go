@@ -54,7 +54,7 @@ const (
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
 	tabHistory      = 'D' // name in lower case: history of a database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
-	tabPeer         = 'F' // name in lower case: front ends and API clients
+	tabPeer         = 'F' // name in lower case: API clients
 	tabTerm         = 'T' // number: how a term of the boundary began
 	tabSalvage      = 'V' // begin and nonce of a term in another history: up to which index its messages were salvaged
 	tabRecipient    = 'K' // domain, key of the address: what mailbox servers have said about recipients

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,8 +23,7 @@ func (b *boundary) caInfo() (i api.CAInfo) {
 	return i
 }
 
-// awaitRenewal waits until the new CA issues certificates, and n members and all front ends
-// have one.
+// awaitRenewal waits until the new CA issues certificates, and n members have one.
 func (b *boundary) awaitRenewal(n int) {
 	b.t.Helper()
 	b.eventually("members renew with the new CA", func() error {
@@ -35,34 +33,18 @@ func (b *boundary) awaitRenewal(n int) {
 				have++
 			}
 		}
-		late := slices.ContainsFunc(i.Frontends, func(f api.CAMember) bool { return f.SigningCA != i.Pin })
-		if i.Rotation == nil || !i.Rotation.NewCASigns || have < n || late {
+		if i.Rotation == nil || !i.Rotation.NewCASigns || have < n {
 			return fmt.Errorf("%+v", i)
 		}
 		return nil
 	})
 }
 
-// restartFrontEnd restarts the front end, which must then connect with the certificate
-// on its disk. The members accept it only if it was renewed.
-func (b *boundary) restartFrontEnd() {
-	b.t.Helper()
-	b.FrontEnd.Stop()
-	if err := b.FrontEnd.Start(); err != nil {
-		b.t.Fatal(err)
-	}
-	b.eventually("the front end connects with a certificate of the new CA", func() error { return b.FrontEnd.Ready(b.ctx, len(b.Members)) })
-	if refusal := send(b.FrontEnd.SMTP, "sender@example.org", "Subject: after the exchange\r\n\r\nhello\r\n", "frontend@example.test"); refusal != "" {
-		b.t.Error(refusal)
-	}
-	b.awaitMessage("frontend")
-}
-
 // The CA is replaced under load. Then it is replaced again while a member is down. That
 // member must be rejected with a reason, and must be able to join again.
 func TestCARotate(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, loopback.Options{FrontEnd: true})
+	b := startWithOptions(t, loopback.Options{})
 	s := b.newSender(0, 4, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	old := b.caInfo().Pin
@@ -74,7 +56,6 @@ func TestCARotate(t *testing.T) {
 		t.Errorf("after the exchange: %+v", first)
 	}
 	b.awaitReady()
-	b.restartFrontEnd()
 
 	away := b.Members[2]
 	b.kill(away)
@@ -92,7 +73,7 @@ func TestCARotate(t *testing.T) {
 	}
 	b.eventually("all members except m3 trust the new CA", func() error {
 		i := b.caInfo()
-		if n := i.Members; n[0].Behind || n[1].Behind || !n[2].Behind || i.Frontends[0].Behind {
+		if n := i.Members; n[0].Behind || n[1].Behind || !n[2].Behind {
 			return fmt.Errorf("%+v", i)
 		}
 		return nil

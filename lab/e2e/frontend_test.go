@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
-	"net/smtp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,19 +23,10 @@ import (
 )
 
 // Three kinds of clients use only the front end, while each member in turn is killed,
-// frozen or drained. Every message that got a 250 must be delivered, no client may get a
-// 5xx, and an idle session must stay open.
+// frozen or drained. Every message that got a 250 must be delivered, and no client may get a 5xx.
 func TestFrontEnd(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{FrontEnd: true})
-	idle, err := smtp.Dial(b.FrontEnd.SMTP)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer idle.Close()
-	if err := idle.Hello("idle.invalid"); err != nil {
-		t.Fatal(err)
-	}
 	own := b.newSender(0, 6, 20*time.Millisecond)
 	own.Targets = []string{b.FrontEnd.SMTP}
 	by := startRelay(t, b, b.FrontEnd.SMTP)
@@ -47,9 +37,6 @@ func TestFrontEnd(t *testing.T) {
 	b.disturbMembers()
 	for _, stop := range stops {
 		stop()
-	}
-	if err := idle.Noop(); err != nil {
-		t.Errorf("the idle session: %v", err)
 	}
 	for _, l := range []*ledger.Ledger{own.Ledger, postfix.Ledger} {
 		if refusals := l.Refusals(); len(refusals) > 0 {
@@ -163,24 +150,6 @@ func readQueueIDs(dir string) (map[string]bool, error) {
 		return err
 	})
 	return ids, err
-}
-
-// startFrontEnd runs a front end for the boundary, and waits until it has found all members.
-func startFrontEnd(t *testing.T, name, config string, b *boundary) *loopback.FrontEnd {
-	t.Helper()
-	f, err := loopback.NewFrontEnd(exe, name, t.TempDir(), "", "example.test", config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := b.Admit(b.ctx, f); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(f.Stop)
-	b.eventually("the front end is ready", func() error { return f.Ready(b.ctx, len(b.Members)) })
-	return f
 }
 
 // startRelay runs a Postfix that relays all mail to an SMTP server and retries quickly.

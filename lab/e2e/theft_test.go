@@ -71,21 +71,20 @@ func (b *boundary) awaitTheftWarning(want bool) {
 
 func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, loopback.Options{FrontEnd: true, Params: slowTakeover})
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover})
 	b.makeLeader(b.Members[0])
 	sender := b.newSender(0, 2, 100*time.Millisecond)
-	sender.Targets = []string{b.Members[0].SMTP, b.FrontEnd.SMTP}
+	sender.Targets = []string{b.Members[0].SMTP, b.Members[1].SMTP}
 	stopSending := b.sendInBackground(sender)
 
 	// While inside, the thief can do all that root can do on a member.
 	m3 := b.Members[2]
 	keys := map[string]tls.Certificate{
-		"the stolen member":   b.loadKey(filepath.Join(m3.Dir, "identity")),
-		"a planted client":    b.loadKey(b.enrollClient("planted-client", b.newToken("client"))),
-		"a planted reader":    b.loadKey(b.enrollClient("planted-reader", b.newToken("reader"))),
-		"a planted front end": b.plantFrontEnd("planted-front", b.newToken("frontend")),
+		"the stolen member": b.loadKey(filepath.Join(m3.Dir, "identity")),
+		"a planted client":  b.loadKey(b.enrollClient("planted-client", b.newToken("client"))),
+		"a planted reader":  b.loadKey(b.enrollClient("planted-reader", b.newToken("reader"))),
 	}
-	tokens := []string{b.newToken("member"), b.newToken("frontend"), b.newToken("client")}
+	tokens := []string{b.newToken("member"), b.newToken("monitor"), b.newToken("client")}
 	b.cli("directory", "domain", "add", "planted.test", "--next-hop", "smtp://127.0.0.1:1")
 	b.dropMember(m3)
 	state, secret := b.readDisk(m3)
@@ -94,12 +93,11 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	forged := map[string]tls.Certificate{
-		"an invented member":    b.forgeMember(ca, 0x1111, "x1"),
-		"another invented one":  b.forgeMember(ca, 0x2222, "x2"),
-		"a copy of m1":          b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[0].Dir, "identity"))),
-		"a copy of m2":          b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[1].Dir, "identity"))),
-		"a copy of a front end": b.forgeCopy(ca, b.loadKey(b.FrontEnd.Dir)),
-		"a copy of a monitor":   b.forgeCopy(ca, b.loadKey(b.enrollClient("nagios", b.newToken("monitor")))),
+		"an invented member":   b.forgeMember(ca, 0x1111, "x1"),
+		"another invented one": b.forgeMember(ca, 0x2222, "x2"),
+		"a copy of m1":         b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[0].Dir, "identity"))),
+		"a copy of m2":         b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[1].Dir, "identity"))),
+		"a copy of a monitor":  b.forgeCopy(ca, b.loadKey(b.enrollClient("nagios", b.newToken("monitor")))),
 	}
 	b.awaitOpenDoors(keys["the stolen member"], port.Raft, port.API)
 
@@ -113,8 +111,7 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 			}
 			b.checkLockedOut(forged)
 		},
-		"boundary frontend list": b.undoIfShown("planted-front", "boundary", "frontend", "remove", "planted-front"),
-		"boundary events":        b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
+		"boundary events": b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
 		"boundary ca show": func(string) {
 			b.awaitRenewal(len(b.Members))
 			b.awaitTheftWarning(true)
@@ -126,7 +123,6 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	b.checkLockedOut(keys)
 	b.checkTokensRefused(tokens)
 	b.awaitReady()
-	b.restartFrontEnd()
 	stopSending()
 	b.audit(sender.Ledger)
 
@@ -139,25 +135,6 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	if _, err := pki.OpenCA(state.CA, state.CAKey, newSecret); err != nil {
 		t.Errorf("the secret on the disk of m1 does not open the key of the new CA: %v", err)
 	}
-}
-
-func TestThiefOfFrontEndIsLockedOut(t *testing.T) {
-	t.Parallel()
-	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
-	token := b.newToken("frontend", "--uses", "1")
-	key := b.plantFrontEnd("fe1", token)
-	if err := b.joinAs(enroll.Request{Frontend: "fe1"}, t.TempDir(), token); err == nil {
-		t.Error("the used token gives another key the name of the front end")
-	}
-	b.awaitOpenDoors(key, port.Front, port.SMTP)
-	held := b.holdConnection(key, port.SMTP)
-
-	b.followSteps("frontend remove fe1", nil)
-
-	b.checkClosed(held)
-	b.checkLockedOut(map[string]tls.Certificate{"the stolen front end": key})
-	b.checkTokensRefused([]string{token})
-	b.checkMailArrives()
 }
 
 func TestThiefOfClientIsLockedOut(t *testing.T) {
@@ -183,12 +160,11 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 	between := b.enrollClient("between", invite(stolen, "client"))
 	root := b.enrollClient("root", invite(between, "client"))
 	runAs(stolen, "boundary", "client", "remove", "between")
-	tokens := []string{invite(stolen, "client"), invite(root, "client"), invite(root, "frontend")}
+	tokens := []string{invite(stolen, "client"), invite(root, "client"), invite(root, "monitor")}
 	keys := map[string]tls.Certificate{
-		"the stolen client":   b.loadKey(stolen),
-		"a planted client":    b.loadKey(root),
-		"a planted reader":    b.loadKey(b.enrollClient("planted-reader", invite(root, "reader"))),
-		"a planted front end": b.plantFrontEnd("planted-front", invite(root, "frontend")),
+		"the stolen client": b.loadKey(stolen),
+		"a planted client":  b.loadKey(root),
+		"a planted reader":  b.loadKey(b.enrollClient("planted-reader", invite(root, "reader"))),
 	}
 	runAs(root, "directory", "domain", "add", "planted.test", "--next-hop", "smtp://127.0.0.1:1")
 	if out := b.cli("boundary", "events", "--made-by", "client:root"); !strings.Contains(out, "planted.test") {
@@ -198,9 +174,8 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 	held := b.holdConnection(keys["a planted client"], port.API)
 
 	b.followSteps("client remove anna@laptop", map[string]func(string){
-		"boundary client list":   b.undoIfShown("client:root", "boundary", "client", "remove", "planted-reader"),
-		"boundary frontend list": b.undoIfShown("client:root", "boundary", "frontend", "remove", "planted-front"),
-		"boundary events":        b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
+		"boundary client list": b.undoIfShown("client:root", "boundary", "client", "remove", "planted-reader"),
+		"boundary events":      b.undoIfShown("planted.test", "directory", "domain", "remove", "planted.test"),
 	})
 
 	b.checkClosed(held)
@@ -214,7 +189,7 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 	b.checkTokensRefused([]string{token})
 }
 
-// The thief has open sessions at a member and at a front end, which have a file of users, and at a front end that asks Dovecot.
+// The thief has open sessions at a member that has a file of users, and at one that asks Dovecot.
 func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "theft-") // short, because it will contain Unix sockets
@@ -229,14 +204,12 @@ func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 		return fmt.Sprintf("\n[smtp.auth]\n%s = %q\n[[smtp.listener]]\nlisten = %q\nrole = \"submission\"\ntls-cert = %q\ntls-key = %q\n",
 			source, path, addr, filepath.Join(dir, "mx.pem"), filepath.Join(dir, "mx.key"))
 	}
-	member, frontEnd, withDovecot := freePort(t), freePort(t), freePort(t)
-	edit := func(_ int, text string) string { return text + configure("users", users, member) }
-	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover, Edit: edit})
-	startFrontEnd(t, "fe1", configure("users", users, frontEnd), b)
-	startFrontEnd(t, "fe2", configure("dovecot", dovecot.socket, withDovecot), b)
+	member, withDovecot := freePort(t), freePort(t)
+	configs := []string{configure("users", users, member), configure("dovecot", dovecot.socket, withDovecot)}
+	edit := func(i int, text string) string { return text + configs[i] }
+	b := startWithOptions(t, loopback.Options{Members: 2, Params: slowTakeover, Edit: edit})
 	logins := []login{
 		{addr: member, user: "anna@example.org", sender: "anna@example.org", password: "stolen"},
-		{addr: frontEnd, user: "anna@example.org", sender: "anna@example.org", password: "stolen"},
 		{addr: withDovecot, user: "bob", sender: "bob@example.test", password: "d0vecot"},
 	}
 	sessions := make([]*smtp.Client, len(logins))
@@ -321,7 +294,7 @@ func (b *boundary) checkTokensRefused(tokens []string) {
 	for _, token := range tokens {
 		member := enroll.Request{}
 		member.Member.ID, member.Member.Name, member.Member.Addr = 0x3333, "x3", "127.0.0.1:1"
-		for _, request := range []enroll.Request{member, {Frontend: "fe1"}, {Client: rand.Text()}} {
+		for _, request := range []enroll.Request{member, {Client: rand.Text()}} {
 			b.eventually("the boundary judges an old token", func() error {
 				err := b.joinAs(request, b.t.TempDir(), b.replacePin(token, pin))
 				if err == nil {

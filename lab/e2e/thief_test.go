@@ -75,13 +75,6 @@ func (b *boundary) enrollClient(name, token string) string {
 	return dir
 }
 
-func (b *boundary) plantFrontEnd(name, token string) tls.Certificate {
-	b.t.Helper()
-	dir := b.t.TempDir()
-	b.eventually(name+" joins", func() error { return b.joinAs(enroll.Request{Frontend: name}, dir, token) })
-	return b.loadKey(dir)
-}
-
 func (b *boundary) loadKey(dir string) tls.Certificate {
 	b.t.Helper()
 	creds, err := enroll.Read(dir)
@@ -223,7 +216,7 @@ func (b *boundary) findOpenDoors(m *loopback.Member, key tls.Certificate) (open 
 		defer c.Close()
 		return isAnswered(c, protocol, route)
 	}
-	for _, protocol := range []string{port.Raft, port.Link, port.Content, port.Front, port.SMTP} {
+	for _, protocol := range []string{port.Raft, port.Link, port.Content} {
 		if isOpen(protocol, "") {
 			open = append(open, protocol)
 		}

@@ -80,7 +80,7 @@ func TestPackage(t *testing.T) {
 		})
 	}
 	a.awaitHealthy()
-	if out := a.typeCommand("host1", "mailraft frontend status && ls -l /proc/$(systemctl show --property=MainPID --value mailraft-frontend)/exe"); strings.Contains(out, "deleted") {
+	if out := a.typeCommand("host1", "systemctl is-active mailraft-frontend && ls -l /proc/$(systemctl show --property=MainPID --value mailraft-frontend)/exe"); strings.Contains(out, "deleted") {
 		t.Errorf("the front end runs the old version:\n%s", out)
 	}
 	a.awaitConsole("host1")
@@ -105,16 +105,17 @@ func TestPackage(t *testing.T) {
 
 // startFrontend sets a front end up on the machine of a member, with docs/frontend.md.
 func (a *administrator) startFrontend(host string) {
-	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "\ntls-", "\n# tls-")
-	debianHosts(a.t, p.Block(`name     = "fe1"`), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
-	for _, block := range p.Section("Set up a front end") {
-		a.play(host, block)
-	}
+	p := page.Read(a.t, "frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465", "10.0.0.11", "127.0.0.1")
+	debianHosts(a.t, p.Block("[[listener]]"), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
+	a.play(host, p.Block("systemctl enable"))
 	retry(a.t, func() error {
-		_, err := tryDebianHosts("", "run", host, "--", "mailraft", "frontend", "status")
+		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", askFrontend)
 		return err
 	})
 }
+
+// askFrontend succeeds if the front end has found a member that accepts mail.
+const askFrontend = `exec 3<>/dev/tcp/127.0.0.1/8126 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3`
 
 var allHosts = []string{"host1", "host2", "host3"}
 

@@ -18,7 +18,7 @@ import (
 	"mailraft/member/datadir"
 )
 
-// A new member, front end or API client has no certificate yet. It proves its right to join with a token that an
+// A new member or API client has no certificate yet. It proves its right to join with a token that an
 // administrator has created, and sends a certificate request. This file creates the tokens and answers the requests.
 
 // ServeJoins answers requests to join until the listener is closed.
@@ -39,9 +39,8 @@ func (auth *Authority) ServeJoins(l net.Listener) {
 func (auth *Authority) answerJoin(from string, r enroll.Request) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
-	if r.Frontend != "" || r.Client != "" {
-		// At most one of the two names is set.
-		admit, name = auth.admitFrontend, r.Frontend+r.Client
+	if r.Client != "" {
+		admit, name = auth.admitClient, r.Client
 	}
 	a, err := admit(r)
 	if err != nil {
@@ -111,7 +110,7 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, e
 	return pki.SealSecret(secret, key)
 }
 
-// newJoinResponse returns what every new member, front end and client receives. b is the boundary at the log index at.
+// newJoinResponse returns what every new member and client receives. b is the boundary at the log index at.
 // While the certificate authority (CA) is being replaced, the host gets both the old and the new one.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
 	return enroll.Response{
@@ -123,52 +122,45 @@ func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response
 	}
 }
 
-// admitFrontend signs the certificate of a front end or of an API client. The certificate is sent only if the
+// admitClient signs the certificate of an API client. The certificate is sent only if the
 // state machine accepts the token.
-func (auth *Authority) admitFrontend(req enroll.Request) (enroll.Response, error) {
+func (auth *Authority) admitClient(req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
 	}
 	b, at := auth.boundaryAt()
-	name, role := req.Frontend, pki.RoleFrontend
-	if req.Client != "" {
-		name, role = req.Client, pki.RoleClient
-	}
-	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: role, Name: name}, auth.certTime())
+	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: pki.RoleClient, Name: req.Client}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
 	}
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
-	signer, newest := pinsOf(&b)
-	err = auth.changeFrontend(ctx, command.FrontendChange{
+	signer, _ := pinsOf(&b)
+	err = auth.changePeer(ctx, command.PeerChange{
 		Op:        ops.Join,
-		Name:      name,
-		Site:      req.Site,
+		Name:      req.Client,
 		Serial:    issued.Serial,
 		Key:       issued.Key,
 		Token:     token.Hash(),
-		Client:    req.Client != "",
 		SigningCA: signer,
-		TrustedCA: newest,
 	})
 	if err != nil {
 		return enroll.Response{}, err
 	}
-	auth.Logger.Info("front end or client joined", "role", role, "name", name, "site", req.Site)
+	auth.Logger.Info("client joined", "name", req.Client)
 	return newJoinResponse(&b, at, cert), nil
 }
 
-func (auth *Authority) changeFrontend(ctx context.Context, c command.FrontendChange) error {
-	a, err := auth.Proposer.Propose(ctx, command.KindFrontend, c)
+func (auth *Authority) changePeer(ctx context.Context, c command.PeerChange) error {
+	a, err := auth.Proposer.Propose(ctx, command.KindPeer, c)
 	if err != nil {
 		return err
 	}
 	if a.Refused != nil {
 		return errors.New(a.Refused.Text)
 	}
-	// The front end connects with the new certificate at once, perhaps to this member.
+	// The client connects with the new certificate at once, perhaps to this member.
 	return auth.Proposer.WaitApplied(ctx, a.Index)
 }
 

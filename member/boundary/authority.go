@@ -22,7 +22,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Authority signs certificates with the boundary's CA. It admits members, front ends and
+// Authority signs certificates with the boundary's CA. It admits members and
 // API clients that have a token, and renews their certificates. It also keeps the
 // certificate of this member valid while the CA is being replaced.
 //

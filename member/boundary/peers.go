@@ -17,7 +17,7 @@ import (
 // ErrFormer reports a member that was removed from the boundary or replaced.
 var ErrFormer = errors.New("is no longer a member of this boundary")
 
-// Peers decides which members, front ends and API clients may connect to this member. A valid certificate is not
+// Peers decides which members and API clients may connect to this member. A valid certificate is not
 // enough, because it stays valid after its owner was removed. And the thief of a member's disk can sign
 // certificates with any name. So the replicated state must list the owner, with the key of the certificate.
 type Peers struct {
@@ -37,10 +37,7 @@ func NewPeers(state *fsm.FSM, accept func(mail.MemberID) error) *Peers {
 // Members that the state does not list can still open Raft connections, where package peering decides. A removed
 // member learns there why it is refused. An unknown member may be a leader that has joined while this one was away.
 func (p *Peers) Allow(peer pki.Identity, protocol string) error {
-	switch {
-	case peer.Role == pki.RoleFrontend:
-		return p.allowFrontend(peer)
-	case peer.Role == pki.RoleClient:
+	if peer.Role == pki.RoleClient {
 		_, err := p.ClientRole(peer)
 		return err
 	}
@@ -94,7 +91,7 @@ func replaceFlag(f tables.FormerMember) string {
 	return mail.ShellCommand(" --replace", f.Name)
 }
 
-// DropRemoved closes the connections of members, front ends and clients that
+// DropRemoved closes the connections of members and clients that
 // were removed, as soon as this member has applied their removal. From then on
 // Allow refuses their handshakes.
 func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
@@ -116,33 +113,20 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	}
 }
 
-// allowFrontend returns an error if the state does not know a front end, or not its
-// certificate.
-func (p *Peers) allowFrontend(peer pki.Identity) error {
-	v := p.state.View()
-	defer v.Close()
-	f, ok := v.Peer(peer.Name)
-	if !ok || f.IsClient() || !isListed(f, peer) {
-		return fmt.Errorf("front end %s is not allowed, or not yet: the boundary does not know its certificate; "+
-			"join again with: mailraft boundary token --role frontend", peer.Name)
-	}
-	return nil
-}
-
 // ClientRole returns the role of an API client, one of tables.ClientRoles. It returns an error if
 // the boundary does not know the client's certificate, or has removed the client.
 func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.state.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	if !ok || !f.IsClient() || !isListed(f, peer) {
+	if !ok || !isListed(f, peer) {
 		return "", fmt.Errorf("client %s is not enrolled, or was removed; "+
 			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
 	return f.Role, nil
 }
 
-// isListed reports whether the row of a front end or API client names a certificate.
+// isListed reports whether the row of an API client names a certificate.
 func isListed(row tables.Peer, cert pki.Identity) bool {
 	return row.Key == cert.Key && row.HasSerial(cert.Serial)
 }

@@ -3,7 +3,6 @@ package boundary
 import (
 	"context"
 	"crypto/x509"
-	"slices"
 	"time"
 
 	"mailraft/cluster/enroll"
@@ -13,10 +12,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Renew renews the certificate of a front end or of an API client. These hosts lack the key of the CA, so they
+// renew renews the certificate of an API client. A client lacks the key of the CA, so it
 // must ask a member. Members accept only certificates whose serial numbers are in the replicated state, so the
 // new number is recorded before the certificate is sent.
-func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte) (r enroll.Renewal, err error) {
+func (auth *Authority) renew(ctx context.Context, peer pki.Identity, csr []byte) (r enroll.Renewal, err error) {
 	if auth.isStateOutdated() {
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another")
 	}
@@ -25,8 +24,8 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 	if err != nil {
 		return r, err
 	}
-	change := command.FrontendChange{Op: ops.Renew, Name: peer.Name, Serial: issued.Serial, PreviousSerial: peer.Serial}
-	if err := auth.changeFrontend(ctx, change); err != nil {
+	change := command.PeerChange{Op: ops.Renew, Name: peer.Name, Serial: issued.Serial, PreviousSerial: peer.Serial}
+	if err := auth.changePeer(ctx, change); err != nil {
 		return r, err
 	}
 	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}
@@ -34,28 +33,6 @@ func (auth *Authority) Renew(ctx context.Context, peer pki.Identity, csr []byte)
 		r.CAs = append(r.CAs, other)
 	}
 	return r, nil
-}
-
-// RecordTrust records which CAs a front end trusts, so that the boundary knows whether the front end has
-// followed a rotation of the CA.
-// A rotation replaces the certificate authority (CA), and a pin is the hash that identifies a CA. The state keeps
-// only one trusted pin: that of the newest CA if the front end has it, otherwise that of its signer.
-func (auth *Authority) RecordTrust(ctx context.Context, peer pki.Identity, t enroll.Trust) error {
-	b, _ := auth.boundaryAt()
-	if len(t.SigningCA) != len(pki.Pin(b.CA)) {
-		return mail.Replyf(501, "5.5.4", "malformed request")
-	}
-	c := command.FrontendChange{
-		Op:             ops.Trust,
-		Name:           peer.Name,
-		PreviousSerial: peer.Serial,
-		SigningCA:      t.SigningCA,
-		TrustedCA:      t.SigningCA,
-	}
-	if _, newest := pinsOf(&b); slices.Contains(t.TrustedCAs, newest) {
-		c.TrustedCA = newest
-	}
-	return auth.changeFrontend(ctx, c)
 }
 
 // RenewClient renews the certificate leaf of an API client, but only when this is due.
@@ -71,7 +48,7 @@ func (auth *Authority) RenewClient(
 	}
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime)
 	defer cancel() // a command that is applied later could undo a renewal by another member
-	return auth.Renew(ctx, peer, csr)
+	return auth.renew(ctx, peer, csr)
 }
 
 // renewedLately reports whether the client has renewed this certificate less than

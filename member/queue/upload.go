@@ -93,8 +93,8 @@ type upload struct {
 	size int64 // bytes written so far
 }
 
-// Submission returns the ID under which the state machine knows this submission. A
-// front end uses it to ask what became of the message.
+// Submission returns the ID under which the state machine knows this submission. The
+// simulation uses it to find out what became of the message.
 func (u *upload) Submission() mail.ContentID { return u.id }
 
 // Write implements smtpd.Upload.
@@ -172,17 +172,6 @@ func (q *Queue) uploadError(err error) error {
 		return reply.NoMajority.Reply()
 	}
 	return fmt.Errorf("store content: %w", err)
-}
-
-// Withdraw returns whether a submission was accepted. If it was not, it is withdrawn,
-// so that it cannot be accepted later. If the result is not known in time, the
-// submission is withdrawn in the background.
-func (q *Queue) Withdraw(ctx context.Context, id mail.ContentID) (command.Answer, error) {
-	a, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
-	if err != nil {
-		q.withdrawLater(id)
-	}
-	return a, err
 }
 
 // withdrawLater withdraws a submission in the background. Its client was answered 4xx

@@ -29,7 +29,7 @@ const (
 
 // If there are too many clients or senders, the further ones share a record with these addresses.
 const (
-	OtherClients = "other clients"
+	otherClients = "other clients"
 	otherSenders = "other senders"
 )
 
@@ -94,14 +94,14 @@ func (r *rejections) beginHour(hour mail.Time) {
 }
 
 // recordOf returns the record in which attempts are counted. If there are too many clients or senders, it replaces
-// those of x by OtherClients and otherSenders. The caller must hold mu.
+// those of x by otherClients and otherSenders. The caller must hold mu.
 func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
 	if c := r.find(x); c != nil {
 		return c
 	}
 	switch senders := r.senders[x.Client.Address]; {
 	case senders == 0 && len(r.senders) >= rejectedClientsMax:
-		x.Client, x.Envelope.ReversePath = mail.Trace{Address: OtherClients}, otherSenders
+		x.Client, x.Envelope.ReversePath = mail.Trace{Address: otherClients}, otherSenders
 	case senders >= rejectedSendersMax, senders > 0 && r.further >= rejectedFurtherMax:
 		x.Envelope.ReversePath = otherSenders
 	}

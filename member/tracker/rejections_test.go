@@ -89,7 +89,7 @@ func TestACleanStopLosesNoRejection(t *testing.T) {
 	stop := runTracker(t, tr)
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "anna@example.org"))
 	stop()
-	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "bob@example.org")) // a front end can still report one
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "bob@example.org")) // a session can still end with one
 	if err := tr.Close(); err != nil {
 		t.Fatal(err)
 	}

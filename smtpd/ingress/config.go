@@ -1,8 +1,6 @@
-// Package ingress configures and opens the SMTP ports. Two kinds of process accept SMTP:
-// members, which are the servers of the cluster, and front ends, which are proxies before
-// them. Both use this package, so that the same settings have the same meaning. It reads the
-// table "smtp" of a configuration file, the certificates of the listeners, and the users
-// that can authenticate. It also exports the metrics of the SMTP server.
+// Package ingress configures and opens the SMTP ports. It reads the table "smtp" of a configuration file,
+// the certificates of the listeners, and the users that can authenticate. It also exports the metrics
+// of the SMTP server.
 //
 // Package smtpd serves the connections.
 package ingress

@@ -35,8 +35,8 @@ type Listener struct {
 	// certificate (sha256: and 64 hexadecimal digits), which needs no CA.
 	ClientCA     string   `toml:"client-ca"`
 	RelayClients []string `toml:"relay-clients"`
-	// ProxyFrom are addresses or networks of load balancers. Their connections must begin
-	// with a PROXY header. Other connections must not have one.
+	// ProxyFrom are addresses or networks of front ends and load balancers. Their connections
+	// must begin with a PROXY header. Other connections must not have one.
 	ProxyFrom []string `toml:"proxy-from"`
 
 	// Milters are the names of the mail filters for this listener, in their order. By

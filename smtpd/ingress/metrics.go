@@ -9,8 +9,7 @@ import (
 )
 
 // WriteMetrics exports the counters of an SMTP server to Prometheus, and the time until the
-// certificates of its listeners expire. Members (the servers of the cluster) and front ends
-// (the proxies before them) both call it, so that the same dashboards and alerts fit both.
+// certificates of its listeners expire.
 func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certificates) {
 	s := server.Counts()
 	w.Gauge("smtp_connections", "SMTP connections open now.", float64(s.Open))

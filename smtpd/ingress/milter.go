@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/smtpd"
 	"mailraft/smtpd/milter"
 
 	"github.com/hashicorp/go-hclog"
@@ -127,16 +126,4 @@ func (l *Listener) selectFilters(all []*milter.Filter) (list []*milter.Filter) {
 		}
 	}
 	return list
-}
-
-// FiltersFor returns the filters for mail that a front end (a proxy) has received on a listener
-// of the given role. A front end runs no filters itself. The mail gets the filters of our first
-// listener with this role, or all filters if there is no such listener.
-func (c *Config) FiltersFor(r smtpd.Role, all []*milter.Filter) []*milter.Filter {
-	for _, l := range c.listeners {
-		if l.role == r {
-			return l.selectFilters(all)
-		}
-	}
-	return all
 }

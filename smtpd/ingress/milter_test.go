@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/smtpd"
-
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -52,7 +50,7 @@ func filterNames(t *testing.T, cfg Config) string {
 		t.Fatal(err)
 	}
 	var list []string
-	for _, f := range cfg.FiltersFor(smtpd.MX, all) {
+	for _, f := range cfg.listeners[0].selectFilters(all) {
 		list = append(list, f.Name()+" "+f.State().WhenAway.String())
 	}
 	return strings.Join(list, ", ")

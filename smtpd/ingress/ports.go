@@ -1,7 +1,6 @@
 package ingress
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -20,7 +19,6 @@ type Ports struct {
 	Users        smtpd.Users
 	Filters      []*milter.Filter
 	Serve        func(net.Listener, smtpd.Listener) // serves an open port in the background
-	Sockets      *Sockets                           // nil: all ports are opened anew
 
 	mu   sync.Mutex
 	list []*port
@@ -36,7 +34,6 @@ type port struct {
 
 // Use adds the listeners of a configuration. Check opens them.
 func (p *Ports) Use(c *Config) {
-	p.Sockets.closeRemoved(c.listeners)
 	for i := range c.listeners {
 		l := &port{Listener: &c.listeners[i]}
 		if len(l.RelayClients) > 0 {
@@ -60,27 +57,13 @@ func (p *Ports) Check() (faults []string) {
 	return faults
 }
 
-// Leave stops accepting connections, but keeps the sockets open for the next server, so that
-// clients are not refused during a restart. It does nothing if Sockets is nil.
-func (p *Ports) Leave() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	var errs []error
-	for _, l := range p.list {
-		if l.open != nil && p.Sockets != nil {
-			errs = append(errs, p.Sockets.leave(l.Listen, l.open))
-		}
-	}
-	return errors.Join(errs...)
-}
-
 // checkPort opens a port if it is closed. It returns the port's fault, or "" if there is none.
 // A port that is already open continues to use the files that it has read before.
 func (p *Ports) checkPort(l *port) string {
 	rules, err := p.prepare(l)
 	mayOpen := err == nil || l.worksWithoutTLS()
 	if l.open == nil && mayOpen {
-		open, listenErr := p.Sockets.listen(l.Listen)
+		open, listenErr := net.Listen("tcp", l.Listen)
 		if listenErr != nil {
 			return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, listenErr)
 		}

@@ -10,7 +10,6 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
-	"mailraft/smtpd/handover"
 )
 
 // This file reads the client's commands, and decides for each one whether this package
@@ -131,11 +130,6 @@ func trimCRLF(line []byte) (string, bool) {
 func (c *Conn) dispatch(text string) (passed bool, err error) {
 	verb, arg := splitVerb(text)
 	rules, known := verbs[verb]
-	if verb == handover.Verb && c.cfg.Handover != nil {
-		c.setCommand(verb, text)
-		c.changeClient(arg)
-		return false, nil
-	}
 	// A client that has sent AUTH may send its password next, even if AUTH was rejected or mistyped.
 	// The password would look like an unknown command. So maybeSecret stays set from here on.
 	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
@@ -144,7 +138,11 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	}
 	if !known {
 		c.setCommand(verbOther, text)
-		c.sendReply(reply.CommandUnknown.Reply())
+		if verb == proxyVerb { // the session would give a stranger the rights of the proxy's address
+			c.hangUp(reply.ProxyUnlisted.Reply())
+		} else {
+			c.sendReply(reply.CommandUnknown.Reply())
+		}
 		return false, nil
 	}
 	c.setCommand(verb, text)
@@ -178,40 +176,9 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	return true, nil
 }
 
-// changeClient handles XCLIENT, with which a trusted proxy says for which of its clients the
-// next transactions are. The errors of the previous client do not count for the next one.
-func (c *Conn) changeClient(attributes string) {
-	if c.inTransaction {
-		c.sendReply(reply.ClientOrder.Reply())
-		return
-	}
-	c.errors, c.commands = 0, 0
-	c.sendReply(c.cfg.Handover(c, attributes))
-}
-
 func splitVerb(text string) (verb, arg string) {
 	verb, arg, _ = strings.Cut(text, " ")
 	return strings.ToUpper(verb), arg
-}
-
-// Behind returns the RCPT commands that the client has already sent after the present
-// one, without waiting for the replies (RFC 2920). message reports whether DATA or BDAT
-// follows them.
-func (c *Conn) Behind() (rcpts []string, message bool) {
-	rest := c.unread()
-	for {
-		i := bytes.IndexByte(rest, '\n')
-		if i < 0 {
-			return rcpts, false
-		}
-		text, ok := trimCRLF(rest[:i+1])
-		rest = rest[i+1:]
-		verb, _ := splitVerb(text)
-		if !ok || verb != "RCPT" {
-			return rcpts, ok && (strings.EqualFold(text, "DATA") || verb == "BDAT")
-		}
-		rcpts = append(rcpts, c.standardize(text))
-	}
 }
 
 // countCommand counts a command that does not advance a message. It returns true if there

@@ -82,11 +82,6 @@ type Config struct {
 	// checks, which connect to a port with implicit TLS and send nothing.
 	HandshakeFailed func(c *Conn, reason error)
 
-	// Handover is called with the attributes of an XCLIENT command, with which a trusted
-	// proxy describes its client. It returns the reply. If Handover is nil, XCLIENT is an
-	// unknown command.
-	Handover func(c *Conn, attributes string) *mail.Reply
-
 	// Admit is called before anything else is done for a connection. If it returns a
 	// reply, the connection is rejected with it. It must not block. RemoteAddr may be the
 	// address of a load balancer.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"errors"
 	"net"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
 
@@ -66,22 +68,40 @@ type unknownAddr struct{}
 func (unknownAddr) Network() string { return "unknown" }
 func (unknownAddr) String() string  { return "unknown" }
 
-// talksEarly reports whether the client has sent something before the greeting. With
+// proxyVerb begins a PROXY header of version 1.
+const proxyVerb = "PROXY"
+
+// refuseEarlyTalker returns the reply for a client that has sent something before the greeting, or nil. A proxy that
+// is missing in the configuration gets a temporary reply, so that its clients keep their mail.
+func (c *Conn) refuseEarlyTalker() *mail.Reply {
+	switch input := c.findEarlyInput(); {
+	case len(input) == 0:
+		return nil
+	case bytes.HasPrefix(input, []byte(proxyVerb)):
+		return reply.ProxyUnlisted.Reply()
+	}
+	return reply.EarlyTalker.Reply()
+}
+
+// findEarlyInput returns the beginning of what the client has sent before the greeting. With
 // GreetDelay, it waits for that time. Otherwise it only checks whether the kernel has unread
 // input, and only on a connection without TLS. The input is not lost: it is read as commands.
-func (c *Conn) talksEarly() bool {
+func (c *Conn) findEarlyInput() []byte {
 	if c.cfg.EarlyTalkers {
-		return false
+		return nil
 	}
 	var delay time.Duration
 	if c.cfg.GreetDelay != nil {
 		delay = c.cfg.GreetDelay(c)
 	}
-	if delay <= 0 {
-		return c.tls == nil && hasUnreadInput(c.raw)
+	switch {
+	case delay <= 0 && c.tls == nil:
+		return peekInput(c.raw)
+	case delay <= 0:
+		return nil
 	}
 	if c.startWaiting(time.Now().Add(delay), idle) != nil {
-		return false // the client gets another negative reply instead
+		return nil // the client gets another negative reply instead
 	}
 	n, err := c.nc.Read(c.buf[c.w:])
 	c.stopWaiting()
@@ -89,27 +109,26 @@ func (c *Conn) talksEarly() bool {
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.readErr = err // the client has disconnected
 	}
-	return n > 0
+	return c.buf[c.w-n : c.w]
 }
 
-// hasUnreadInput reports whether the kernel has input of the connection. It does not read
-// the input.
-func hasUnreadInput(nc net.Conn) bool {
+// peekInput returns the first bytes that the kernel has of the connection. They stay unread.
+func peekInput(nc net.Conn) []byte {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
-		return false
+		return nil
 	}
 	rc, err := sc.SyscallConn()
 	if err != nil {
-		return false
+		return nil
 	}
+	var b [len(proxyVerb)]byte
 	var n int
 	_ = rc.Read(func(fd uintptr) bool { // if it fails, the next read fails, too
-		var b [1]byte
 		n, _, _ = unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
 		return true
 	})
-	return n > 0
+	return b[:max(n, 0)]
 }
 
 // checkSynchronized returns false, and closes the connection, if the client has sent

@@ -26,12 +26,11 @@ type Message struct {
 
 	dots dots // for DATA
 
-	chunked    bool        // by BDAT; the following fields are for BDAT only
-	chunkReply *mail.Reply // see SetChunkReply
-	chunkSize  int64       // size of the present chunk
-	chunkLeft  int64       // bytes of it that were not read yet
-	received   int64       // bytes of all chunks
-	last       bool        // the present chunk is the last one
+	chunked   bool  // by BDAT; the following fields are for BDAT only
+	chunkSize int64 // size of the present chunk
+	chunkLeft int64 // bytes of it that were not read yet
+	received  int64 // bytes of all chunks
+	last      bool  // the present chunk is the last one
 }
 
 // Begin returns the message of the present command. The owner calls it when go-smtp calls
@@ -50,9 +49,6 @@ func (c *Conn) Begin() *Message {
 
 // Size returns the number of bytes that Next has returned.
 func (m *Message) Size() int64 { return m.size }
-
-// SetChunkReply replaces the reply to the next BDAT command that is not the last one.
-func (m *Message) SetChunkReply(r *mail.Reply) { m.chunkReply = r }
 
 // Next returns the next part of the content, without the escaping of dots. It is valid
 // until the next call. The error is io.EOF only if the client has sent the complete
@@ -142,12 +138,7 @@ func (m *Message) readChunk() ([]byte, error) {
 		case m.last:
 			return nil, io.EOF
 		}
-		if m.chunkReply != nil {
-			m.c.sendReply(m.chunkReply)
-			m.chunkReply = nil
-		} else {
-			m.c.sendReply(reply.ChunkOk.Reply(m.chunkSize))
-		}
+		m.c.sendReply(reply.ChunkOk.Reply(m.chunkSize))
 		if err := m.awaitChunk(); err != nil {
 			return nil, err
 		}

@@ -126,8 +126,8 @@ func (c *Conn) sendGreeting(line []byte) {
 			return
 		}
 	}
-	if c.talksEarly() {
-		c.hangUp(reply.EarlyTalker.Reply())
+	if r := c.refuseEarlyTalker(); r != nil {
+		c.hangUp(r)
 		return
 	}
 	c.out = append(c.out, line...)

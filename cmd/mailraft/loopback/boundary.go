@@ -63,6 +63,7 @@ type Boundary struct {
 type Member struct {
 	Place
 	Locations
+	Proxied string // SMTP address for the front end; empty if there is none
 
 	exe     string   // path of the binary
 	wrap    []string // see Options.Wrap
@@ -277,17 +278,13 @@ func (b *Boundary) run(ctx context.Context, input string, args ...string) (strin
 }
 
 // Status returns the status of a member and of the boundary as this member sees it.
-func (b *Boundary) Status(ctx context.Context, m *Member) (api.Status, error) {
-	return getStatus[api.Status](ctx, m.Socket, "/v1/status")
-}
-
-// getStatus asks a member or a front end for its status. It gives up soon, because a test may have frozen the process.
-func getStatus[T any](ctx context.Context, socket, route string) (status T, err error) {
-	client := api.NewClient(socket)
+// It gives up soon, because a test may have frozen the process.
+func (b *Boundary) Status(ctx context.Context, m *Member) (status api.Status, err error) {
+	client := api.NewClient(m.Socket)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	err = client.Get(ctx, route, nil, &status)
+	err = client.Get(ctx, "/v1/status", nil, &status)
 	return status, err
 }
 
@@ -355,11 +352,11 @@ func (m *Member) Start() error {
 // Upgrade sets the binary for the next Start.
 func (m *Member) Upgrade(exe string) { m.exe = exe }
 
-// Ready returns nil if the member accepts mail, and otherwise the reason.
-func (m *Member) Ready(ctx context.Context) error {
+// Ready returns nil if the server accepts mail, and otherwise the reason.
+func (l Locations) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.HTTP+"/readyz?verbose", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+l.HTTP+"/readyz?verbose", nil)
 	if err != nil {
 		return err
 	}

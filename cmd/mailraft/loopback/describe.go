@@ -27,7 +27,7 @@ type ServerDescription struct {
 type Locations struct {
 	SMTP   string `json:"smtp"`
 	HTTP   string `json:"http"`
-	Socket string `json:"socket"` // for the commands of administrators
+	Socket string `json:"socket"` // for the commands of administrators; a front end has none
 	Config string `json:"config"` // path of the configuration file
 	Dir    string `json:"dir"`    // has the data and the log
 }

@@ -45,6 +45,12 @@ func (b *Boundary) createMember(i int, place Place) (*Member, error) {
 		return nil, err
 	}
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.cluster, m.HTTP, b.Pprof)
+	if b.Options.FrontEnd && !place.Witness {
+		if err := fillAddresses("", &m.Proxied); err != nil {
+			return nil, err
+		}
+		text += fmt.Sprintf(proxiedListener, m.Proxied)
+	}
 	if b.Edit != nil {
 		text = b.Edit(i, text)
 	}

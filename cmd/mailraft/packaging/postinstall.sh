@@ -13,14 +13,13 @@ data=/var/lib/mailraft
 
 getent passwd mailraft >/dev/null || useradd --system --user-group --home-dir $data --shell /usr/sbin/nologin mailraft
 getent passwd mailraft-frontend >/dev/null ||
-	useradd --system --user-group --home-dir $data-frontend --shell /usr/sbin/nologin mailraft-frontend
+	useradd --system --user-group --home-dir /nonexistent --shell /usr/sbin/nologin mailraft-frontend
 getent passwd mailraft-console >/dev/null ||
 	useradd --system --user-group --home-dir $data-console --shell /usr/sbin/nologin mailraft-console
 getent group mailraft-status >/dev/null || groupadd --system mailraft-status
 [ -d /etc/mailraft-frontend ] || install -d -m 750 -g mailraft-frontend /etc/mailraft-frontend
 [ -d /etc/mailraft ] || install -d -m 750 -g mailraft /etc/mailraft
 [ -d $data ] || install -d -m 700 -o mailraft -g mailraft $data # the service may run as another user
-[ -d $data-frontend ] || install -d -m 700 -o mailraft-frontend -g mailraft-frontend $data-frontend
 [ -d $data-console ] || install -d -m 700 -o mailraft-console -g mailraft-console $data-console
 [ -e $config ] || install -m 640 -g mailraft /usr/share/mailraft/mailraft.toml $config
 [ ! -d /run/systemd/system ] || systemctl daemon-reload

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Keeps the data directories, because they may hold accepted mail, or the key of a front end.
+# Keeps the data directories, because they may hold accepted mail.
 set -eu
 
 data=/var/lib/mailraft
@@ -8,7 +8,7 @@ case "$1" in
 purge)
 	[ -x /usr/local/bin/mailraft ] || rm -f /etc/mailraft/mailraft.toml
 	[ -x /usr/local/bin/mailraft ] || rm -rf /etc/mailraft/dovecot-sync.env $data-dovecot /etc/mailraft/console.env $data-console
-	rmdir --ignore-fail-on-non-empty /etc/mailraft /etc/mailraft-frontend /var/lib/mailraft-frontend 2>/dev/null || true
+	rmdir --ignore-fail-on-non-empty /etc/mailraft /etc/mailraft-frontend 2>/dev/null || true
 	;;
 remove | 0) [ ! -d /run/systemd/system ] || systemctl daemon-reload ;;
 *) exit 0 ;;
@@ -22,8 +22,4 @@ fi
 if [ -n "$(ls -A $data 2>/dev/null)" ]; then
 	echo "mailraft: $data was kept, because it may hold accepted mail. To delete it permanently:"
 	echo "  rm -r $data"
-fi
-if [ -n "$(ls -A $data-frontend 2>/dev/null)" ]; then
-	echo "mailraft: $data-frontend was kept, because it has the key of a front end. To delete it permanently:"
-	echo "  rm -r $data-frontend"
 fi

@@ -47,7 +47,7 @@ const (
 	Return            Op = "return" // undo Vacate: activate the copies on this server again
 )
 
-// Operations on members, front ends and the boundary.
+// Operations on members, clients and the boundary.
 const (
 	Drain         Op = "drain"
 	Undrain       Op = "undrain"
@@ -58,7 +58,6 @@ const (
 	FinishUpgrade Op = "finish-upgrade"
 	Join          Op = "join"
 	Renew         Op = "renew"
-	Trust         Op = "trust" // record which CAs a front end trusts
 )
 
 // The steps that replace the CA of the boundary.
@@ -93,7 +92,7 @@ const (
 	Boundary  Object = "boundary"
 	Parameter Object = "parameter"
 	Member    Object = "member"
-	Frontend  Object = "front end"
+	Client    Object = "client"
 	Token     Object = "token"
 	CA        Object = "ca"
 )

@@ -26,6 +26,16 @@ var (
 		Text: "Too many new connections from your address, try again later",
 		When: "this IPv4 address or IPv6 /64 connects more often than `connection-rate`",
 	})
+	NoMember = define(Entry{
+		Code: 421, Enhanced: "4.3.2", At: Connect,
+		Text: "no server accepts mail now; try again later",
+		When: "no member behind this front end accepts mail",
+	})
+	ProxyUnlisted = define(Entry{
+		Code: 421, Enhanced: "4.3.5", At: Connect,
+		Text: "PROXY header from an address that is not in proxy-from, closing connection",
+		When: "a front end or load balancer is missing in `proxy-from` of this listener",
+	})
 	EarlyTalker = define(Entry{
 		Code: 554, Enhanced: "5.5.0", At: Connect, Limit: "early-talkers",
 		Text: "Data received before the greeting, closing connection",

@@ -12,11 +12,10 @@ import (
 // This file stores who may connect to the cluster: the peers that have joined, and the tokens with which
 // hosts may join. Both are replicated, so that every member admits and refuses the same hosts.
 
-// Peer is a front end (an SMTP proxy), or a client of the admin API, that may connect. Its certificate
+// Peer is a client of the admin API that may connect. Its certificate
 // must have the key and one of the serial numbers in this row, so removing the row shuts it out at once.
 type Peer struct {
 	Name   string `cbor:"1,keyasint" json:"name"`
-	Site   string `cbor:"2,keyasint,omitempty" json:"site,omitempty"`
 	Serial string `cbor:"3,keyasint" json:"serial"` // serial number of its newest certificate
 	// Serial number of the certificate before. It is still valid, because the answer with the new one may have
 	// been lost.
@@ -24,12 +23,10 @@ type Peer struct {
 	Joined         mail.Time `cbor:"5,keyasint" json:"joined"`
 	Renewed        mail.Time `cbor:"6,keyasint,omitempty" json:"renewed,omitzero"`
 	Token          [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token that it joined with
-	// Role is one of ClientRoles for an API client, and empty for a front end.
+	// Role is one of ClientRoles.
 	Role Role `cbor:"8,keyasint,omitempty" json:"role,omitempty"`
-	// SigningCA is the pin of the CA that signed its certificate, and TrustedCA that of the
-	// newest CA that it trusts. For an API client both are from when it joined.
+	// SigningCA is the pin of the CA that signed the certificate with which it joined.
 	SigningCA string `cbor:"9,keyasint,omitempty" json:"signing_ca,omitempty"`
-	TrustedCA string `cbor:"10,keyasint,omitempty" json:"trusted_ca,omitempty"`
 	Key       string `cbor:"11,keyasint,omitempty" json:"-"`                    // public key in all its certificates
 	InvitedBy string `cbor:"12,keyasint,omitempty" json:"invited_by,omitempty"` // operator who created its token
 }
@@ -45,10 +42,9 @@ const ForUser = " for "
 // Role is what a host may do after it has joined with a token.
 type Role string
 
-// The roles of tokens. All except the first two are for API clients.
+// The roles of tokens. All except the first are for API clients.
 const (
 	RoleMember   Role = "member"
-	RoleFrontend Role = "frontend"
 	RoleClient   Role = "client"   // has the same rights as users of a member's local socket
 	RoleReader   Role = "reader"   // cannot change anything or see message content
 	RoleHelpdesk Role = "helpdesk" // searches, retries, and sends the mail of a mailbox to it again; cannot see content
@@ -62,34 +58,31 @@ var ClientRoles = []Role{RoleClient, RoleReader, RoleHelpdesk, RoleMonitor, Role
 // IsClient reports whether the role is for an API client.
 func (r Role) IsClient() bool { return slices.Contains(ClientRoles, r) }
 
-// IsClient reports whether the peer is an API client, and not a front end.
-func (p *Peer) IsClient() bool { return p.Role != "" }
-
 // HasSerial reports whether a certificate with this serial number is valid for the peer.
 func (p *Peer) HasSerial(serial string) bool {
 	return serial != "" && (serial == p.Serial || serial == p.PreviousSerial)
 }
 
-// Peer returns a front end or an API client. The case of the name does not
+// Peer returns an API client. The case of the name does not
 // matter.
 func (t Tables) Peer(name string) (f Peer, ok bool) {
 	ok = t.Load(Tab(tabPeer).Text(strings.ToLower(name)), &f)
 	return f, ok
 }
 
-// Peers iterates over the front ends and API clients by name.
+// Peers iterates over the API clients by name.
 func (t Tables) Peers() iter.Seq[Peer] { return Rows[Peer](t, Tab(tabPeer)) }
 
-// PutPeer writes a front end or an API client.
+// PutPeer writes an API client.
 func (t *Tx) PutPeer(f Peer) { t.Put(Tab(tabPeer).Text(strings.ToLower(f.Name)), f) }
 
-// DeletePeer deletes a front end or an API client.
+// DeletePeer deletes an API client.
 func (t *Tx) DeletePeer(f Peer) { t.Delete(Tab(tabPeer).Text(strings.ToLower(f.Name))) }
 
-// DeletePeers deletes all front ends and API clients.
+// DeletePeers deletes all API clients.
 func (t *Tx) DeletePeers() { t.DeleteRange(Tab(tabPeer), Tab(tabPeer).End()) }
 
-// CountPeers returns the number of front ends and API clients.
+// CountPeers returns the number of API clients.
 func (t Tables) CountPeers() (n int) {
 	for range t.Scan(Tab(tabPeer), Tab(tabPeer).End()) {
 		n++
@@ -97,7 +90,7 @@ func (t Tables) CountPeers() (n int) {
 	return n
 }
 
-// Token is an invitation for members, front ends or clients to join. Only the hash
+// Token is an invitation for members or clients to join. Only the hash
 // of its secret is stored.
 type Token struct {
 	Hash    [32]byte      `cbor:"1,keyasint"`
