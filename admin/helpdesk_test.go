@@ -31,7 +31,7 @@ func askAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.Respon
 	r.Header.Set(api.HeaderUser, "anna")
 	w := httptest.NewRecorder()
 	s := newServer(b)
-	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) { return api.Tracked{}, nil }
+	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
 	s.Remote(clients(tables.RoleHelpdesk)).ServeHTTP(w, r)
 	return w
 }

@@ -128,6 +128,9 @@ func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*
 	if err != nil {
 		return nil, err
 	}
+	if filter.Address != "" || filter.Words != "" { // a change for one recipient must not affect the others unnoticed
+		return nil, api.BadRequestf("a change must know whether it is for a sender or a recipient; use --sender, --recipient or --subject")
+	}
 	filter.IDs = append(filter.IDs, order.IDs...)
 	selected := filter.Given || len(filter.IDs) > 0
 	if order.To != "" && !selected {
@@ -205,7 +208,7 @@ func explainRefusal(s *view.Selection, m *tables.Message, c *command.MessageChan
 	switch {
 	case len(s.IDs) == 0 && slices.Contains(wholeMessageVerbs, c.Op) && s.HasOtherRecipients(m):
 		return "the filter does not select all pending recipients; to change it anyway, give its ID"
-	case mergesRecipients && s.Recipient == nil && !all:
+	case mergesRecipients && s.Recipient == "" && !all:
 		return fmt.Sprintf(
 			"%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s",
 			len(redirected), joinSome(redirected))

@@ -47,7 +47,8 @@ func (s *Server) checkLosses(ctx context.Context, v *tables.View, next params.Pa
 		add("returns %s from the queue after one more attempt", n, n == lossCountMax)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime && s.Tracking != nil {
-		found, err := s.Tracking(ctx, api.TrackingQuery{End: soon.Add(-next.TrackingHoldTime), Records: true, Limit: lossRecordsMax})
+		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: lossRecordsMax}
+		found, err := s.Tracking(ctx, expiring)
 		if err != nil {
 			return nil, err
 		}

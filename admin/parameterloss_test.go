@@ -20,8 +20,8 @@ func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
 		b.AcceptSamples()
 		accepted := b.Now
 		s := newServer(b)
-		s.Tracking = func(_ context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
-			if q.End > accepted {
+		s.Tracking = func(_ context.Context, q api.Filter) (found api.Tracked, err error) {
+			if q.Older.Of(0) > accepted {
 				found.Items = make([]api.Message, 2)
 			}
 			return found, nil

@@ -26,7 +26,7 @@ func planRelease(r *http.Request, v *tables.View, order api.ReleaseOrder) (p pla
 	if err != nil {
 		return p, err
 	}
-	if filter.Client == "" && filter.Sender == nil {
+	if filter.Client == "" && filter.Sender == "" {
 		return p, api.BadRequestf("nothing is selected; use --client or --sender")
 	}
 	filter.States = []api.State{api.StateAll} // so that the preview also lists the messages that stay in the queue

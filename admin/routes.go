@@ -33,7 +33,7 @@ func (s *Server) mailRoutes() []route {
 		searchRoute(s, "GET /v1/track", "List the history of a message, its resubmissions, or all messages with a Message-ID",
 			s.listEvents).withQuery("id", "message_id"),
 		showRoute(s, "GET /v1/tracking", "Find out what became of messages, also after their hold time, and of rejected mail",
-			s.searchTracking).withQuery(api.TrackingNames...).withQuery("words", "before"),
+			s.searchTracking).withQuery(api.FilterNames...).withQuery("before"),
 		listRoute(s, "GET /v1/queues", "List queues", s.listQueues).withQuery(api.FilterNames...),
 		listRoute(s, "GET /v1/queues/summary", "Sum up active messages by a property",
 			s.summarizeQueues).withQuery(api.FilterNames...).withQuery("by"),

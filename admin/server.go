@@ -43,7 +43,7 @@ type Config struct {
 	// TestAlert sends a test alert from this member. For a dry run, it only returns the text.
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
 	// Tracking searches the tracking records of all members. If it is nil, there are none.
-	Tracking func(ctx context.Context, q api.TrackingQuery) (api.Tracked, error)
+	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
 	// Rates returns the mail of the boundary in the last minutes.
 	Rates   func(minutes int) api.Rates
 	Metrics []prometheus.Collector // metrics of other packages, for /metrics

@@ -1,11 +1,14 @@
 package admin
 
 import (
+	"cmp"
 	"math"
 	"net/http"
+	"net/netip"
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/view"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -17,12 +20,9 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 		return found, api.BadRequestf(
 			`nothing is recorded, because tracking-hold-time is 0; for messages in the queue or the Safety Net, see "mailraft message list"`)
 	}
-	q, err := api.ParseTrackingQuery(r.URL.Query(), as.Time)
+	q, err := parseTracking(r, v, as.Time)
 	if err != nil {
 		return found, err
-	}
-	if q.Subject != "" && !v.Params().TrackingSubjects {
-		return found, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
 	}
 	found, err = s.Tracking(r.Context(), q)
 	found.NoSubjects = q.Words != "" && !v.Params().TrackingSubjects
@@ -32,12 +32,41 @@ func (s *Server) searchTracking(r *http.Request, v *tables.View, as api.AsOf) (f
 	return found, err
 }
 
+// trackingLimit is how many messages a search returns by default.
+const trackingLimit = 50
+
+// parseTracking returns the filter of a search. It returns an error if the records cannot answer it.
+func parseTracking(r *http.Request, v *tables.View, now mail.Time) (f api.Filter, err error) {
+	if f, err = api.ParseFilter(r.URL.Query()); err != nil {
+		return f, err
+	}
+	if text := r.URL.Query().Get("before"); text != "" {
+		if f.Before, err = mail.ParseID(text); err != nil {
+			return f, api.BadRequestf("before: %v", err)
+		}
+	}
+	_, notIP := netip.ParseAddr(f.Client)
+	switch {
+	case f.Client != "" && notIP != nil:
+		return f, api.BadRequestf("client: %q is not an IP address", f.Client)
+	case f.Subject != "" && !v.Params().TrackingSubjects:
+		return f, api.BadRequestf("messages cannot be found by subject, because tracking-subjects is false")
+	case len(f.IDs) > 1:
+		return f, api.BadRequestf("a search can have only one ID")
+	}
+	f.Limit = cmp.Or(f.Limit, trackingLimit)
+	// All members and all pages of the search must use the same period.
+	f.Newer, f.Older = api.MomentAt(f.Newer.Of(now)), api.MomentAt(f.Older.Of(now))
+	_, err = view.SelectRecords(v, f)
+	return f, err
+}
+
 // findTrackedEvents returns the events in the tracking records, and the members that did not reply. ids may
 // be empty, and only its first ID counts.
 func (s *Server) findTrackedEvents(r *http.Request, ids []mail.ID) (events []api.Event, silent []string, err error) {
-	q := api.TrackingQuery{MessageID: r.URL.Query().Get("message_id"), Records: true, Limit: math.MaxInt}
+	q := api.Filter{MessageID: r.URL.Query().Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
-		q.ID = ids[0]
+		q.IDs = ids[:1]
 	}
 	if s.Tracking == nil {
 		return nil, nil, nil

@@ -17,7 +17,7 @@ import (
 func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
-	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) {
+	s.Tracking = func(context.Context, api.Filter) (found api.Tracked, err error) {
 		found.Items = []api.Message{{Detail: &api.MessageDetail{Events: []api.Event{{Event: "accepted"}}}}}
 		return found, nil
 	}
@@ -28,11 +28,27 @@ func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	}
 }
 
+// Without an error, a typing mistake looks as if there was no mail.
+func TestASearchThatFindsNothingIsRefused(t *testing.T) {
+	s := newServer(admintest.New(t))
+	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
+	c := clientOf(t, s)
+	for query, isValid := range map[string]bool{
+		"client=192.0.2.300": false, "client=2001:db8::1": true, "newer=1d&older=3d": false, "newer=3d&older=1d": true,
+		"database=DB9": false, "database=DB1&size=1MB..": true,
+	} {
+		q, _ := url.ParseQuery(query)
+		if err := c.Get(t.Context(), "/v1/tracking", q, new(api.Tracked)); (err == nil) != isValid {
+			t.Errorf("%s: %v", query, err)
+		}
+	}
+}
+
 func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
 	s := newServer(b)
-	s.Tracking = func(context.Context, api.TrackingQuery) (api.Tracked, error) {
+	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) {
 		return api.Tracked{Unreachable: []string{"m2"}}, nil
 	}
 	c := clientOf(t, s)
@@ -52,7 +68,7 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
-	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) { return found, nil }
+	s.Tracking = func(context.Context, api.Filter) (found api.Tracked, err error) { return found, nil }
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"tracking-subjects": "false"}})
 	var found api.Tracked
 	err := clientOf(t, s).Get(t.Context(), "/v1/tracking", url.Values{"subject": {"invoice"}}, &found)
@@ -65,7 +81,7 @@ func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
 func TestTrackedMessagesHaveNoNullLists(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
-	s.Tracking = func(context.Context, api.TrackingQuery) (found api.Tracked, err error) { return found, nil }
+	s.Tracking = func(context.Context, api.Filter) (found api.Tracked, err error) { return found, nil }
 	if found := get[api.Tracked](t, clientOf(t, s), "/v1/tracking"); found.Items == nil {
 		t.Error("a search without results returns null")
 	}

@@ -79,7 +79,7 @@ func useDataDirectory(t *testing.T, file string) {
 // isRejectionTracked reports whether a search finds the rejected message of an example data directory.
 func (h *testBoundary) isRejectionTracked() bool {
 	h.t.Helper()
-	found, err := h.members[0].tracker.SearchHere(h.ctx, api.TrackingQuery{Sender: rejectedSender, Limit: 10})
+	found, err := h.members[0].tracker.SearchHere(h.ctx, api.Filter{Sender: rejectedSender, Limit: 10})
 	if err != nil {
 		h.t.Fatal(err)
 	}

@@ -75,7 +75,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	clients := h.enrollEachRole()
 	id := h.sendMarked()
 	h.until("the message has a tracking record", func() bool {
-		found, err := h.any().tracker.SearchAll(h.ctx, api.TrackingQuery{ID: id, Limit: 1})
+		found, err := h.any().tracker.SearchAll(h.ctx, api.Filter{IDs: []mail.ID{id}, Limit: 1})
 		return err == nil && len(found.Items) == 1
 	})
 	// A search also finds messages in the state, so the tracker may not have stored the record yet.

@@ -26,7 +26,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 	v.Close()
 	delivered := func(i int) int {
-		found, err := h.members[i].tracker.SearchHere(h.ctx, api.TrackingQuery{States: []api.State{"delivered"}, Limit: 100})
+		found, err := h.members[i].tracker.SearchHere(h.ctx, api.Filter{States: []api.State{"delivered"}, Limit: 100})
 		if err != nil {
 			t.Error(err)
 		}
@@ -54,7 +54,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	var found api.Tracked
 	h.until("all members answer a search", func() bool {
 		var err error
-		found, err = h.members[1].tracker.SearchAll(h.ctx, api.TrackingQuery{States: []api.State{"delivered"}, Limit: 100})
+		found, err = h.members[1].tracker.SearchAll(h.ctx, api.Filter{States: []api.State{"delivered"}, Limit: 100})
 		return err == nil && len(found.Unreachable) == 0
 	})
 	if len(found.Items) != sent {
@@ -103,7 +103,7 @@ func TestASearchFindsRejectionsOfOtherMembersAndNamesSilentOnes(t *testing.T) {
 	h.stop(2)
 	var found api.Tracked
 	h.until("the first member finds what the second one has rejected", func() bool {
-		found, _ = h.members[0].tracker.SearchAll(h.ctx, api.TrackingQuery{Recipient: "anna@example.test", Limit: 10})
+		found, _ = h.members[0].tracker.SearchAll(h.ctx, api.Filter{Recipient: "anna@example.test", Limit: 10})
 		return len(found.Items) == 1
 	})
 	if !slices.Equal(found.Unreachable, []string{silent}) {

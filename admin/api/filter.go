@@ -29,7 +29,7 @@ var FilterHelp = map[string]string{
 	"sender":       "`ADDRESS` of the sender, @DOMAIN, or <> for the null reverse-path; * matches any text",
 	"recipient":    "`ADDRESS` of a recipient, or @DOMAIN; * matches any text",
 	"user":         "`NAME` with which the sender authenticated; * matches any text",
-	"client":       "`IP` address of the client; for stored mail also a network or user that \"status\" names",
+	"client":       "`IP` address of the client; in the queue and the Safety Net also a network or user that \"status\" names",
 	"subject":      "whole `WORDS` that are all in the subject",
 	"words":        "`WORDS` that all occur in the sender, a recipient or the subject",
 	"database":     "`NAME` of the recipient's mailbox database",
@@ -50,32 +50,46 @@ var FilterHelp = map[string]string{
 	"limit":        "maximum number `N` of results",
 }
 
-// FilterNames are the filters for messages in the queue and the Safety Net.
+// FilterNames are the filters for messages, in the queue, the Safety Net and the tracking records.
 var FilterNames = []string{
-	"id", "sender", "recipient", "user", "client", "message_id", "database", "queue", "state",
+	"id", "address", "sender", "recipient", "user", "client", "message_id", "subject", "words", "database", "queue", "state",
 	"older", "newer", "size", "member", "request", "reason_match", "start", "end", "limit",
 }
 
 // TimeFilters are the filters whose value is a Moment.
 var TimeFilters = []string{"newer", "older", "start", "end"}
 
-// Filter selects messages that match all fields. An empty field matches every message.
+// Filter selects messages that match all fields. An empty field matches every message. FilterHelp describes the
+// fields, and view.Selection compares them with messages.
 type Filter struct {
-	IDs               []mail.ID
-	Sender, Recipient *regexp.Regexp
-	User              *regexp.Regexp // name that the client authenticated with
-	Client            string         // its IP address, or the name of a mail.Client
-	MessageID         string
-	Database, Member  string
-	Queues            []mail.QueueKey // see QueueOrder
-	States            []State
-	Newer, Older      Moment         // limit the time when the message was accepted
-	SizeMin, SizeMax  int64          // bytes; if SizeMax is 0, there is no upper limit
-	Reason            *regexp.Regexp // matches the last reply for a recipient, or the reason of a quarantine
-	Start, End        Moment         // limit the time of a delivery in the Safety Net
-	Request           uint64         // ID of the resubmit request that created the message
-	Given             bool           // a parameter other than the limit was given
+	IDs                              []mail.ID
+	Address, Sender, Recipient, User string // patterns for CompileAddress; many user names are addresses
+	Client                           string // IP address, or the name of a mail.Client
+	MessageID                        string // with angle brackets
+	Subject                          string
+	// Words are separated by spaces. Each must occur in the sender, a recipient or the subject, also as a part of a
+	// longer word. A word for which IsAddress is true must be the sender, a recipient or the Message-ID.
+	Words            string
+	Database, Member string
+	Queues           []mail.QueueKey // see QueueOrder
+	States           []State
+	Newer, Older     Moment // limit the time when the message was accepted
+	SizeMin, SizeMax int64  // bytes; if SizeMax is 0, there is no upper limit
+	Reason           string // for CompilePattern
+	Start, End       Moment // limit the time of a delivery in the Safety Net
+	Request          uint64 // ID of the resubmit request that created the message
+	Limit            int    // 0 if none was given
+	Given            bool   // a parameter other than the limit was given
+
+	// Before continues a search in the tracking records at Tracked.Next, because many messages can have the same time.
+	Before mail.ID
+	// Records selects the tracking records as they are stored. Otherwise a resubmission is left out if its original is
+	// selected too, unless IDs is set, and messages are added that the boundary keeps for longer than their records.
+	Records bool
 }
+
+// wordsMax limits the words of a search, because each address needs memory for each day of the tracking index.
+const wordsMax = 50
 
 // ParseFilter reads a filter from query parameters, and ignores those that are not in
 // FilterNames.
@@ -83,7 +97,7 @@ func ParseFilter(q url.Values) (Filter, error) {
 	var f Filter
 	for _, name := range FilterNames {
 		for _, text := range q[name] {
-			if text == "" { // probably an unset variable of a script, which must not select everything
+			if strings.TrimSpace(text) == "" { // probably an unset variable of a script, which must not select everything
 				return Filter{}, BadRequestf("%s is empty", strings.ReplaceAll(name, "_", "-"))
 			}
 			if err := f.setField(name, text); err != nil {
@@ -107,12 +121,25 @@ func (f *Filter) setField(name, text string) (err error) {
 		var id mail.ID
 		id, err = mail.ParseID(text)
 		f.IDs = append(f.IDs, id)
+	case "address":
+		f.Address, err = text, checkAddress(text)
 	case "sender":
-		f.Sender, err = CompileAddress(text)
+		f.Sender, err = text, checkAddress(text)
 	case "recipient":
-		f.Recipient, err = CompileAddress(text)
+		f.Recipient, err = text, checkAddress(text)
 	case "user":
-		f.User, err = CompileAddress(text) // many user names are addresses
+		f.User = text
+		_, err = CompileAddress(text)
+	case "subject":
+		f.Subject = text
+		if !strings.ContainsFunc(text, isPartOfWord) {
+			err = BadRequestf("%q has no word; a search finds words of letters and digits", text)
+		}
+	case "words":
+		f.Words = text
+		if len(strings.Fields(text)) > wordsMax {
+			err = BadRequestf("a search can have at most %d words", wordsMax)
+		}
 	case "client":
 		f.Client = text
 	case "message_id":
@@ -139,14 +166,26 @@ func (f *Filter) setField(name, text string) (err error) {
 			err = BadRequestf("%q is not the ID of a resubmit request", text)
 		}
 	case "reason_match":
-		f.Reason, err = compilePattern(text)
+		f.Reason = text
+		_, err = CompilePattern(text)
 	case "start":
 		f.Start, err = ParseMoment(text)
 	case "end":
 		f.End, err = ParseMoment(text)
 	case "limit":
-		_, err = ParseLimit(url.Values{"limit": {text}})
+		f.Limit, err = ParseLimit(url.Values{"limit": {text}})
 	}
+	return err
+}
+
+// checkAddress refuses an address without a domain, which would look as if there was no mail. Only postmaster and
+// patterns may have none.
+func checkAddress(text string) error {
+	needsNoDomain := text == "<>" || strings.EqualFold(text, "postmaster")
+	if !needsNoDomain && !strings.ContainsAny(text, "@*") {
+		return BadRequestf("%q is not a complete address; use NAME@DOMAIN, or @DOMAIN for all addresses of a domain", text)
+	}
+	_, err := CompileAddress(text)
 	return err
 }
 
@@ -215,7 +254,7 @@ func CompileAddress(s string) (*regexp.Regexp, error) {
 	if at := strings.LastIndexByte(pattern, '@'); at >= 0 {
 		pattern = `"?` + strings.Trim(pattern[:at], `"`) + `"?` + pattern[at:]
 	}
-	return compilePattern("^" + pattern + "$")
+	return CompilePattern("^" + pattern + "$")
 }
 
 // Limits of a pattern. Even a reader may search, and a short pattern with many repetitions compiles to hundreds of megabytes.
@@ -224,8 +263,8 @@ const (
 	patternStepsMax = 10_000
 )
 
-// compilePattern compiles a regular expression that ignores case. It returns an error if the expression is too large.
-func compilePattern(text string) (*regexp.Regexp, error) {
+// CompilePattern compiles a regular expression that ignores case. It returns an error if the expression is too large.
+func CompilePattern(text string) (*regexp.Regexp, error) {
 	if len(text) > patternBytesMax {
 		return nil, errors.New("the pattern is too long")
 	}

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"time"
+	"unicode"
 
 	"mailraft/internal/mail"
 )
@@ -21,7 +22,7 @@ const punctuation = `,;.!?/"'()[]„“”「」、。`
 
 // ParseSearch returns the query parameters of GET /v1/tracking for a text. The text can have times after "since" and
 // "before", addresses after "from" and "to", a queue ID, and the IP address of a client. The rest becomes
-// TrackingQuery.Words.
+// Filter.Words.
 func ParseSearch(text string, now time.Time) url.Values {
 	q := url.Values{}
 	text = strings.Join(strings.Fields(text), " ")
@@ -96,4 +97,27 @@ func ParseLocalMoment(text string, now time.Time) (Moment, error) {
 		}
 	}
 	return ParseMoment(text)
+}
+
+// subjectWordsMax limits how many words of a subject can be found.
+const subjectWordsMax = 24
+
+// isUnspaced reports whether a character belongs to a script whose words have no spaces between them, or have
+// endings attached. The index cannot have such words.
+func isUnspaced(r rune) bool {
+	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
+}
+
+// SubjectWords returns the words of a subject that the filter "subject" and the tracking index know, in lower case.
+func SubjectWords(subject string) []string {
+	isSeparator := func(r rune) bool { return !isPartOfWord(r) || isUnspaced(r) }
+	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
+	return words[:min(len(words), subjectWordsMax)]
+}
+
+func isPartOfWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+
+// UnspacedParts returns the parts of a subject that SubjectWords leaves out because of their script.
+func UnspacedParts(subject string) []string {
+	return strings.FieldsFunc(subject, func(r rune) bool { return !isUnspaced(r) })
 }

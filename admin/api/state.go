@@ -1,5 +1,7 @@
 package api
 
+import "slices"
+
 // State is the state of a message or of a recipient, as administrators see it. Both share one type, because the
 // filter "state" selects by both.
 type State string
@@ -51,6 +53,9 @@ var (
 	protectionStates = []State{StateNoShadow, StateFewer, StateLost}
 	recipientStates  = []State{
 		StateUnrouted, StatePending, StateDelivered, StateRelayed,
-		StateFailed, StateExpired, StateDeleted, StateUndelivered, StateRedirected,
+		StateFailed, StateExpired, StateDeleted, StateUndelivered, StateRedirected, StateRejected,
 	}
 )
+
+// IsOutcome reports whether the state is one that is stored for a recipient.
+func (s State) IsOutcome() bool { return s != StateUnrouted && slices.Contains(recipientStates, s) }

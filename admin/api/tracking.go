@@ -2,114 +2,15 @@ package api
 
 import (
 	"cmp"
-	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
-	"unicode"
 
 	"mailraft/internal/mail"
 )
 
 // Tracking answers the question "what became of this mail?". Members keep a record of each message for longer
 // than the message itself, and also of mail that they have rejected.
-
-// TrackingQuery selects messages in the tracking records. Empty fields select all. Case
-// does not matter. An address can be "@domain" for all addresses of a domain, or "<>" for the null
-// reverse-path. In addresses and the user, "*" matches any text.
-type TrackingQuery struct {
-	ID        mail.ID `json:"id,omitzero"` // with its resubmissions
-	MessageID string  `json:"message_id,omitempty"`
-	Address   string  `json:"address,omitempty"` // sender or recipient
-	Sender    string  `json:"sender,omitempty"`
-	Recipient string  `json:"recipient,omitempty"`
-	Client    string  `json:"client,omitempty"` // IP address
-	User      string  `json:"user,omitempty"`   // authenticated user
-	States    []State `json:"states,omitempty"` // of a recipient, such as delivered, failed or rejected
-	Subject   string  `json:"subject,omitempty"`
-	// Words are separated by spaces. Each must occur in the sender, a recipient or the subject, also as a part of a
-	// longer word. A word for which IsAddress is true must be the sender, a recipient or the Message-ID.
-	Words string `json:"words,omitempty"`
-	// Records selects the records as they are stored. Otherwise a resubmission is left out if its original is selected
-	// too, unless ID is set, and messages are added that the boundary keeps for longer than their records.
-	Records bool      `json:"records,omitempty"`
-	Start   mail.Time `json:"start,omitzero"`
-	End     mail.Time `json:"end,omitzero"`
-	Before  mail.ID   `json:"before,omitzero"` // Next of the previous page; many messages can have the same time
-	Limit   int       `json:"limit,omitempty"`
-}
-
-// TrackingNames are the filters for the tracking records.
-var TrackingNames = []string{
-	"id", "message_id", "address", "sender", "recipient", "client", "user", "state", "subject", "newer", "older", "limit",
-}
-
-// TrackingStates are the states of a recipient by which messages can be found.
-var TrackingStates = []State{
-	StatePending, StateDelivered, StateRelayed, StateFailed, StateExpired, StateDeleted, StateUndelivered, StateRedirected, StateRejected,
-}
-
-// trackingLimit is how many messages a search returns by default.
-const trackingLimit = 50
-
-// wordsMax limits the words of a search, because each address needs memory for each day of the index.
-const wordsMax = 50
-
-// ParseTrackingQuery parses query parameters. now is the time that relative times refer to.
-func ParseTrackingQuery(q url.Values, now mail.Time) (t TrackingQuery, err error) {
-	t = TrackingQuery{
-		MessageID: q.Get("message_id"),
-		Address:   q.Get("address"),
-		Sender:    q.Get("sender"),
-		Recipient: q.Get("recipient"),
-		Client:    q.Get("client"),
-		User:      q.Get("user"),
-		Subject:   q.Get("subject"),
-		Words:     q.Get("words"),
-		Limit:     trackingLimit,
-	}
-	if len(strings.Fields(t.Words)) > wordsMax {
-		return t, BadRequestf("a search can have at most %d words", wordsMax)
-	}
-	if text := q.Get("id"); text != "" {
-		if t.ID, err = mail.ParseID(text); err != nil {
-			return t, BadRequestf("%v", err)
-		}
-	}
-	if text := q.Get("before"); text != "" {
-		if t.Before, err = mail.ParseID(text); err != nil {
-			return t, BadRequestf("before: %v", err)
-		}
-	}
-	isPartOfWord := func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
-	if t.Subject != "" && !strings.ContainsFunc(t.Subject, isPartOfWord) {
-		return t, BadRequestf("subject: %q has no word; a search finds words of letters and digits", t.Subject)
-	}
-	for _, address := range []string{t.Address, t.Sender, t.Recipient} {
-		if isIncomplete(address) {
-			return t, BadRequestf("%q is not a complete address; use NAME@DOMAIN, or @DOMAIN for all addresses of a domain", address)
-		}
-	}
-	if _, err := netip.ParseAddr(t.Client); err != nil && t.Client != "" {
-		return t, BadRequestf("client: %q is not an IP address", t.Client)
-	}
-	if t.States, err = ParseChoices(q["state"], TrackingStates); err != nil {
-		return t, err
-	}
-	if t.Start, t.End, err = ParsePeriod(q, now); err != nil {
-		return t, err
-	}
-	if q.Has("limit") {
-		t.Limit, err = ParseLimit(q)
-	}
-	return t, err
-}
-
-// isIncomplete reports whether an address lacks its domain. Only postmaster and patterns may have none.
-func isIncomplete(address string) bool {
-	needsNoDomain := address == "" || address == "<>" || strings.EqualFold(address, "postmaster")
-	return !needsNoDomain && !strings.ContainsAny(address, "@*")
-}
 
 // ForRecipient narrows a message to the recipient that a search was for, so that a list shows the result of that
 // recipient, and not of the whole message. q has the parameters of the search. If they name no recipient of the

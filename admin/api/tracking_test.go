@@ -4,14 +4,12 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/mail"
 )
 
 // Without an error, a typing mistake looks as if there was no mail.
-func TestATrackingQueryThatFindsNothingIsRefused(t *testing.T) {
-	now := mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))
+func TestAFilterThatFindsNothingIsRefused(t *testing.T) {
 	for query, want := range map[string]string{
 		"recipient=anna":             "not a complete address",
 		"sender=example.org":         "not a complete address",
@@ -19,9 +17,6 @@ func TestATrackingQueryThatFindsNothingIsRefused(t *testing.T) {
 		"recipient=postmaster":       "",
 		"sender=<>":                  "",
 		"recipient=@example.org":     "",
-		"client=192.0.2.300":         "not an IP address",
-		"client=2001:db8::1":         "",
-		"newer=1d&older=3d":          "is not before the end",
 		"newer=1d&older=2026-03-01":  "older: ",
 		"newer=3d&older=1d":          "",
 		"older=3d":                   "",
@@ -35,7 +30,7 @@ func TestATrackingQueryThatFindsNothingIsRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = ParseTrackingQuery(q, now)
+		_, err = ParseFilter(q)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", query, err, want)
 		}

@@ -28,12 +28,18 @@ type Selection struct {
 	view     *tables.View
 	now      mail.Time
 	requests []uint64 // the resubmit request of the filter, and its parts that other members serve
+
+	isTracking bool // the messages are tracking records, whose times the caller compares
+	patterns
 }
 
 // NewSelection returns a selection. If the filter names an object that does not exist, such as a
 // message or a database, it returns an error.
-func NewSelection(v *tables.View, f api.Filter) (*Selection, error) {
-	s := &Selection{Filter: f, Names: NamesOf(v), view: v, now: v.Tables.Applied().Time}
+func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
+	s = &Selection{Filter: f, Names: NamesOf(v), view: v, now: v.Tables.Applied().Time}
+	if s.patterns, err = compilePatterns(f); err != nil {
+		return nil, err
+	}
 	if err := s.checkNames(); err != nil {
 		return nil, err
 	}
@@ -56,6 +62,17 @@ func NewSelection(v *tables.View, f api.Filter) (*Selection, error) {
 		s.requests = append([]uint64{r.ID}, r.Children...)
 	}
 	return s, nil
+}
+
+// SelectRecords returns a selection for tracking records. It selects finished messages too. The caller must compare
+// the IDs, because a record outlives its message, and Newer and Older, because a rejection has several times.
+func SelectRecords(v *tables.View, f api.Filter) (*Selection, error) {
+	f.IDs = nil
+	s, err := NewSelection(v, f)
+	if err == nil {
+		s.isTracking = true
+	}
+	return s, err
 }
 
 // checkNames returns an error if the filter names an unknown queue, database or member. Otherwise a
@@ -171,11 +188,10 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 // Match reports whether a message is selected.
 func (s *Selection) Match(m *tables.Message) bool {
 	switch {
-	case s.Sender != nil && !s.Sender.MatchString(m.Envelope.ReversePath),
-		s.User != nil && (m.Trace.User == "" || !s.User.MatchString(m.Trace.User)),
-		s.Client != "" && s.Client != m.Trace.Client.Name && s.Client != strings.TrimPrefix(m.Trace.Address, "IPv6:"),
-		s.MessageID != "" && m.Fields.MessageID != s.MessageID,
-		!s.isWithin(m.Accepted, s.Newer, s.Older),
+	case !s.matchTexts(m),
+		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, strings.TrimPrefix(m.Trace.Address, "IPv6:")),
+		s.MessageID != "" && !hasMessageID(m, s.MessageID),
+		!s.isTracking && !s.isWithin(m.Accepted, s.Newer, s.Older),
 		m.Content.Size < s.SizeMin,
 		s.SizeMax != 0 && m.Content.Size > s.SizeMax,
 		s.Request != 0 && !slices.Contains(s.requests, m.Request),
@@ -192,7 +208,7 @@ func (s *Selection) isWithin(at mail.Time, start, end api.Moment) bool {
 
 func (s *Selection) matchState(m *tables.Message) bool {
 	if len(s.States) == 0 {
-		return s.IncludesFinished() || m.Active()
+		return s.isTracking || s.IncludesFinished() || m.Active()
 	}
 	state := StateOf(m, s.now)
 	return slices.ContainsFunc(s.States, func(wanted api.State) bool {
@@ -217,23 +233,25 @@ func (s *Selection) matchState(m *tables.Message) bool {
 
 // hasRecipientFilter reports whether the filter has conditions for a single recipient.
 func (s *Selection) hasRecipientFilter() bool {
-	return s.Recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.Reason != nil || s.SelectsDeliveries()
+	return s.recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.reason != nil || s.SelectsDeliveries()
 }
 
 // matchAnyRecipient reports whether one recipient meets all conditions for recipients.
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
-	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected)
+	// An address of the envelope has no recipient of its own if another address leads to the same mailbox.
+	isNamed := func(address string) bool { return s.isTracking && isSelected(tables.Recipient{Address: address}) }
+	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.Envelope.Recipients, isNamed)
 }
 
 // MatchRecipient reports whether a recipient of a selected message is selected.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
-	case s.Recipient != nil && !s.Recipient.MatchString(r.Address) && !s.Recipient.MatchString(r.Original),
+	case s.recipient != nil && !s.recipient.MatchString(r.Address) && !s.recipient.MatchString(r.Original),
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
 		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)), // Held: in the Safety Net
-		s.Reason != nil && (r.Reply == nil || !s.Reason.MatchString(r.Reply.String())):
+		s.reason != nil && (r.Reply == nil || !s.reason.MatchString(r.Reply.String())):
 		return false
 	}
 	return true
@@ -242,7 +260,7 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 // matchQuarantine reports whether the reason in the filter matches that of a quarantine, which
 // applies to all recipients of a message.
 func (s *Selection) matchQuarantine(m *tables.Message) bool {
-	if s.Reason == nil || m.Quarantine() == "" || !s.Reason.MatchString("quarantine: "+m.Quarantine()) {
+	if s.reason == nil || m.Quarantine() == "" || !s.reason.MatchString("quarantine: "+m.Quarantine()) {
 		return false
 	}
 	return s.withoutReason().matchAnyRecipient(m)
@@ -250,7 +268,7 @@ func (s *Selection) matchQuarantine(m *tables.Message) bool {
 
 func (s *Selection) withoutReason() *Selection {
 	c := *s
-	c.Reason = nil
+	c.reason = nil
 	return &c
 }
 

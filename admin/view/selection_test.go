@@ -27,6 +27,7 @@ func TestSelectionFindsOtherPendingRecipients(t *testing.T) {
 	} {
 		filter, err := api.ParseFilter(c.q)
 		f := Selection{Filter: filter}
+		f.patterns, _ = compilePatterns(filter)
 		if err != nil || f.HasOtherRecipients(c.m) != c.want {
 			t.Errorf("%v: %t, want %t (%v)", c.q, !c.want, c.want, err)
 		}
@@ -49,7 +50,8 @@ func TestSelectionIgnoresQuotesOfAddresses(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := (&Selection{Filter: filter}).MatchRecipient(&tables.Recipient{Address: c.address}); got != c.want {
+		p, _ := compilePatterns(filter)
+		if got := (&Selection{Filter: filter, patterns: p}).MatchRecipient(&tables.Recipient{Address: c.address}); got != c.want {
 			t.Errorf("%s selects %s: %t, want %t", c.filter, c.address, got, c.want)
 		}
 	}

@@ -17,10 +17,6 @@ import (
 // trackCommand answers a user's question "where is my mail?". The members keep records of messages after the messages
 // themselves are gone, and also of mail that they rejected.
 func trackCommand() *cli.Command {
-	flags := newFilterFlags(api.TrackingNames, api.TrackingStates)
-	// Here a message has only one time, so the flags for the time of delivery in other commands mean the same.
-	findFlag(flags, "newer").(*cli.StringFlag).Aliases = []string{"start"}
-	findFlag(flags, "older").(*cli.StringFlag).Aliases = []string{"end"}
 	return &cli.Command{
 		Name:      "track",
 		Usage:     "find out what became of messages, also weeks later, and of rejected mail",
@@ -28,13 +24,13 @@ func trackCommand() *cli.Command {
 		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
 			"A word is an address, or a part of an address or of the subject. \"since\" and \"before\" take a time.\n" +
 			example("mailraft message track anna@example.org invoice since friday"),
-		Flags:  memberFlags(flags...),
+		Flags:  memberFlags(filterFlags()...),
 		Action: askMember(anyArguments, trackMessages),
 	}
 }
 
 func trackMessages(s *session) error {
-	flags, err := s.readQuery(api.TrackingNames...)
+	flags, err := s.readQuery(api.FilterNames...)
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
 // after the last outcome.
 func track(t *testing.T, b *admintest.Boundary, tr *Tracker, id mail.ID) string {
 	t.Helper()
-	page, err := tr.Search(t.Context(), api.TrackingQuery{ID: id, Limit: 10})
+	page, err := tr.Search(t.Context(), api.Filter{IDs: []mail.ID{id}, Limit: 10})
 	found := page.Messages
 	if err != nil || len(found) != 1 {
 		t.Fatalf("found %d messages with the ID %s: %v", len(found), id, err)

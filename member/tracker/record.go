@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
@@ -91,7 +91,6 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 
 // A term is a key in the index of the records. It begins with one of these prefixes, which says what kind of value follows.
 const (
-	termID        = "i:" // not stored, because the store finds a record by its ID
 	termSender    = "s:"
 	termRecipient = "r:"
 	termClient    = "c:"
@@ -128,7 +127,7 @@ func termsOf(m *tables.Message) []string {
 	if m.Request != 0 {
 		terms = append(terms, termOrigin+m.Origin.String())
 	}
-	for _, word := range subjectWords(m.Fields.Subject) {
+	for _, word := range api.SubjectWords(m.Fields.Subject) {
 		terms = append(terms, termSubject+word)
 	}
 	return terms
@@ -143,20 +142,4 @@ func appendAddress(terms []string, kind, address string) []string {
 		terms = append(terms, kind+address[at:])
 	}
 	return terms
-}
-
-// subjectWordsMax limits how many words of a subject can be found.
-const subjectWordsMax = 24
-
-// isUnspaced reports whether a character belongs to a script whose words have no spaces between them, or have
-// endings attached. The index cannot have such words.
-func isUnspaced(r rune) bool {
-	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
-}
-
-// subjectWords returns the words of a subject that the index has, in lower case.
-func subjectWords(subject string) []string {
-	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) || isUnspaced(r) }
-	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
-	return words[:min(len(words), subjectWordsMax)]
 }

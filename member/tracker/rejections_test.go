@@ -29,7 +29,7 @@ func rejectionOf(client string, recipients ...string) Rejection {
 // rejected returns the recipients of all rejected mail of a client, and the number of its records and attempts.
 func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, records, attempts int) {
 	t.Helper()
-	page, err := tr.Search(t.Context(), api.TrackingQuery{Client: client, States: []api.State{"rejected"}, Limit: 100})
+	page, err := tr.Search(t.Context(), api.Filter{Client: client, States: []api.State{"rejected"}, Limit: 100})
 	found := page.Messages
 	if err != nil {
 		t.Fatal(err)
@@ -183,7 +183,7 @@ func TestADiskThatFailsDelaysNoReply(t *testing.T) {
 					t.Error(err)
 				}
 				crashed := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
-				if got := search(t, crashed, api.TrackingQuery{Recipient: "anna@example.org"}); len(got) != 3 {
+				if got := search(t, crashed, api.Filter{Recipient: "anna@example.org"}); len(got) != 3 {
 					t.Errorf("the next flush has written %q, expected all three records", got)
 				}
 			})
@@ -211,7 +211,7 @@ func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
 	if err := errors.Join(tr.flush(false), tr.trim()); err != nil {
 		t.Fatal(err)
 	}
-	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org"}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Recipient: "anna@example.org"}); len(got) != 1 {
 		t.Error("the record of accepted mail is missing")
 	}
 	if _, records, attempts := rejected(t, tr, "2001:db8::5"); records > rejectedSendersMax+1 || attempts != attemptsEach {
@@ -228,14 +228,14 @@ func TestRejectedMailIsFoundByItsOwnSender(t *testing.T) {
 		x.Envelope.ReversePath = fmt.Sprintf("s%d@example.com", i)
 		tr.Reject(b.at.Time, x)
 	}
-	if got := search(t, tr, api.TrackingQuery{Sender: "s0@example.com"}); !slices.Equal(got, []string{"u0@example.org rejected"}) {
+	if got := search(t, tr, api.Filter{Sender: "s0@example.com"}); !slices.Equal(got, []string{"u0@example.org rejected"}) {
 		t.Errorf("the first sender has %q", got)
 	}
 	beyondLimit := fmt.Sprintf("u%d@example.org", rejectedSendersMax)
-	if got := search(t, tr, api.TrackingQuery{Recipient: beyondLimit}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Recipient: beyondLimit}); len(got) != 1 {
 		t.Errorf("the recipient of a sender beyond the limit has %q", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{Sender: "@example.com", Recipient: beyondLimit}); got != nil {
+	if got := search(t, tr, api.Filter{Sender: "@example.com", Recipient: beyondLimit}); got != nil {
 		t.Errorf("found %q by a sender that was not recorded", got)
 	}
 }
@@ -266,7 +266,7 @@ func TestASearchFindsTheLatestAttemptOfAClient(t *testing.T) {
 		tr.Reject(at, rejectionOf("198.51.100.1", "anna@example.org"))
 	}
 	for since, want := range map[mail.Time]int{last: 1, last + 1: 0} {
-		if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org", Start: since}); len(got) != want {
+		if got := search(t, tr, api.Filter{Recipient: "anna@example.org", Newer: api.MomentAt(since)}); len(got) != want {
 			t.Errorf("found %q since %s, expected %d records", got, since, want)
 		}
 	}

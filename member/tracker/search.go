@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/admin/view"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
@@ -19,7 +20,7 @@ import (
 // Page is a part of the result of a search.
 type Page struct {
 	Messages []*tables.Message // all matches from Next on, the newest first
-	Next     mail.ID           // TrackingQuery.Before for the next page; zero if there is none
+	Next     mail.ID           // Filter.Before for the next page; zero if there is none
 }
 
 // Search returns a page of the messages that a query selects. The page may be empty, although there is a next one.
@@ -27,7 +28,7 @@ type Page struct {
 // It reads three sources: the newest messages of the replicated state, which have no record yet, the records of this
 // member, and messages that the state keeps for longer than their records, such as suspended ones.
 // If tracking-subjects is false, no subject is found or returned, although the state and older records have them.
-func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (Page, error) {
+func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if _, hasShard := t.Shard(); !hasShard {
 		return Page{}, nil // a witness has no records, and would read its whole state instead
 	}
@@ -35,15 +36,20 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (Page, error)
 	defer v.Close()
 	// Write the latest rejections first, so that they are found. If that fails, flushRegularly reports the error.
 	_ = t.writeRejections(changedRecords)
-	c, err := conditionsOf(q)
+	selection, err := view.SelectRecords(v, q)
 	if err != nil {
 		return Page{}, err
 	}
 	p := v.Params()
-	s := searcher{tracker: t, view: v, query: q, conditions: c, subjects: p.TrackingSubjects}
+	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
+	now := v.Tables.Applied().Time
+	s.start = q.Newer.Of(now)
+	if len(q.IDs) > 0 {
+		s.id = q.IDs[0]
+	}
 	before := mail.NewID(endOfTime, 0, 0)
-	if q.End != 0 {
-		before = mail.NewID(q.End, 0, 0)
+	if !q.Older.IsZero() {
+		before = mail.NewID(q.Older.Of(now), 0, 0)
 	}
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)
@@ -51,12 +57,12 @@ func (t *Tracker) Search(ctx context.Context, q api.TrackingQuery) (Page, error)
 	t.mu.Lock()
 	recorded := t.at.Created // the newest message that has a record
 	t.mu.Unlock()
-	if slices.Equal(q.States, []api.State{api.StatePending}) {
-		s.readState(mail.ID{}, before) // all pending messages are in the state
+	if len(q.States) > 0 && q.ActiveOnly() {
+		s.readState(mail.ID{}, before) // all active messages are in the state
 	} else {
 		s.readState(recorded, before)
 		err = s.readRecords(before)
-		if expired := v.Tables.Applied().Time.Add(-p.TrackingHoldTime); expired > 0 && !q.Records {
+		if expired := now.Add(-p.TrackingHoldTime); expired > 0 && !q.Records {
 			s.readState(mail.ID{}, olderID(before, mail.NewID(expired, 0, 0)))
 		}
 	}
@@ -72,11 +78,13 @@ func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, comp
 
 // searcher collects one page.
 type searcher struct {
-	tracker *Tracker
-	view    *tables.View
-	query   api.TrackingQuery
-	conditions
-	subjects bool // the parameter tracking-subjects
+	tracker   *Tracker
+	view      *tables.View
+	query     api.Filter
+	selection *view.Selection
+	id        mail.ID   // selects a message with its resubmissions; zero selects all
+	start     mail.Time // of the period
+	subjects  bool      // the parameter tracking-subjects
 
 	found    []*tables.Message
 	complete mail.Time // from this time on, all sources were read; zero if they were read to their end
@@ -108,7 +116,7 @@ func (s *searcher) readState(after, before mail.ID) {
 	}
 	mayRead := s.beginSource(before)
 	for m := range s.view.MessagesBack(after, before) {
-		isTooOld := m.ID == after || m.ID.Time() < max(s.query.Start, s.complete)
+		isTooOld := m.ID == after || m.ID.Time() < max(s.start, s.complete)
 		if isTooOld || !mayRead(m.ID) {
 			return
 		}
@@ -121,14 +129,14 @@ func (s *searcher) readState(after, before mail.ID) {
 // readRecords adds the matches among the records whose IDs are lower than before.
 func (s *searcher) readRecords(before mail.ID) error {
 	mayRead := s.beginSource(before)
-	query := tracking.Query{Terms: s.terms, Since: max(hourOf(s.query.Start), s.complete), Before: mail.NewID(before.Time()+1, 0, 0)}
+	query := tracking.Query{Terms: chooseTerms(s.query), Since: max(hourOf(s.start), s.complete), Before: mail.NewID(before.Time()+1, 0, 0)}
 	var damaged error
-	err := s.tracker.searchStore(s.query.ID, query, func(r tracking.Record) bool {
+	err := s.tracker.searchStore(s.id, query, func(r tracking.Record) bool {
 		if !mayRead(r.ID) {
 			return false
 		}
 		// A record has its texts as they are, so most records need not be decoded.
-		if compareIDs(r.ID, before) >= 0 || !containsAll(r.Body, s.parts) {
+		if compareIDs(r.ID, before) >= 0 || !s.selection.HasParts(r.Body) {
 			return true
 		}
 		m, ok := s.view.Message(r.ID) // prefer the state, because the record may be older
@@ -145,7 +153,7 @@ func (s *searcher) readRecords(before mail.ID) error {
 	return errors.Join(err, damaged)
 }
 
-// selects reports whether a message meets the conditions and is new enough. It removes a subject that must not be shown.
+// selects reports whether a message matches the filter and is new enough. It removes a subject that must not be shown.
 func (s *searcher) selects(m *tables.Message) bool {
 	if !s.subjects {
 		m.Fields.Subject = ""
@@ -154,7 +162,8 @@ func (s *searcher) selects(m *tables.Message) bool {
 	if isRejection(m.ID) {
 		last = m.Finished // the latest attempt of this client
 	}
-	return last >= s.query.Start && s.areMetBy(m)
+	hasID := s.id.IsZero() || m.ID == s.id || m.Request != 0 && m.Origin == s.id
+	return hasID && last >= s.start && s.selection.Match(m)
 }
 
 // finishPage merges the matches of the sources.
@@ -173,7 +182,7 @@ func (s *searcher) finishPage() (p Page) {
 // repeatsOriginal reports whether m is a resubmission, which is a repeated delivery with an ID of its own, and the search
 // also finds the original message. To a user, both are the same mail.
 func (s *searcher) repeatsOriginal(m *tables.Message) bool {
-	if m.Request == 0 || s.query.Records || !s.query.ID.IsZero() {
+	if m.Request == 0 || s.query.Records || !s.id.IsZero() {
 		return false
 	}
 	original, ok := s.view.Message(m.Origin)

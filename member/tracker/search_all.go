@@ -17,7 +17,7 @@ import (
 )
 
 // searchMethod searches the tracking records of a member. HandleSearch answers it.
-var searchMethod = link.Method[api.TrackingQuery, api.Tracked]{Kind: 0x29}
+var searchMethod = link.Method[api.Filter, api.Tracked]{Kind: 0x29}
 
 // Limits of a search. It reads the records in pages, because a reply of another member has a limited size.
 const (
@@ -31,7 +31,7 @@ const (
 // SearchAll searches the records of all members, because a member has only those of its shard and of the mail that it
 // has rejected, and a new member may still copy records. It returns the newest matches without holes, except for the
 // records of the members in Unreachable. It sets More if q.Limit, foundBytesMax or searchTime has ended the search.
-func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
+func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
 	peers, limit, began := maps.Clone(t.Peers()), q.Limit, time.Now()
 	q.Limit = min(limit, pageRecordsMax)
 	for size := 0; ; q.Before = found.Next {
@@ -61,7 +61,7 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.TrackingQuery) (found api
 
 // searchPage asks this member and its peers once, and merges their replies. It deletes the members that fail from
 // peers, so that a search waits for them only once.
-func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string, q api.TrackingQuery) (found api.Tracked) {
+func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string, q api.Filter) (found api.Tracked) {
 	var err error
 	var searching sync.WaitGroup
 	searching.Go(func() { found, err = t.SearchHere(ctx, q) })
@@ -111,7 +111,7 @@ const trackedBytesMax = 900 << 10
 
 // HandleSearch answers a search of another member, with as many messages as fit into a reply. If one message alone
 // is too large, the link refuses the reply, and the other member reports this one as unreachable.
-func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.TrackingQuery) (api.Tracked, error) {
+func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Filter) (api.Tracked, error) {
 	found, err := t.SearchHere(ctx, q)
 	if err != nil {
 		return found, err
@@ -127,7 +127,7 @@ func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Tracki
 }
 
 // SearchHere returns one page of the records of this member, as documents of the API.
-func (t *Tracker) SearchHere(ctx context.Context, q api.TrackingQuery) (found api.Tracked, err error) {
+func (t *Tracker) SearchHere(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
 	page, err := t.Search(ctx, q)
 	if err != nil {
 		return found, fmt.Errorf("search the tracking records: %w", err)

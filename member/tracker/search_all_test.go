@@ -16,7 +16,7 @@ import (
 )
 
 // answerSearches makes answer the only other member that tr can search. As on a real link, a reply has at most 1 MiB.
-func answerSearches(tr *Tracker, answer func(context.Context, pki.Identity, api.TrackingQuery) (api.Tracked, error)) {
+func answerSearches(tr *Tracker, answer func(context.Context, pki.Identity, api.Filter) (api.Tracked, error)) {
 	mux := link.Mux{}
 	searchMethod.Handle(mux, answer)
 	tr.Peers = func() map[mail.MemberID]string { return map[mail.MemberID]string{2: "m2"} }
@@ -46,7 +46,7 @@ func (b *boundary) acceptAtOnce(count int, recipient string) (ids []mail.ID) {
 
 func searchAll(t *testing.T, tr *Tracker, limit int) (found api.Tracked, ids []mail.ID) {
 	t.Helper()
-	found, err := tr.SearchAll(t.Context(), api.TrackingQuery{Limit: limit})
+	found, err := tr.SearchAll(t.Context(), api.Filter{Limit: limit})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestASearchNamesAMemberThatFailsAfterItsFirstPage(t *testing.T) {
 	tr, other := b.newTracker(1), b.newTracker(2)
 	all := b.acceptAtOnce(2*pageRecordsMax+1, "anna@example.org")
 	calls := 0
-	answerSearches(tr, func(ctx context.Context, peer pki.Identity, q api.TrackingQuery) (api.Tracked, error) {
+	answerSearches(tr, func(ctx context.Context, peer pki.Identity, q api.Filter) (api.Tracked, error) {
 		if calls++; calls > 1 {
 			return api.Tracked{}, errors.New("stopped")
 		}
@@ -106,7 +106,7 @@ func TestASearchNamesAMemberThatFailsAfterItsFirstPage(t *testing.T) {
 func TestASearchSaysThatThereIsMoreIfItsResultGetsTooLarge(t *testing.T) {
 	tr := newBoundary(t).newTracker(1)
 	left := 100
-	answerSearches(tr, func(context.Context, pki.Identity, api.TrackingQuery) (api.Tracked, error) {
+	answerSearches(tr, func(context.Context, pki.Identity, api.Filter) (api.Tracked, error) {
 		left--
 		large := api.Message{ID: mail.NewID(1, uint64(left), 0), Sender: strings.Repeat("a", trackedBytesMax)}
 		return api.Tracked{Items: []api.Message{large}, Next: large.ID}, nil
@@ -138,7 +138,7 @@ func TestPagesLeaveOutNothingOfOneMillisecond(t *testing.T) {
 	follow(t, tr)
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.8", "bob@example.org"), rejectionOf("192.0.2.9", "bob@example.org"))
 	seen := map[mail.ID]bool{}
-	q := api.TrackingQuery{Limit: 1}
+	q := api.Filter{Limit: 1}
 	for range want {
 		page, err := tr.SearchAll(t.Context(), q)
 		if err != nil || len(page.Items) != 1 {

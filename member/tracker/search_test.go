@@ -24,23 +24,23 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 	const anna, johanna, meier = "anna@example.org delivered", "johanna@example.org delivered", "bmeier@lieferant.test delivered"
 	check := func(when string) {
 		for _, c := range []struct {
-			query api.TrackingQuery
+			query api.Filter
 			want  []string
 		}{
-			{api.TrackingQuery{Words: "Anna"}, []string{johanna, anna}},
-			{api.TrackingQuery{Words: "anna@example.org"}, []string{anna}},
-			{api.TrackingQuery{Words: "<anna@example.org>"}, []string{anna}},
-			{api.TrackingQuery{Words: "meier lieferant"}, []string{meier}},
-			{api.TrackingQuery{Words: "@liefer*"}, []string{meier}},
-			{api.TrackingQuery{Words: "anna@example.org rechnung märz"}, []string{anna}},
-			{api.TrackingQuery{Words: "anna@example.org @example.net"}, []string{anna}},
-			{api.TrackingQuery{Words: "anna@example.org @lieferant.test"}, nil},
-			{api.TrackingQuery{Words: "anna invoice"}, nil},
-			{api.TrackingQuery{Words: "DB1"}, nil}, // is in the record, but not in an address
-			{api.TrackingQuery{Words: "2@example.net"}, []string{anna}},
-			{api.TrackingQuery{Words: "請求書"}, []string{johanna}},
-			{api.TrackingQuery{Subject: "請求書 abc"}, []string{johanna}},
-			{api.TrackingQuery{Subject: "書請"}, nil},
+			{api.Filter{Words: "Anna"}, []string{johanna, anna}},
+			{api.Filter{Words: "anna@example.org"}, []string{anna}},
+			{api.Filter{Words: "<anna@example.org>"}, []string{anna}},
+			{api.Filter{Words: "meier lieferant"}, []string{meier}},
+			{api.Filter{Words: "@liefer*"}, []string{meier}},
+			{api.Filter{Words: "anna@example.org rechnung märz"}, []string{anna}},
+			{api.Filter{Words: "anna@example.org @example.net"}, []string{anna}},
+			{api.Filter{Words: "anna@example.org @lieferant.test"}, nil},
+			{api.Filter{Words: "anna invoice"}, nil},
+			{api.Filter{Words: "DB1"}, nil}, // is in the record, but not in an address
+			{api.Filter{Words: "2@example.net"}, []string{anna}},
+			{api.Filter{Words: "請求書"}, []string{johanna}},
+			{api.Filter{Subject: "請求書 abc"}, []string{johanna}},
+			{api.Filter{Subject: "書請"}, nil},
 		} {
 			if got := search(t, tr, c.query); !slices.Equal(got, c.want) {
 				t.Errorf("%s, %q: found %q, expected %q", when, c.query.Words+c.query.Subject, got, c.want)
@@ -65,7 +65,7 @@ func TestWordsAreNotFoundInSubjectsThatMustNotBeTracked(t *testing.T) {
 	b.accept("anna@example.org", "secret")
 	follow(t, tr)
 	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-subjects", "false") })
-	if got := search(t, tr, api.TrackingQuery{Words: "secret"}); got != nil {
+	if got := search(t, tr, api.Filter{Words: "secret"}); got != nil {
 		t.Errorf("found %q", got)
 	}
 }
@@ -92,13 +92,13 @@ func TestAMessageThatWasSentAgainIsListedOnce(t *testing.T) {
 	b.deliver(moved)
 	follow(t, tr)
 	for name, c := range map[string]struct {
-		query api.TrackingQuery
+		query api.Filter
 		want  mail.ID
 	}{
-		"all mail":                       {api.TrackingQuery{}, original},
-		"waiting mail":                   {api.TrackingQuery{States: []api.State{api.StatePending}}, again},
-		"a recipient that got it later":  {api.TrackingQuery{Words: "moved"}, moved},
-		"a period without the first one": {api.TrackingQuery{Words: "anna", Start: again.Time()}, again},
+		"all mail":                       {api.Filter{}, original},
+		"waiting mail":                   {api.Filter{States: []api.State{api.StatePending}}, again},
+		"a recipient that got it later":  {api.Filter{Words: "moved"}, moved},
+		"a period without the first one": {api.Filter{Words: "anna", Newer: api.MomentAt(again.Time())}, again},
 	} {
 		c.query.Limit = 1 // so that the resubmissions are on other pages than the original
 		found, err := tr.SearchAll(t.Context(), c.query)
@@ -145,7 +145,7 @@ func TestAQueuedMessageIsFoundAfterItsRecordHasExpired(t *testing.T) {
 	if err := tr.trim(); err != nil {
 		t.Fatal(err)
 	}
-	if got := search(t, tr, api.TrackingQuery{Words: "anna"}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Words: "anna"}); len(got) != 1 {
 		t.Errorf("found %q", got)
 	}
 }
@@ -172,7 +172,7 @@ func TestASearchThatRunsOutOfTimeSaysSoAndCanBeContinued(t *testing.T) {
 	}
 	slices.Reverse(want)
 	var got []mail.ID
-	q := api.TrackingQuery{Words: "anna", Limit: math.MaxInt}
+	q := api.Filter{Words: "anna", Limit: math.MaxInt}
 	for round := range messages {
 		found, err := tr.SearchAll(t.Context(), q)
 		if err != nil {
@@ -217,7 +217,7 @@ func BenchmarkSearchWithoutMatch(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		if found, err := tr.SearchAll(b.Context(), api.TrackingQuery{Words: "lieferant", Limit: 50}); err != nil || found.More {
+		if found, err := tr.SearchAll(b.Context(), api.Filter{Words: "lieferant", Limit: 50}); err != nil || found.More {
 			b.Fatalf("%+v: %v", found, err)
 		}
 	}

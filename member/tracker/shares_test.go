@@ -38,7 +38,7 @@ func TestANetworkOfStrangersHasADailyShareOfTheRecords(t *testing.T) {
 	follow(t, tr)
 
 	want := []string{"tomorrow@example.test pending", "other@example.test pending", "first@example.test delivered"}
-	if got := search(t, tr, api.TrackingQuery{}); !slices.Equal(got, want) {
+	if got := search(t, tr, api.Filter{}); !slices.Equal(got, want) {
 		t.Errorf("the records are %q, want %q", got, want)
 	}
 }

@@ -128,7 +128,7 @@ func follow(t *testing.T, tr *Tracker) {
 	}
 }
 
-func search(t *testing.T, tr *Tracker, q api.TrackingQuery) (results []string) {
+func search(t *testing.T, tr *Tracker, q api.Filter) (results []string) {
 	t.Helper()
 	q.Limit = 100
 	page, err := tr.Search(t.Context(), q)
@@ -147,8 +147,9 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	tr := b.newTracker(1)
 	id := b.accept("anna@example.org", "Grüße from Rome")
 	b.accept("bob@example.org", "lunch")
-	queries := map[string]api.TrackingQuery{
-		"ID": {ID: id}, "Message-ID": {MessageID: "2@example.net"}, "recipient": {Recipient: "Anna@example.org"}, "address": {Address: "<anna@example.org>"},
+	queries := map[string]api.Filter{
+		"ID": {IDs: []mail.ID{id}}, "filters without an index": {Words: "rom", States: []api.State{api.StateAll}, SizeMax: 1 << 30},
+		"Message-ID": {MessageID: "2@example.net"}, "recipient": {Recipient: "Anna@example.org"}, "address": {Address: "<anna@example.org>"},
 		"word": {Subject: "grüße"}, "words in another order": {Subject: "ROME from"}, "several conditions": {Sender: "@example.net", Client: "192.0.2.7", User: "Ann", Subject: "rome"},
 	}
 	check := func(when, want string) {
@@ -167,20 +168,23 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	follow(t, tr)
 	b.expire(id)
 	check("expired", "anna@example.org delivered")
-	if got := search(t, tr, api.TrackingQuery{Sender: "@example.net"}); !slices.Equal(got, []string{"bob@example.org pending", "anna@example.org delivered"}) {
+	if got := search(t, tr, api.Filter{Sender: "@example.net"}); !slices.Equal(got, []string{"bob@example.org pending", "anna@example.org delivered"}) {
 		t.Errorf("messages of the sender: %q, expected the newest first", got)
 	}
-	patterns := api.TrackingQuery{Address: "B*@*.org", Sender: "*.net", States: []api.State{"failed", "pending"}}
+	patterns := api.Filter{Address: "B*@*.org", Sender: "*.net", States: []api.State{"failed", "pending"}}
 	if got := search(t, tr, patterns); !slices.Equal(got, []string{"bob@example.org pending"}) {
 		t.Errorf("patterns and several states: %q", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{Recipient: "an*"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
+	if got := search(t, tr, api.Filter{SizeMin: 1 << 30}); got != nil {
+		t.Errorf("found %q with a size that they do not have", got)
+	}
+	if got := search(t, tr, api.Filter{Recipient: "an*"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
 		t.Errorf("pattern for a recipient: %q", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{States: []api.State{"pending"}}); !slices.Equal(got, []string{"bob@example.org pending"}) {
+	if got := search(t, tr, api.Filter{States: []api.State{"pending"}}); !slices.Equal(got, []string{"bob@example.org pending"}) {
 		t.Errorf("pending messages: %q", got)
 	}
-	if got := search(t, tr, api.TrackingQuery{States: []api.State{"delivered"}, Recipient: "bob@example.org"}); got != nil {
+	if got := search(t, tr, api.Filter{States: []api.State{"delivered"}, Recipient: "bob@example.org"}); got != nil {
 		t.Errorf("found %q with a result that it does not have", got)
 	}
 }
@@ -201,8 +205,23 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 		t.Save(e)
 	})
 	follow(t, tr)
-	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org", States: []api.State{"delivered"}}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Recipient: "anna@example.org", States: []api.State{"delivered"}}); len(got) != 1 {
 		t.Errorf("found %q, expected the message with one delivered and one pending recipient", got)
+	}
+}
+
+func TestAnAliasIsFoundAlthoughItHasNoRecipientOfItsOwn(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	id := b.accept("anna@example.org", "")
+	b.apply(func(t *tables.Tx) {
+		e := t.Open(id)
+		e.Envelope.Recipients = append(e.Envelope.Recipients, "alias@example.org")
+		t.Save(e)
+	})
+	follow(t, tr)
+	if got := search(t, tr, api.Filter{Recipient: "alias@example.org"}); len(got) != 1 {
+		t.Errorf("found %q, expected the message to the alias and its mailbox", got)
 	}
 }
 
@@ -221,14 +240,14 @@ func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
 	b.expire(again)
 	b.expire(original)
 	for name, c := range map[string]struct {
-		q    api.TrackingQuery
+		q    api.Filter
 		want []string
 	}{
-		"only the ID":         {api.TrackingQuery{ID: original}, []string{"again@example.org delivered", "anna@example.org delivered"}},
-		"with a recipient":    {api.TrackingQuery{ID: original, Recipient: "anna@example.org"}, []string{"anna@example.org delivered"}},
-		"with another result": {api.TrackingQuery{ID: original, States: []api.State{"failed"}}, nil},
-		"with a later start":  {api.TrackingQuery{ID: original, Start: again.Time()}, []string{"again@example.org delivered"}},
-		"with an earlier end": {api.TrackingQuery{ID: original, End: original.Time()}, nil},
+		"only the ID":         {api.Filter{IDs: []mail.ID{original}}, []string{"again@example.org delivered", "anna@example.org delivered"}},
+		"with a recipient":    {api.Filter{IDs: []mail.ID{original}, Recipient: "anna@example.org"}, []string{"anna@example.org delivered"}},
+		"with another result": {api.Filter{IDs: []mail.ID{original}, States: []api.State{"failed"}}, nil},
+		"with a later start":  {api.Filter{IDs: []mail.ID{original}, Newer: api.MomentAt(again.Time())}, []string{"again@example.org delivered"}},
+		"with an earlier end": {api.Filter{IDs: []mail.ID{original}, Older: api.MomentAt(original.Time())}, nil},
 	} {
 		if got := search(t, tr, c.q); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q, expected %q", name, got, c.want)
@@ -277,7 +296,7 @@ func TestAMessageWithManyOutcomesIsReadOnce(t *testing.T) {
 	if counted.reads != 1 {
 		t.Errorf("the message was read %d times", counted.reads)
 	}
-	if got := search(t, tr, api.TrackingQuery{Recipient: "u19@example.org"}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Recipient: "u19@example.org"}); len(got) != 1 {
 		t.Errorf("a search for its last recipient found %q", got)
 	}
 }
@@ -296,7 +315,7 @@ func TestADeliveryIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T) {
 	b.deliver(id)
 	follow(t, tr)
 	b.expire(id)
-	if got := search(t, tr, api.TrackingQuery{Recipient: "anna@example.org"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
+	if got := search(t, tr, api.Filter{Recipient: "anna@example.org"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
 		t.Errorf("after the hold time: %v", got)
 	}
 }
@@ -335,7 +354,7 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	for _, id := range ids {
 		b.expire(id)
 	}
-	if got := search(t, tr, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org relayed", "anna@example.org relayed"}) {
+	if got := search(t, tr, api.Filter{}); !slices.Equal(got, []string{"bob@example.org relayed", "anna@example.org relayed"}) {
 		t.Errorf("after the hold time: %v", got)
 	}
 }
@@ -353,11 +372,11 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 
 	fresh := b.newTracker(2, old)
 	follow(t, fresh)
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
+	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
 		t.Errorf("before copying, it found %q", got)
 	}
 	fresh.copyGap(t.Context(), &copier{})
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
+	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
 		t.Errorf("after copying, it found %q", got)
 	}
 	if b, err := old.HandleCopy(mustEncode(t, copyRequest{gap{Before: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
@@ -397,12 +416,12 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 	})
 	var c copier
 	fresh.copyGap(t.Context(), &c)
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
+	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from the member with the small disk, it has copied %q", got)
 	}
 	isLargeDown = false
 	fresh.copyGap(t.Context(), &c)
-	if got := search(t, fresh, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
+	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from both members, it has copied %q", got)
 	}
 	if missing := fresh.at.Missing; missing != (gap{}) {
@@ -425,7 +444,7 @@ func TestAMemberNoticesMissingRecordsWhenItGetsANewerState(t *testing.T) {
 		b.expire(id)
 		follow(t, lagging)
 		lagging.copyGap(t.Context(), &copier{})
-		if got, want := search(t, lagging, api.TrackingQuery{}), search(t, old, api.TrackingQuery{}); !slices.Equal(got, want) {
+		if got, want := search(t, lagging, api.Filter{}), search(t, old, api.Filter{}); !slices.Equal(got, want) {
 			t.Errorf("after %s, it has the records %q, expected %q", away, got, want)
 		}
 	}
@@ -450,7 +469,7 @@ func TestAMemberCopiesTheOutcomeOfMailThatWasSuspendedForLong(t *testing.T) {
 	b.expire(id)
 	follow(t, returning)
 	returning.copyGap(t.Context(), &copier{})
-	if got := search(t, returning, api.TrackingQuery{}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
+	if got := search(t, returning, api.Filter{}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
 		t.Errorf("after its return, it found %q", got)
 	}
 }
@@ -468,7 +487,7 @@ func TestRecordsAreDeletedWithinADayAfterTheirHoldTime(t *testing.T) {
 		if err := tr.trim(); err != nil {
 			t.Fatal(err)
 		}
-		if got := search(t, tr, api.TrackingQuery{}); len(got) != c.records {
+		if got := search(t, tr, api.Filter{}); len(got) != c.records {
 			t.Errorf("after %d days, it found %q", c.days, got)
 		}
 	}
@@ -485,7 +504,7 @@ func TestQueuedMailIsFoundAfterTrackingWasSwitchedOff(t *testing.T) {
 	}
 	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-hold-time", "30d") })
 	follow(t, tr)
-	if got := search(t, tr, api.TrackingQuery{}); !slices.Equal(got, []string{"anna@example.org pending"}) {
+	if got := search(t, tr, api.Filter{}); !slices.Equal(got, []string{"anna@example.org pending"}) {
 		t.Errorf("found %q", got)
 	}
 }
@@ -501,14 +520,14 @@ func TestNoSearchShowsSubjectsThatMustNotBeTracked(t *testing.T) {
 	b.accept("bob@example.org", "secret")
 	follow(t, tr)
 	b.accept("carl@example.org", "secret")
-	if got := search(t, tr, api.TrackingQuery{Subject: "secret"}); len(got) != 3 {
+	if got := search(t, tr, api.Filter{Subject: "secret"}); len(got) != 3 {
 		t.Errorf("with subjects, it found %q", got)
 	}
 	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-subjects", "false") })
-	if got := search(t, tr, api.TrackingQuery{Subject: "secret"}); got != nil {
+	if got := search(t, tr, api.Filter{Subject: "secret"}); got != nil {
 		t.Errorf("found %q by subject", got)
 	}
-	page, err := tr.Search(t.Context(), api.TrackingQuery{Limit: 10})
+	page, err := tr.Search(t.Context(), api.Filter{Limit: 10})
 	found := page.Messages
 	if err != nil || len(found) != 3 {
 		t.Fatalf("found %d messages: %v", len(found), err)
@@ -538,7 +557,7 @@ func TestARecordHasTheNoticeAboutItsMessage(t *testing.T) {
 	})
 	follow(t, tr)
 	b.expire(id)
-	page, err := tr.Search(t.Context(), api.TrackingQuery{Recipient: "anna@example.org", Limit: 1})
+	page, err := tr.Search(t.Context(), api.Filter{Recipient: "anna@example.org", Limit: 1})
 	found := page.Messages
 	if err != nil || len(found) != 1 || len(found[0].Events) != 1 || found[0].Events[0].Text != notice.String() {
 		t.Errorf("found %+v, expected one message with the notice %s (%v)", found, notice, err)
@@ -559,7 +578,7 @@ func TestDamagedRecordsAreReplacedByThoseOfOtherMembers(t *testing.T) {
 	follow(t, damaged)
 
 	damaged.Store = damageStore(t, damaged.Store)
-	if _, err := damaged.Search(t.Context(), api.TrackingQuery{Limit: 10}); err == nil {
+	if _, err := damaged.Search(t.Context(), api.Filter{Limit: 10}); err == nil {
 		t.Fatal("a search does not notice the damage")
 	}
 	if err := damaged.replaceDamaged(); err != nil {
@@ -568,7 +587,7 @@ func TestDamagedRecordsAreReplacedByThoseOfOtherMembers(t *testing.T) {
 	follow(t, damaged)
 	damaged.copyGap(t.Context(), &copier{})
 	want := []string{" rejected", "bob@example.org pending", "anna@example.org delivered"}
-	if got := search(t, damaged, api.TrackingQuery{}); !slices.Equal(got, want) {
+	if got := search(t, damaged, api.Filter{}); !slices.Equal(got, want) {
 		t.Errorf("after the repair, it found %q, expected %q", got, want)
 	}
 }
@@ -607,7 +626,7 @@ func TestNothingIsRecordedWithoutHoldTime(t *testing.T) {
 	}
 	set("30d")
 	follow(t, tr)
-	if got := search(t, tr, api.TrackingQuery{}); got != nil {
+	if got := search(t, tr, api.Filter{}); got != nil {
 		t.Errorf("recorded %q", got)
 	}
 
@@ -618,7 +637,7 @@ func TestNothingIsRecordedWithoutHoldTime(t *testing.T) {
 	}
 	set("30d")
 	tr.Reject(b.at.Time, rejectionOf("198.51.100.1", "bob@example.org"))
-	if got := search(t, tr, api.TrackingQuery{}); !slices.Equal(got, []string{"bob@example.org rejected"}) {
+	if got := search(t, tr, api.Filter{}); !slices.Equal(got, []string{"bob@example.org rejected"}) {
 		t.Errorf("found %q after all records were deleted", got)
 	}
 }
