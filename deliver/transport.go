@@ -51,8 +51,7 @@ type RecipientResult struct {
 	Unreadable     bool       // the content could not be read, so the message must not expire
 	Doubt          mail.Doubt // the server has refused the recipient, but is not believed; unrelated to Uncertain
 
-	Down         bool // the destination could not be used at all, or closed the connection
-	AboutMessage bool // with Down: the cause may be the message, so other hosts must not be tried
+	Down bool // the connection, the greeting or the login has failed, or a mailbox server cannot take any mail
 	// Busy with Down means that the server refuses further connections for now. Without Down
 	// it was not contacted, because it already has as many connections as it may have.
 	Busy bool

@@ -136,6 +136,7 @@ func (m *Member) newTransport() *remote.Transport {
 		MessagesMax: c.MessagesMax,
 		HostMax:     c.ConnectionsHost,
 		MX:          m.resolver,
+		LookUp:      net.DefaultResolver.LookupNetIP,
 		Hop:         m.queue.NextHop,
 		Credential:  c.Login,
 	}

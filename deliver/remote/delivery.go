@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -36,6 +37,8 @@ type delivery struct {
 	utf8     bool                      // the message or an address needs SMTPUTF8
 	answers  []deliver.RecipientResult // for each recipient; Reply.Code is 0 until there is an answer
 	denied   bool                      // Attempt.Final has denied the final step, so nothing more may be sent
+	servers  int                       // that have begun a transaction
+	peer     netip.Addr                // of the last server that has accepted a connection
 
 	// What the server can take:
 	limits      *recipientLimits
@@ -279,10 +282,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	}
 	if replied && refusal.Temporary() {
 		// The server wants to wait. It would refuse the message for the others, too.
-		d.answerRemaining(refusal, isClosing(refusal))
-		for i := range d.answers {
-			d.answers[i].AboutMessage = d.answers[i].Down // so that no other host of the domain is tried
-		}
+		d.answerRemaining(refusal, d.isMailbox() && isClosing(refusal))
 	}
 	first := d.answers[d.accepted[0]]
 	return !first.Reply.Temporary() // such a server may accept no more messages on this connection
@@ -414,6 +414,9 @@ func (d *delivery) answerRemaining(r mail.Reply, down bool) {
 // answers are marked as busy if the server exists and has refused the connection for now.
 func (d *delivery) answerUnreachable(to target, err error) {
 	d.session = nil
+	if greeting := (greetingError{}); errors.As(err, &greeting) {
+		d.peer = greeting.peer
+	}
 	if ours := (*mail.Reply)(nil); errors.As(err, &ours) {
 		d.answerRemaining(*ours, true)
 		return
@@ -433,7 +436,7 @@ func (d *delivery) answerFailure(err error) (reusable bool) {
 	r, ok := serverReply(err)
 	switch {
 	case !ok:
-		d.answerRemaining(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.name, err), true)
+		d.answerRemaining(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.name, err), d.isMailbox())
 		return false
 	case isOutOfStep(err):
 		d.answerRemaining(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
@@ -444,10 +447,14 @@ func (d *delivery) answerFailure(err error) (reusable bool) {
 		return false
 	}
 	r = correctRefusal(r, d.target)
-	// X.3.X is about the mail system (RFC 3463), so another server may accept the message.
-	d.answerRemaining(r, isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3."))
+	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // RFC 3463
+	d.answerRemaining(r, d.isMailbox() && aboutServer)
 	return !r.Temporary() // such a server may accept no more messages on this connection
 }
+
+// isMailbox reports whether the destination is one of our mailbox servers. Only such a server counts as down after a failed
+// transaction. Other mail systems answer 421 or hang up because of one sender, and still accept the mail of other senders.
+func (d *delivery) isMailbox() bool { return d.attempt.Destination.Database != "" }
 
 func (d *delivery) answerUnreadable(err error) {
 	d.answerRemaining(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false)
@@ -473,7 +480,7 @@ func (d *delivery) answerInterrupted(heard bool, err error) {
 	}
 	d.hasMore = false
 	for _, i := range d.accepted {
-		d.setAnswer(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: ok && isClosing(r), AboutMessage: true})
+		d.setAnswer(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: d.isMailbox() && isClosing(r)})
 	}
 }
 
@@ -498,12 +505,7 @@ func (d *delivery) answerAfterDot(err error) deliver.RecipientResult {
 	case isOutOfStep(err) && r.Code/100 != 2:
 		return d.uncertainAnswer("no clear reply")
 	}
-	return deliver.RecipientResult{
-		Reply:        correctRefusal(r, d.target),
-		Remote:       d.name,
-		Down:         isClosing(r),
-		AboutMessage: isClosing(r),
-	}
+	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name, Down: d.isMailbox() && isClosing(r)}
 }
 
 // uncertainAnswer returns the answer for a recipient if it is unclear whether the server has

@@ -334,6 +334,9 @@ func newAttempt(addr string, to ...string) *deliver.Attempt {
 		Open:  func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
 		Final: func() error { return nil },
 	}
+	if !strings.HasPrefix(addr, "mx:") {
+		a.Destination.Database = "DB1"
+	}
 	for i, r := range to {
 		a.Recipients = append(a.Recipients, deliver.Recipient{Index: i, Address: r})
 	}

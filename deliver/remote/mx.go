@@ -5,25 +5,25 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
+	"strings"
 
 	"mailraft/deliver"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
-// This file delivers to a domain that has no configured next hop. DNS names several mail
-// servers for it, and the message goes to the first one that can be used.
+// This file delivers to another mail system that has several addresses: a domain whose mail servers
+// are named by MX records, or a next hop whose name has several addresses. Recipients that one address
+// defers are tried at the next one, because a server with a full disk or a broken filter greets as usual.
 
-// hostsTried limits the addresses that one delivery tries, because each of them can take
-// minutes to fail.
-const hostsTried = 6
+// Limits for one delivery.
+const (
+	hostsTried    = 6 // addresses, because each of them can take minutes to fail
+	sessionsTried = 2 // servers that greet and then defer, as with smtp_mx_session_limit of Postfix
+)
 
-// deliverMX delivers to the mail servers of a domain, in the order of preference (RFC 5321
-// §5.1). The next one is tried only if a server cannot be used at all. What a server replies
-// about the message or its recipients is final.
-//
-// Two flags of an answer lead to the next host: Down, if the host has failed, and Busy, if it has no free
-// connection. Down with AboutMessage does not, because the message itself may be the cause.
+// deliverMX delivers to the mail servers of a domain, in the order of preference (RFC 5321 §5.1).
 func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	targets, err := t.resolve(ctx, domain)
 	if err != nil {
@@ -37,19 +37,72 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	if !d.encodeAddresses(false) { // a +detail is restored only for configured servers
 		return
 	}
-	skipped := false // a working host had no free connection
+	d.tryInTurn(ctx, targets, func(to target) { t.deliverToHost(ctx, d, to) })
+}
+
+// deliverToOtherAddresses tries the remaining addresses of a next hop after its first server has deferred recipients.
+// If no server was reached, the dialer has tried all addresses already.
+func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
+	if t.LookUp == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
+		return
+	}
+	addrs, _ := t.LookUp(ctx, strings.Replace(to.dialNetwork(), "tcp", "ip", 1), to.host) // after an error, the first answers stay
+	var others []target
+	for _, a := range addrs {
+		if to.ip = a.Unmap(); to.ip != d.peer {
+			others = append(others, to)
+		}
+	}
+	d.tryInTurn(ctx, others, func(to target) { t.deliverTo(ctx, d, to) })
+}
+
+// tryInTurn calls try with one server after the other, for the recipients that are still deferred.
+func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(target)) {
 	for _, to := range targets[:min(len(targets), hostsTried)] {
-		d.clearHostFailures()
-		t.deliverToHost(ctx, d, to)
-		failure := d.hostFailure()
-		if failure == nil || d.denied || ctx.Err() != nil {
+		if !d.mayTryAnother(ctx) {
 			return
 		}
-		skipped = skipped || failure.Reply.Code == 0 // markBusy leaves the reply empty
+		earlier := slices.Clone(d.answers)
+		for i, a := range d.answers {
+			if isOpen(a) {
+				d.answers[i] = deliver.RecipientResult{}
+			}
+		}
+		d.session, d.hasMore = nil, false
+		try(to)
+		for i, a := range earlier {
+			if !d.denied && weigh(a) > weigh(d.answers[i]) {
+				d.answers[i] = a
+			}
+		}
 	}
-	if skipped {
-		d.markBusy() // although other hosts are down, the domain may be reachable
+}
+
+// mayTryAnother reports whether the delivery goes on at another address.
+func (d *delivery) mayTryAnother(ctx context.Context) bool {
+	mustEnd := d.denied || ctx.Err() != nil || d.servers >= sessionsTried
+	return !mustEnd && slices.ContainsFunc(d.answers, isOpen)
+}
+
+// isOpen reports whether another server may be tried for a recipient. After an uncertain answer, that could add a duplicate.
+func isOpen(a deliver.RecipientResult) bool {
+	return a.Reply.Code == 0 || a.Reply.Temporary() && !a.Uncertain
+}
+
+// weigh ranks the answers of different servers for one recipient. The highest one counts, so that one unreachable
+// server does not make the whole destination look down.
+func weigh(a deliver.RecipientResult) int {
+	switch {
+	case a.Reply.Code != 0 && !a.Down: // a server has replied about the message
+		return 4
+	case a.Busy && !a.Down: // a working server was skipped, so the message must not expire
+		return 3
+	case a.Busy:
+		return 2
+	case a.Down:
+		return 1
 	}
+	return 0
 }
 
 // resolve returns the addresses of a domain's mail servers in the order in which they are
@@ -96,7 +149,6 @@ func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 		d.markBusy()
 		return
 	case hostDown:
-		d.session = nil
 		d.answerRemaining(reply, true)
 		return
 	}
@@ -113,27 +165,18 @@ func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 // hostFailure returns an answer that shows that the host could not be used, or nil.
 func (d *delivery) hostFailure() *deliver.RecipientResult {
 	for _, a := range d.answers {
-		if a.Down && !a.AboutMessage || a.Busy {
+		if a.Down || a.Busy {
 			return &a
 		}
 	}
 	return nil
 }
 
-// clearHostFailures removes the answers that another host may change.
-func (d *delivery) clearHostFailures() {
-	for i, a := range d.answers {
-		if a.Down || a.Busy {
-			d.answers[i] = deliver.RecipientResult{}
-		}
-	}
-	d.hasMore = false
-}
-
 // markBusy leaves the remaining recipients untried, because the host has no free connection.
 func (d *delivery) markBusy() {
-	d.clearHostFailures()
-	for i := range d.answers {
-		d.answers[i].Busy = d.answers[i].Reply.Code == 0
+	for i, a := range d.answers {
+		if a.Reply.Code == 0 || a.Down {
+			d.answers[i] = deliver.RecipientResult{Busy: true}
+		}
 	}
 }

@@ -1,9 +1,11 @@
 package remote
 
 import (
+	"context"
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -114,8 +116,7 @@ func TestDomainWithoutMailServer(t *testing.T) {
 	wantAnswers(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "451d")
 }
 
-// The second host is tried only if the first one could not be used. What the first one
-// replies about the message or a recipient is final.
+// The second host gets the recipients that the first one has deferred, unless the first one may have the message.
 func TestSecondHost(t *testing.T) {
 	const x, y = "x@two-hosts.test", "y@two-hosts.test"
 	for name, c := range map[string]struct {
@@ -130,11 +131,12 @@ func TestSecondHost(t *testing.T) {
 		"permanent refusal to greet":     {&fakeServer{script: script{"connect": "554 5.3.2 no service"}}, directory.NextHop{}, "250 250", "b.hosts.test"},
 		"421 after MAIL":                 {&fakeServer{script: script{"MAIL": "421 4.3.2 later"}}, directory.NextHop{}, "250 250", "b.hosts.test"},
 		"disk full":                      {&fakeServer{script: script{"MAIL": "452 4.3.1 later"}}, directory.NextHop{}, "250 250", "b.hosts.test"},
-		"421 after final dot":            {&fakeServer{script: script{"DOT": "421 4.7.0 suspicious"}}, directory.NextHop{}, "421d 421d", "a.hosts.test"},
+		"421 after final dot":            {&fakeServer{script: script{"DOT": "421 4.7.0 suspicious"}}, directory.NextHop{}, "250 250", "b.hosts.test"},
 		"connection lost after RCPT":     {&fakeServer{script: script{"RCPT " + x: "550 5.1.1 no", "RCPT " + y: hangUp}}, directory.NextHop{}, "550 250", "b.hosts.test"},
-		"greylisting":                    {&fakeServer{script: script{"RCPT " + x: "450 4.7.1 later"}}, directory.NextHop{}, "450 250", "a.hosts.test"},
+		"greylisting":                    {&fakeServer{script: script{"RCPT " + x: "450 4.7.1 later"}}, directory.NextHop{}, "250 250", "a.hosts.test"},
+		"451 after final dot":            {&fakeServer{script: script{"DOT": "451 4.3.0 later"}}, directory.NextHop{}, "250 250", "b.hosts.test"},
 		"message refused":                {&fakeServer{script: script{"DOT": "554 5.7.1 no"}}, directory.NextHop{}, "554 554", "a.hosts.test"},
-		"connection lost within message": {&fakeServer{script: script{"BODY": hangUp}}, directory.NextHop{}, "451 451", "a.hosts.test"},
+		"connection lost within message": {&fakeServer{script: script{"BODY": hangUp}}, directory.NextHop{}, "250 250", "b.hosts.test"},
 		"connection lost after message":  {&fakeServer{script: script{"DOT": hangUp}}, directory.NextHop{}, "451u 451u", "a.hosts.test"},
 		"no TLS, but required":           {&fakeServer{}, directory.NextHop{TLS: directory.TLSRequired}, "250 250", "b.hosts.test"},
 	} {
@@ -154,6 +156,11 @@ func TestSecondHost(t *testing.T) {
 			if got := answers[1].Remote; !strings.HasPrefix(got, c.by) {
 				t.Errorf("answer by %s, want %s", got, c.by)
 			}
+			for _, m := range second.messages() {
+				if slices.Contains(m.to, y) != (c.by == "b.hosts.test") {
+					t.Errorf("the second host got the message for %v", m.to)
+				}
+			}
 		})
 	}
 }
@@ -172,17 +179,53 @@ func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 	a.wantConnections(t, 2) // before the message expires, the host is tried
 }
 
-func TestHostIsNotDownAfterRefusingMessage(t *testing.T) {
-	a := &fakeServer{script: script{"DOT": "421 4.7.0 suspicious"}}
-	tr := mxTransport(t, a, &fakeServer{})
-	for range 2 {
-		answers := send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test"))
-		wantAnswers(t, answers, "421d")
-		if !answers[0].AboutMessage {
-			t.Error("the answer is not marked as one about the message")
-		}
+// A provider may throttle one sender. That must not stop the mail of other senders, even if its second host is unreachable.
+func TestOnlyMailboxServerIsDownAfterFailedTransaction(t *testing.T) {
+	for _, step := range []string{"MAIL", "RCPT x@two-hosts.test", "DATA", "DOT"} {
+		f := &fakeServer{script: script{step: "421 4.7.28 this sender is rate limited"}}
+		tr := mxTransport(t, f, nil)
+		addr := "smtp://127.0.0.2:" + tr.MXPort
+		wantAnswers(t, send(t, tr, newAttempt(addr, "x@two-hosts.test")), "421d")
+		wantAnswers(t, send(t, tr, newRelayAttempt(addr, "x@two-hosts.test")), "421")
+		wantAnswers(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "421")
+		f.setScript(nil)
+		wantAnswers(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "250")
 	}
-	a.wantConnections(t, 2)
+}
+
+func newRelayAttempt(addr string, to ...string) *deliver.Attempt {
+	a := newAttempt(addr, to...)
+	a.Destination.Database = ""
+	return a
+}
+
+func TestFurtherAddressesOfNextHop(t *testing.T) {
+	greets421, defers := script{"connect": "421 4.3.2 later"}, script{"DOT": "451 4.3.0 later"}
+	for name, c := range map[string]struct {
+		scripts     [3]script
+		want        string
+		connections [3]int
+	}{
+		"first works":       {want: "250", connections: [3]int{1, 0, 0}},
+		"two do not greet":  {scripts: [3]script{greets421, greets421}, want: "250", connections: [3]int{1, 1, 1}},
+		"none greets":       {scripts: [3]script{greets421, greets421, greets421}, want: "451d", connections: [3]int{1, 1, 1}},
+		"first defers":      {scripts: [3]script{defers}, want: "250", connections: [3]int{1, 1, 0}},
+		"two defer":         {scripts: [3]script{defers, defers}, want: "451", connections: [3]int{1, 1, 0}},
+		"only first greets": {scripts: [3]script{defers, greets421, greets421}, want: "451", connections: [3]int{1, 1, 1}},
+		"result in doubt":   {scripts: [3]script{{"DOT": hangUp}}, want: "451u", connections: [3]int{1, 0, 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakes := []*fakeServer{{script: c.scripts[0]}, {script: c.scripts[1]}, {script: c.scripts[2]}}
+			tr := mxTransport(t, fakes...)
+			tr.LookUp = func(context.Context, string, string) ([]netip.Addr, error) {
+				return []netip.Addr{netip.MustParseAddr("::ffff:127.0.0.2"), netip.MustParseAddr("127.0.0.3"), netip.MustParseAddr("127.0.0.4")}, nil
+			}
+			wantAnswers(t, send(t, tr, newRelayAttempt("smtp://127.0.0.2:"+tr.MXPort, "x@x.test")), c.want)
+			for i, f := range fakes {
+				f.wantConnections(t, c.connections[i])
+			}
+		})
+	}
 }
 
 func TestServerWithoutFreeConnectionIsBusy(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -41,6 +42,20 @@ type session struct {
 // errStartTLS marks an error that a connection without TLS would not have.
 var errStartTLS = errors.New("STARTTLS failed")
 
+// greetingError is the failure of a server that has accepted the connection.
+type greetingError struct {
+	error
+	peer netip.Addr
+}
+
+func (e greetingError) Unwrap() error { return e.error }
+
+// peerOf returns the IP address of a connected server, or the zero value for a Unix socket.
+func peerOf(c net.Conn) netip.Addr {
+	tcp, _ := c.RemoteAddr().(*net.TCPAddr)
+	return tcp.AddrPort().Addr().Unmap()
+}
+
 // openSession connects to a server and prepares the session. If encryption is opportunistic
 // (RFC 7435) and the server's TLS does not work, it uses a connection without TLS.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
@@ -68,7 +83,7 @@ func (t *Transport) openSession(ctx context.Context, to target) (*session, error
 func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *session, err error) {
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	raw, err := t.dial(dialCtx, to.dialNetwork(), to.addr)
+	raw, err := t.dial(dialCtx, to.dialNetwork(), to.dialAddress())
 	if err != nil {
 		return nil, err
 	}
@@ -77,6 +92,7 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 	defer func() {
 		if err != nil {
 			raw.Close()
+			err = greetingError{error: err, peer: peerOf(raw)}
 		}
 	}()
 

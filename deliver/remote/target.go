@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
 	"strconv"
 	"strings"
@@ -18,9 +19,10 @@ import (
 // Idle sessions are kept by target. Because the settings are part of it, no session is used
 // after they have changed.
 type target struct {
-	network string // "tcp" or "unix"
-	addr    string // as for net.Dial
-	host    string // name in the certificate and in replies
+	network string     // "tcp" or "unix"
+	addr    string     // as for net.Dial
+	host    string     // name in the certificate and in replies
+	ip      netip.Addr // the address of host to connect to; zero: the first that answers
 	lmtp    bool
 	hop     directory.NextHop // the settings: TLS, login and limits
 }
@@ -80,6 +82,15 @@ func (t target) dialNetwork() string {
 		return "tcp" + strconv.Itoa(t.hop.IPVersion)
 	}
 	return t.network
+}
+
+// dialAddress returns the address for net.Dial.
+func (t target) dialAddress() string {
+	if !t.ip.IsValid() {
+		return t.addr
+	}
+	_, port, _ := net.SplitHostPort(t.addr)
+	return net.JoinHostPort(t.ip.String(), port)
 }
 
 // serverName returns the name of a connected server for replies and logs:

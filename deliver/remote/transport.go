@@ -31,6 +31,8 @@ type Transport struct {
 
 	// Dial opens a connection. If it is nil, connections are opened from Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// LookUp returns the addresses of a next hop, like net.Resolver.LookupNetIP. If it is nil, only the first that answers is used.
+	LookUp func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	// Hop returns the settings for an address. If it is nil, the defaults apply.
 	Hop func(addr string) directory.NextHop
 	// Credential is called at each login, with the host:port that would get the password. If it is nil, there are no credentials.
@@ -77,8 +79,12 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		d.answerRemaining(*mail.Replyf(451, "4.3.5", "%v", err), false)
 		return d.answers
 	}
-	if d.encodeAddresses(to.hop.KeepDetail) {
-		t.deliverTo(ctx, d, to)
+	if !d.encodeAddresses(to.hop.KeepDetail) {
+		return d.answers
+	}
+	t.deliverTo(ctx, d, to)
+	if !d.isMailbox() {
+		t.deliverToOtherAddresses(ctx, d, to)
 	}
 	return d.answers
 }
@@ -92,6 +98,11 @@ var errNewConnection = errors.New("the connection cannot be used for another mes
 // deliverTo delivers to one server. It tries an idle connection first, and opens new ones
 // for the recipients that it could not serve there.
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
+	defer func() {
+		if d.session != nil {
+			d.servers++
+		}
+	}()
 	s := t.takeIdle(to)
 	if s != nil && s.wake() && !errors.Is(t.useSession(ctx, d, s), errNewConnection) {
 		return
@@ -115,7 +126,7 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) error {
 	stop := context.AfterFunc(ctx, func() { s.conn.Close() })
 	defer stop()
-	d.session = s
+	d.session, d.peer = s, peerOf(s.conn)
 	reusable, err := d.transactWithFallback()
 	for reusable && d.hasMore {
 		if t.isUsedUp(s) {
