@@ -2,8 +2,10 @@ package deliver
 
 import (
 	"slices"
+	"strings"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -53,6 +55,9 @@ type Destination struct {
 	IMAP       string        // where that copy can be asked which messages it has; empty: nowhere
 	Yields     bool          // the queue is one for resubmissions, so it gets fewer connections than new mail
 }
+
+// IsDomain reports whether the servers of the destination are found by MX records, so that they belong to strangers.
+func (to Destination) IsDomain() bool { return strings.HasPrefix(to.Addr, directory.MX+":") }
 
 // Recipient is a recipient that is due.
 type Recipient struct {

@@ -30,6 +30,25 @@ func retryWait(waits []time.Duration, attempts int, age time.Duration, id mail.I
 	return spreadWait(wait, id[:], attempts)
 }
 
+// domainWaitMin is the shortest wait for a domain that is found by MX records. The shorter waits of a schedule are meant for
+// the site's own servers. A provider that limits the rate would count such attempts against the site.
+const domainWaitMin = time.Minute
+
+// domainWait is like retryWait for a domain that is found by MX records. It skips the waits below domainWaitMin.
+func domainWait(waits []time.Duration, attempts int, id mail.ID) time.Duration {
+	if len(waits) == 0 {
+		waits = schedule[:]
+	}
+	wait, left := domainWaitMin, attempts
+	for _, w := range waits {
+		if w >= domainWaitMin && left > 0 {
+			wait = w
+			left--
+		}
+	}
+	return spreadWait(wait, id[:], attempts)
+}
+
 // quickUncertainAttempts is how many attempts a mailbox server gets before uncertainWait applies.
 // A reply that is lost earlier probably means a restart of the server, and its users want their mail.
 const quickUncertainAttempts = 3

@@ -1,7 +1,9 @@
 package deliver
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/internal/mail"
@@ -63,4 +65,41 @@ func TestRetriesOfMessagesAreSpread(t *testing.T) {
 	if shortest > 50*time.Second || longest < 70*time.Second {
 		t.Errorf("waits from %v to %v only", shortest, longest)
 	}
+}
+
+func TestDomainsSkipShortWaits(t *testing.T) {
+	id := mail.NewID(1e12, 5, 0)
+	for attempts, want := range []time.Duration{time.Minute, 5 * time.Minute, 15 * time.Minute, 15 * time.Minute} {
+		wantAbout(t, domainWait(nil, attempts+1, id), want)
+	}
+	wantAbout(t, domainWait([]time.Duration{time.Second}, 3, id), time.Minute)
+	wantAbout(t, domainWait([]time.Duration{time.Second, time.Hour}, 1, id), time.Hour)
+}
+
+// toAddress makes a job one for another mail system.
+func toAddress(addr string) func(*Job) {
+	return func(j *Job) { j.Destination = Destination{Key: j.Destination.Key, Addr: addr} }
+}
+
+func TestOnlyOwnServersAreTriedEveryMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
+			if a.Destination.Key == "throttles" {
+				return reply(a, 451, "4.7.650")
+			}
+			return down(a)
+		}
+		w.add("mailbox", 1)
+		w.add("smart host", 1, toAddress("smtp://relay.example"))
+		w.add("dead", 1, toAddress("mx:dead.example"))
+		w.add("throttles", 1, toAddress("mx:big.example"))
+		w.start(t)
+		rest(27 * time.Minute)
+		for key, want := range map[string][2]int{"mailbox": {24, 36}, "smart host": {24, 36}, "dead": {4, 4}, "throttles": {4, 4}} {
+			if n := w.tried(key); n < want[0] || n > want[1] {
+				t.Errorf("%s: %d attempts, want %d to %d", key, n, want[0], want[1])
+			}
+		}
+	})
 }

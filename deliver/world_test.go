@@ -58,7 +58,7 @@ func newWorld() *world {
 func (w *world) config() Config {
 	return Config{
 		Self: 7, Host: "m1.example.test", Queue: w, Source: w, Reporter: w, Uploader: w, Lease: w,
-		Transports: map[string]Transport{"lmtp": w, "smtp": w}, Now: now, Logger: hclog.NewNullLogger(),
+		Transports: map[string]Transport{"lmtp": w, "smtp": w, "mx": w}, Now: now, Logger: hclog.NewNullLogger(),
 		Grace: func(mail.Time) mail.Time { return mail.Time(w.grace.Load()) },
 	}
 }

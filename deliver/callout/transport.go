@@ -3,11 +3,9 @@ package callout
 import (
 	"cmp"
 	"context"
-	"strings"
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -36,7 +34,7 @@ const refusedMin = time.Hour
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	answers := t.Prober.Deliver(ctx, a)
-	if a.IsTest || strings.HasPrefix(a.Destination.Addr, directory.MX+":") {
+	if a.IsTest || a.Destination.IsDomain() {
 		return answers
 	}
 	ctx, cancel := context.WithTimeout(ctx, askMax)
