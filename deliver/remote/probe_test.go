@@ -23,7 +23,6 @@ func TestProbe(t *testing.T) {
 		"permanent refusal to greet":  {script{"connect": "554 5.3.2 no service"}, false},
 		"connection lost after hello": {script{"LHLO": hangUp, "EHLO": hangUp}, false},
 		"hello refused":               {script{"LHLO": "421 4.3.2 later", "EHLO": "421 4.3.2 later"}, false},
-		"connection lost after QUIT":  {script{"QUIT": hangUp}, true},
 		"mail would be deferred":      {script{"MAIL": "451 4.3.0 later"}, true},
 		"STARTTLS does not work":      {script{"STARTTLS": "454 4.7.0 not now"}, true},
 	} {
@@ -39,7 +38,7 @@ func TestProbe(t *testing.T) {
 					t.Errorf("the error does not contain the address: %v", err)
 				}
 				hello := map[string]string{"lmtp": "LHLO", "smtp": "EHLO"}[scheme] + " m1.example.test"
-				if got := f.commandsReceived(); c.ok && !slices.Equal(got, []string{hello, "QUIT"}) {
+				if got := f.commandsReceived(); c.ok && !slices.Equal(got, []string{hello}) {
 					t.Errorf("commands %q", got)
 				}
 			})
@@ -77,7 +76,7 @@ func TestProbeWithoutServer(t *testing.T) {
 }
 
 func TestProbeEndsWithContext(t *testing.T) {
-	for silentAfter, ok := range map[string]bool{"connect": false, "EHLO": false, "QUIT": true} {
+	for silentAfter, ok := range map[string]bool{"connect": false, "EHLO": false} {
 		synctest.Test(t, func(t *testing.T) {
 			tr := pipeTransport(&fakeServer{script: script{silentAfter: staySilent}})
 			defer tr.Close()
@@ -89,6 +88,61 @@ func TestProbeEndsWithContext(t *testing.T) {
 			}
 			if took := time.Since(begin); took > 3*time.Second {
 				t.Errorf("silent after %s: %v", silentAfter, took)
+			}
+		})
+	}
+}
+
+// Dovecot logs two lines for each connection.
+func TestProbesOpenOneConnectionAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeServer{lmtp: true}
+		tr := pipeTransport(f)
+		defer tr.Close()
+		for range 600 {
+			if err := tr.Probe(t.Context(), "lmtp://mbx.example"); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+		f.wantConnections(t, 10)
+	})
+}
+
+func TestNextProbeNoticesFailure(t *testing.T) {
+	const addr, refusal = "lmtp://mbx.example", "421 4.3.2 later"
+	for name, c := range map[string]struct {
+		script   script
+		delivers bool
+		ok       bool
+	}{
+		"hangs":                        {script: script{"connect": staySilent, "NOOP": staySilent}},
+		"dead":                         {script: script{"connect": hangUp, "NOOP": hangUp}},
+		"restarted":                    {script: script{"NOOP": hangUp}, ok: true},
+		"knows no NOOP":                {script: script{"NOOP": "502 5.5.1 unknown"}, ok: true},
+		"refuses connections, idle":    {script: script{"connect": refusal}, ok: true},
+		"refuses a delivery":           {script: script{"connect": refusal}, delivers: true},
+		"does not greet to a delivery": {script: script{"connect": staySilent}, delivers: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeServer{lmtp: true}
+			tr := pipeTransport(f)
+			defer tr.Close()
+			probe := func() error {
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				defer cancel()
+				return tr.Probe(ctx, addr)
+			}
+			if err := probe(); err != nil {
+				t.Fatal(err)
+			}
+			f.setScript(c.script)
+			if c.delivers {
+				go tr.Deliver(t.Context(), newAttempt(addr, "a@x.test"))
+			}
+			time.Sleep(2 * time.Second)
+			if err := probe(); (err == nil) != c.ok {
+				t.Errorf("%s: error %v, want success: %t", name, err, c.ok)
 			}
 		})
 	}

@@ -29,6 +29,7 @@ type session struct {
 	extensions   map[string][]string // from the reply to EHLO: keywords with their parameters, in upper case
 	target       target
 	name         string // of the server, for replies and logs
+	opened       time.Time
 	encrypted    bool
 	tls          string // protection of the connection, see mail.Outcome.TLS
 	transactions int    // begun so far
@@ -96,7 +97,7 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 		}
 	}()
 
-	s := &session{target: to, name: to.serverName(raw), tls: describeClear("off")}
+	s := &session{target: to, name: to.serverName(raw), opened: time.Now(), tls: describeClear("off")}
 	c := raw
 	if to.hop.Implicit() {
 		config, err := t.tlsConfig(to)

@@ -24,6 +24,7 @@ type target struct {
 	host    string     // name in the certificate and in replies
 	ip      netip.Addr // the address of host to connect to; zero: the first that answers
 	lmtp    bool
+	isProbe bool              // keeps the sessions of probes apart, because they have no login, and may lack TLS
 	hop     directory.NextHop // the settings: TLS, login and limits
 }
 

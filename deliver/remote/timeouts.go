@@ -16,6 +16,8 @@ const (
 
 	deliveryTimeout   = time.Hour        // for all steps together
 	idleTimeout       = 30 * time.Second // until an unused connection is closed
+	probeLife         = time.Minute      // until a probe opens a new connection
+	slowGreeting      = time.Second      // a delivery that waits longer for its session causes a probe on a new connection
 	quitTimeout       = 5 * time.Second
 	earlyReplyTimeout = 10 * time.Second // for the rest of a reply that arrived before the final dot
 	lastReplyTimeout  = time.Second      // for a reply that may be on its way after a write has failed

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"mailraft/deliver"
 	"mailraft/deliver/mx"
@@ -83,6 +85,9 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		return d.answers
 	}
 	t.deliverTo(ctx, d, to)
+	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
+		t.distrustProbe(to)
+	}
 	if !d.isMailbox() {
 		t.deliverToOtherAddresses(ctx, d, to)
 	}
@@ -108,7 +113,9 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 		return
 	}
 	for ctx.Err() == nil {
+		slow := time.AfterFunc(slowGreeting, func() { t.distrustProbe(to) })
 		s, err := t.openSession(ctx, to)
+		slow.Stop()
 		if err != nil {
 			d.answerUnreachable(to, err)
 			return

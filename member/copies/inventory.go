@@ -38,7 +38,7 @@ func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, 
 
 // Times between two logins that test whether a copy can be asked by IMAP.
 const (
-	imapProbeInterval = 5 * time.Minute
+	imapProbeInterval = 30 * time.Minute // each login writes two lines into the log of Dovecot
 	imapRetryInterval = 10 * time.Second // after a failure
 )
 
