@@ -13,21 +13,34 @@ import (
 
 // Queue is the due work of this member.
 type Queue interface {
-	// Due returns jobs that are due at now, oldest first: at most limit in all, at most
-	// room(d) for each destination, and none for which taken returns true. It leaves out
-	// suspended queues. next is the time of the earliest later attempt, or 0 if there is
-	// none.
-	//
-	// room and taken are fast, so Due may call them for every destination and every due
-	// message. Only one goroutine calls Due.
-	Due(
-		now mail.Time, room func(Destination) int, taken func(mail.ID, Destination) bool, limit int,
-	) (jobs []Job, next mail.Time, err error)
+	// Due returns jobs that are due at now, oldest first, within the limits. It leaves out suspended queues. next is
+	// when Due must be called again even if nothing changes; 0 or far away: never. Only one goroutine calls Due.
+	Due(now mail.Time, limits Limits) (jobs []Job, next mail.Time, err error)
 	// Changed returns a channel that is closed at the next change of the queue.
 	Changed() <-chan struct{}
 	// Current reports whether a destination is still the one of its queue.
 	Current(Destination) bool
 }
+
+// Limits say which jobs the Deliverer can start now. The functions are fast.
+type Limits struct {
+	Jobs  int                             // in all
+	Room  func(Destination) int           // jobs for a destination, or Resting
+	Taken func(mail.ID, Destination) bool // reports whether a job must be left out
+
+	// Recheck means that destinations that were Resting may have room again.
+	Recheck bool
+	// Mailboxes counts the running deliveries to each of our mailboxes. Due adds its jobs, and leaves out the
+	// recipients that have MailboxWidth of them.
+	Mailboxes map[string]int
+}
+
+// Resting is the room of a destination that takes no job, and need not be asked again before Limits.Recheck. There may be
+// thousands of dead domains, and a question about each of them in each query would slow down all other mail.
+const Resting = -1
+
+// MailboxWidth limits the deliveries to one mailbox at once, so that a slow mailbox leaves connections for the others.
+const MailboxWidth = 4
 
 // Source reads stored content. It never returns damaged bytes without an error.
 type Source interface {

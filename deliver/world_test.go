@@ -20,7 +20,9 @@ import (
 
 // world implements the interfaces that a Deliverer needs, with a queue in memory.
 type world struct {
-	grace atomic.Int64 // the result of Config.Grace
+	grace   atomic.Int64    // the result of Config.Grace
+	asked   atomic.Int64    // calls of Limits.Room
+	resting map[string]bool // by destination key; only Due uses it
 
 	mu       sync.Mutex
 	keys     []string
@@ -48,7 +50,7 @@ type world struct {
 func newWorld() *world {
 	w := &world{
 		rows: make(map[string][]*Job), next: make(map[*Job]mail.Time), changed: make(chan struct{}),
-		attempts: make(map[string]int), moved: make(map[Destination]bool),
+		attempts: make(map[string]int), resting: make(map[string]bool), moved: make(map[Destination]bool),
 		lease: true, deliver: func(_ context.Context, a *Attempt) []RecipientResult { return reply(a, 250, "2.0.0") },
 	}
 	w.runs.Store(1)
@@ -129,16 +131,21 @@ func (w *world) set(f func()) {
 	w.poke()
 }
 
-func (w *world) Due(now mail.Time, room func(Destination) int, taken func(mail.ID, Destination) bool, limit int) (jobs []Job, next mail.Time, err error) {
+func (w *world) Due(now mail.Time, l Limits) (jobs []Job, next mail.Time, err error) {
 	view, next := w.view(now)
 	time.Sleep(w.slow)
+	if l.Recheck {
+		clear(w.resting)
+	}
 	free := map[string]int{}
 	for _, j := range view {
 		key := string(j.Destination.Key)
-		if _, ok := free[key]; !ok {
-			free[key] = room(j.Destination)
+		if _, ok := free[key]; !ok && !w.resting[key] {
+			free[key] = l.Room(j.Destination)
+			w.resting[key] = free[key] == Resting
+			w.asked.Add(1)
 		}
-		if free[key] > 0 && len(jobs) < limit && !taken(j.ID, j.Destination) {
+		if free[key] > 0 && len(jobs) < l.Jobs && !l.Taken(j.ID, j.Destination) {
 			free[key]--
 			jobs = append(jobs, j)
 		}

@@ -33,7 +33,6 @@ type FSM struct {
 	// settings are those of the committed state, or nil while they are changing.
 	settings atomic.Pointer[tables.Settings]
 	freed    atomic.Int64  // returned by Freed
-	early    atomic.Int64  // returned by Early
 	routes   atomic.Int64  // returned by DirectoryChanges
 	lastWork atomic.Uint64 // returned by LastWork
 
@@ -41,6 +40,7 @@ type FSM struct {
 
 	mu      sync.Mutex
 	applied tables.Applied // guarded by mu; position of the committed state
+	due     dueNews        // guarded by mu
 	changed chan struct{}  // guarded by mu; closed and replaced after each batch
 }
 
@@ -72,19 +72,41 @@ func (f *FSM) View() *tables.View {
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, CachedSettings: s}, V: v}
 }
 
-// Early tells readers when to clear their tables.Starts. That cache remembers up to which time each index that is
-// sorted by time is empty, so that scans can begin there. A new key with an earlier time makes the cache wrong, and
-// then the number changes. A reader must call Early before it opens a view, and compare the number with the last one.
-func (f *FSM) Early() int64 { return f.early.Load() }
+// dueNews has, for each destination of one member, the earliest attempt that was scheduled since the last TakeScheduled.
+type dueNews struct {
+	primary mail.MemberID
+	first   map[mail.QueueKey]mail.Time // nil: unknown
+}
+
+// TakeScheduled spares a member from reading all its delivery queues after each change. It returns the destinations for
+// which attempts were scheduled since the last call, each with the earliest time. It returns nil if they are unknown, as
+// in the first call and after a snapshot. It serves one caller, which must open its view afterwards.
+func (f *FSM) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	news := f.due.first
+	f.due = dueNews{primary: primary, first: map[mail.QueueKey]mail.Time{}}
+	return news
+}
+
+// noteScheduled records new keys of the delivery queues for TakeScheduled.
+func (f *FSM) noteScheduled(keys []tables.Key) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, k := range keys {
+		primary, queue, at := tables.SplitDueKey(k)
+		if f.due.first == nil || primary != f.due.primary {
+			continue
+		}
+		if earliest, ok := f.due.first[queue]; !ok || at < earliest {
+			f.due.first[queue] = at
+		}
+	}
+}
 
 // DirectoryChanges returns a number that changes after domains, mailboxes or groups have
 // changed, so that queued mail may have another destination.
 func (f *FSM) DirectoryChanges() int64 { return f.routes.Load() }
-
-func (f *FSM) forgetStarts() {
-	clear(f.starts)
-	f.early.Add(1)
-}
 
 // Settings returns the present settings. Usually this does not open a view.
 func (f *FSM) Settings() *tables.Settings {
@@ -175,9 +197,10 @@ func (f *FSM) commit(t *tables.Tx) {
 	if t.DirectoryChanged {
 		f.routes.Add(1)
 	}
-	if t.Starts == nil { // the transaction has written a key with a past time; see Early
-		f.forgetStarts() // after the commit, but before Changed wakes the readers
+	if t.Starts == nil { // the transaction has written a key with a past time
+		clear(f.starts)
 	}
+	f.noteScheduled(t.Scheduled) // after the commit, but before Changed wakes the readers
 	f.setPosition(t.At)
 }
 

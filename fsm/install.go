@@ -33,7 +33,10 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 		return err
 	}
 	// Everything that was derived from the old rows is invalid now.
-	f.forgetStarts()
+	clear(f.starts)
+	f.mu.Lock()
+	f.due.first = nil
+	f.mu.Unlock()
 	f.coverage.Reset()
 	f.routes.Add(1)
 	f.setPosition(at)

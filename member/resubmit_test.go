@@ -42,7 +42,11 @@ func TestResubmission(t *testing.T) {
 
 	m := h.members[0]
 	work := func() (jobs []deliver.Job) {
-		jobs, _, err := queue.NewSchedule(m.id.ID, m.fsm, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), func(deliver.Destination) int { return 99 }, func(mail.ID, deliver.Destination) bool { return false }, 99)
+		limits := deliver.Limits{
+			Jobs: 99, Room: func(deliver.Destination) int { return 99 }, Taken: func(mail.ID, deliver.Destination) bool { return false },
+			Mailboxes: map[string]int{},
+		}
+		jobs, _, err := queue.NewSchedule(m.id.ID, m.fsm, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), limits)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -262,6 +262,10 @@ func (b *Boundary) View() *tables.View { return b.f.View() }
 
 func (b *Boundary) Changed() <-chan struct{} { return b.f.Changed() }
 
+func (b *Boundary) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
+	return b.f.TakeScheduled(primary)
+}
+
 func (b *Boundary) Coverage() *coverage.Sums { return b.f.Coverage() }
 
 func (b *Boundary) Try(entries [][]byte) []command.Answer { return b.f.Try(entries) }

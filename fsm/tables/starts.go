@@ -1,7 +1,6 @@
 package tables
 
 import (
-	"bytes"
 	"encoding/binary"
 	"iter"
 	"slices"
@@ -9,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Starts speeds up finding the first key of an index that is sorted by time, such as a delivery queue. A
+// Starts speeds up finding the first key of an index that is sorted by time, such as TabExpiry. A
 // removed key stays in the storage for a while, and a scan from the beginning of the index has to pass all
 // removed keys. There may be hundreds of thousands. So Starts remembers up to which time each index is
 // empty, and scans begin there. Its keys are the prefixes that precede the time.
@@ -59,14 +58,9 @@ func (t Tables) First(table byte) (at mail.Time, ok bool) {
 	return 0, false
 }
 
-// isEarly reports whether an index key has a time before now. Keys in mail.NoticeQueue do
-// not count, because they have no time.
+// isEarly reports whether an index key has a time before now.
 func isEarly(k Key, now mail.Time) bool {
 	switch k[1] {
-	case TabDue:
-		at := timeAt(k, len(k)-len(mail.ID{})-8) // the key ends with the time and the ID
-		const queueOffset = 2 + 8                // after the table and the member
-		return at < now && !bytes.HasPrefix(k[queueOffset:], []byte(mail.NoticeQueue+"\x00"))
 	case TabExpiry, TabSubmitted, TabRequestEnded:
 		return timeAt(k, 2) < now
 	}

@@ -22,6 +22,7 @@ type Tx struct {
 	At              Applied      // position and time of the entry that is being applied
 	MessagesCreated int          // messages that the current entry has created
 	Freed           int64        // contents (bytes of messages) that lost their last message in this batch
+	Scheduled       []Key        // new keys of the delivery queues, in this batch
 	Held            []HeldChange // changes of the Safety Net, the delivered mail that is kept, in this batch
 
 	Events           []BoundaryEvent // that the current entry has caused so far
@@ -62,6 +63,9 @@ func (t *Tx) Set(k Key, value []byte) {
 	t.forgetSettings(k)
 	if isEarly(k, t.Now()) {
 		t.Starts = nil
+	}
+	if k[1] == TabDue {
+		t.Scheduled = append(t.Scheduled, k)
 	}
 	t.Batch.Set(k, value)
 }

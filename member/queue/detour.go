@@ -99,6 +99,9 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for cluster.Sleep(q.ctx, detourInterval) {
 		var looks sync.WaitGroup
 		for _, to := range d.Status().Destinations {
+			if strings.HasPrefix(to.Addr, directory.MX+":") {
+				continue // domains take no detour, and thousands of them may fail
+			}
 			if to.Failures > 0 || to.Stalled {
 				looks.Go(func() { q.takeDetour(d, to.Key) })
 			} else {

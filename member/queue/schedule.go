@@ -1,12 +1,12 @@
 package queue
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/fsm"
 	"mailraft/fsm/params"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
@@ -20,28 +20,37 @@ import (
 // A destination is a queue with the server that its mail goes to now: the active copy of a mailbox database, or a
 // next hop. Mail that is delivered again after a failover (resubmitted) has queues of its own, and so have notices to
 // senders. A job is one message for one destination.
+//
+// The cost of a query must not depend on the mail that cannot be delivered now. So the Schedule remembers how far it
+// has read each queue (backlog.go), and looks only at the destinations that are awake.
 type Schedule struct {
-	self   mail.MemberID
-	state  *fsm.FSM
-	last   mail.QueueKey   // destination at which the last call of Due reached its limit
-	starts tables.Starts   // where the search of each destination can begin; only saves time
-	early  int64           // result of fsm.Early when starts was last emptied
-	moved  func([]mail.ID) // see NewSchedule
+	self  mail.MemberID
+	state State
+	last  mail.QueueKey   // destination at which the last call of Due reached its limit
+	moved func([]mail.ID) // see NewSchedule
+
+	backlogs map[mail.QueueKey]*backlog // of all destinations with mail; nil before the first query
+	awake    map[mail.QueueKey]bool     // destinations that may have due mail, and are not deliver.Resting
+	wakeAt   mail.Time                  // until this time, no mail falls due at the other destinations
 
 	// since is the state time of the first call of Due. Messages that are older may have been
 	// delivered by an earlier process of this member, which could not report it.
 	since mail.Time
 }
 
-// startsMax limits the number of remembered destinations.
-const startsMax = 256
+// State is the part of fsm.FSM that a Schedule reads.
+type State interface {
+	View() *tables.View
+	Changed() <-chan struct{}
+	TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time
+}
 
 // movedMax limits the messages that one call of Due passes to moved.
 const movedMax = 250
 
 // NewSchedule returns the schedule of a member. Due calls moved with due messages that have
 // another destination in the directory now. It must return at once, and have them rerouted.
-func NewSchedule(self mail.MemberID, state *fsm.FSM, moved func([]mail.ID)) *Schedule {
+func NewSchedule(self mail.MemberID, state State, moved func([]mail.ID)) *Schedule {
 	return &Schedule{self: self, state: state, moved: moved}
 }
 
@@ -54,45 +63,30 @@ func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 // deferred messages does not slow down the others. If the limit is reached, the next
 // call continues with the next destination. Otherwise the destinations that come
 // first in the alphabet would use all connections. Resubmitted messages come last.
-//
-// room says how many more jobs a destination can take, and taken whether the deliverer has a job already. next is
-// when the next message becomes due, or zero if none was seen.
-func (s *Schedule) Due(
-	now mail.Time, room func(deliver.Destination) int, taken func(mail.ID, deliver.Destination) bool, limit int,
-) (jobs []deliver.Job, next mail.Time, err error) {
-	early := s.state.Early() // changes when a message may be due before the remembered starts
-	if s.starts == nil || early != s.early || len(s.starts) > startsMax {
-		s.starts, s.early = tables.Starts{}, early
-	}
-	_, stateTime := s.state.Applied() // read before the view, so that keys that the view lacks are not earlier than stateTime
+func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job, next mail.Time, err error) {
+	scheduled := s.state.TakeScheduled(s.self)
 	v := s.state.View()
 	defer v.Close()
 	if s.since == 0 {
-		s.since = stateTime
+		s.since = v.Tables.Applied().Time
 	}
-	q := dueQuery{
-		v:         v,
-		starts:    s.starts,
-		since:     s.since,
-		stateTime: stateTime,
-		self:      s.self,
-		now:       now,
-		taken:     taken,
-		params:    v.Params(),
+	s.addScheduled(v, scheduled)
+	if limits.Recheck || now >= s.wakeAt {
+		s.wakeDestinations(now)
 	}
+	q := dueQuery{Limits: limits, v: v, since: s.since, self: s.self, now: now, params: v.Params()}
 	settings := v.Settings()
 	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
 	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
-		keys = rotateDestinations(s.starts.Destinations(v.Tables, s.self), s.last)
+		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.last)
 	}
 	s.last = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
-		if !ok || settings.IsSuspended(key) {
-			continue
+		if ok && s.awake[key] && !settings.IsSuspended(key) {
+			s.visit(&q, to)
 		}
-		q.collectJobs(to, min(room(to), limit-len(q.jobs)))
-		if len(q.jobs) >= limit {
+		if len(q.jobs) >= limits.Jobs {
 			s.last = key
 			break
 		}
@@ -100,7 +94,61 @@ func (s *Schedule) Due(
 	if len(q.moved) > 0 {
 		s.moved(q.moved)
 	}
-	return q.jobs, q.next, nil
+	if q.linedUp >= linedUpMax {
+		return q.jobs, now.Add(time.Millisecond), nil
+	}
+	return q.jobs, s.wakeAt, nil
+}
+
+// addScheduled wakes the destinations that have new attempts. If scheduled is nil, it begins again with all destinations.
+func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
+	if scheduled == nil || s.backlogs == nil {
+		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
+		scheduled = map[mail.QueueKey]mail.Time{}
+		for _, key := range v.Destinations(s.self) {
+			scheduled[key] = 0 // from the beginning of time
+		}
+	}
+	for key, at := range scheduled {
+		if s.backlogs[key] == nil {
+			s.backlogs[key] = &backlog{unread: never}
+		}
+		s.backlogs[key].unread = min(s.backlogs[key].unread, at)
+		s.awake[key] = true
+	}
+}
+
+// wakeDestinations wakes all destinations that may have due mail.
+func (s *Schedule) wakeDestinations(now mail.Time) {
+	s.wakeAt = never
+	for key, b := range s.backlogs {
+		if b.mayBeDue(now) {
+			s.awake[key] = true
+		}
+		if b.unread > now {
+			s.wakeAt = min(s.wakeAt, b.unread)
+		}
+	}
+}
+
+// visit collects the jobs for a destination, and lets the destination sleep if it needs no attention for now.
+func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
+	b := s.backlogs[to.Key]
+	isResting := false
+	if b.mayBeDue(q.now) {
+		room := q.Room(to)
+		isResting = room == deliver.Resting
+		q.collectJobs(b, to, min(len(q.jobs)+room, q.Jobs))
+	}
+	if b.unread > q.now {
+		s.wakeAt = min(s.wakeAt, b.unread)
+	}
+	if isResting || !b.mayBeDue(q.now) {
+		delete(s.awake, to.Key)
+	}
+	if b.unread == never && len(b.lines) == 0 {
+		delete(s.backlogs, to.Key)
+	}
 }
 
 // rotateDestinations returns the sorted keys, beginning after last. Keys of
@@ -149,49 +197,53 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 
 // dueQuery collects the jobs for one call of Due.
 type dueQuery struct {
-	v         *tables.View
-	starts    tables.Starts
-	since     mail.Time // see Schedule
-	stateTime mail.Time
-	self      mail.MemberID
-	now       mail.Time
-	taken     func(mail.ID, deliver.Destination) bool // reports whether the deliverer has this job already
-	params    params.Params
-	retry     []time.Duration // nil before the first job, because most queries find none
-	jobs      []deliver.Job
-	next      mail.Time // when the next message becomes due; zero if none was seen
-	moved     []mail.ID // messages that must be rerouted first
+	deliver.Limits
+	v       *tables.View
+	since   mail.Time // see Schedule
+	self    mail.MemberID
+	now     mail.Time
+	params  params.Params
+	retry   []time.Duration // nil before the first job, because most queries find none
+	read    *tables.Message // the last message that was read, because one message may have many destinations
+	jobs    []deliver.Job
+	moved   []mail.ID // messages that must be rerouted first
+	linedUp int       // messages that were put into the line of a mailbox
 }
 
-// collectJobs adds up to n jobs for a destination.
-func (q *dueQuery) collectJobs(to deliver.Destination, n int) {
-	for w := range q.starts.Due(q.v.Tables, q.self, to.Key, q.stateTime) {
-		if w.Next > q.now {
-			if q.next == 0 || w.Next < q.next {
-				q.next = w.Next
-			}
-			return
+// addJob adds the job for a due message, without the recipients whose mailboxes have enough deliveries. If no recipient
+// is left, it returns the mailbox for which the message must wait. Otherwise it returns noMailbox.
+func (q *dueQuery) addJob(id mail.ID, to deliver.Destination) (waitsFor string) {
+	if q.read == nil || q.read.ID != id {
+		m, ok := q.v.Message(id)
+		if !ok {
+			return noMailbox
 		}
-		if n <= 0 || len(q.moved) >= movedMax {
-			return
+		q.read = m
+	}
+	j := q.newJob(q.read, to)
+	if q.needsReroute(q.read, &j) {
+		q.moved = append(q.moved, id)
+		return noMailbox
+	}
+	if to.Key == mail.NoticeQueue {
+		j.Notices = pendingNotices(q.read)
+	}
+	if to.Database != "" && len(j.Recipients) > 0 {
+		first := j.Recipients[0].Address
+		j.Recipients = slices.DeleteFunc(j.Recipients, func(r deliver.Recipient) bool { return q.isFull(r.Address) })
+		if len(j.Recipients) == 0 {
+			q.linedUp++
+			return first
 		}
-		if q.taken(w.ID, to) {
-			continue
-		}
-		if m, ok := q.v.Message(w.ID); ok {
-			j := q.newJob(m, to)
-			if q.needsReroute(m, &j) {
-				q.moved = append(q.moved, m.ID)
-				continue
-			}
-			if to.Key == mail.NoticeQueue {
-				j.Notices = pendingNotices(m)
-			}
-			q.jobs = append(q.jobs, j)
-			n--
+		for _, r := range j.Recipients {
+			q.Mailboxes[r.Address]++
 		}
 	}
+	q.jobs = append(q.jobs, j)
+	return noMailbox
 }
+
+func (q *dueQuery) isFull(mailbox string) bool { return q.Mailboxes[mailbox] >= deliver.MailboxWidth }
 
 // needsReroute reports whether the directory has another destination for a recipient of a job.
 func (q *dueQuery) needsReroute(m *tables.Message, j *deliver.Job) bool {

@@ -1,0 +1,44 @@
+package fsm
+
+import (
+	"testing"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// Whatever happens to the queues, TakeScheduled names each new attempt of its member.
+func TestScheduledAttemptsAreAnnounced(t *testing.T) {
+	type attempt struct {
+		to mail.QueueKey
+		tables.Waiting
+	}
+	announced := 0
+	for _, seed := range []uint64{11, 12, 13} {
+		w, known := newWorld(t, seed), map[attempt]bool{}
+		primary := w.f.Settings().Members[0].ID
+		for range 1000 {
+			w.step()
+			news, present := w.f.TakeScheduled(primary), map[attempt]bool{}
+			v := w.f.View()
+			for _, to := range v.Destinations(primary) {
+				for waiting := range v.Due(primary, to) {
+					a := attempt{to, waiting}
+					present[a] = true
+					if known[a] || news == nil {
+						continue
+					}
+					announced++
+					if first, ok := news[to]; !ok || first > a.Next {
+						t.Errorf("seed %d: %v is not in %v", seed, a, news)
+					}
+				}
+			}
+			v.Close()
+			known = present
+		}
+	}
+	if announced < 50 {
+		t.Errorf("%d attempts were announced: the test sees too little", announced)
+	}
+}

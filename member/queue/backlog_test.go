@@ -1,0 +1,193 @@
+package queue
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/deliver"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/store/state"
+)
+
+// scheduleBench plays the deliverer for a Schedule on a real state, and counts what the Schedule reads.
+type scheduleBench struct {
+	*admintest.Boundary
+	schedule *Schedule
+	running  []deliver.Job
+	accepted int
+	reads    int // rows, keys and seeks, and questions about destinations
+}
+
+func newScheduleBench(t *testing.T) *scheduleBench {
+	b := &scheduleBench{Boundary: admintest.New(t)}
+	b.schedule = NewSchedule(admintest.M1, b, func([]mail.ID) { t.Error("messages must be rerouted") })
+	return b
+}
+
+type countingReader struct {
+	state.Reader
+	reads *int
+}
+
+func (r countingReader) Get(key []byte) ([]byte, bool) {
+	*r.reads++
+	return r.Reader.Get(key)
+}
+
+func (r countingReader) Scan(lower, upper []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(k, v []byte) bool) {
+		*r.reads++
+		for k, v := range r.Reader.Scan(lower, upper) {
+			if *r.reads++; !yield(k, v) {
+				return
+			}
+		}
+	}
+}
+
+func (b *scheduleBench) View() *tables.View {
+	v := b.Boundary.View()
+	v.Reader = countingReader{Reader: v.Reader, reads: &b.reads}
+	return v
+}
+
+func (b *scheduleBench) accept(to ...string) mail.ID {
+	b.accepted++
+	b.Now++
+	id := mail.ContentID{14: byte(b.accepted >> 8), 15: byte(b.accepted)}
+	return b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
+		Content:  mail.Content{ID: id, Size: 100, Sum: 7, NotAfter: b.Now.Add(10 * time.Minute)},
+		Envelope: mail.Envelope{Recipients: to, Relay: true},
+		Primary:  admintest.M1,
+		Holders:  []mail.MemberID{admintest.M1, admintest.M2},
+	}}).ID
+}
+
+// query returns the due jobs. Databases have room for 20 in all, and domains for domainRoom.
+func (b *scheduleBench) query(domainRoom int, recheck bool) []deliver.Job {
+	limits := deliver.Limits{Jobs: 5000, Recheck: recheck, Mailboxes: map[string]int{}}
+	limits.Room = func(to deliver.Destination) int {
+		if b.reads++; to.IsDomain() {
+			return domainRoom
+		}
+		return 20 - len(b.running)
+	}
+	limits.Taken = func(id mail.ID, _ deliver.Destination) bool {
+		return slices.ContainsFunc(b.running, func(j deliver.Job) bool { return j.ID == id })
+	}
+	for _, j := range b.running {
+		for _, r := range j.Recipients {
+			limits.Mailboxes[r.Address]++
+		}
+	}
+	jobs, _, _ := b.schedule.Due(b.Now, limits)
+	return jobs
+}
+
+// finish reports a result for all recipients of jobs. Deferred ones are due after an hour.
+func (b *scheduleBench) finish(result mail.Result, jobs ...deliver.Job) {
+	report := command.Report{Member: admintest.M1}
+	for _, j := range jobs {
+		r := mail.AttemptResult{ID: j.ID}
+		for _, to := range j.Recipients {
+			o := mail.Outcome{Recipient: to.Index, Result: result, Next: b.Now.Add(time.Hour), Activation: 1, Queue: j.Destination.Key}
+			r.Outcomes = append(r.Outcomes, o)
+		}
+		report.Reports = append(report.Reports, r)
+	}
+	b.Must(command.KindReport, report)
+}
+
+// costOfMessage delivers a message to a healthy mailbox, and returns how much the Schedule has read for it.
+func (b *scheduleBench) costOfMessage(t *testing.T) int {
+	t.Helper()
+	b.reads = 0
+	id := b.accept("bob@example.test")
+	jobs := b.query(deliver.Resting, false)
+	if len(jobs) != 1 || jobs[0].ID != id {
+		t.Fatalf("%d jobs, want the new message", len(jobs))
+	}
+	b.finish(mail.Delivered, jobs...)
+	b.query(deliver.Resting, false)
+	return b.reads
+}
+
+func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
+	const domains = 2000
+	b := newScheduleBench(t)
+	b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: "mx:"}}})
+	b.costOfMessage(t) // fills the caches
+	usual := b.costOfMessage(t)
+	for first := 0; first < domains; first += 100 {
+		var to []string
+		for n := range 100 {
+			to = append(to, fmt.Sprintf("carl@dead%d.example", first+n))
+		}
+		b.accept(to...)
+	}
+	b.query(deliver.Resting, false)
+	if cost := b.costOfMessage(t); cost > usual {
+		t.Errorf("%d reads while the domains wait for a slot, and %d before", cost, usual)
+	}
+	for attempt := range 2 {
+		jobs := b.query(1, attempt == 0)
+		if len(jobs) != domains {
+			t.Fatalf("attempt %d: %d jobs", attempt, len(jobs))
+		}
+		b.finish(mail.Deferred, jobs...)
+		b.query(1, false)
+		if cost := b.costOfMessage(t); cost > usual {
+			t.Errorf("%d reads while the domains wait for a retry, and %d before", cost, usual)
+		}
+		b.Pass(time.Hour)
+	}
+}
+
+func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
+	const slow = "slow@example.test"
+	b := newScheduleBench(t)
+	b.costOfMessage(t) // fills the caches
+	usual := b.costOfMessage(t)
+	var waiting []mail.ID
+	for range linedUpMax + 50 {
+		waiting = append(waiting, b.accept(slow))
+	}
+	waiting = append(waiting, b.accept(slow, "cy@example.test"))
+	if b.running = b.query(0, false); len(b.running) != deliver.MailboxWidth {
+		t.Fatalf("%d deliveries to one mailbox", len(b.running))
+	}
+	jobs := b.query(0, false)
+	if len(jobs) != 1 || len(jobs[0].Recipients) != 1 || jobs[0].Recipients[0].Address == slow {
+		t.Fatalf("jobs %+v, want one for the other recipient of the last message", jobs)
+	}
+	b.finish(mail.Delivered, jobs...)
+	b.query(0, false)
+	if cost := b.costOfMessage(t); cost > usual {
+		t.Errorf("%d reads while the slow mailbox has a backlog, and %d before", cost, usual)
+	}
+
+	var delivered []mail.ID
+	for len(b.running) > 0 && len(delivered) <= len(waiting) {
+		b.finish(mail.Delivered, b.running[0])
+		delivered = append(delivered, b.running[0].ID)
+		b.running, b.reads = b.running[1:], 0
+		b.query(0, false) // the deliverer may refuse a job, and must get it again
+		b.running = append(b.running, b.query(0, false)...)
+		if b.reads > 3*usual || len(b.running) > deliver.MailboxWidth {
+			t.Fatalf("%d reads, %d deliveries", b.reads, len(b.running))
+		}
+	}
+	if !slices.Equal(delivered, waiting) {
+		t.Errorf("%d of %d messages were delivered, or not in their order", len(delivered), len(waiting))
+	}
+	if n := len(b.schedule.backlogs); n > 0 {
+		t.Errorf("%d destinations are remembered without mail", n)
+	}
+}
