@@ -66,6 +66,7 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 	p.add(skipUnselected(v, selection, op)...)
 	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
 	changed := 0
+	recipients := 0 // of the messages in change.IDs
 	for m := range selection.Messages() {
 		if changed == limit {
 			break
@@ -93,11 +94,15 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		}
 		changed++
 		p.add(item)
+		if len(change.IDs) == 0 {
+			recipients = 0
+		}
+		recipients += len(m.Recipients)
 		change.IDs = append(change.IDs, m.ID)
 		switch {
 		case hasOthers:
 			p.addMessages(&change, redirected)
-		case len(change.IDs) == idsPerEntry:
+		case len(change.IDs) == idsPerEntry || recipients >= mail.RecipientsPerEntry:
 			p.addMessages(&change, nil)
 		}
 		if op == ops.Retry || op == ops.Resume {

@@ -252,7 +252,7 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 		if len(waiting[k]) > 0 {
 			p.warnings = append(p.warnings, warnSuspended(v, k)...)
 		}
-		for batch := range slices.Chunk(waiting[k], idsPerEntry) {
+		for _, batch := range v.Batches(waiting[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,

@@ -50,7 +50,7 @@ func planRelease(r *http.Request, v *tables.View, order api.ReleaseOrder) (p pla
 		bytes += m.ChargedBytes()
 	}
 	done := 0
-	for some := range slices.Chunk(ids, idsPerEntry) {
+	for _, some := range v.Batches(ids, idsPerEntry) {
 		done += len(some)
 		p.steps = append(p.steps, step{kind: command.KindRelease, body: command.Release{IDs: some}, done: done})
 	}

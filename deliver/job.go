@@ -29,6 +29,7 @@ type Job struct {
 	Retry       []time.Duration // waits between attempts, see retryWait; nil: the default
 	Destination Destination
 	Recipients  []Recipient
+	RowSize     int // recipients of the message, due or not; a report rewrites them all
 	Notices     []PendingNotice
 	Bounce      bool     // the message has the null reverse-path, as notices do, so no notice is sent about it
 	Quiet       bool     // the message is a resubmission (see Request), so no notice is sent about it

@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -121,21 +122,30 @@ func (r *reporter) run() {
 	}
 }
 
-// takeBatch removes the first reports from the queue: at most limit outcomes, but at least one
-// report.
+// takeBatch removes the first reports from the queue: at most limit outcomes, and about mail.RecipientsPerEntry
+// recipients in the rows of their messages, but at least one report. The reports about one message follow each other, so
+// that its row is written once.
 func (r *reporter) takeBatch(limit int) (batch []*pending, closing bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n, outcomes := 0, 0
-	for n < len(r.queue) {
-		outcomes += r.queue[n].outcomes()
-		if n > 0 && outcomes > limit {
+	n, outcomes, recipients := 0, 0, 0
+	positions := map[mail.ID]int{} // of the first report about each message
+	for ; n < len(r.queue); n++ {
+		p := r.queue[n]
+		outcomes += p.outcomes()
+		_, isKnown := positions[p.report.ID]
+		needsRoom := !isKnown && recipients >= mail.RecipientsPerEntry
+		if n > 0 && outcomes > limit || needsRoom {
 			break
 		}
-		n++
+		if !isKnown {
+			positions[p.report.ID] = n
+			recipients += p.flight.job.RowSize
+		}
 	}
 	batch = r.queue[:n:n]
 	r.queue = r.queue[n:]
+	slices.SortStableFunc(batch, func(a, b *pending) int { return positions[a.report.ID] - positions[b.report.ID] })
 	return batch, r.closing
 }
 

@@ -33,7 +33,7 @@ func applyLog(t *tables.Tx, l *raft.Log) (a command.Answer, mark bool) {
 	}
 	recordOutage(t, at)
 	advanceTime(t, at)
-	t.MessagesCreated = 0
+	t.MessagesCreated, t.RecipientsRead = 0, 0
 	t.CachedSettings = t.Settings() // a handler that changes a setting resets this to nil, which recordEvents notices
 	before := t.CachedSettings
 	record, malformed := command.DecodeRecord(l.Data) // an administrator's note for the audit trail, or nil

@@ -125,7 +125,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 			m.RemainingInPass++
 		}
 		m.DrainCursor = msg.ID[:]
-		if looked++; looked == tables.LimitRows(rows) {
+		t.RecipientsRead += len(msg.Recipients)
+		if looked++; looked == tables.LimitRows(rows) || t.IsSpent() {
 			last = false
 			break
 		}

@@ -22,6 +22,10 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows) // TabNeed lists these messages
 	n := 0
 	for _, k := range keys {
+		if t.IsSpent() {
+			last = false
+			break
+		}
 		b.ProtectCursor = k
 		e := t.Open(tables.LastID(k))
 		if e == nil {

@@ -27,9 +27,19 @@ import (
 // recorded, or why a notice to the sender could not be accepted.
 func Report(t *tables.Tx, c command.Report) command.Answer {
 	a := command.Answer{Items: make([]*mail.Reply, len(c.Reports))}
+	// A message with many destinations has many reports. Those that follow each other share one write of its row.
+	var e *tables.Edit
 	for i, r := range c.Reports {
-		if e := t.Open(r.ID); e != nil {
-			a.Items[i] = applyReport(t, e, r, c.Member)
+		if e == nil {
+			e = t.Open(r.ID)
+		}
+		if e == nil {
+			continue
+		}
+		a.Items[i] = applyReport(t, e, r, c.Member)
+		if i+1 == len(c.Reports) || c.Reports[i+1].ID != r.ID {
+			t.Save(e)
+			e = nil
 		}
 	}
 	return a
@@ -38,7 +48,7 @@ func Report(t *tables.Tx, c command.Report) command.Answer {
 // refusedPause is the time until the next attempt if a failure could not be recorded.
 const refusedPause = 10 * time.Second
 
-// applyReport applies the report about one message. Successful deliveries count from every
+// applyReport applies the report about one message, which the caller saves. Successful deliveries count from every
 // member, however late, because the mailbox has the message. Failures and deferrals count
 // only from the primary server while it is up, because after a takeover another member
 // delivers the message.
@@ -86,7 +96,6 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		}
 	}
 	finishMessage(t, e.Message)
-	t.Save(e)
 	return refusal
 }
 
@@ -296,14 +305,20 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 }
 
 // Discard applies the command Discard: the finished messages move into the Shadow Safety Net
-// of their shadow server.
-func Discard(t *tables.Tx, c command.Discard) command.Answer {
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		if e.Status != tables.StatusFinished || e.Shadow != c.Member {
-			return false
+// of their shadow server. Answer.More means that some of them are left for another entry.
+func Discard(t *tables.Tx, c command.Discard) (a command.Answer) {
+	for _, id := range c.IDs {
+		if a.More = t.IsSpent(); a.More {
+			break
+		}
+		e := t.Open(id)
+		if e == nil || e.Status != tables.StatusFinished || e.Shadow != c.Member {
+			continue
 		}
 		e.Status = tables.StatusAcknowledged
 		e.Note(tables.Event{Kind: tables.EventDiscard, At: t.Now(), Member: c.Member})
-		return true
-	})
+		t.Save(e)
+		a.Count++
+	}
+	return a
 }

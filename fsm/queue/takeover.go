@@ -95,7 +95,11 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		m.TakenOver = 0 // a new takeover begins; the number is for the event that reports it
 	}
 	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
-	for _, k := range keys {
+	for i, k := range keys {
+		if t.IsSpent() {
+			keys, last = keys[:i], false
+			break
+		}
 		m.TakeoverCursor = k
 		e := t.Open(tables.LastID(k))
 		if e == nil {

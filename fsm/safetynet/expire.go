@@ -33,7 +33,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	due := expiredMessages(t, limit)
 	n, pinning := 0, pinningRequests(t)
 	for i, id := range due {
-		if i > 0 && id == due[i-1] {
+		if t.IsSpent() || i > 0 && id == due[i-1] {
 			continue
 		}
 		if e := t.Open(id); e != nil {
@@ -44,7 +44,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	moreAnswers := queue.ForgetSubmissions(t, limit)
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
-	moreMessages := unpinned || len(due) == limit
+	moreMessages := unpinned || len(due) == limit || t.IsSpent()
 	return command.Answer{Count: n, More: moreMessages || moreAnswers || moreRequests || moreEvents}
 }
 

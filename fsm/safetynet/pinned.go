@@ -72,6 +72,9 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 		}
 	}
 	for _, id := range ids {
+		if t.IsSpent() {
+			return true
+		}
 		if e := t.Open(id); e != nil {
 			e.KeptForRequest = 0
 			t.Save(e)

@@ -23,6 +23,7 @@ func (t *Tx) Open(id mail.ID) *Edit {
 	if !ok {
 		return nil
 	}
+	t.RecipientsRead += len(m.Recipients)
 	return &Edit{Message: m, Before: m.Indexes(), counted: m.outcomes()}
 }
 

@@ -54,6 +54,23 @@ func (t Tables) ActiveFrom(owner mail.MemberID, from mail.ID) iter.Seq[*Message]
 	return t.messagesBetween(Tab(TabOwner).Mem(owner).Id(from), Tab(TabOwner).Mem(owner).End())
 }
 
+// Batches divides messages into parts for one log entry each: at most limit messages, and about mail.RecipientsPerEntry
+// recipients.
+func (t Tables) Batches(ids []mail.ID, limit int) (batches [][]mail.ID) {
+	first, recipients := 0, 0
+	for i, id := range ids {
+		if m, ok := t.Message(id); ok {
+			recipients += len(m.Recipients)
+		}
+		isFull := i+1-first == limit || recipients >= mail.RecipientsPerEntry
+		if isFull || i+1 == len(ids) {
+			batches = append(batches, ids[first:i+1])
+			first, recipients = i+1, 0
+		}
+	}
+	return batches
+}
+
 // AllActive iterates over the active messages of all owners.
 func (t Tables) AllActive() iter.Seq[*Message] { return t.messagesWithPrefix(Tab(TabOwner)) }
 

@@ -21,6 +21,7 @@ type Tx struct {
 	Batch           *state.Batch
 	At              Applied      // position and time of the entry that is being applied
 	MessagesCreated int          // messages that the current entry has created
+	RecipientsRead  int          // in the rows of messages that the current entry has read; see IsSpent
 	Freed           int64        // contents (bytes of messages) that lost their last message in this batch
 	Scheduled       []Key        // new keys of the delivery queues, in this batch
 	Held            []HeldChange // changes of the Safety Net, the delivered mail that is kept, in this batch
@@ -112,6 +113,10 @@ func (t *Tx) NextKeys(base Key, after []byte, rows int) (keys []Key, last bool) 
 	}
 	return keys, true
 }
+
+// IsSpent reports whether an entry must leave further messages to the next entry. A row costs as much as it has
+// recipients, so a limit for rows alone would let mail to lists stop all new mail for seconds.
+func (t *Tx) IsSpent() bool { return t.RecipientsRead >= mail.RecipientsPerEntry }
 
 // LimitRows returns how many rows one entry may process if its command asks for the
 // given number. A command can only ask for less than the limit.

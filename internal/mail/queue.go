@@ -81,3 +81,7 @@ func (k QueueKey) Covers(queue QueueKey) bool {
 	}
 	return k == EveryQueue || k == queue
 }
+
+// RecipientsPerEntry limits the work of one log entry, because new mail waits while an entry is applied. An entry takes
+// no further message if its messages have this many recipients, whether it changes these recipients or not.
+const RecipientsPerEntry = 2000

@@ -191,3 +191,20 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 		t.Errorf("%d destinations are remembered without mail", n)
 	}
 }
+
+func TestBatchesAreLimitedByMessagesAndRecipients(t *testing.T) {
+	b := newScheduleBench(t)
+	var list []string
+	for n := range 1000 {
+		list = append(list, fmt.Sprintf("u%d@example.test", n))
+	}
+	var ids []mail.ID
+	for _, recipients := range []int{1000, 1000, 1, 1, 1, 1000} {
+		ids = append(ids, b.accept(list[:recipients]...))
+	}
+	v := b.View()
+	defer v.Close()
+	if got, want := v.Batches(ids, 3), [][]mail.ID{ids[:2], ids[2:5], ids[5:]}; !slices.EqualFunc(got, want, slices.Equal) {
+		t.Errorf("batches %v, want %v", got, want)
+	}
+}

@@ -45,12 +45,14 @@ func (q *Queue) acknowledgeDiscards() {
 			return
 		}
 		discard := command.Discard{Member: q.Self, IDs: ids}
-		if _, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard); err != nil {
+		a, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard)
+		if err != nil {
 			q.Logger.Debug("cannot acknowledge discards, will retry", "messages", len(ids), "error", err)
 			return
 		}
 		// Pause for as long as the command took, so that new mail gets its turn.
-		if len(ids) < idsMax || !cluster.Sleep(q.ctx, time.Since(began)) {
+		hasMore := a.More || len(ids) == idsMax
+		if !hasMore || !cluster.Sleep(q.ctx, time.Since(began)) {
 			return
 		}
 	}

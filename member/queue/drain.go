@@ -118,8 +118,10 @@ func (q *Queue) listActive() (ids []mail.ID) {
 func (q *Queue) handOver(d Deliverer, h command.HandOver) (left int, err error) {
 	self, _ := q.ownRow(q.Lease)
 	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number once
-	ids := slices.DeleteFunc(h.IDs, d.InFlight)
-	for some := range slices.Chunk(ids, handOverMax) {
+	v := q.State.View()
+	batches := v.Batches(slices.DeleteFunc(h.IDs, d.InFlight), handOverMax)
+	v.Close()
+	for _, some := range batches {
 		if q.ctx.Err() != nil {
 			break
 		}

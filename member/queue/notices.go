@@ -65,10 +65,9 @@ func (q *Queue) reportDelays() {
 			continue
 		}
 		ids, next := q.delayedMessages(from)
-		if len(ids) > 0 && !q.proposeDelays(ids) {
-			continue
+		if q.proposeDelays(ids) {
+			from = next
 		}
-		from = next
 	}
 }
 
@@ -92,12 +91,18 @@ func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
 	return ids, next
 }
 
+// proposeDelays has the senders of messages notified. It returns false if it must be called again for them.
 func (q *Queue) proposeDelays(ids []mail.ID) bool {
 	ctx, cancel := context.WithTimeout(q.ctx, 10*time.Second)
 	defer cancel()
-	if _, err := q.Proposer.Propose(ctx, command.KindDelays, command.Delays{IDs: ids}); err != nil {
-		q.Logger.Debug("cannot report delayed messages, will retry", "messages", len(ids), "error", err)
-		return false
+	v := q.State.View()
+	batches := v.Batches(ids, delaysMax)
+	v.Close()
+	for _, some := range batches {
+		if _, err := q.Proposer.Propose(ctx, command.KindDelays, command.Delays{IDs: some}); err != nil {
+			q.Logger.Debug("cannot report delayed messages, will retry", "messages", len(ids), "error", err)
+			return false
+		}
 	}
 	return true
 }

@@ -273,6 +273,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		Expires:     m.Accepted.Add(q.params.MessageExpirationTimeout),
 		Retry:       q.retry,
 		Destination: to,
+		RowSize:     len(m.Recipients),
 		Bounce:      m.Bounce(),
 		Faults:      m.Faults,
 		All:         m.Envelope.Recipients,
