@@ -141,13 +141,14 @@ func (c *certificate) load(now pairState) error {
 		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}
 	c.seen = now
-	pair, err := tls.X509KeyPair(certificate, key)
+	pairs, err := parsePairs(certificate, key)
 	if err != nil {
 		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}
 	c.tlsConfig = &tls.Config{
-		Certificates: []tls.Certificate{pair},
-		MinVersion:   tls.VersionTLS12,
+		Certificates:   pairs,
+		GetCertificate: pairs.choose, // for clients that ask for a name
+		MinVersion:     tls.VersionTLS12,
 		// Go sends the ticket before the client has finished its handshake. Microsoft 365
 		// then closes the connection, and its mail never arrives (golang/go#70232).
 		SessionTicketsDisabled: true,
@@ -155,7 +156,8 @@ func (c *certificate) load(now pairState) error {
 	if c.asksForCert {
 		c.tlsConfig.ClientAuth = tls.RequestClientCert
 	}
-	c.from, c.until = pair.Leaf.NotBefore, pair.Leaf.NotAfter
+	expiresFirst := slices.MinFunc(pairs, func(a, b tls.Certificate) int { return a.Leaf.NotAfter.Compare(b.Leaf.NotAfter) })
+	c.from, c.until = expiresFirst.Leaf.NotBefore, expiresFirst.Leaf.NotAfter
 	return nil
 }
 
