@@ -8,6 +8,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+
+	"github.com/cespare/xxhash/v2"
 )
 
 // Plan is the result of a dry run. It shows an operator how much delivered mail a resubmit request would send again,
@@ -86,7 +88,7 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 	if refusal != nil {
 		return Plan{}, refusal
 	}
-	d.planned = &plannedSends{recipients: map[mail.ID]map[string]bool{}, envelopes: map[mail.ID][]string{}}
+	d.planned = &plannedSends{recipients: map[uint64]struct{}{}, envelopes: map[mail.ID][]string{}}
 	r.Created, r.State = now, tables.RequestRunning
 	p := Plan{Rate: t.Params().ResubmitRate}
 	if r.Rate != 0 {
@@ -127,7 +129,9 @@ func (p *Plan) add(d *decider, c choice) {
 	}
 	count(r, c)
 	countPlanned(r, c, len(c.recipients))
-	d.planned.add(c.origin, c.recipients)
+	if c.mayRecur() {
+		d.planned.add(c.origin, c.recipients)
+	}
 
 	// Advance would leave large groups of recipients to later entries, so they are expanded here.
 	for groups := c.groups; len(groups) > 0; {
@@ -170,25 +174,34 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 	return &p.Shadows[i]
 }
 
+// mayRecur reports whether a later choice of the plan can be about the same original message. That is not so for
+// most mail, which has one delivery. The plan does not remember such mail, so that its memory does not grow with it.
+func (c *choice) mayRecur() bool {
+	isOnlyDelivery := c.origin == c.message.ID && len(c.message.Recipients) == 1
+	return !isOnlyDelivery || c.resolvedAgain || c.sent.exists
+}
+
 // plannedSends stands in for the messages that a plan does not create: later
 // choices of the same plan must not send to the same recipients again.
 type plannedSends struct {
-	recipients map[mail.ID]map[string]bool // by original message and tables.AddressKey
-	envelopes  map[mail.ID][]string        // envelope recipients that were resolved again
+	recipients map[uint64]struct{}  // see hashSend; a collision would only make a count too small by one
+	envelopes  map[mail.ID][]string // envelope recipients that were resolved again
+}
+
+func hashSend(origin mail.ID, addressKey string) uint64 {
+	return xxhash.Sum64String(string(origin[:]) + addressKey)
 }
 
 func (s *plannedSends) add(origin mail.ID, recipients []tables.Recipient) {
-	if len(recipients) == 0 {
-		return
-	}
-	if s.recipients[origin] == nil {
-		s.recipients[origin] = map[string]bool{}
-	}
 	for i := range recipients {
-		s.recipients[origin][tables.AddressKey(recipients[i].Address)] = true
+		s.recipients[hashSend(origin, tables.AddressKey(recipients[i].Address))] = struct{}{}
 	}
 }
 
 func (s *plannedSends) has(origin mail.ID, addressKey string) bool {
-	return s != nil && s.recipients[origin][addressKey]
+	if s == nil {
+		return false
+	}
+	_, ok := s.recipients[hashSend(origin, addressKey)]
+	return ok
 }

@@ -21,6 +21,7 @@ import (
 // sentBefore lists the recipients that must be skipped, because of an earlier
 // resubmission of the message.
 type sentBefore struct {
+	exists     bool                 // the message has resubmissions
 	recipients map[string]sendState // by tables.AddressKey
 	// envelope lists the original envelope recipients for which this request has sent the message already. It is
 	// only used if requests look these up in the directory again, instead of repeating the old deliveries.
@@ -50,7 +51,7 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	if d.planned != nil {
 		s.envelope = slices.Clone(d.planned.envelopes[origin])
 	}
-	if !d.resubmitted.contains(d.Tables, origin) {
+	if s.exists = d.resubmitted.contains(d.Tables, origin); !s.exists {
 		return s
 	}
 	for m := range d.Resubmissions(origin) {
