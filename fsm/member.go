@@ -134,10 +134,13 @@ func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
 	former.Shard, former.Witness = m.Shard, m.Witness
-	// Without a drain, the member has not handed over the mail that it has delivered. A witness delivers none.
-	former.SafetyNetLost = m.Drained == 0 && !m.Witness
+	// Unless it was emptied, the member has not handed over the mail that it has delivered. A witness delivers none.
+	former.SafetyNetLost = !m.IsEmptied() && !m.Witness
 	t.PutFormer(former)
 	m.Retired = t.Now()
+	if m.MaintenanceIndex != 0 { // its delivered mail has yet to move
+		m.MaintenanceIndex, m.Drained = 0, 0
+	}
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // the search for its messages begins anew
 	// MemberDown was applied before, so the takeover of its messages begins now.
 	if !m.Up {

@@ -13,7 +13,7 @@ import (
 
 // This file frees members of their work, so that they can be stopped without a risk for mail. It
 // concerns members that an operator drains, and retired members (removed or replaced). The leader
-// moves their messages to other members in passes over all messages, and does not stay the leader
+// moves their messages to other members in passes (see fsm/queue/drain.go), and does not stay the leader
 // if it is such a member itself.
 //
 // To drain a member means to empty it while it runs, for example before maintenance. A lease is a member's permission

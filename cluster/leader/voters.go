@@ -179,7 +179,7 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Hear
 		})
 		isSafe := tables.Count(voters, isComplete) >= min(s.CopiesNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {
-			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && m.Drained == 0 })
+			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && !m.IsEmptied() })
 		}
 		if !isSafe {
 			return false

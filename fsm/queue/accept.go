@@ -151,7 +151,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Origin = origin
 	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
 	NoteShadow(t, e.Message)
-	reopenDrain(t, a.shadow)
+	ReopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
 	relay := s.Envelope.Relay || !origin.IsZero() // our own DSNs may go to any address
 	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.

@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"bytes"
+	"iter"
 	"slices"
 
 	"mailraft/fsm/command"
@@ -19,6 +21,10 @@ import (
 //
 // The drain ends after a pass that finds no message with the member. After the removal of a
 // failed member, the same passes find other members for its Safety Net.
+//
+// A drain for maintenance leaves the delivered mail alone, because moving it takes hours in a large boundary. Its passes
+// see only the member's active messages. It also waits until a partner, another member of the shard, has all content, so
+// that the partner can send this mail again after a failover. Without a partner, the drain moves all mail.
 //
 // If no member in service can store the second copy of a new message, a drained member becomes its
 // shadow server (accept.go). Then the drain continues until another member has replaced it.
@@ -46,12 +52,27 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// BeginDrain starts to drain a member, unless it is being drained already. The caller saves
-// the member.
+// BeginDrain starts to drain a member, unless it is being drained already. If the member is Leaving, a drain for
+// maintenance begins again, and moves all mail. The caller saves the member.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
-	if !m.Draining {
+	if !m.Draining || m.Leaving && m.MaintenanceIndex != 0 {
 		m.Draining = true
 		resetDrain(m)
+		if !m.Leaving {
+			m.MaintenanceIndex = t.At.Index
+		}
+	}
+	// If the whole shard is being drained, it is being removed. Then no member is drained while the shard has mail.
+	members := t.Settings().Members
+	stays := func(o tables.Member) bool { return o.ID != m.ID && o.InShard(m.Shard) && o.Retired == 0 && !o.Draining }
+	if m.Witness || slices.ContainsFunc(members, stays) {
+		return
+	}
+	for _, other := range members {
+		if other.ID != m.ID && other.InShard(m.Shard) && other.MaintenanceIndex != 0 {
+			resetDrain(&other)
+			t.PutMember(other)
+		}
 	}
 }
 
@@ -63,14 +84,14 @@ func StopDrain(m *tables.Member) {
 
 // resetDrain forgets the progress of a drain, and makes each HandOver invalid that is still in flight.
 func resetDrain(m *tables.Member) {
-	m.Drained = 0
+	m.Drained, m.MaintenanceIndex = 0, 0
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	m.HandOverNumber++
 }
 
-// reopenDrain continues the drain of a member that has become the shadow server of a new message, so that
+// ReopenDrain continues the drain of a member that has become the primary or shadow server of a new message, so that
 // operators do not take it for drained and stop it. A running pass finds the message, because its id is the highest.
-func reopenDrain(t *tables.Tx, id mail.MemberID) {
+func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 	if cached := t.Settings().Member(id); cached != nil && cached.Drained != 0 {
 		m := *cached
 		m.Drained, m.Remaining = 0, 1
@@ -110,12 +131,19 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 // those of the member to others. Answer.Count is the number of messages that no longer name
 // the member.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
+	if _, hasPartner := findPartners(t, m); m.MaintenanceIndex != 0 && !hasPartner {
+		m.MaintenanceIndex, m.RemainingInPass, m.DrainCursor = 0, 0, nil
+	}
 	var after mail.ID
 	copy(after[:], m.DrainCursor)
 	looked, moved := 0, 0
 	last := true
 	var named []mail.ID // messages that name the member
-	for msg := range t.Messages(after) {
+	messages := t.Messages(after)
+	if m.MaintenanceIndex != 0 {
+		messages = activeMessages(t, m.ID, after, rows)
+	}
+	for msg := range messages {
 		if msg.ID == after {
 			continue
 		}
@@ -147,6 +175,36 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	return command.Answer{Count: moved, More: !last}
 }
 
+// activeMessages iterates by ID over the next active messages whose primary or shadow server is a member.
+func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int) iter.Seq[*tables.Message] {
+	var ids []mail.ID
+	for _, table := range []byte{tables.TabOwner, tables.TabShadow} {
+		keys, _ := t.NextKeys(tables.Tab(table).Mem(member), tables.Tab(table).Mem(member).Id(after), rows)
+		for _, k := range keys {
+			ids = append(ids, tables.LastID(k))
+		}
+	}
+	slices.SortFunc(ids, func(a, b mail.ID) int { return bytes.Compare(a[:], b[:]) })
+	return func(yield func(*tables.Message) bool) {
+		for _, id := range ids {
+			if msg, ok := t.Message(id); ok && !yield(msg) {
+				return
+			}
+		}
+	}
+}
+
+// findPartners reports whether another member of m's shard is in service, and up to which log index the best of them
+// has all content.
+func findPartners(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
+	for _, other := range t.Settings().Members {
+		if !m.Witness && other.InShard(m.Shard) && other.InService() {
+			complete, ok = max(complete, other.Complete), true
+		}
+	}
+	return complete, ok
+}
+
 // isSecondCopy reports whether a drained member must stay although a message does not name it: a stand-in keeps the
 // message alone, and all members of its shard are being drained. If they left, the message would be on a single disk.
 func isSecondCopy(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
@@ -158,11 +216,11 @@ func isSecondCopy(s *tables.Settings, msg *tables.Message, m *tables.Member) boo
 	})
 }
 
-// endPass ends a pass over all messages. If no message names the member any more, the drain
+// endPass ends a pass. If no message names the member any more, the drain
 // or the removal is finished. Otherwise another pass begins.
 func endPass(t *tables.Tx, m *tables.Member) {
 	m.Remaining, m.RemainingInPass, m.DrainCursor = m.RemainingInPass, 0, nil
-	if m.Remaining > 0 {
+	if complete, _ := findPartners(t, m); m.Remaining > 0 || complete < m.MaintenanceIndex {
 		return
 	}
 	if m.Phase == tables.PhaseHolders {

@@ -20,7 +20,7 @@ import (
 //     longer owns before it delivers anything.
 //
 // Active messages are those that are not finished yet. Finished ones stay with the member, unless an operator drains
-// it, which moves all its mail away, or removes (retires) it. Then Takeover moves them, too: see drain.go. For a
+// it completely, or removes (retires) it. Then Takeover moves them, too: see drain.go. For a
 // retired member that is the last phase of its takeover, PhaseHolders.
 
 // MemberDown applies the command MemberDown. It counts only in the term of the leader that

@@ -235,6 +235,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 
 	// The new message needs a member that delivers it, a standby, and the list of the members that have its content.
 	e.Primary = c.source.server
+	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.Has(old) })
 	s := t.Settings()
 	for i := range s.Members {

@@ -177,6 +177,7 @@ func (d *decider) chooseSource(m *tables.Message) source {
 		return d.shadowSource(m)
 	case slices.Contains(d.request.Unresponsive, m.Primary):
 		return d.shadowSource(m)
+	case primary.Draining: // it may be off for maintenance, and another member takes its part without a wait
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
 		return source{waitFor: primary.ID}
 	case !primary.Up:
@@ -213,7 +214,7 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 	var good, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.Witness || mb.Retired != 0 || mb.Drained != 0 || !mb.Has(m): // cannot send the message at all
+		case !mb.Up || mb.Witness || mb.Retired != 0 || mb.IsEmptied() || !mb.Has(m): // cannot send the message at all
 		case mb.InService() && !unresponsive(mb):
 			good = append(good, mb.ID)
 		default:

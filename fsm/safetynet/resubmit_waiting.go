@@ -40,7 +40,7 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tab
 	case m == nil || m.Retired != 0 && !w.ContentMissing:
 		return true // it will not come back
 	case !w.ContentMissing:
-		return m.Up || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
+		return m.Up || m.Draining || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
 	}
 	first, ok := firstWaiting(t, r, w)
 	if !ok {

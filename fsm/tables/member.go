@@ -16,7 +16,7 @@ import (
 // is retired, and keeps its row until nothing refers to it.
 //
 // A message is active until all its recipients have an outcome. Its owner is the member that delivers it, and its
-// shadow server is the standby. A drain looks at all messages in passes, until no message names the member. The
+// shadow server is the standby. A drain looks at messages in passes, until no message names the member. The
 // member gives up the active messages that it owns by itself, with the command HandOver.
 type Member struct {
 	ID       mail.MemberID `cbor:"1,keyasint"`
@@ -66,11 +66,17 @@ type Member struct {
 	// Shard and Witness say which mail the member stores; see shard.go. They come from its token, and never change.
 	Shard   Shard `cbor:"35,keyasint,omitempty"`
 	Witness bool  `cbor:"36,keyasint,omitempty"`
+	// MaintenanceIndex is the log index at which a drain began that leaves the delivered mail with the member.
+	// It is zero for a drain that moves all mail.
+	MaintenanceIndex uint64 `cbor:"40,keyasint,omitempty"`
 }
 
 // InService reports whether the member can be given messages: it is up, and is not being
 // drained or removed.
 func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
+
+// IsEmptied reports whether a drain has moved all mail away from the member, including the delivered mail.
+func (m *Member) IsEmptied() bool { return m.Drained != 0 && m.MaintenanceIndex == 0 }
 
 // CanDeliver reports whether the member can become the primary server of a message. A witness never can, because
 // it does not connect to mailbox servers.

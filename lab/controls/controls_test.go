@@ -88,7 +88,7 @@ var outageControls = []control{
 		[]string{"TestParametersThatRemoveMailAtOnceNeedConsent"}, "a wrong unit deletes the Safety Net"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
 		[]string{"TestScripts/drain-mail"}, "all mail is refused while one member is drained and another one is down"},
-	{build.Edit{File: "fsm/queue/accept.go", Old: "reopenDrain(t, a.shadow)", New: ""},
+	{build.Edit{File: "fsm/queue/accept.go", Old: "ReopenDrain(t, a.shadow)", New: ""},
 		[]string{"TestScripts/drain-mail"}, "a member is shown as drained although it has the only second copy of a message"},
 	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "d.silent = c.Silent", New: ""},
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request gives work to a dead member"},
