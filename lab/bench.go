@@ -137,6 +137,7 @@ func benchLifeCommand() *cli.Command {
 			exeFlag, dirFlag, roundsFlag(5),
 			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
 			&cli.StringSliceFlag{Name: "mail", Value: cli.NewStringSlice("real"), Usage: "`KIND`: real, small, list or idle; repeatable"},
+			&cli.BoolFlag{Name: "bad-day", Usage: "instead, compare real mail with both certificates on a good and on a bad day"},
 			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for CPU profiles of the members"},
 			&cli.DurationFlag{Name: "time", Value: 10 * time.Second, Usage: "duration of a profile"},
 		},
@@ -161,7 +162,15 @@ func runBenchLife(c *cli.Context) error {
 		Out:      c.App.Writer,
 	}
 	return runPlan(c, &p, func() error {
-		results, err := p.Compare(c.Context, bench.RSA, scenarios...)
+		if c.Bool("bad-day") {
+			good, bad, err := p.CompareDays(c.Context)
+			if err == nil {
+				bench.LifeTable(c.App.Writer, [][]bench.Lives{good})
+				bench.BadDayTable(c.App.Writer, good, bad)
+			}
+			return err
+		}
+		results, err := p.Compare(c.Context, []bench.Key{bench.RSA}, scenarios...)
 		if err != nil {
 			return err
 		}

@@ -27,6 +27,8 @@ type letter struct {
 	from string
 	to   []string
 	text []byte // without the final dot; no line begins with a dot
+
+	isUntimed bool // it does not count for the rate or the latency
 }
 
 // corpus has the material of all letters.

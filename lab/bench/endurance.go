@@ -100,11 +100,11 @@ func (e Endurance) Run(ctx context.Context, root string) error {
 
 // startBoundary starts three members that offer STARTTLS, and deliver to a pair of mailbox servers.
 func (e Endurance) startBoundary(ctx context.Context, pair *mailboxPair) (*loopback.Boundary, error) {
-	if err := writeCertificate(e.Dir, P256); err != nil {
+	if err := writeCertificates(e.Dir, []Key{P256}); err != nil {
 		return nil, err
 	}
 	o := loopback.Options{Exe: e.Exe, Dir: e.Dir, Params: enduranceParams, Wait: 5 * time.Minute, Pprof: true} // to find a leak
-	s, err := startDeliveringBoundary(ctx, o, pair.servers[0])
+	s, err := startDeliveringBoundary(ctx, o, pair.servers[0], Trouble{})
 	if err != nil {
 		return nil, err
 	}

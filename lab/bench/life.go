@@ -4,7 +4,12 @@ package bench
 // mail: accepted, delivered, recorded, and deleted from the Safety Net.
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -15,12 +20,14 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/fixedport"
 )
 
 // Life is the result of one run of a scenario.
 type Life struct {
 	Rate    float64       // deliveries per second, from the first connection to the last delivery
 	Latency time.Duration // median from the final dot to the mailbox server
+	P99     time.Duration // of the same time
 	CPU     time.Duration // of all processes of the system for each message, including its expiry
 	Written float64       // bytes written by all processes for each byte of mail
 	Stored  float64       // growth of one member's data directory for each byte of mail; 0 for Postfix
@@ -70,22 +77,22 @@ var (
 	P256 = Key{"ec", "-pkeyopt", "ec_paramgen_curve:P-256"}
 )
 
-// contender starts a system in a directory that has cert.pem and key.pem. The system delivers to mailboxes.
+// contender starts a system in a directory that has the files of writeCertificates. The system delivers to mailboxes.
 type contender struct {
 	name  string
-	start func(ctx context.Context, dir string, mailboxes *sink) (*system, error)
+	start func(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error)
 }
 
 // Compare runs the scenarios on all systems in turns, and returns the results by scenario and then by system. Each round
 // starts each system anew. Every other round has the reverse order.
-func (p Plan) Compare(ctx context.Context, key Key, scenarios ...Scenario) ([][]Lives, error) {
+func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([][]Lives, error) {
 	var contenders []contender
 	if p.Postfix {
 		contenders = append(contenders, contender{name: "Postfix", start: startDeliveringPostfix})
 	}
 	for _, exe := range p.Exes {
-		start := func(ctx context.Context, dir string, mailboxes *sink) (*system, error) {
-			return startDeliveringBoundary(ctx, loopback.Options{Exe: exe, Dir: dir, Pprof: p.Profiles != ""}, mailboxes)
+		start := func(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error) {
+			return startDeliveringBoundary(ctx, loopback.Options{Exe: exe, Dir: dir, Pprof: p.Profiles != ""}, mailboxes, trouble)
 		}
 		contenders = append(contenders, contender{name: p.nameOf(exe), start: start})
 	}
@@ -101,7 +108,7 @@ func (p Plan) Compare(ctx context.Context, key Key, scenarios ...Scenario) ([][]
 			turns = slices.Backward(contenders)
 		}
 		for j, c := range turns {
-			runs, err := p.takeTurn(ctx, c, key, scenarios)
+			runs, err := p.takeTurn(ctx, c, keys, scenarios)
 			if err != nil {
 				return nil, fmt.Errorf("round %d, %s: %w", round+1, c.name, err)
 			}
@@ -116,10 +123,10 @@ func (p Plan) Compare(ctx context.Context, key Key, scenarios ...Scenario) ([][]
 }
 
 // takeTurn starts a system, runs each scenario once, and removes the system.
-func (p Plan) takeTurn(ctx context.Context, c contender, key Key, scenarios []Scenario) ([]Life, error) {
+func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios []Scenario) ([]Life, error) {
 	dir := filepath.Join(p.Dir, "turn")
 	defer os.RemoveAll(dir)
-	if err := writeCertificate(dir, key); err != nil {
+	if err := writeCertificates(dir, keys); err != nil {
 		return nil, err
 	}
 	mailboxes, err := newSink()
@@ -127,12 +134,17 @@ func (p Plan) takeTurn(ctx context.Context, c contender, key Key, scenarios []Sc
 		return nil, err
 	}
 	defer mailboxes.close()
-	s, err := c.start(ctx, dir, mailboxes)
+	s, err := c.start(ctx, dir, mailboxes, scenarios[len(scenarios)-1].Trouble)
 	if err != nil {
 		return nil, err
 	}
 	defer s.stop()
 	s.name = c.name
+	if len(keys) > 1 {
+		if err := checkCheapKey(ctx, s.targets[0]); err != nil {
+			return nil, err
+		}
+	}
 
 	// The first mail starts the processes of Postfix, and opens the connections of mailraft.
 	warmUp := realMail
@@ -154,6 +166,9 @@ func (p Plan) takeTurn(ctx context.Context, c contender, key Key, scenarios []Sc
 // measureLife runs a scenario, and then lets its mail expire.
 func (p Plan) measureLife(ctx context.Context, s *system, scenario Scenario, mailboxes *sink) (Life, error) {
 	awaitCalm(ctx)
+	if err := scenario.Trouble.send(ctx, s.relays); err != nil {
+		return Life{}, fmt.Errorf("queue other mail: %w", err)
+	}
 	stored := s.storedBytes()
 	before := s.lookAtUsage()
 	profiled := p.profile(ctx, s, scenario.Name)
@@ -164,13 +179,14 @@ func (p Plan) measureLife(ctx context.Context, s *system, scenario Scenario, mai
 	life := Life{
 		Rate:    float64(scenario.Messages*scenario.Recipients) / sent.took.Seconds(),
 		Latency: sent.latency,
+		P99:     sent.p99,
 		Stored:  float64(s.storedBytes()-stored) / float64(sent.bytes),
 		Foreign: s.lookAtUsage().foreignSince(before).Seconds() / sent.took.Seconds(),
 	}
 	for _, pid := range s.pids() {
 		life.Memory = max(life.Memory, memoryOf(pid))
 	}
-	if s.boundary != nil && scenario.Pause == 0 {
+	if s.boundary != nil && scenario.Pause == 0 && scenario.Trouble == (Trouble{}) {
 		if err := expireAllMail(ctx, s.boundary); err != nil {
 			return Life{}, fmt.Errorf("let the mail expire: %w", err)
 		}
@@ -223,17 +239,36 @@ func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 }
 
 // startDeliveringBoundary starts three members that offer STARTTLS and deliver to mailboxes.
-func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes *sink) (*system, error) {
+func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes *sink, trouble Trouble) (*system, error) {
+	commands := [][]string{
+		{"database", "copy", "set", "--address", mailboxes.addr(), "DB1", "a"},
+		{"queue", "resume", "--all"},
+	}
+	var relays []string
+	if trouble != (Trouble{}) {
+		commands = append(commands, []string{"directory", "domain", "add", "*", "--next-hop", "mx:"},
+			[]string{"directory", "domain", "add", throttlingDomain, "--next-hop", "smtp://" + mailboxes.l.Addr().String()})
+		for range 3 {
+			addr, err := fixedport.Addr()
+			if err != nil {
+				return nil, err
+			}
+			relays = append(relays, addr)
+		}
+	}
 	files := fmt.Sprintf("[smtp]\ntls-cert = %q\ntls-key = %q\n", filepath.Join(o.Dir, "cert.pem"), filepath.Join(o.Dir, "key.pem"))
-	o.Edit = func(_ int, text string) string { return strings.Replace(text, "[smtp]\n", files, 1) }
+	o.Edit = func(member int, text string) string {
+		if relays != nil {
+			text += fmt.Sprintf(relayConfig, relays[member], closedPort)
+		}
+		return strings.Replace(text, "[smtp]\n", files, 1)
+	}
 	s, err := startBoundary(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	for _, command := range [][]string{
-		{"database", "copy", "set", "--address", mailboxes.addr(), "DB1", "a"},
-		{"queue", "resume", "--all"},
-	} {
+	s.relays = relays
+	for _, command := range commands {
 		if _, err := s.boundary.CLI(ctx, command...); err != nil {
 			s.stop()
 			return nil, err
@@ -242,18 +277,44 @@ func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes 
 	return s, nil
 }
 
-// writeCertificate creates dir with cert.pem and key.pem.
-func writeCertificate(dir string, key Key) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
+const relayConfig = `
+[[smtp.listener]]
+listen = %q
+role = "internal"
+relay-networks = ["127.0.0.0/8"]
+
+[deliver]
+resolvers = ["127.0.0.1:%s"]
+`
+
+// writeCertificates creates dir with a certificate for each key: in cert.pem and key.pem, and for Postfix in chains.pem.
+func writeCertificates(dir string, keys []Key) error {
+	var certificates, privateKeys, chains []byte
+	for _, key := range keys {
+		words := []string{"req", "-x509", "-nodes", "-subj", "/CN=mx." + Domain, "-keyout", "-", "-newkey"}
+		out, err := exec.Command("openssl", append(words, key...)...).Output()
+		privateKey, certificate := pem.Decode(out)
+		if err != nil || privateKey == nil {
+			return fmt.Errorf("create a certificate with openssl: %w", cmp.Or(err, errors.New("it wrote no key")))
+		}
+		certificates = append(certificates, certificate...)
+		privateKeys = append(privateKeys, pem.EncodeToMemory(privateKey)...)
+		chains = append(chains, out...)
 	}
-	words := []string{"req", "-x509", "-nodes", "-subj", "/CN=mx." + Domain, "-out", "cert.pem", "-keyout", "key.pem", "-newkey"}
-	openssl := exec.Command("openssl", append(words, key...)...)
-	openssl.Dir = dir
-	if out, err := openssl.CombinedOutput(); err != nil {
-		return fmt.Errorf("create a certificate with openssl: %w: %s", err, out)
+	return errors.Join(os.MkdirAll(dir, 0o755),
+		os.WriteFile(filepath.Join(dir, "cert.pem"), certificates, 0o644),
+		os.WriteFile(filepath.Join(dir, "key.pem"), privateKeys, 0o600),
+		os.WriteFile(filepath.Join(dir, "chains.pem"), chains, 0o600))
+}
+
+// checkCheapKey returns an error if a system that has two certificates uses the one with RSA.
+func checkCheapKey(ctx context.Context, target string) error {
+	session, err := realMail.connect(ctx, target)
+	defer session.Close()
+	if err == nil && session.nc.(*tls.Conn).ConnectionState().PeerCertificates[0].PublicKeyAlgorithm == x509.RSA {
+		return errors.New("the system uses its RSA certificate, although it has a cheaper one")
 	}
-	return nil
+	return err
 }
 
 // LifeTable writes the results of Compare as a Markdown table. The ratio compares a system with the first one.

@@ -71,6 +71,7 @@ func exampleReport() report {
 			{System: "mailraft", Scenario: s, Runs: []Life{{Rate: 200, Latency: 8 * time.Millisecond}}},
 		})
 	}
+	r.badDay = r.lives[0]
 	for i, system := range []string{"Postfix", "mailraft"} {
 		run := Run{Result: Result{Messages: 100 * (i + 1), Time: time.Second}}
 		r.accepted = append(r.accepted, Row{System: system, Cell: Cell{Size: 10 << 10, Sessions: 1}, Runs: []Run{run}})
@@ -121,5 +122,29 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 	}
 	if err := xml.Unmarshal([]byte(read(filepath.Join(root, "docs", "pictures", "benchmarks.svg"))), new(any)); err != nil {
 		t.Errorf("the chart is no XML: %v", err)
+	}
+}
+
+func TestOnlyHealthyMailCountsOnABadDay(t *testing.T) {
+	mailboxes, err := newSink()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mailboxes.close()
+	session, err := Dial(t.Context(), mailboxes.l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer session.Close()
+	for _, isUntimed := range []bool{true, false} {
+		if err := session.sendLetter(letter{to: []string{Recipient}, text: []byte("\r\n"), isUntimed: isUntimed}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if all, timed := mailboxes.taken(), mailboxes.takenTimed(); all != 2 || timed != 1 {
+		t.Errorf("%d of %d deliveries count, want 1 of 2", timed, all)
+	}
+	if err := session.sendLetter(letter{to: []string{"reader@" + throttlingDomain}}); err == nil {
+		t.Error("the newsletter is not throttled")
 	}
 }

@@ -17,8 +17,12 @@ func startHoldingPostfix(ctx context.Context, dir string, wrap []string) (*syste
 }
 
 // startDeliveringPostfix runs a private Postfix that offers STARTTLS and delivers to mailboxes.
-func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink) (*system, error) {
-	main := fmt.Sprintf(deliveringMain, dir, mailboxes.l.Addr())
+func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error) {
+	routes, err := trouble.writeTransports(dir, mailboxes.l.Addr())
+	if err != nil {
+		return nil, err
+	}
+	main := fmt.Sprintf(deliveringMain, dir, mailboxes.l.Addr()) + routes
 	return startPostfix(ctx, postfix.Options{Dir: dir, Main: main, Services: deliveringServices})
 }
 
@@ -35,6 +39,7 @@ func startPostfix(ctx context.Context, o postfix.Options) (*system, error) {
 	return &system{
 		name:    "Postfix",
 		targets: []string{p.Addr},
+		relays:  []string{p.Addr},
 		members: 1,
 		pids:    func() []int { return descendants(p.PID) },
 		stop:    p.Stop,
@@ -58,11 +63,14 @@ smtpd_recipient_restrictions = check_recipient_access static:HOLD, permit_mynetw
 	deliveringMain = `mydestination =
 virtual_mailbox_domains = example.test
 smtpd_tls_security_level = may
-smtpd_tls_chain_files = %[1]s/key.pem, %[1]s/cert.pem
+smtpd_tls_chain_files = %[1]s/chains.pem
+# Our client lists RSA first, unlike real senders. So Postfix must choose, or it would not use its cheaper certificate.
+tls_preempt_cipherlist = yes
 virtual_transport = lmtp:inet:%[2]s
 `
 	deliveringServices = `tlsmgr unix - - n 1000? 1 tlsmgr
 scache unix - - n - 1 scache
 lmtp unix - - n - - lmtp
+smtp unix - - n - - smtp
 `
 )

@@ -24,7 +24,8 @@ import (
 type report struct {
 	conditions string
 	rounds     int
-	lives      [][]Lives // in the order of scenarios, and then real mail with P-256
+	lives      [][]Lives // in the order of scenarios, and then real mail with P-256 and with both certificates
+	badDay     []Lives
 	accepted   []Row
 	slowSyncs  []Row
 	figures    Figures
@@ -51,16 +52,20 @@ func (p Plan) Report(ctx context.Context, root string) error {
 
 // measureAll fills r with results.
 func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
-	if r.lives, err = p.Compare(ctx, RSA, scenarios...); err != nil {
+	if r.lives, err = p.Compare(ctx, []Key{RSA}, scenarios...); err != nil {
 		return err
 	}
 	p256 := realMail
 	p256.Title = "real mail, with a P-256 certificate"
-	more, err := p.Compare(ctx, P256, p256)
+	more, err := p.Compare(ctx, []Key{P256}, p256)
 	if err != nil {
 		return err
 	}
-	r.lives = append(r.lives, more...)
+	goodDay, badDay, err := p.CompareDays(ctx)
+	if err != nil {
+		return err
+	}
+	r.lives, r.badDay = append(r.lives, more[0], goodDay), badDay
 
 	accept := p
 	accept.Cells = []Cell{{Size: 10 << 10, Sessions: 50}, {Size: 75 << 10, Sessions: 50}, {Size: 10 << 10, Sessions: 1}}
@@ -160,6 +165,9 @@ func (r report) page() []byte {
 	}
 	w.WriteString(deliveredText)
 	LifeTable(&w, r.lives)
+	trouble := badDay.Trouble
+	fmt.Fprintf(&w, badDayText, trouble.DeadDomains, trouble.Newsletter, trouble.SlowMail, slowMailboxTime, trouble.ListMail)
+	BadDayTable(&w, r.lives[len(r.lives)-1], r.badDay)
 	w.WriteString(acceptedText)
 	Table(&w, r.accepted)
 	fmt.Fprintf(&w, "\nWith %s added to each sync of both systems:\n\n", slowSyncTime)
@@ -182,8 +190,9 @@ writes all of it in one run. It needs root, and does not affect the Postfix of t
 ![The speed of mailraft relative to Postfix, as in the tables below](pictures/benchmarks.svg)
 
 %s. Three members, or one Postfix, share the processors and one disk with the load generator. Both systems have their default
-settings, except that Postfix runs without ´in_flow_delay´. They take turns in %d rounds. The tables show medians, and a
-ratio is the median of the ratios of the rounds. Ratios differ much between machines, so repeat the run on yours.
+settings, except that Postfix runs without ´in_flow_delay´, and with ´tls_preempt_cipherlist´. They take turns in %d rounds.
+The tables show medians, and a ratio is the median of the ratios of the rounds. Ratios differ much between machines, so
+repeat the run on yours.
 `
 	busyText      = "\n**The machine was busy with other work, so these ratios are not reliable. Repeat the run on an idle machine.**\n"
 	deliveredText = `
@@ -195,8 +204,9 @@ sessions. Processor time and written bytes are those of all three members, and i
 from the Safety Net.
 
 The processors limit the first two loads. With real mail, the largest cost is the RSA signature of the handshake, which
-Go computes more slowly than OpenSSL. With small mail, no part dominates: each member applies each change to its state, and
-writes a tracking record. ´mailraft-lab bench life --profiles DIR´ records profiles.
+Go computes more slowly than OpenSSL. A P-256 certificate beside the RSA one avoids it. With small mail, no part
+dominates: each member applies each change to its state, and writes a tracking record.
+´mailraft-lab bench life --profiles DIR´ records profiles.
 
 `
 	acceptedText = `

@@ -71,6 +71,7 @@ func ParseCell(s string) (c Cell, err error) {
 type system struct {
 	name     string
 	targets  []string
+	relays   []string // addresses that accept mail for any domain; empty unless a scenario has Trouble
 	members  int
 	pids     func() []int
 	stop     func()

@@ -28,6 +28,7 @@ type Scenario struct {
 	IsSecure   bool          // each message has a new connection with STARTTLS
 	Pause      time.Duration // before each message; with a pause, the latency counts instead of the rate
 	RoundTrip  time.Duration // to the mailbox server
+	Trouble    Trouble       // such a scenario leaves mail in the queue, so it must be the last one
 }
 
 // realSizes is the Size of a scenario whose messages resemble real mail.
@@ -68,6 +69,7 @@ type traffic struct {
 	bytes   int64
 	took    time.Duration // from the first connection until the mailbox server has the last message
 	latency time.Duration // median from the end of a message at the client to its end at the mailbox server
+	p99     time.Duration // of the same time
 }
 
 // scenarioTime limits one run of a scenario.
@@ -80,7 +82,7 @@ func (s Scenario) run(ctx context.Context, targets []string, mailboxes *sink) (t
 	sharedCorpus()        // takes a moment, which must not count
 	mailboxes.latencies() // discards the latencies of earlier runs
 	mailboxes.roundTrip.Store(int64(s.RoundTrip))
-	want := mailboxes.taken() + s.Messages*s.Recipients
+	want := mailboxes.takenTimed() + s.Messages*s.Recipients
 
 	var next, bytes atomic.Int64
 	var clients sync.WaitGroup
@@ -93,14 +95,14 @@ func (s Scenario) run(ctx context.Context, targets []string, mailboxes *sink) (t
 	if err := cmp.Or(errs...); err != nil {
 		return traffic{}, err
 	}
-	for mailboxes.taken() < want {
+	for mailboxes.takenTimed() < want {
 		if err := sleep(ctx, 2*time.Millisecond); err != nil {
-			return traffic{}, fmt.Errorf("%d deliveries are missing: %w", want-mailboxes.taken(), err)
+			return traffic{}, fmt.Errorf("%d deliveries are missing: %w", want-mailboxes.takenTimed(), err)
 		}
 	}
 	took := time.Since(began)
 	latencies := mailboxes.latencies()
-	return traffic{bytes: bytes.Load(), took: took, latency: latencies[len(latencies)/2]}, nil
+	return traffic{bytes: bytes.Load(), took: took, latency: latencies[len(latencies)/2], p99: percentile(latencies, 99)}, nil
 }
 
 // sendLetters is one client. It sends the letters whose numbers it draws from next, and adds their sizes to bytes.
@@ -160,7 +162,10 @@ func (s *Session) sendLetter(l letter) error {
 	if err := s.command(commands.String()+"DATA\r\n", append(codes, "354")...); err != nil {
 		return err
 	}
-	due := fmt.Appendf(nil, "%s%d\r\n", dueField, time.Now().UnixNano())
+	var due []byte
+	if !l.isUntimed {
+		due = fmt.Appendf(nil, "%s%d\r\n", dueField, time.Now().UnixNano())
+	}
 	text := net.Buffers{due, l.text, []byte(".\r\n")}
 	if _, err := text.WriteTo(s.nc); err != nil {
 		return err

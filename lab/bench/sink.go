@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// sink is an LMTP server that accepts and discards all mail. It measures the latency of messages
+// sink is an LMTP server that accepts and discards all mail, except as badday.go says. It measures the latency of messages
 // that have the field dueField.
 type sink struct {
 	l    net.Listener
@@ -28,6 +28,7 @@ type sink struct {
 	mu    sync.Mutex
 	took  []time.Duration // guarded by mu
 	count int             // guarded by mu; the recipients of all accepted messages
+	timed int             // guarded by mu; the part of count whose messages have dueField
 }
 
 // dueField is the header field with the time at which a message was due, in Unix nanoseconds.
@@ -70,6 +71,13 @@ func (s *sink) taken() int {
 	return s.count
 }
 
+// takenTimed is like taken, but counts only messages with dueField.
+func (s *sink) takenTimed() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.timed
+}
+
 // latencies returns the latencies since the last call, sorted.
 func (s *sink) latencies() []time.Duration {
 	s.mu.Lock()
@@ -104,6 +112,11 @@ func (s *sink) serve(c net.Conn) {
 		case "RCPT":
 			_, address, _ := strings.Cut(line, "<")
 			address, _, _ = strings.Cut(address, ">")
+			if strings.HasSuffix(address, "@"+throttlingDomain) {
+				replies.WriteString("421 4.7.28 this sender is rate limited\r\n")
+				flush()
+				return
+			}
 			recipients = append(recipients, address)
 			replies.WriteString("250 2.1.5 OK\r\n")
 		case "DATA":
@@ -148,6 +161,9 @@ func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 		begun = err == nil
 	}
 	for _, recipient := range recipients {
+		if recipient == slowMailbox {
+			time.Sleep(slowMailboxTime)
+		}
 		if s.store != nil && !s.store(s, recipient, text) {
 			return false
 		}
@@ -156,6 +172,7 @@ func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 	defer s.mu.Unlock()
 	s.count += len(recipients)
 	if due != 0 {
+		s.timed += len(recipients)
 		s.took = append(s.took, time.Since(time.Unix(0, due)))
 	}
 	return true
