@@ -2,7 +2,9 @@ package main
 
 import (
 	"os"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 
 	"mailraft/member"
 	"mailraft/member/config"
@@ -62,14 +64,32 @@ func startMember(cfg config.Config) (daemon, error) {
 
 const noMemoryLimit = 0
 
+// heapGrowth returns by how many percent the heap may grow between two collections. The caches of the stores
+// are on the heap. When a search has filled them, three times their size would be hundreds of megabytes of garbage.
+func heapGrowth(live uint64) int {
+	const garbageMax, step = 128 << 20, 50
+	percent := 100 * garbageMax / max(live, 1) / step * step
+	return int(min(max(percent, 100), 300))
+}
+
+// adaptHeapGrowth sets the growth for the present heap, and calls itself after each collection. was is the last growth.
+func adaptHeapGrowth(was int) {
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(live)
+	growth := heapGrowth(live[0].Value.Uint64())
+	if growth != was {
+		debug.SetGCPercent(growth)
+	}
+	runtime.AddCleanup(new(*byte), adaptHeapGrowth, growth) // the next collection frees this object
+}
+
 // setGarbageCollection makes garbage collection less frequent than Go's default.
 // Live data is small (tens of megabytes, mostly caches), but each message allocates
 // much. With a memory limit, collection becomes frequent again near 90 % of it. The
 // environment variables GOGC and GOMEMLIMIT take precedence.
 func setGarbageCollection(memoryMax int64) {
-	const heapGrowth = 300 // percent
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(heapGrowth)
+		adaptHeapGrowth(0)
 	}
 	if os.Getenv("GOMEMLIMIT") == "" && memoryMax > noMemoryLimit {
 		debug.SetMemoryLimit(memoryMax / 10 * 9)
