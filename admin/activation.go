@@ -124,12 +124,12 @@ func (s *Server) commitActivation(ctx context.Context, reply *api.Activation, ac
 	reply.Index = done.Index
 	v, _ := s.openView()
 	defer v.Close()
-	history, _ := v.History(activate.Database)
-	for _, event := range history.Events {
-		if request, ok := v.Request(event.Request); ok && event.Activation == reply.Activation {
+	for row := range v.BoundaryEvents(done.Index - 1) {
+		event := row.Events[0] // an activation is the first event of its entry
+		if request, ok := v.Request(uint64(event.Count)); ok && row.Index == done.Index {
 			reply.Request = request.Name()
 			reply.Start, reply.End = request.Start, request.End
-			reply.StartReason = event.Text
+			reply.StartReason = event.Detail
 		}
 	}
 	s.logChanges(api.Order{By: activate.By, Reason: activate.Reason}, reply.Index, api.ChangeItem{

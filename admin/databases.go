@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -25,50 +24,6 @@ import (
 func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
 	d, ok := v.Database(r.PathValue("name"))
 	return showObject(r, as, "database", view.Database(v, d), ok)
-}
-
-func listDatabaseEvents(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.DatabaseEvent], error) {
-	h, ok := v.History(r.PathValue("name"))
-	if !ok {
-		return nil, api.NotFoundf("there is no database %q, and there never was", r.PathValue("name"))
-	}
-	var events []api.DatabaseEvent
-	for _, e := range h.Events {
-		events = append(events, describeDatabaseEvent(h.Name, e))
-	}
-	return slices.Values(events), nil
-}
-
-func describeDatabaseEvent(database string, e tables.HistoryEvent) api.DatabaseEvent {
-	return api.DatabaseEvent{
-		Time:       e.At,
-		Event:      e.Kind.String(),
-		Database:   database,
-		Copy:       e.Copy,
-		From:       e.From,
-		Activation: e.Activation,
-		Request:    view.RequestID(e.Request),
-		By:         e.By,
-		Reason:     e.Reason,
-		Text:       e.Text,
-		Times:      e.Times,
-	}
-}
-
-// Failovers returns the automatic activations of all databases after a time, oldest first.
-func (s *Server) Failovers(after mail.Time) (failovers []api.DatabaseEvent) {
-	v, _ := s.openView()
-	defer v.Close()
-	for d := range v.Databases() {
-		h, _ := v.History(d.Name)
-		for _, e := range h.Events {
-			if e.Kind == tables.HistoryFailover && e.At > after {
-				failovers = append(failovers, describeDatabaseEvent(d.Name, e))
-			}
-		}
-	}
-	slices.SortStableFunc(failovers, func(a, b api.DatabaseEvent) int { return cmp.Compare(a.Time, b.Time) })
-	return failovers
 }
 
 // findDatabase returns the database that the path names.

@@ -11,7 +11,6 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-	"mailraft/internal/mail/ops"
 )
 
 // eventFilter selects events of the boundary. These events are its audit trail: what administrators have
@@ -20,8 +19,9 @@ type eventFilter struct {
 	after      uint64    // log index
 	start, end mail.Time // end is excluded
 	kinds      []api.BoundaryEventKind
-	by         string // name of an administrator
-	object     string // name of an object, or a kind of objects
+	by         string   // name of an administrator
+	objects    []string // names of objects, or kinds of objects
+	database   string
 }
 
 func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error) {
@@ -34,7 +34,7 @@ func parseEventFilter(r *http.Request, now mail.Time) (f eventFilter, err error)
 	if f.kinds, err = api.ParseChoices(q["kind"], api.BoundaryEventKinds); err != nil {
 		return f, api.BadRequestf("kind: %v", err)
 	}
-	f.by, f.object = q.Get("made_by"), q.Get("object")
+	f.by, f.objects, f.database = q.Get("made_by"), q["object"], q.Get("database")
 	f.start, f.end, err = api.ParsePeriod(q, now)
 	return f, err
 }
@@ -43,14 +43,14 @@ func (f *eventFilter) matches(e api.BoundaryEvent) bool {
 	matchesKind := f.kinds == nil || slices.Contains(f.kinds, e.Kind)
 	client, user, _ := strings.Cut(e.By, tables.ForUser)
 	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By) || strings.EqualFold(f.by, client) || strings.EqualFold(f.by, user)
-	return matchesKind && matchesAuthor && (f.object == "" || concerns(e, f.object))
+	matchesObject := f.objects == nil || slices.ContainsFunc(f.objects, func(object string) bool { return concerns(e, object) })
+	return matchesKind && matchesAuthor && matchesObject && (f.database == "" || tables.SameName(f.database, e.Database()))
 }
 
 // concerns reports whether an event is about an object, or a kind of objects. The name of a database also
-// stands for its copies, whose names are DATABASE/COPY.
+// stands for its copies.
 func concerns(e api.BoundaryEvent, object string) bool {
-	isCopyOfObject := e.Object == ops.Copy && strings.HasPrefix(strings.ToLower(e.Name), strings.ToLower(object)+"/")
-	return isCopyOfObject || strings.EqualFold(object, string(e.Object)) || strings.EqualFold(object, e.Name)
+	return strings.EqualFold(object, e.Database()) || strings.EqualFold(object, string(e.Object)) || strings.EqualFold(object, e.Name)
 }
 
 // listBoundaryEvents returns the events of the boundary, the newest first.
@@ -58,6 +58,9 @@ func listBoundaryEvents(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[
 	f, err := parseEventFilter(r, as.Time)
 	if err != nil {
 		return nil, err
+	}
+	if _, existed := v.LastActivation(f.database); f.database != "" && !existed {
+		return nil, api.NotFoundf("there is no database %q, and there never was", f.database)
 	}
 	return func(yield func(api.BoundaryEvent) bool) {
 		for row := range v.BoundaryEvents(f.after) {
@@ -77,14 +80,25 @@ func listBoundaryEvents(r *http.Request, v *tables.View, as api.AsOf) (iter.Seq[
 }
 
 // Outages returns the events about a lost quorum after a time, newest first.
-func (s *Server) Outages(after mail.Time) (outages []api.BoundaryEvent) {
+func (s *Server) Outages(after mail.Time) []api.BoundaryEvent {
+	return s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Kind == api.EventOutage })
+}
+
+// Failovers returns the automatic activations of all databases after a time, oldest first.
+func (s *Server) Failovers(after mail.Time) []api.BoundaryEvent {
+	failovers := s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Failover })
+	slices.Reverse(failovers)
+	return failovers
+}
+
+func (s *Server) findEvents(after mail.Time, matches func(api.BoundaryEvent) bool) (found []api.BoundaryEvent) {
 	v, _ := s.openView()
 	defer v.Close()
 	for row := range v.BoundaryEvents(0) {
 		if row.At <= after {
 			break
 		}
-		outages = append(outages, view.BoundaryEvents(row)...)
+		found = append(found, view.BoundaryEvents(row)...)
 	}
-	return slices.DeleteFunc(outages, func(e api.BoundaryEvent) bool { return e.Kind != api.EventOutage })
+	return slices.DeleteFunc(found, func(e api.BoundaryEvent) bool { return !matches(e) })
 }

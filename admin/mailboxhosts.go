@@ -111,7 +111,8 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}
-	shouldReturn := p.op == ops.Return && c.Name != d.Active && p.hasLeft(d, c.Name)
+	hasLeft := c.Name == d.Previous || slices.Contains(d.Vacated, c.Name)
+	shouldReturn := p.op == ops.Return && c.Name != d.Active && hasLeft
 	switch {
 	case !shouldReturn:
 	case isKnownHealthy(p.v, d, c.Name):
@@ -119,23 +120,6 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 	default:
 		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet; repeat the command later", d.Active, c.Name))
 	}
-}
-
-// hasLeft reports whether the database has moved away from a copy, and should return to it. That is so if
-// the present activation replaced the copy, or if vacating its host did, even if a failover has followed.
-// The history is in the order of time, so the last activation that involves the copy decides.
-func (p *hostPlan) hasLeft(d tables.Database, copy string) (left bool) {
-	h, _ := p.v.History(d.Name)
-	for _, e := range h.Events {
-		switch {
-		case e.From == "": // the event is not an activation
-		case e.Copy == copy: // the database has moved to the copy
-			left = false
-		case e.From == copy: // the database has moved away from the copy
-			left = e.Activation == d.Activation || e.Vacated
-		}
-	}
-	return left
 }
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {

@@ -68,15 +68,15 @@ func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
 		bad.Failed = append(bad.Failed, api.FailedMailbox{Mailbox: fmt.Sprint("anna", i), Error: "/home/anna is\n\x1blocked"})
 	}
 	post[api.Change](t, c, reportPath, nil, good)
-	events := len(get[api.List[api.DatabaseEvent]](t, c, "/v1/databases/DB1/history").Items)
+	events := len(get[api.List[api.BoundaryEvent]](t, c, "/v1/events").Items)
 	for range 3 {
 		post[api.Change](t, c, reportPath, nil, bad)
 	}
 	if r := replicationOf(t, c); r.Failures != 100 || len(r.Failed) != failover.FailedMax || r.LossFrom == 0 {
 		t.Errorf("%+v", r)
 	}
-	if n := len(get[api.List[api.DatabaseEvent]](t, c, "/v1/databases/DB1/history").Items); n != events {
-		t.Errorf("the history has grown from %d to %d events", events, n)
+	if n := len(get[api.List[api.BoundaryEvent]](t, c, "/v1/events").Items); n != events {
+		t.Errorf("the events have grown from %d to %d events", events, n)
 	}
 	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "failed for 100 of its mailboxes; anna0: /home/anna is locked") {
 		t.Errorf("a reader sees %s", s)

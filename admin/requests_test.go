@@ -194,8 +194,8 @@ func TestActivate(t *testing.T) {
 	if d := get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item; d.Active != "b" || d.Request != "1" {
 		t.Errorf("shown: %+v", d)
 	}
-	history := get[api.List[api.DatabaseEvent]](t, c, "/v1/databases/DB1/history").Items
-	if e := history[len(history)-1]; e.Event != "activate" || e.From != "a" || e.Copy != "b" || e.Request != "1" || e.Text != a.StartReason {
+	history := get[api.List[api.BoundaryEvent]](t, c, "/v1/events", "database", "db1").Items
+	if e := history[0]; e.Kind != api.EventActivate || e.From != "a" || e.To != "b" || e.Request != "1" || e.Detail != a.StartReason {
 		t.Errorf("history: %+v", e)
 	}
 }

@@ -78,7 +78,6 @@ func (s *Server) databaseRoutes() []route {
 			reply:   api.ActiveCopy{},
 			handler: s.pollActiveCopy,
 		},
-		listRoute(s, "GET /v1/databases/{name}/history", "List the history of a database, even if it was removed", listDatabaseEvents),
 		{
 			pattern: "GET /v1/databases/{name}/verify",
 			summary: "Compare the Safety Net with each mailbox of a copy",

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -78,15 +79,14 @@ func activated(f *FSM) string {
 	defer v.Close()
 	d, _ := v.Database("DB1")
 	r, made := v.Request(1)
-	h, _ := v.History("DB1")
-	e := h.Events[len(h.Events)-1]
+	e := slices.Collect(v.BoundaryEvents(0))[0].Events[0]
 	switch active := d.Active == "b" && d.Activation == 2 && d.Request == 1 && d.Copy("a").DataThrough == d.Since; {
-	case active && made && r.Activation == 2 && r.Open() && h.Activation == 2 && e.Kind == tables.HistoryActivate && e.Request == 1:
+	case active && made && r.Activation == 2 && r.Open() && e.Kind == tables.BoundaryActivate && e.Count == 1:
 		return "both"
-	case d.Active == "a" && d.Activation == 1 && d.Request == 0 && !made && h.Activation == 1 && e.Kind != tables.HistoryActivate:
+	case d.Active == "a" && d.Activation == 1 && d.Request == 0 && !made && e.Kind != tables.BoundaryActivate:
 		return "neither"
 	default:
-		return fmt.Sprintf("database %+v, request %+v, history %+v", d, r, h)
+		return fmt.Sprintf("database %+v, request %+v, event %+v", d, r, e)
 	}
 }
 

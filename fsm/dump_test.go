@@ -19,7 +19,7 @@ func (s *script) dump(a args) string {
 	show, ok := map[string]func(*tables.View, args) string{
 		"members": s.dumpMembers, "boundary": s.dumpBoundary, "due": s.dumpDue, "discards": s.dumpDiscards,
 		"safetynet": s.dumpSafetyNet, "contents": s.dumpContents, "all": s.dumpAll, "events": s.dumpEvents,
-		"ca": s.dumpCA, "clients": s.dumpClients, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "history": s.dumpHistory, "health": s.dumpHealth,
+		"ca": s.dumpCA, "clients": s.dumpClients, "lost": s.dumpLost, "formers": s.dumpFormers, "gaps": s.dumpGaps, "suspended": s.dumpSuspended, "databases": s.dumpDatabases, "health": s.dumpHealth,
 		"since": s.dumpSince, "held": s.dumpHeld, "params": s.dumpParams, "requests": s.dumpRequests, "directory": s.dumpDirectory, "recipients": s.dumpKnownRecipients,
 		"boundary-events": s.dumpBoundaryEvents,
 		"stored":          s.dumpStored,
@@ -338,32 +338,6 @@ func (s *script) dumpDatabases(v *tables.View, _ args) (out string) {
 			}
 		}
 		out += "\n"
-	}
-	return out
-}
-
-func (s *script) dumpHistory(v *tables.View, a args) (out string) {
-	h, ok := v.History(a.word(1))
-	if !ok {
-		return ""
-	}
-	out = fmt.Sprintf("%s activation=%d, %d events\n", h.Name, h.Activation, len(h.Events))
-	last := s.int(a.get("last", "1000"))
-	for i, e := range h.Events {
-		if i >= 3 && i < len(h.Events)-last { // how it began, and the last
-			continue
-		}
-		out += fmt.Sprintf("  %s %s %s", clock(e.At), e.Kind, e.Copy)
-		for _, f := range []struct {
-			word string
-			set  bool
-		}{{"from=" + e.From, e.From != ""}, {fmt.Sprintf("activation=%d", e.Activation), e.Activation != 0}, {fmt.Sprintf("request=%d", e.Request), e.Request != 0},
-			{"by=" + e.By, e.By != ""}, {"reason=" + e.Reason, e.Reason != ""}, {"(" + s.clocks(e.Text) + ")", e.Text != ""}, {fmt.Sprintf("%d times", e.Times), e.Times > 0}} {
-			if f.set {
-				out = strings.TrimRight(out, " ") + " " + f.word
-			}
-		}
-		out = strings.TrimRight(out, " ") + "\n"
 	}
 	return out
 }

@@ -23,7 +23,7 @@ func (s *script) dumpBoundaryEvents(v *tables.View, a args) (out string) {
 		for _, e := range row.Events {
 			out += clock(row.At)
 			for _, f := range [][2]string{{"", string(e.Kind)}, {"", string(e.Object)}, {"", e.Name}, {"", string(e.Action)}, {"from=", e.From}, {"to=", e.To},
-				{"by=", row.By + e.By}, {"reason=", row.Reason + e.Reason}, {"count=", strings.TrimPrefix(fmt.Sprint(e.Count), "0")}} {
+				{"by=", row.By + e.By}, {"reason=", row.Reason + e.Reason}, {"detail=", e.Detail}, {"count=", strings.TrimPrefix(fmt.Sprint(e.Count), "0")}} {
 				if f[1] != "" {
 					out += " " + f[0] + s.clocks(f[1])
 				}

@@ -552,11 +552,11 @@ func (w *world) promises() {
 		}
 	}
 	for _, name := range []string{"DB1", "DB2"} {
-		h, _ := v.History(name)
-		if h.Activation < w.active[name] {
-			w.t.Fatalf("entry %d: activation %d of %s was given again", len(w.log), h.Activation, name)
+		activation, _ := v.LastActivation(name)
+		if activation < w.active[name] {
+			w.t.Fatalf("entry %d: activation %d of %s was given again", len(w.log), activation, name)
 		}
-		w.active[name] = h.Activation
+		w.active[name] = activation
 	}
 	for id, finished := range w.kept {
 		m, ok := messages[id]

@@ -8,7 +8,7 @@ import (
 // order, and embeds this type, so that all changes have a dry run and appear in the audit trail.
 type Order struct {
 	DryRun bool   `json:"dry_run,omitempty"` // report the change without committing it
-	Reason string `json:"reason,omitempty"`  // kept in the history, and shown to other administrators
+	Reason string `json:"reason,omitempty"`  // kept in the events, and shown to other administrators
 	By     string `json:"by,omitempty"`      // name of the requester; a client certificate's name replaces it
 }
 

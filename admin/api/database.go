@@ -140,29 +140,6 @@ func (d *Database) Dead() (names []string) {
 	return names
 }
 
-// DatabaseEvent is one event in the history of a database.
-type DatabaseEvent struct {
-	Time       mail.Time `json:"time"`
-	Event      string    `json:"event"` // name of the event, such as activate
-	Database   string    `json:"database"`
-	Copy       string    `json:"copy,omitempty"` // missing if the event concerns the whole database
-	From       string    `json:"from,omitempty"` // copy that was active before
-	Activation uint64    `json:"activation,omitempty"`
-	Request    string    `json:"request,omitempty"` // resubmit request that the activation created
-	By         string    `json:"by,omitempty"`
-	Reason     string    `json:"reason,omitempty"`
-	Text       string    `json:"text,omitempty"`
-	Times      int       `json:"times,omitempty"` // how often a report was repeated
-}
-
-// The events in the history of a database that the boundary causes by itself. Each other event has the name of
-// the operation with which an administrator has caused it.
-const (
-	HistoryFailover  ops.Op = "failover"
-	HistoryUnhealthy ops.Op = "unhealthy"
-	HistoryHealthy   ops.Op = "healthy"
-)
-
 // StuckDatabase is a database with a dead active copy that the Active Manager cannot replace.
 type StuckDatabase struct {
 	Database          string    `json:"database"`

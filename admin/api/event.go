@@ -1,6 +1,8 @@
 package api
 
 import (
+	"strings"
+
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -20,6 +22,19 @@ type BoundaryEvent struct {
 	To     string            `json:"to,omitempty"`     // value after the change
 	By     string            `json:"by,omitempty"`     // administrator, or "Active Manager"
 	Reason string            `json:"reason,omitempty"`
+
+	Request  string `json:"request,omitempty"`  // resubmit request that an activation has created
+	Detail   string `json:"detail,omitempty"`   // from which time an activation sends mail again, and why
+	Failover bool   `json:"failover,omitempty"` // the activation was automatic
+}
+
+// Database returns the name of the database that the event is about, or "" if it is about none.
+func (e BoundaryEvent) Database() string {
+	if e.Object != ops.Database && e.Object != ops.Copy {
+		return ""
+	}
+	database, _, _ := strings.Cut(e.Name, "/") // the name of a copy is DATABASE/COPY
+	return database
 }
 
 // BoundaryEventKind is what has happened to a boundary.
@@ -49,4 +64,4 @@ var BoundaryEventKinds = []BoundaryEventKind{
 }
 
 // EventFilterNames are the filters for the events of the boundary.
-var EventFilterNames = []string{"kind", "made_by", "object", "newer", "older", "after", "limit"}
+var EventFilterNames = []string{"kind", "made_by", "object", "database", "newer", "older", "after", "limit"}

@@ -88,7 +88,7 @@ func TestTimesInSentencesOfMembersHaveNoMilliseconds(t *testing.T) {
 	const sentence = "suspended since 2026-12-18T10:00:07.123Z"
 	want := "suspended since " + time.Date(2026, 12, 18, 10, 0, 7, 0, time.UTC).Local().Format(time.RFC3339)
 	c := startConsole(t)
-	c.member.set("GET /v1/databases/DB1/history", api.List[api.DatabaseEvent]{Items: []api.DatabaseEvent{{Text: sentence}}})
+	c.member.set("GET /v1/events", api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Object: "copy", Name: "DB1/a", Detail: sentence}}})
 	if _, page := c.get(c.base + "/databases"); !strings.Contains(page, want) {
 		t.Errorf("the page lacks %q:\n%s", want, page)
 	}

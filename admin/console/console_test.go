@@ -115,7 +115,7 @@ func newFakeMember() *fakeMember {
 	request := api.Request{ID: "8", State: "running", RequestFilter: api.RequestFilter{Database: "DB1", End: now}, RequestCounts: api.RequestCounts{RequestTotal: api.RequestTotal{Matched: 10, Sent: 5, Delivered: 2}}}
 	return &fakeMember{asked: map[string]int{}, replies: map[string]any{
 		"GET /v1/status":                      newStatus(),
-		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 does not answer"}}},
+		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 does not answer"}, {Time: now - 700_000, Object: "database", Name: "DB1", Text: "DB1 was activated on copy a"}}},
 		"GET /v1/rates":                       api.Rates{Start: now - 3_600_000, Step: 60_000, Accepted: []float64{-1, 2, 4}, Delivered: []float64{-1, 2, 4}, Deferred: []float64{-1, 0, 0}, Queue: []int{-1, 3, 3}},
 		"GET /v1/safetynet":                   api.CoverageList{Items: []api.Coverage{{Database: "DB1", Deliveries: 30, Bytes: 3 << 20, Hours: hours, Missing: []api.MissingMail{{Copy: "b", Start: now - 1_800_000, Deliveries: 12}}}}},
 		"GET /v1/queues":                      api.List[api.Queue]{Items: []api.Queue{queue}},
@@ -123,7 +123,6 @@ func newFakeMember() *fakeMember {
 		"GET /v1/tracking":                    api.Tracked{Items: []api.Message{m}},
 		"GET /v1/messages":                    api.List[api.Message]{Items: []api.Message{m}},
 		"GET /v1/messages/" + testID.String(): api.OneMessage{Message: m},
-		"GET /v1/databases/DB1/history":       api.List[api.DatabaseEvent]{Items: []api.DatabaseEvent{{Time: now, Event: "activate", Copy: "a", Request: "8"}}},
 		"GET /v1/requests":                    api.List[api.Request]{Items: []api.Request{request}},
 		"GET /v1/requests/8":                  api.OneRequest{Request: request, Total: api.RequestTotal{Matched: 10, Sent: 5, Delivered: 2}},
 		"POST /v1/queues/suspend":             api.Change{Count: 1},
@@ -244,7 +243,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 		"/messages?q=anna@sender.test":   {"anna<wbr>@sender.test"},
 		"/messages?queue=db/DB1":         {"Only waiting messages"},
 		"/messages/" + testID.String():   {"Accepted by m1", "on the disks of m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
-		"/databases":                     {"copy a is active", "12 deliveries again", "Copy a was activated; request 8"},
+		"/databases":                     {"copy a is active", "12 deliveries again", "DB1 was activated on copy a"},
 		"/requests":                      {"Sending mail again", "running"},
 		"/requests/8":                    {"Request 8", "Cancel…"},
 		"/keys":                          {"Find a message"},

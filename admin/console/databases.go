@@ -53,17 +53,18 @@ func (c *Console) loadDatabases(r *http.Request, m moment) (view, error) {
 	if err != nil {
 		return v, err
 	}
+	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
+	events, err := read[api.List[api.BoundaryEvent]](r.Context(), c, searchTime, "/v1/events", q)
+	if err != nil {
+		return v, err
+	}
 	p := databasesPage{moment: m}
 	for _, d := range m.Status.Databases {
 		line := describeDatabase(m, &d, coverage.Items)
-		path := "/v1/databases/" + url.PathEscape(d.Name) + "/history"
-		history, err := read[api.List[api.DatabaseEvent]](r.Context(), c, replyTime, path, nil)
-		if err != nil {
-			return v, err
-		}
-		latest := history.Items[max(len(history.Items)-historyShown, 0):]
-		for _, e := range slices.Backward(latest) {
-			line.Events = append(line.Events, describeDatabaseEvent(m, &e))
+		for _, e := range events.Items {
+			if e.Database() == d.Name && len(line.Events) < historyShown {
+				line.Events = append(line.Events, describeEvent(m, &e))
+			}
 		}
 		p.Databases = append(p.Databases, line)
 	}
@@ -107,41 +108,5 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		}
 		line.Copies = append(line.Copies, l)
 	}
-	return line
-}
-
-// databaseEvents has the mark and the predicate of the sentence for each event in the history of a database.
-var databaseEvents = map[ops.Op]eventLine{
-	ops.Add:               {Text: "was added"},
-	ops.Set:               {Text: "was changed"},
-	ops.Remove:            {Text: "was removed"},
-	ops.CopyAdd:           {Text: "was added"},
-	ops.CopySet:           {Text: "was changed"},
-	ops.CopyRemove:        {Text: "was removed"},
-	ops.Report:            {Text: "has reported its replication"},
-	ops.SuspendActivation: {Text: "is not activated automatically any more"},
-	ops.ResumeActivation:  {Text: "can be activated automatically again"},
-	ops.Activate:          {Mark: markAgain, Text: "was activated"},
-	api.HistoryFailover:   {Mark: markAgain, Text: "was activated automatically"},
-	api.HistoryUnhealthy:  {Mark: markNo, Text: "has failed"},
-	api.HistoryHealthy:    {Mark: markOK, Text: "is healthy"},
-}
-
-func describeDatabaseEvent(m moment, e *api.DatabaseEvent) eventLine {
-	line, isKnown := databaseEvents[ops.Op(e.Event)]
-	switch {
-	case !isKnown: // the member may be newer than the console
-		line.Text = joinTexts(e.Event, prefix("copy ", e.Copy))
-	case e.Copy != "":
-		line.Text = "Copy " + e.Copy + " " + line.Text
-	default:
-		line.Text = "The database " + line.Text
-	}
-	if e.Request != "" {
-		line.Text += "; request " + e.Request + " sends the missing mail again"
-	}
-	line.Icon = "clock"
-	line.Time = m.Minute(e.Time)
-	line.Detail = joinTexts(e.Reason, e.Text, prefix("by ", e.By))
 	return line
 }

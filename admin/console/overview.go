@@ -335,7 +335,7 @@ func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
 		Mark:   eventMarks[e.Kind],
 		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
 		Text:   e.Text,
-		Detail: joinTexts(e.Reason, prefix("by ", e.By)),
+		Detail: joinTexts(e.Reason, e.Detail, prefix("by ", e.By)),
 		Time:   m.Minute(e.Time),
 	}
 }

@@ -23,7 +23,7 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r == nil {
 		return
 	}
-	history := api.Action{Label: "See the reports about copy " + c.Name, Command: mail.ShellCommand("mailraft database history", d.Name)}
+	show := api.Action{Label: "See how complete copy " + c.Name + " is", Command: mail.ShellCommand("mailraft database show", d.Name)}
 	repair := api.Action{
 		Label:   "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
 		Command: "journalctl -u mailraft-dovecot",
@@ -56,9 +56,9 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		}
 		p.remedies = append([]api.Action{activate}, adviseLive(d, d.ActiveCopy())...)
 	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
-		p.remedies = []api.Action{repair, history}
+		p.remedies = []api.Action{repair, show}
 	case !c.Live:
-		p.remedies = append([]api.Action{repair, history}, adviseLive(d, c)...)
+		p.remedies = append([]api.Action{repair, show}, adviseLive(d, c)...)
 	}
 	j.add(p)
 }

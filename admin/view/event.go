@@ -31,6 +31,12 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 			To:     e.To,
 			By:     cmp.Or(e.By, row.By),
 			Reason: cmp.Or(e.Reason, row.Reason),
+
+			Detail:   e.Detail,
+			Failover: e.Failover,
+		}
+		if e.Kind == tables.BoundaryActivate {
+			x.Request = RequestID(uint64(e.Count))
 		}
 		list = append(list, x)
 	}

@@ -86,9 +86,7 @@ func (s *Selection) checkNames() (err error) {
 	}
 	s.Queues = queues
 	if s.Database != "" {
-		_, exists := s.view.Database(s.Database)
-		_, existed := s.view.History(s.Database) // the Safety Net may have its mail
-		if !exists && !existed {
+		if _, existed := s.view.LastActivation(s.Database); !existed { // the Safety Net may have the mail of a removed one
 			return api.NotFoundf("there is no database %q; for another queue, use the filter \"queue\"", s.Database)
 		}
 	}

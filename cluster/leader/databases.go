@@ -110,8 +110,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 	copies := d.Copies
 	// Earlier failovers and the order of the copies matter only for a failover, and take time to read.
 	if !known[d.Active].Healthy {
-		history, _ := v.History(d.Name)
-		out.Automatic = history.Failovers(now.Add(-automaticTime))
+		out.Automatic = v.CountFailovers(d.Name, now.Add(-automaticTime))
 		copies = failover.InOrder(v.Tables, d, now)
 	}
 	for _, c := range copies {

@@ -2,11 +2,13 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // A mailbox database has copies on several mailbox servers, and only the active copy gets mail. The other
@@ -45,26 +47,32 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	d.Active, d.Activation = next.Name, r.Activation
 	d.Since = t.Now()
 	d.Request, d.MissingFrom = r.ID, 0
+	d.Previous = c.From
+	if c.Vacate {
+		d.Vacated = append(d.Vacated, c.From)
+	}
+	d.Vacated = slices.DeleteFunc(d.Vacated, func(name string) bool { return name == d.Active || d.Copy(name) == nil })
 	recordProgress(t, &d)
 	t.PutDatabase(d)
 	if r.Start < start.At {
 		start.Text += ", including mail that an earlier activation has not sent yet"
 	}
-	e := tables.HistoryEvent{
-		Kind:       tables.HistoryActivate,
-		Copy:       next.Name,
-		From:       c.From,
-		Activation: d.Activation,
-		Request:    r.ID,
-		By:         c.By,
-		Reason:     c.Reason,
-		Text:       start.Text,
-		Vacated:    c.Vacate,
+	e := tables.BoundaryEvent{
+		Kind:     tables.BoundaryActivate,
+		Object:   ops.Database,
+		Name:     d.Name,
+		From:     c.From,
+		To:       next.Name,
+		Count:    int(r.ID),
+		By:       tables.Short(c.By),
+		Reason:   tables.Short(c.Reason),
+		Detail:   tables.Short(start.Text),
+		Failover: c.Auto,
 	}
 	if c.Auto {
-		e.Kind = tables.HistoryFailover
+		e.By = "Active Manager" // the part of the leader that fails over automatically
 	}
-	addHistory(t, d, e)
+	t.AddEvent(e)
 	text := fmt.Sprintf("request %s sends what was delivered since %s: %s", r.Name(), r.Start, start.Text)
 	return command.Answer{Count: 1, Text: text}
 }

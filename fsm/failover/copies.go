@@ -35,12 +35,10 @@ func addCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 		}
 		limitToSources(t, e, &n, 0)
 		e.Copies = append(e.Copies, n)
-		e.addEvent(tables.HistoryCopyAdd, n.Name, n.Text())
 		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
 		if e.Active == "" {
 			e.Active, e.Since = n.Name, t.Now()
 			e.Activation++
-			e.events[len(e.events)-1].Activation = e.Activation
 		}
 	}
 	slices.SortStableFunc(e.Copies, func(a, b tables.Copy) int { return cmp.Compare(a.Name, b.Name) })
@@ -79,7 +77,6 @@ func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply 
 				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME")))
 		}
 		*old = n
-		e.addEvent(tables.HistoryCopySet, n.Name, n.Text())
 		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
 	}
 	return nil
@@ -95,7 +92,6 @@ func removeCopies(e *databaseEdit, copies []tables.Copy) *mail.Reply {
 			return unknownCopy(&e.Database, n.Name)
 		}
 		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == n.Name })
-		e.addEvent(tables.HistoryCopyRemove, n.Name, "")
 	}
 	return nil
 }
@@ -136,10 +132,9 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 
 // setSuspended suspends the automatic activation of copies, or of the whole database if
 // there are no copies. If stop is nil, it allows automatic activation again.
-func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop, kind tables.HistoryKind) *mail.Reply {
+func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop) *mail.Reply {
 	if len(copies) == 0 {
 		e.Suspended = stop
-		e.addEvent(kind, "", "")
 	}
 	for _, n := range copies {
 		x := e.Copy(n.Name)
@@ -147,7 +142,6 @@ func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop, kin
 			return unknownCopy(&e.Database, n.Name)
 		}
 		x.Suspended = stop
-		e.addEvent(kind, n.Name, "")
 	}
 	return nil
 }

@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"fmt"
 	"regexp"
 	"strings"
 
@@ -31,22 +30,15 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	}
 	e := &databaseEdit{Database: d}
 	if c.Op == ops.Add {
-		// If a database of this name was removed, its activation numbers continue, because late delivery reports
-		// may still have them.
-		h, _ := t.History(c.Name)
-		e.Database = tables.Database{Name: c.Name, Activation: h.Activation, Verify: c.Verify, TestMailbox: c.TestMailbox}
-		e.addEvent(tables.HistoryAdd, "", "")
+		activation, _ := t.LastActivation(c.Name)
+		e.Database = tables.Database{Name: c.Name, Activation: activation, Verify: c.Verify, TestMailbox: c.TestMailbox}
 	}
 	if r := changeDatabase(t, e, c); r != nil {
 		return command.Answer{Refused: r}
 	}
-	for i := range e.events {
-		e.events[i].By, e.events[i].Reason = c.By, c.Reason
-	}
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 	dropOldHealth(t, e.Database)
-	addHistory(t, e.Database, e.events...)
 	return command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
 }
 
@@ -59,16 +51,10 @@ func isTestMailbox(address string) bool {
 	return err == nil && a.Domain != ""
 }
 
-// databaseEdit is a database that is being changed, with the events for its history and
-// the warnings for the operator.
+// databaseEdit is a database that is being changed, with the warnings for the operator.
 type databaseEdit struct {
 	tables.Database
-	events   []tables.HistoryEvent
 	warnings []string
-}
-
-func (e *databaseEdit) addEvent(kind tables.HistoryKind, copy, text string) {
-	e.events = append(e.events, tables.HistoryEvent{Kind: kind, Copy: copy, Text: text})
 }
 
 // addWarning ignores an empty text.
@@ -84,11 +70,6 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		// With Verify, members ask the mailbox server whether a recipient exists. TestMailbox gets the test messages
 		// that show whether a copy stores mail.
 		e.Verify, e.TestMailbox = c.Verify, c.TestMailbox
-		text := fmt.Sprintf("verify=%t", c.Verify)
-		if c.TestMailbox != "" {
-			text += " test-mailbox=" + c.TestMailbox
-		}
-		e.addEvent(tables.HistorySet, "", text)
 		return nil
 	case ops.Add, ops.CopyAdd:
 		return addCopies(t, e, c.Copies)
@@ -101,16 +82,16 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	case ops.SuspendActivation:
 		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
-		return e.setSuspended(c.Copies, stop, tables.HistorySuspend)
+		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
-		return e.setSuspended(c.Copies, nil, tables.HistoryResume)
+		return e.setSuspended(c.Copies, nil)
 	default:
 		return mail.Replyf(501, "5.5.4", "unknown operation %q", c.Op)
 	}
 }
 
 // removeDatabase removes a database, unless the directory, queued mail or a resubmit
-// request still needs it. Its history stays.
+// request still needs it.
 func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) command.Answer {
 	if user := findDatabaseUser(t, d.Name); user != "" {
 		return command.Refuse(550, "5.5.0", "database %s is used by %s", d.Name, user)
@@ -124,13 +105,12 @@ func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) c
 				r.Name(), d.Name, r.State)
 		}
 	}
-	t.DeleteDatabase(d.Name)
+	t.DeleteDatabase(d)
 	// A suspended queue must not suspend a later database of this name.
 	for _, queue := range mail.DatabaseQueues(d.Name) {
 		t.DeleteSuspension(queue)
 	}
 	t.PutHealth(d.Name, nil)
-	addHistory(t, d, tables.HistoryEvent{Kind: tables.HistoryRemove, By: c.By, Reason: c.Reason})
 	return command.Answer{Count: 1}
 }
 

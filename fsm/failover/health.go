@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 // Members probe the copies of each mailbox database, and the leader proposes what a majority has found.
@@ -35,7 +36,7 @@ func Health(t *tables.Tx, c command.Health) command.Answer {
 	return command.Answer{Count: n}
 }
 
-// recordHealth stores the result for a copy. The history gets an event if the copy was
+// recordHealth stores the result for a copy. It adds an event if the copy was
 // not in this state before.
 func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 	records := t.Health(d.Name)
@@ -47,11 +48,16 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 	}
 	r := &records[i]
 	if !known || r.Healthy != result.Healthy {
-		e := tables.HistoryEvent{Kind: tables.HistoryUnhealthy, Copy: result.Copy, Text: result.Text}
-		if result.Healthy {
-			e.Kind = tables.HistoryHealthy
+		e := tables.BoundaryEvent{
+			Kind:   tables.BoundaryCopyDown,
+			Object: ops.Copy,
+			Name:   d.Name + "/" + result.Copy,
+			Reason: tables.Short(result.Text),
 		}
-		addHistory(t, d, e)
+		if result.Healthy {
+			e.Kind = tables.BoundaryCopyUp
+		}
+		t.AddEvent(e)
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
 	// A copy that has failed to store a test message must pass such a test before it counts as healthy again.

@@ -53,27 +53,18 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String())))
 			continue
 		}
-		text := "filled from " + source.Name
 		if n.DataThrough != 0 {
-			text += ", " + applyReportedTime(t, e, filled, *source, n.DataThrough)
+			applyReportedTime(t, e, filled, *source, n.DataThrough)
 		}
-		if c.Failures > 0 {
-			text += fmt.Sprintf(", failed mailboxes: %d", c.Failures)
-		}
-		e.addEvent(tables.HistoryReport, n.Name, text)
 		recordReport(t, &e.Database, n.Name, c)
 	}
 	return nil
 }
 
 // applyReportedTime records that copy x has everything that the source had at the time began.
-// It returns a description for the history. An earlier time than the known one counts, too,
+// An earlier time than the known one counts, too,
 // because the copy may have been restored from a backup.
-func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tables.Copy, began mail.Time) string {
-	text := "data-through " + began.String()
-	if began < x.DataThrough {
-		text += ", back from " + x.DataThrough.String()
-	}
+func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tables.Copy, began mail.Time) {
 	// e.Since is when the active copy became active. e.Request is zero if no other copy was active before.
 	hasStayedActive := source.Name == e.Active && (e.Request == 0 || began >= e.Since)
 	if hasStayedActive {
@@ -97,13 +88,6 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tab
 			"to change this, run: %s",
 			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none")))
 	}
-	switch {
-	case x.DataThrough == 0:
-		text += ", which does not count, because it is unknown what the source had"
-	case x.DataThrough < began:
-		text += ", of which " + x.DataThrough.String() + " counts"
-	}
-	return text
 }
 
 // inheritedThrough returns up to when copy x is complete if it has everything that a passive

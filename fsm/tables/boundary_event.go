@@ -30,6 +30,10 @@ type BoundaryEvent struct {
 	Count  int    `cbor:"7,keyasint,omitempty"`
 	By     string `cbor:"8,keyasint,omitempty"`
 	Reason string `cbor:"9,keyasint,omitempty"`
+	// Detail explains for BoundaryActivate from which time mail is sent again.
+	Detail string `cbor:"10,keyasint,omitempty"`
+	// Failover marks an activation that the Active Manager has decided.
+	Failover bool `cbor:"11,keyasint,omitempty"`
 }
 
 // BoundaryEventKind is what has happened to a boundary.
@@ -99,6 +103,19 @@ func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
 		t.Decode(k, b, &e)
 		return e
 	})
+}
+
+// CountFailovers returns how many automatic activations of a database there were since the given time.
+func (t Tables) CountFailovers(database string, since mail.Time) (n int) {
+	for row := range t.BoundaryEvents(0) {
+		if row.At < since {
+			break
+		}
+		if slices.ContainsFunc(row.Events, func(e BoundaryEvent) bool { return e.Failover && e.Name == database }) {
+			n++
+		}
+	}
+	return n
 }
 
 // HasExpiredEvents reports whether there are events from before the given time.

@@ -34,6 +34,11 @@ type Database struct {
 	TestMailbox string `cbor:"11,keyasint,omitempty"`
 
 	Replication []Replication `cbor:"13,keyasint,omitempty"` // one record for each copy
+
+	// Previous names the copy that the present activation has replaced. Vacated names the copies that the database has left
+	// for the maintenance of their servers, and has not returned to. It returns to either kind if an operator asks for that.
+	Previous string   `cbor:"14,keyasint,omitempty"`
+	Vacated  []string `cbor:"15,keyasint,omitempty"`
 }
 
 // Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.
@@ -120,5 +125,19 @@ func (t *Tx) PutDatabase(d Database) {
 	t.Put(Tab(tabDatabase).Text(strings.ToLower(d.Name)), d)
 }
 
-// DeleteDatabase deletes a database, but not its history.
-func (t *Tx) DeleteDatabase(name string) { t.Delete(Tab(tabDatabase).Text(strings.ToLower(name))) }
+// DeleteDatabase deletes a database, and keeps its activation number.
+func (t *Tx) DeleteDatabase(d Database) {
+	t.Delete(Tab(tabDatabase).Text(strings.ToLower(d.Name)))
+	t.Put(Tab(tabRemoved).Text(strings.ToLower(d.Name)), d.Activation)
+}
+
+// LastActivation returns the last activation number of a database, even if it was removed. existed is false if there
+// never was a database of this name. A new database continues from this number, because late delivery reports may
+// still have the old ones.
+func (t Tables) LastActivation(name string) (number uint64, existed bool) {
+	if d, ok := t.Database(name); ok {
+		return d.Activation, true
+	}
+	existed = t.Load(Tab(tabRemoved).Text(strings.ToLower(name)), &number)
+	return number, existed
+}

@@ -52,7 +52,7 @@ const (
 	TabOrigin       = 'B' // index: origin, id: resubmissions
 	TabPinned       = 'P' // index: request, id: messages kept for a request after their hold time
 	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
-	tabHistory      = 'D' // name in lower case: history of a database
+	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
 	tabHealth       = 'H' // name in lower case: health of a database's copies
 	tabPeer         = 'F' // name in lower case: API clients
 	tabTerm         = 'T' // number: how a term of the boundary began

@@ -36,7 +36,7 @@ type Config struct {
 	Leader func() mail.MemberID
 	Status func(context.Context) api.Status
 	// Failovers returns the automatic activations after a time, oldest first.
-	Failovers func(after mail.Time) []api.DatabaseEvent
+	Failovers func(after mail.Time) []api.BoundaryEvent
 	// Outages returns the events about a lost quorum after a time, newest first.
 	Outages func(after mail.Time) []api.BoundaryEvent
 	// LastAlerts returns the last alerts that the members know.

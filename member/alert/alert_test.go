@@ -52,10 +52,10 @@ func (w *world) at(minute int) ours.Time {
 	return ours.At(w.start.Add(time.Duration(minute) * time.Minute))
 }
 
-func (w *world) listFailovers(after ours.Time) (list []api.DatabaseEvent) {
+func (w *world) listFailovers(after ours.Time) (list []api.BoundaryEvent) {
 	for _, minute := range w.failovers {
 		if minute <= w.minute() && w.at(minute) > after {
-			list = append(list, api.DatabaseEvent{Time: w.at(minute), Database: "DB1", From: "a", Copy: "b"})
+			list = append(list, api.BoundaryEvent{Time: w.at(minute), Name: "DB1", From: "a", To: "b"})
 		}
 	}
 	return list

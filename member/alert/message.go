@@ -39,11 +39,11 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 }
 
 // newFailoverMessage returns a message about failovers, followed by the present status.
-func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.AlertMessage {
+func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
 	for _, e := range failovers {
 		fmt.Fprintf(&b, "%s has failed over from copy %s to copy %s at %s: %s\n",
-			e.Database, e.From, e.Copy, e.Time, e.Reason)
+			e.Name, e.From, e.To, e.Time, e.Reason)
 		fmt.Fprintf(&b, "It does not return by itself. To see the mail that is sent again, run: mailraft resubmit show %s\n\n",
 			e.Request)
 	}
@@ -51,7 +51,7 @@ func newFailoverMessage(st *api.Status, failovers []api.DatabaseEvent) *api.Aler
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + m.Text
 	m.Subject = formatSubject(st, fmt.Sprintf("There were %d failovers.", len(failovers)))
 	if e := failovers[0]; len(failovers) == 1 {
-		m.Subject = formatSubject(st, fmt.Sprintf("%s has failed over to copy %s.", e.Database, e.Copy))
+		m.Subject = formatSubject(st, fmt.Sprintf("%s has failed over to copy %s.", e.Name, e.To))
 	}
 	return m
 }

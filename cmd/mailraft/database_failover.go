@@ -1,10 +1,9 @@
 package main
 
 import (
-	"fmt"
+	"net/url"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
 	"github.com/urfave/cli/v2"
@@ -68,12 +67,13 @@ func activationCommands() []*cli.Command {
 			Action:    askMember(optionalArgument, resumeActivation),
 		},
 		{
-			Name:        "history",
-			Usage:       "show the reports about the copies, and the reasoning of each activation",
-			ArgsUsage:   "DATABASE",
-			Description: "Use it to find out why a failover has sent mail again from a certain time. Changes of the copies are shown too.",
-			Flags:       memberFlags(),
-			Action:      askMember(oneArgument, databaseHistory),
+			Name:      "history",
+			Usage:     "list the events of a database, with the reasoning of each activation",
+			ArgsUsage: "DATABASE",
+			Description: "Use it to find out why a failover has sent mail again from a certain time.\n" +
+				"It is short for: boundary events --database DATABASE",
+			Flags:  memberFlags(),
+			Action: askMember(oneArgument, databaseHistory),
 		},
 	}
 }
@@ -115,31 +115,5 @@ func resumeActivation(s *session) error {
 }
 
 func databaseHistory(s *session) error {
-	return printList(s, apiPath("databases", s.Args().First(), "history"), nil, listing[api.DatabaseEvent]{
-		noun:   "event",
-		header: "time\tevent\tcopy\tfrom\tactivation\trequest\tby\ttext",
-		id:     func(e api.DatabaseEvent) string { return e.Event },
-		row: func(_ mail.Time, e api.DatabaseEvent) []string {
-			activation := "-"
-			if e.Activation != 0 {
-				activation = fmt.Sprint(e.Activation)
-			}
-			return []string{formatTime(e.Time), e.Event, orDash(e.Copy), orDash(e.From), activation, orDash(e.Request), orDash(e.By),
-				truncateText(localizeSentence(historyText(e)), 250)}
-		},
-	})
-}
-
-func historyText(e api.DatabaseEvent) string {
-	text := e.Text
-	switch {
-	case e.Reason != "" && text != "":
-		text = e.Reason + "; " + text
-	case e.Reason != "":
-		text = e.Reason
-	}
-	if e.Times > 1 {
-		text = fmt.Sprintf("%d times, the last: %s", e.Times, text)
-	}
-	return text
+	return printEvents(s, url.Values{"database": {s.Args().First()}})
 }
