@@ -37,7 +37,7 @@ func TestActiveCopy(t *testing.T) {
 
 func TestPollEndsWhenDatabaseIsRemovedOrMemberStops(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "x", Addr: "maildir:/x"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "x", Addr: "maildir:/x"}}})
 	s := newServer(b)
 	c := clientOf(t, s)
 	poll := func(database string) <-chan error {

@@ -185,7 +185,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/directory", nil, api.DirectoryOrder{Domains: []api.Domain{{Name: "new.test", Kind: 1, Database: "DB9"}}}, 422, "DB9"},
 		{"/v1/directory", nil, api.DirectoryOrder{Mailboxes: []api.Mailbox{{Address: "x"}}}, 422, "address"},
 		{"/v1/directory", nil, api.DirectoryOrder{Remove: []api.ObjectName{{Kind: "group", Name: "g@example.test"}}}, 404, "g@example.test"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "add", Name: "DB1"}, 409, "already"},
+		{"/v1/databases", nil, api.DatabaseOrder{Op: "add", Name: "DB1", Verify: new(true)}, 409, "already"},
 		{"/v1/databases", nil, api.DatabaseOrder{Op: "add", Name: "DB 2"}, 422, "DB 2"},
 		{"/v1/databases", nil, api.DatabaseOrder{Op: "remove", Name: "DB1"}, 409, "used by"},
 		{"/v1/databases", nil, api.DatabaseOrder{Op: "remove", Name: "DB9"}, 404, "DB9"},
@@ -527,7 +527,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 		post[api.Change](t, c, "/v1/directory", nil, api.DirectoryOrder{Remove: []api.ObjectName{{Kind: "mailbox", Name: "a@example.test"}}})
 	}
 
-	// The file determines up to which time a copy is complete only when the copy is added.
+	// The file never determines up to which time a copy is complete.
 	through := func(at mail.Time) mail.Time {
 		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: at}}}}}})
 		for _, x := range get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item.Copies {
@@ -537,7 +537,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 		}
 		return -1
 	}
-	if first, then := through(5000), through(9000); first != 5000 || then != first {
+	if first, then := through(5000), through(9000); first != 0 || then != 0 {
 		t.Errorf("known: %d, then %d", first, then)
 	}
 	for _, d := range get[api.ExportedDocument](t, c, "/v1/directory").Databases {
@@ -637,7 +637,7 @@ func TestDryRunReturnsTheSameErrorAsTheChange(t *testing.T) {
 func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB8"}})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB8"})
 	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that was removed meanwhile

@@ -40,6 +40,17 @@ func (p *plan) addStep(kind command.Kind, body any) {
 	p.steps = append(p.steps, step{kind: kind, body: body, done: len(p.items)})
 }
 
+// extend appends another plan.
+func (p *plan) extend(other plan) {
+	for _, st := range other.steps {
+		st.done += len(p.items)
+		p.steps = append(p.steps, st)
+	}
+	p.add(other.items...)
+	p.warnings = append(p.warnings, other.warnings...)
+	p.needsConsent = p.needsConsent || other.needsConsent
+}
+
 // skipItem marks an item as unchanged, with the reason.
 func skipItem(item *api.ChangeItem, reason string) {
 	item.Action, item.From, item.To, item.Reason = ops.Skip, "", "", reason
@@ -51,6 +62,15 @@ func setItem(item api.ChangeItem) api.ChangeItem {
 	if item.From == item.To {
 		item.Action = ops.None
 	}
+	return item
+}
+
+// putItem is like setItem, but has the action "add" for an object that does not exist yet.
+func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
+	if exists {
+		return setItem(item)
+	}
+	item.Action, item.From = ops.Add, ""
 	return item
 }
 
@@ -74,7 +94,11 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 		return change, nil
 	}
 	if order.DryRun {
-		return change, s.tryPlan(p.steps)
+		answers, err := s.trySteps(p.steps)
+		for i, answer := range answers {
+			change.Warnings = p.steps[i].addWarnings(change.Warnings, answer)
+		}
+		return change, err
 	}
 	recorded := 0 // number of items that the earlier steps have carried out
 	for n, st := range p.steps {
@@ -91,36 +115,42 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 		change.Index = answer.Index
 		s.logChanges(order, change.Index, items...)
 		recorded = st.done
-		if st.kind == command.KindActivate {
-			continue // its answer has no warnings, but describes the resubmit request
-		}
-		for line := range strings.Lines(answer.Text) { // warnings of the state machine
-			if line = strings.TrimSuffix(line, "\n"); !slices.Contains(change.Warnings, line) {
-				change.Warnings = append(change.Warnings, line)
-			}
-		}
+		change.Warnings = st.addWarnings(change.Warnings, answer)
 	}
 	return change, nil
 }
 
-// trySteps limits the steps that a dry run tries. Later steps of a long plan are like the first
-// ones.
-const trySteps = 10
+// addWarnings appends the warnings of the state machine that are not in the list yet.
+func (st step) addWarnings(warnings []string, answer command.Answer) []string {
+	if st.kind == command.KindActivate {
+		return warnings // its answer describes the resubmit request
+	}
+	for line := range strings.Lines(answer.Text) {
+		if line = strings.TrimSuffix(line, "\n"); !slices.Contains(warnings, line) {
+			warnings = append(warnings, line)
+		}
+	}
+	return warnings
+}
 
-// tryPlan lets the state machine try the first steps without committing them, and returns its first refusal.
-func (s *Server) tryPlan(steps []step) error {
+// triedStepsMax limits the steps that a dry run tries. Later steps of a long plan are like the first ones.
+const triedStepsMax = 10
+
+// trySteps lets the state machine try the first steps without committing them. It returns the answers, or the first refusal.
+func (s *Server) trySteps(steps []step) ([]command.Answer, error) {
 	var entries [][]byte
-	for _, st := range steps[:min(len(steps), trySteps)] {
+	for _, st := range steps[:min(len(steps), triedStepsMax)] {
 		e, err := command.Encode(st.kind, st.body)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		entries = append(entries, e)
 	}
-	for _, a := range s.Proposer.Try(entries) {
+	answers := s.Proposer.Try(entries)
+	for _, a := range answers {
 		if a.Refused != nil {
-			return problemFromReply(a.Refused)
+			return nil, problemFromReply(a.Refused)
 		}
 	}
-	return nil
+	return answers, nil
 }

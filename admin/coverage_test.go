@@ -14,7 +14,7 @@ import (
 func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.1:25"}, {Name: "c", Addr: "lmtp://127.0.0.1:26"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://127.0.0.1:25"}, {Name: "c", Addr: "lmtp://127.0.0.1:26"}}})
 	deliver := func(n byte) {
 		b.Report(b.Accept(n, "ann@client.test", 1000, "bob@example.test"), mail.Outcome{Result: mail.Delivered, Copy: "a", Activation: 1})
 	}

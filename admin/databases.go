@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"net/http"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -42,82 +40,109 @@ func noSuchCopy(d tables.Database, name string) error {
 // planDatabase plans to add, change or remove a database, or some of its copies.
 func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.DatabaseOrder) (p plan, err error) {
 	old, exists := v.Database(order.Name)
-	next := withSettings(old, order.Verify, order.TestMailbox)
-	switch {
-	case order.Op == ops.Add && exists:
-		return p, api.Problemf(http.StatusConflict, "there is already a database %s", old.Name)
-	case order.Op == ops.Add:
-		// A name is valid if a mailbox could refer to it.
-		if err := (api.Mailbox{Address: "x@x", Database: order.Name}).Validate(); err != nil {
-			return p, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
-		}
-		p.add(api.ChangeItem{Kind: ops.Database, Name: order.Name, Action: ops.Add, To: formatSettings(next)})
-	case !exists:
+	if !exists && order.Op != ops.Add {
 		return p, api.NotFoundf("there is no database %q", order.Name)
-	case order.Op == ops.Set:
-		return s.newVerifyCheck(r, v).planSettings(old, next, order.Order)
-	case order.Op == ops.Remove:
-		var copies []string
-		for _, c := range old.Copies {
-			copies = append(copies, c.Name+": "+c.Text())
-		}
-		p.add(api.ChangeItem{Kind: ops.Database, Name: old.Name, Action: ops.Remove, From: strings.Join(copies, ", ")})
-	case order.Op == ops.SuspendActivation || order.Op == ops.ResumeActivation:
+	}
+	put := command.DatabaseChange{Name: order.Name, Verify: order.Verify, TestMailbox: order.TestMailbox}
+	switch order.Op {
+	case ops.Remove:
+		p.removeDatabase(old)
+		return p, nil
+	case ops.SuspendActivation, ops.ResumeActivation:
 		return planActivationStop(old, order)
-	case !slices.Contains([]ops.Op{ops.CopyAdd, ops.CopySet, ops.CopyRemove}, order.Op):
+	case ops.Add, ops.Set:
+	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
+		if len(order.Copies) == 0 {
+			return p, api.BadRequestf("%s needs at least one copy", order.Op)
+		}
+	default:
 		return p, api.BadRequestf("there is no operation %q for databases", order.Op)
-	case len(order.Copies) == 0:
-		return p, api.BadRequestf("%s needs at least one copy", order.Op)
 	}
-	if exists {
-		order.Name = old.Name
+	isAdd := order.Op == ops.Add || order.Op == ops.CopyAdd
+	for _, c := range order.Copies {
+		switch isKnown := old.Copy(c.Name) != nil; {
+		case !isKnown && !isAdd:
+			return p, noSuchCopy(old, c.Name)
+		case order.Op == ops.CopyRemove:
+			put.RemoveCopies = append(put.RemoveCopies, c.Name)
+			continue
+		case isKnown && isAdd: // a repeated "add" says nothing new about the mail of the copy
+			c.DataThrough = 0
+		}
+		put.Copies = append(put.Copies, c)
 	}
-	err = s.planCopies(&p, v, old, order)
-	return p, err
+	check := s.newVerifyCheck(r, v)
+	if err := s.putDatabase(&p, check, put); err != nil {
+		return p, err
+	}
+	p.warnings = append(p.warnings, check.warnings...)
+	for _, item := range p.items {
+		switch {
+		case order.Op == ops.Add && exists && isChange(item):
+			return p, api.Problemf(http.StatusConflict, "there is already a database %s, with other settings", old.Name)
+		case order.Op == ops.CopyAdd && item.Action == ops.Set:
+			return p, api.Problemf(http.StatusConflict, "copy %s has other settings; change it with copy set", item.Name)
+		}
+	}
+	return p, nil
 }
 
-// planCopies adds the changes of copies to a plan, and the command for the whole order. It builds the database
-// as it will be, in order to warn about the risks of the new and changed copies.
-func (s *Server) planCopies(p *plan, v *tables.View, old tables.Database, order api.DatabaseOrder) error {
-	next := tables.Database{
-		Name:        order.Name,
-		Active:      old.Active,
-		Replication: old.Replication,
-		Copies:      slices.Clone(old.Copies),
+// putDatabase adds a put to a plan. The state machine has all rules for databases, so putDatabase lets it try the
+// command, and describes the difference. Parameters that the plan changes first are tried too.
+func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseChange) error {
+	v := check.v
+	put.Op = ops.Put
+	steps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
+	answers, err := s.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
+	if err != nil {
+		return err
+	}
+	if len(answers) <= len(steps) {
+		return api.Problemf(http.StatusServiceUnavailable, "the state has changed meanwhile; try again")
+	}
+	next := *answers[len(steps)].Database
+	old, exists := v.Database(put.Name)
+	if err := check.checkDatabase(old, next); err != nil {
+		return err
+	}
+	first := len(p.items)
+	if !exists || put.Verify != nil || put.TestMailbox != nil || len(put.Copies)+len(put.RemoveCopies) == 0 {
+		p.add(putItem(api.ChangeItem{Kind: ops.Database, Name: next.Name, From: formatSettings(old), To: formatSettings(next)}, exists))
+	}
+	for _, name := range put.RemoveCopies {
+		p.add(api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + name, Action: ops.Remove, From: formatCopy(old, name)})
 	}
 	var changed []api.Copy
-	for _, c := range order.Copies {
-		item, err := describeCopyChange(old, order.Op, c)
-		if err != nil {
-			return err
-		}
-		item.Name = order.Name + "/" + c.Name
+	for _, c := range put.Copies {
+		item := api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + c.Name, From: formatCopy(old, c.Name), To: formatCopy(next, c.Name)}
+		item = putItem(item, old.Copy(c.Name) != nil)
 		p.add(item)
-		if item.Action == ops.Remove {
-			continue
+		if isChange(item) {
+			changed = append(changed, *next.Copy(c.Name))
 		}
-		if known := next.Copy(c.Name); known != nil {
-			c.DataThrough = keepDataThrough(*known, c)
-			*known = c
-		} else {
-			next.Copies = append(next.Copies, c)
-		}
-		next.Active = cmp.Or(next.Active, c.Name) // the first copy of a database becomes active
-		changed = append(changed, c)
 	}
-	p.warnings = warnRisks(v.Params(), []tables.Database{{Name: order.Name, Copies: changed}})
-	p.warnings = append(p.warnings, s.warnResends(v, next, changed)...)
-	next = withSettings(next, order.Verify, order.TestMailbox)
-	p.addStep(command.KindDatabase, command.DatabaseChange{
-		Op:          order.Op,
-		Name:        order.Name,
-		Copies:      order.Copies,
-		By:          order.By,
-		Reason:      order.Reason,
-		Verify:      next.Verify,
-		TestMailbox: next.TestMailbox,
-	})
+	if slices.ContainsFunc(p.items[first:], isChange) {
+		p.addStep(command.KindDatabase, put)
+		p.warnings = append(p.warnings, s.warnResends(v, next, changed)...)
+	}
 	return nil
+}
+
+func (p *plan) removeDatabase(d tables.Database) {
+	var copies []string
+	for _, c := range d.Copies {
+		copies = append(copies, c.Name+": "+c.Text())
+	}
+	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Remove, From: strings.Join(copies, ", ")})
+	p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Remove, Name: d.Name})
+}
+
+// formatCopy returns the settings of a copy, or "" if the database has no such copy.
+func formatCopy(d tables.Database, name string) string {
+	if c := d.Copy(name); c != nil {
+		return c.Text()
+	}
+	return ""
 }
 
 // warnResends returns a warning for each of the given copies of which it is unknown which mail it has. A failover
@@ -160,35 +185,4 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 	}
 	p.addStep(command.KindDatabase, change)
 	return p, nil
-}
-
-// describeCopyChange returns the item for a change of a copy, without its name.
-func describeCopyChange(d tables.Database, op ops.Op, c api.Copy) (api.ChangeItem, error) {
-	known := d.Copy(c.Name)
-	needsCopy := op == ops.CopySet || op == ops.CopyRemove
-	switch {
-	case known == nil && needsCopy:
-		return api.ChangeItem{}, noSuchCopy(d, c.Name)
-	case known == nil:
-		return api.ChangeItem{Kind: ops.Copy, Action: ops.Add, To: c.Text()}, nil
-	case op == ops.CopyRemove:
-		return api.ChangeItem{Kind: ops.Copy, Action: ops.Remove, From: known.Text()}, nil
-	case op == ops.CopySet:
-		c.DataThrough = keepDataThrough(*known, c)
-		return setItem(api.ChangeItem{Kind: ops.Copy, From: known.Text(), To: c.Text()}), nil
-	}
-	return api.ChangeItem{}, api.Problemf(http.StatusConflict, "database %s already has a copy %s; change it with copy set", d.Name, c.Name)
-}
-
-// keepDataThrough returns the time up to which a changed copy c is known to be complete. The known time belongs
-// to the server. So with the same address, it stays unless c gives a time. With another address, it is dropped if c
-// only repeats it. Any other time in c is the administrator's own statement, and counts.
-func keepDataThrough(old, c api.Copy) mail.Time {
-	switch {
-	case c.Addr == old.Addr && c.DataThrough == 0:
-		return old.DataThrough
-	case c.Addr != old.Addr && c.DataThrough == old.DataThrough:
-		return 0
-	}
-	return c.DataThrough
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -123,27 +124,26 @@ func (s *Server) resolveAddress(v *tables.View, text string, yield func(api.Reso
 	}
 }
 
-// exportDirectory returns the directory and the databases as a document that can be imported again. It leaves
+// exportDirectory returns the settings of the boundary as a document that can be imported again. It leaves
 // out what changes during operation: which copy is active, suspensions, and up to which time copies are complete.
 func exportDirectory(_ *http.Request, v *tables.View, as api.AsOf) (api.ExportedDocument, error) {
 	doc := api.Document{
-		Databases: []api.DocumentDatabase{},
-		Domains:   []api.Domain{},
-		Mailboxes: []api.DocumentMailbox{},
-		Groups:    []api.DocumentGroup{},
+		Parameters: map[string]string{},
+		Databases:  []api.DocumentDatabase{},
+		Domains:    []api.Domain{},
+		Mailboxes:  []api.DocumentMailbox{},
+		Groups:     []api.DocumentGroup{},
+		NextHops:   []api.NextHop{},
+	}
+	for _, x := range params.Parameters {
+		doc.Parameters[x.Name] = x.Text(v.Params())
 	}
 	for x := range v.Databases() {
-		copies := slices.Clone(x.Copies)
+		copies := append([]api.Copy{}, x.Copies...)
 		for i := range copies {
 			copies[i].Suspended, copies[i].DataThrough = nil, 0
 		}
-		database := api.DocumentDatabase{Name: x.Name, Copies: copies}
-		if x.Verify {
-			database.Verify = &x.Verify
-		}
-		if x.TestMailbox != "" {
-			database.TestMailbox = &x.TestMailbox
-		}
+		database := api.DocumentDatabase{Name: x.Name, Verify: &x.Verify, TestMailbox: &x.TestMailbox, Copies: copies}
 		doc.Databases = append(doc.Databases, database)
 	}
 	doc.Domains = slices.AppendSeq(doc.Domains, v.Domains())

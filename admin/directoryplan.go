@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm"
@@ -37,18 +36,23 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 	for _, g := range order.Groups {
 		d.putGroup(g)
 	}
-	for _, n := range order.Remove {
+	d.removeAddresses(order.Remove)
+	return d.finishPlan()
+}
+
+// removeAddresses plans to remove the mailboxes and groups among the objects.
+func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
+	for _, n := range objects {
 		switch n.Kind {
 		case ops.Mailbox:
 			d.removeMailbox(n.Name)
 		case ops.Group:
 			d.removeGroup(n.Name)
-		case ops.Domain, ops.NextHop: // planned above
+		case ops.Domain, ops.NextHop: // see addDomains and addNextHops
 		default:
 			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown kind of object %q", n.Kind)
 		}
 	}
-	return d.finishPlan()
 }
 
 // directoryPlan is a plan that changes the directory. It leaves out objects that stay the same,
@@ -59,17 +63,16 @@ func (s *Server) planDirectory(r *http.Request, v *tables.View, order api.Direct
 // it unless the order has "force", and is then only a warning. The log entries come in an order in which no object
 // refers to a missing one: next hops, new and changed domains, mailboxes and groups, and last the removed domains.
 type directoryPlan struct {
-	v            *tables.View
-	mode         ops.Op       // ops.Add refuses existing objects, ops.Set refuses new objects, and "" allows both
-	force        bool         // also remove objects that are in use
-	newDatabases []string     // databases that the plan adds
-	verifyCheck  *verifyCheck // asks mailbox servers whether they can verify recipients
-	plan         plan
-	domains      command.Directory   // changes of domains
-	changes      []addressChange     // changes of mailboxes and groups
-	removed      []string            // keys of the addresses that no object has after the changes
-	problems     []*api.Problem      // reasons why the plan is invalid; each concerns one object
-	needsForce   []api.ObjectProblem // reasons why the plan needs "force"
+	v           *tables.View
+	mode        ops.Op       // ops.Add refuses to change objects, ops.Set refuses new objects, and "" allows both
+	force       bool         // also remove objects that are in use
+	verifyCheck *verifyCheck // asks mailbox servers whether they can verify recipients
+	plan        plan
+	domains     command.Directory   // changes of domains
+	changes     []addressChange     // changes of mailboxes and groups
+	removed     []string            // keys of the addresses that no object has after the changes
+	problems    []*api.Problem      // reasons why the plan is invalid; each concerns one object
+	needsForce  []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
 	database string // for new mailboxes; if it is empty, they get the database of their domain
@@ -189,19 +192,12 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 		d.failObject(kind, name, invalid.Error())
 	case database != noDatabase && !d.hasDatabase(database):
 		d.failObject(kind, name, fmt.Sprintf("there is no database %q", database))
-	case exists && d.mode == ops.Add:
-		d.fail(http.StatusConflict, kind, name, "there is already a %s %s; change it with set", kind, name)
+	case exists && d.mode == ops.Add && item.From != item.To:
+		d.fail(http.StatusConflict, kind, name, "there is already a %s %s, with other settings; change it with set", kind, name)
 	case !exists && d.mode == ops.Set:
 		d.fail(http.StatusNotFound, kind, name, "there is no %s %s; create it with add", kind, name)
 	}
-	if !exists {
-		item.From = ""
-	}
-	item = setItem(item)
-	if !exists && isChange(item) {
-		item.Action = ops.Add
-	}
-	return item
+	return putItem(item, exists)
 }
 
 // finishPlan returns the plan, or an error with all problems.
@@ -293,16 +289,13 @@ func (d *directoryPlan) countVerified(domain string) (n int) {
 // canonicalDatabase returns the name of a database as the state spells it. Deliveries are indexed
 // by the name that the directory contains.
 func (d *directoryPlan) canonicalDatabase(name string) string {
-	if x, ok := d.v.Database(name); ok {
+	if x, _, exists := d.verifyCheck.findDatabase(name); exists {
 		return x.Name
-	}
-	if i := slices.IndexFunc(d.newDatabases, func(n string) bool { return strings.EqualFold(n, name) }); i >= 0 {
-		return d.newDatabases[i]
 	}
 	return name
 }
 
 func (d *directoryPlan) hasDatabase(name string) bool {
-	_, ok := d.v.Database(name)
-	return ok || slices.Contains(d.newDatabases, name)
+	_, _, exists := d.verifyCheck.findDatabase(name)
+	return exists
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// importDirectory loads domains, mailboxes, groups and databases from a document. A document with a source,
+// importDirectory loads parameters, databases, domains, mailboxes and groups from a document. A document with a source,
 // such as a table of Postfix, is usually imported again and again by a timer, so no person sees an error. If
 // such an import is refused because it needs "force", the consent of an administrator, the refusal is therefore
 // stored. The command "check" reports it until an import of that source succeeds.
@@ -54,19 +54,31 @@ func (s *Server) importDirectory(r *http.Request, order api.ImportOrder) (c api.
 // refusalMax limits the bytes of the reason that is stored for a refused import.
 const refusalMax = 500
 
-// planImport adds the objects of a document, and changes those that differ. Other objects stay,
-// except those that only earlier imports of the same source have added.
+// planImport adds the objects of a document, and changes those that differ. With a source, it removes the addresses that
+// only earlier imports of this source have added. Without one, the document has the settings of the boundary.
 func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrder) (plan, error) {
+	if order.Prune && order.Source != "" {
+		return plan{}, api.BadRequestf("--prune is for the output of \"directory export\", without --source")
+	}
 	d := &directoryPlan{v: v, force: order.Force, database: order.Database, verifyCheck: s.newVerifyCheck(r, v)}
 	doc := order.Document
+	surplus := d.findSurplus(order)
+	parameters, err := s.importParameters(r, v, order, surplus)
+	if err != nil {
+		return plan{}, err
+	}
+	// No copy may lag by more than the hold time. So a longer hold time comes before the copies, and a shorter one last.
+	if !parameters.shortensHoldTime {
+		d.plan.extend(parameters.plan)
+	}
 	for _, x := range doc.Databases {
-		if err := s.importDatabase(d, x, order.Order); err != nil {
+		if err := s.putDatabase(&d.plan, d.verifyCheck, newImportedPut(x, surplus)); err != nil {
 			return plan{}, err
 		}
 	}
-	d.addNextHops(doc.NextHops, nil)
-	d.addDomains(doc.Domains, nil)
-	if order.Source == "" { // a single import: its objects count as made by hand, and nothing is removed
+	d.addNextHops(doc.NextHops, surplus.objects)
+	d.addDomains(doc.Domains, surplus.objects)
+	if order.Source == "" { // its objects count as made by hand
 		for _, m := range d.keepAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
@@ -75,6 +87,7 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 		for _, g := range doc.Groups {
 			d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members})
 		}
+		d.removeAddresses(surplus.objects)
 	} else {
 		if order.ListsRecipients && d.countImported(order.Source) == 0 {
 			d.startLists(doc.Mailboxes)
@@ -82,7 +95,20 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 		own := d.dropForeign(doc, order.SkipForeign)
 		d.importAddresses(own, order.Source)
 	}
-	return d.finishPlan()
+	p, err := d.finishPlan()
+	if err != nil {
+		return p, err
+	}
+	for _, x := range surplus.databases {
+		p.removeDatabase(x)
+	}
+	if parameters.shortensHoldTime {
+		p.extend(parameters.plan)
+	}
+	if len(doc.Parameters)+len(doc.Databases) > 0 { // so that a refusal of the state machine leaves no half of the settings
+		_, err = s.trySteps(p.steps)
+	}
+	return p, err
 }
 
 // completeMailbox chooses the database for a mailbox that names none. An existing mailbox stays in its
@@ -133,77 +159,4 @@ func usedAddresses(doc api.Document) map[string]bool {
 		used[(api.AddressGroup{Address: g.Address}).Key()] = true
 	}
 	return used
-}
-
-// importDatabase adds a database or the copies that it lacks, and changes copies that differ.
-// Other copies stay.
-// A copy is one of the servers that hold the mailboxes of the database. Its DataThrough is the time up to which it
-// has all mail, which the replication reports again and again.
-func (s *Server) importDatabase(d *directoryPlan, listed api.DocumentDatabase, order api.Order) error {
-	old, exists := d.v.Database(listed.Name)
-	wanted := withSettings(old, listed.Verify, listed.TestMailbox)
-	op, name := ops.CopyAdd, old.Name
-	if !exists {
-		op, name = ops.Add, listed.Name
-		d.newDatabases = append(d.newDatabases, listed.Name)
-		d.plan.add(api.ChangeItem{Kind: ops.Database, Name: listed.Name, Action: ops.Add, To: formatSettings(wanted)})
-	}
-	d.verifyCheck.useDatabase(listed.Name, wanted.Verify, listed.Copies)
-	if exists && (wanted.Verify != old.Verify || wanted.TestMailbox != old.TestMailbox) {
-		p, err := d.verifyCheck.planSettings(old, wanted, order)
-		if err != nil {
-			return err
-		}
-		d.plan.add(p.items...)
-		for _, st := range p.steps {
-			d.plan.addStep(st.kind, st.body)
-		}
-	}
-	var add, set []api.Copy
-	for _, c := range listed.Copies {
-		copyOp := op
-		if known := old.Copy(c.Name); known != nil {
-			copyOp = ops.CopySet
-			if c.Addr == known.Addr { // a report may have updated the time since the file was written
-				c.DataThrough = known.DataThrough
-			}
-		}
-		item, err := describeCopyChange(old, copyOp, c)
-		if err != nil {
-			return err
-		}
-		item.Name = name + "/" + c.Name
-		d.plan.add(item)
-		switch item.Action {
-		case ops.Add:
-			add = append(add, c)
-		case ops.Set:
-			set = append(set, c)
-		}
-	}
-	change := func(op ops.Op, copies []api.Copy) {
-		d.plan.addStep(command.KindDatabase, command.DatabaseChange{
-			Op:          op,
-			Name:        name,
-			Copies:      copies,
-			By:          order.By,
-			Reason:      order.Reason,
-			Verify:      wanted.Verify,
-			TestMailbox: wanted.TestMailbox,
-		})
-	}
-	if !exists || len(add) > 0 {
-		change(op, add)
-	}
-	if len(set) > 0 {
-		change(ops.CopySet, set)
-	}
-	risks := warnRisks(d.v.Params(), []tables.Database{{Name: name, Copies: listed.Copies}})
-	d.plan.warnings = append(d.plan.warnings, risks...)
-	next := tables.Database{Name: name, Active: old.Active, Copies: listed.Copies}
-	if !exists && len(listed.Copies) > 0 {
-		next.Active = listed.Copies[0].Name
-	}
-	d.plan.warnings = append(d.plan.warnings, s.warnResends(d.v, next, slices.Concat(add, set))...)
-	return nil
 }

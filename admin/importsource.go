@@ -26,16 +26,14 @@ import (
 //     removedMax percent of its addresses.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	known := d.countImported(source)
-	listed := map[api.ObjectName]bool{} // kinds and keys of the objects in the document
+	listed := listObjectKeys(doc)
 	used := usedAddresses(doc)
 	for _, m := range doc.Mailboxes {
 		x := api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		listed[api.ObjectName{Kind: ops.Mailbox, Name: x.Key()}] = true
 		d.importMailbox(x, source, used)
 	}
 	for _, g := range doc.Groups {
 		x := api.AddressGroup{Address: g.Address, Members: g.Members}
-		listed[api.ObjectName{Kind: ops.Group, Name: x.Key()}] = true
 		d.importGroup(x, source, used)
 	}
 	for m := range uniqueMailboxes(d.v) {

@@ -40,6 +40,10 @@ func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
 				t.Errorf("%s with consent %q: %v", c.name, consent, err)
 			}
 		}
+		file := api.ImportOrder{Document: api.Document{Parameters: map[string]string{c.name: "3s"}}, Force: true}
+		if err := client.Post(t.Context(), "/v1/import", nil, file, new(api.Change)); err == nil || !strings.Contains(err.Error(), c.loss) {
+			t.Errorf("%s in an import without consent: %v", c.name, err)
+		}
 		b.Pass(time.Hour)
 		if change, err := set("3s", "", true); err != nil || !strings.Contains(strings.Join(change.Warnings, " "), c.loss) {
 			t.Errorf("%s in a dry run: %q, %v", c.name, change.Warnings, err)

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"iter"
 	"maps"
@@ -69,6 +70,20 @@ func (s *Server) planParameters(r *http.Request, v *tables.View, order api.Param
 	if len(set) == 0 {
 		return p, api.BadRequestf("no parameter given; want NAME=VALUE")
 	}
+	values, err := s.planValues(r.Context(), v, order, set)
+	return values.plan, err
+}
+
+// parameterPlan is a plan that changes parameters.
+type parameterPlan struct {
+	plan
+	shortensHoldTime bool
+}
+
+// planValues plans to give parameters the values in set, where an empty value is the default.
+func (s *Server) planValues(
+	ctx context.Context, v *tables.View, order api.ParameterOrder, set map[string]string,
+) (p parameterPlan, err error) {
 	old, next := v.Params(), v.Params()
 	for _, name := range slices.Sorted(maps.Keys(set)) {
 		d, err := findParameter(name)
@@ -81,12 +96,13 @@ func (s *Server) planParameters(r *http.Request, v *tables.View, order api.Param
 		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
 	p.warnings = append(warnRisks(next, slices.Collect(v.Databases())), warnRefusals(v.Settings(), next)...)
-	losses, err := s.checkLosses(r.Context(), v, next, order)
+	losses, err := s.checkLosses(ctx, v, next, order)
 	if err != nil {
 		return p, err
 	}
 	p.warnings = append(losses, p.warnings...)
 	p.needsConsent = len(losses) > 0
+	p.shortensHoldTime = next.SafetyNetHoldTime < old.SafetyNetHoldTime
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: order.Reason})
 	return p, nil
 }

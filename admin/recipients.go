@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -41,25 +40,15 @@ func (s *Server) newVerifyCheck(r *http.Request, v *tables.View) *verifyCheck {
 	}
 }
 
-// useDatabase notes a database that the same change adds or sets.
-func (c *verifyCheck) useDatabase(name string, verify bool, copies []api.Copy) {
-	c.databases[strings.ToLower(name)] = tables.Database{Verify: verify, Copies: copies}
-}
-
-// findDatabase returns whether a database will be verified, and the address of its server.
-func (c *verifyCheck) findDatabase(name string) (verify bool, server string) {
-	d, exists := c.v.Database(name)
+// findDatabase returns a database as it is after the change, and the address of its active copy.
+func (c *verifyCheck) findDatabase(name string) (d tables.Database, server string, exists bool) {
+	if d, exists = c.databases[strings.ToLower(name)]; !exists {
+		d, exists = c.v.Database(name)
+	}
 	if x := d.ActiveCopy(); x != nil {
 		server = x.Addr
 	}
-	verify = d.Verify
-	if planned, ok := c.databases[strings.ToLower(name)]; ok {
-		verify = planned.Verify
-		if !exists && len(planned.Copies) > 0 {
-			server = planned.Copies[0].Addr // the first copy becomes the active one
-		}
-	}
-	return verify, server
+	return d, server, exists
 }
 
 // checkDomain returns an error if the domain will be verified and its server cannot be asked. It asks
@@ -67,9 +56,9 @@ func (c *verifyCheck) findDatabase(name string) (verify bool, server string) {
 func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
-		var verifiesDatabase bool
-		verifiesDatabase, server = c.findDatabase(d.Database)
-		verify = verify || verifiesDatabase
+		var database tables.Database
+		database, server, _ = c.findDatabase(d.Database)
+		verify = verify || database.Verify
 	}
 	old, _ := c.v.Domain(d.Key())
 	wasChecked := old.Verify && old.Database == d.Database && old.NextHop == d.NextHop
@@ -98,36 +87,20 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	return nil
 }
 
-// planSettings changes the settings of a database from those of d to those of next. If that switches
-// verification on, it first checks the server for each domain of the database that was not verified yet.
-func (c *verifyCheck) planSettings(d, next tables.Database, order api.Order) (p plan, err error) {
-	_, server := c.findDatabase(d.Name)
-	startsVerifying := next.Verify && !d.Verify
+// checkDatabase notes that the change turns the database old into next. If that switches verification on, it
+// checks the server for each domain of the database that was not verified yet.
+func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
+	c.databases[strings.ToLower(next.Name)] = next
+	_, server, _ := c.findDatabase(next.Name)
+	startsVerifying := next.Verify && !old.Verify
 	for x := range c.v.Domains() {
-		if startsVerifying && !x.Verify && x.Database == d.Name {
+		if startsVerifying && !x.Verify && x.Database == next.Name {
 			if err := c.askServer(server, x); err != nil {
-				return p, err
+				return err
 			}
 		}
 	}
-	p.warnings = c.warnings
-	p.add(setItem(api.ChangeItem{Kind: ops.Database, Name: d.Name, From: formatSettings(d), To: formatSettings(next)}))
-	p.addStep(command.KindDatabase, command.DatabaseChange{
-		Op:          ops.Set,
-		Name:        d.Name,
-		Verify:      next.Verify,
-		TestMailbox: next.TestMailbox,
-		By:          order.By,
-		Reason:      order.Reason,
-	})
-	return p, nil
-}
-
-// withSettings returns a database with the given settings. A setting that is nil stays as it is.
-func withSettings(d tables.Database, verify *bool, testMailbox *string) tables.Database {
-	d.Verify = *cmp.Or(verify, &d.Verify)
-	d.TestMailbox = *cmp.Or(testMailbox, &d.TestMailbox)
-	return d
+	return nil
 }
 
 func formatSettings(d tables.Database) string {

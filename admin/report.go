@@ -51,8 +51,6 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 	change := command.DatabaseChange{
 		Op:       ops.Report,
 		Name:     d.Name,
-		By:       tables.Short(order.By),
-		Reason:   tables.Short(order.Reason),
 		Copies:   []api.Copy{{Name: c.Name, DataThrough: through}},
 		From:     order.From,
 		Failures: len(order.Failed),

@@ -20,7 +20,7 @@ const reportPath = "/v1/databases/DB1/report"
 
 func addCopy(b *admintest.Boundary, c tables.Copy) {
 	c.Addr = "lmtp://" + c.Name + ".example.test:24"
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{c}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{c}})
 }
 
 func replicationOf(t *testing.T, c *api.Client) *api.Replication {

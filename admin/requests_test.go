@@ -148,7 +148,7 @@ func TestRequestErrors(t *testing.T) {
 func TestActivate(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: b.Now - 60_000}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: b.Now - 60_000}}})
 	c := newClient(t, b)
 	polled := make(chan api.ActiveCopy, 1)
 	go func() {

@@ -83,7 +83,7 @@ func TestMissingObjectIsSearchedInCurrentState(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
 	s.CatchUp = func(context.Context) error {
-		b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:25"}}})
+		b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:25"}}})
 		return nil
 	}
 	var d api.Database

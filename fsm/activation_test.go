@@ -22,7 +22,7 @@ import (
 func TestCrashDuringActivation(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
+	m.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	id := m.must(command.KindAccept, command.Accept{Submission: m.submission(1, m1, m1, m2)}).ID
 	m.must(command.KindReport, reportOf(m1, id))
 	m.now = m.now.Add(time.Minute)

@@ -555,11 +555,15 @@ func (s *script) groupOf(a args) string {
 	return s.apply(command.KindDirectory, command.Directory{Groups: []directory.Group{g}})
 }
 
-// database add DB2 a=maildir:/x b=lmtp://host:24 lag=2h: copies by name, and
+// database put DB2 a=maildir:/x b=lmtp://host:24 lag=2h: copies by name, and
 // settings for all of them. Reports are "database report DB2 b=-1h", with times
 // relative to now. Copies to suspend are given as words.
 func (s *script) database(a args) string {
-	c := command.DatabaseChange{Op: ops.Op(a.word(0)), Name: a.word(1), By: a.get("by", ""), Reason: a.get("reason", ""), Verify: a.get("verify", "") == "true"}
+	c := command.DatabaseChange{Op: ops.Op(a.word(0)), Name: a.word(1), By: a.get("by", ""), Reason: a.get("reason", "")}
+	if a.has("verify") {
+		c.Verify = new(a.get("verify", "") == "true")
+	}
+	c.RemoveCopies = strings.FieldsFunc(a.get("remove", ""), func(r rune) bool { return r == ',' })
 	c.From = a.get("from", "")
 	all := tables.Copy{Lag: s.millis(a, "lag"), Slack: s.millis(a, "slack"), Site: a.get("site", ""), Live: a.has("live"), Preference: s.int(a.get("preference", "0"))}
 	if a.has("data-through") {
@@ -571,7 +575,7 @@ func (s *script) database(a args) string {
 	for _, p := range a.pairs {
 		x := all
 		switch p[0] {
-		case "lag", "slack", "site", "live", "preference", "data-through", "from", "by", "reason", "verify":
+		case "lag", "slack", "site", "live", "preference", "data-through", "from", "by", "reason", "verify", "remove":
 			continue
 		}
 		if x.Name, x.Addr = p[0], p[1]; c.Op == "report" {

@@ -79,8 +79,8 @@ func checkCoverage(f *FSM, v *tables.View) error {
 func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
-	m.must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/y"}}})
-	m.must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/z"}}})
+	m.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/y"}}})
+	m.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/z"}}})
 	m.must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "second.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB2"}}})
 	rng := rand.New(rand.NewPCG(1, 1))
 	var late []mail.ID

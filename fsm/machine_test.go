@@ -215,7 +215,7 @@ func (m *machine) boundary() {
 	for _, id := range []mail.MemberID{m1, m2, m3} {
 		m.must(command.KindMemberUp, command.MemberChange{Member: id, Addr: "a" + id.String()})
 	}
-	m.must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/x"}}})
+	m.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/x"}}})
 	m.must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}}})
 }
 

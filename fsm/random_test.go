@@ -401,8 +401,11 @@ func (w *world) databases() {
 	}
 	name := []string{"DB1", "DB2"}[w.rng.IntN(2)]
 	for range 3 {
-		changes := []ops.Op{"add", "remove", "copy-add", "copy-add", "copy-set", "copy-remove", "report", "suspend-activation", "resume-activation"}
+		changes := []ops.Op{"put", "put", "put", "put", "remove", "report", "suspend-activation", "resume-activation"}
 		w.do(command.KindDatabase, command.DatabaseChange{Op: changes[w.rng.IntN(len(changes))], Name: name, Copies: []tables.Copy{c}})
+		if w.chance(8) {
+			w.do(command.KindDatabase, command.DatabaseChange{Op: "put", Name: name, RemoveCopies: []string{c.Name}})
+		}
 		w.do(command.KindHealth, command.Health{Term: w.term - w.rng.Uint64N(5)/4, Copies: []command.CopyHealth{{Database: name, Copy: c.Name, Addr: c.Addr, Healthy: w.chance(2)},
 			{Database: "db1", Copy: "a", Addr: "maildir:/x", Healthy: w.chance(2)}}})
 	}

@@ -207,26 +207,26 @@ var sentences = []struct {
 		n.want("dump all", "none")
 	}},
 	{"hold time must not be below the replay lag", func(n *net) {
-		n.run("database copy-add DB1 c=maildir:/c lag=1d")
+		n.run("database put DB1 c=maildir:/c lag=1d")
 		n.refuses("configure safety-net-hold-time=23h", "safety-net-hold-time 23h", "replay lag 1d", "copy c of DB1")
 		n.run("configure safety-net-hold-time=1d")
 	}},
 	{"replay lag: not configured by default", func(n *net) {
-		n.run("database copy-add DB1 c=maildir:/c")
+		n.run("database put DB1 c=maildir:/c")
 		if d := n.database1(); d.Copy("c").Lag != 0 {
 			n.t.Error("a lag")
 		}
 	}},
 	{"above 0 makes a lagged copy; at most 14 days", func(n *net) {
-		n.run("configure safety-net-hold-time=20d", "database copy-add DB1 c=maildir:/c lag=14d data-through=0s")
-		n.refuses("database copy-add DB1 d=maildir:/d lag=14d1ms", "above 14d")
+		n.run("configure safety-net-hold-time=20d", "database put DB1 c=maildir:/c lag=14d data-through=0s")
+		n.refuses("database put DB1 d=maildir:/d lag=14d1ms", "above 14d")
 		n.run("advance 15d")
 		n.want("dump since DB1 c through=-1h", "1d+09:00:00: data-through 15d+09:00:00 − lag 14d − slack 0s")
 	}},
 	{"replay lag must not be above the hold time", func(n *net) {
-		n.refuses("database copy-add DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
-		n.run("database copy-add DB1 c=maildir:/c lag=2d")
-		n.refuses("database copy-set DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
+		n.refuses("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
+		n.run("database put DB1 c=maildir:/c lag=2d")
+		n.refuses("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
 	}},
 	{"expiration timeout: how long in a queue, 2 days", func(n *net) {
 		if n.params().MessageExpirationTimeout != 48*time.Hour {
@@ -266,17 +266,17 @@ var sentences = []struct {
 	}},
 	{"after a lagged copy is activated", func(n *net) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
-		n.run("database copy-add DB1 c=maildir:/c lag=1d", "advance 23h", "database report DB1 c=0s", "activate DB1 c")
+		n.run("database put DB1 c=maildir:/c lag=1d", "advance 23h", "database report DB1 c=0s", "activate DB1 c")
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 1d+09:00:00")
 	}},
 	{"the difference is how far back in time: minutes to hours, or days", func(n *net) {
-		n.run("database copy-add DB1 c=maildir:/c lag=2d", "advance 3d", "database report DB1 b=-20m c=-20m")
+		n.run("database put DB1 c=maildir:/c lag=2d", "advance 3d", "database report DB1 b=-20m c=-20m")
 		n.want("dump since DB1 b", "3d+09:40:00: data-through 3d+09:40:00 − lag 0s − slack 0s")
 		n.want("dump since DB1 c", "1d+09:40:00: data-through 3d+09:40:00 − lag 2d − slack 0s, but the Safety Net only holds mail delivered since 1d+10:00:00")
 	}},
 	{"main requirement: stored for at least the lag", func(n *net) {
-		n.run("database copy-add DB1 c=maildir:/c lag=2d", "advance 1d")
+		n.run("database put DB1 c=maildir:/c lag=2d", "advance 1d")
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("advance 2d", "expire", "database report DB1 c=0s")
 		id := n.activate("c", "")

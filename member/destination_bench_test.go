@@ -96,7 +96,7 @@ func newBenchBoundary(b *testing.B, bad string) *benchBoundary {
 	for m.queue.Ready() != nil {
 		s.pause("ready")
 	}
-	s.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + s.live()}}})
+	s.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + s.live()}}})
 	s.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "live.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"},
 		{Name: "bad.test", Kind: directory.Relay, NextHop: "smtp://" + bad}}})
 	s.suspend(s.bad, true)

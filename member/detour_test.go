@@ -51,7 +51,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { listener.Close() })
 	addr := "lmtp://" + listener.Addr().String()
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
 	domain := directory.Domain{Name: "two.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB2"}
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	first, second := h.members[0], h.members[1]

@@ -66,7 +66,7 @@ func useDataDirectory(t *testing.T, file string) {
 	// The database copy of that time no longer exists. So another copy is activated,
 	// which must receive both messages.
 	copyB := tables.Copy{Name: "b", Addr: "maildir:" + h.mail()}
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{copyB}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{copyB}})
 	h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 	h.until("both messages arrive", func() bool { return h.arrived(deliveredText) && h.arrived(waitingText) })

@@ -96,7 +96,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	h.startWithLogFile()
 	h.sendMarked()
 	unreachable := tables.Copy{Name: "a", Addr: "lmtp://127.0.0.1:1"}
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{unreachable}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{unreachable}})
 	mailbox = directory.Mailbox{Address: "away@example.test", Database: "DB2"}
 	h.propose(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{mailbox}})
 	h.submit(0, []byte("\r\n"), mailbox.Address) // a message that waits must not keep the expired ones on disk

@@ -101,7 +101,7 @@ func (s *mailboxes) set(known string) {
 func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna bob")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Verify: true, Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Verify: new(true), Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains:   []directory.Domain{{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "new.test", Kind: directory.Accepted, Database: "DB2"}},
 		Mailboxes: []directory.Mailbox{{Address: "listed@asked.test", Database: "DB2"}}})
@@ -139,7 +139,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	want(1, "bob@asked.test", 450)
 
 	empty := newMailboxes(t, "")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "copy-set", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + empty.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + empty.Addr().String()}}})
 	want(1, "anna@asked.test", 250) // and the answer is renewed
 	h.until("a member says that anna is refused", func() bool { return h.rcpt(1, "anna@asked.test") == 450 })
 	// The server has lost its users, so no member knows whether bob exists.
@@ -148,7 +148,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 
 	// Without the other member, this member cannot know whether the directory lists the recipient now.
 	server = newMailboxes(t, "anna")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "copy-set", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
 	h.until("the server rejects a recipient", func() bool { return h.rcpt(1, "nobody@asked.test") == 550 })
 	h.stop(0)
 	m := h.members[1]
@@ -163,7 +163,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains:   []directory.Domain{{Name: "listed.test", Kind: directory.Accepted, Database: "DB2"}},
 		Mailboxes: []directory.Mailbox{{Address: "anna@listed.test", Database: "DB2"}, {Address: "bob@listed.test", Database: "DB2"}}})
@@ -202,7 +202,7 @@ func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
 // A server that refuses all known recipients may have lost its users, so a new one may exist, too.
 func TestRefusedRecipientsAreAskedForIfThereAreNoOthers(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Verify: true, Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:9"}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Verify: new(true), Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:9"}}})
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{
 		{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "other.test", Kind: directory.Accepted, Database: "DB2"}}})
 	h.propose(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "anna@asked.test"}}})

@@ -125,7 +125,7 @@ func (b *Boundary) createBoundary(shards []int) {
 		})
 	}
 	b.Must(command.KindDatabase, command.DatabaseChange{
-		Op:     ops.Add,
+		Op:     ops.Put,
 		Name:   "DB1",
 		Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}},
 	})

@@ -209,7 +209,7 @@ type CopyReport struct {
 type FailedMailbox = tables.FailedMailbox
 
 // DatabaseOrder is the body of POST /v1/databases. "copy-set" replaces a copy, except for
-// the time up to which it is complete.
+// the time up to which it is complete. "add" and "copy-add" can be repeated with the same values.
 type DatabaseOrder struct {
 	Order
 	// add, set, remove, copy-add, copy-set, copy-remove, suspend-activation, resume-activation

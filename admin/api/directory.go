@@ -58,7 +58,7 @@ type RecipientsOrder struct {
 }
 
 // DirectoryOrder is the body of POST /v1/directory. It adds, changes and removes objects.
-// Mode "add" refuses objects that exist, and "set" refuses objects that do not exist.
+// Mode "add" refuses objects that exist with other settings, and "set" refuses objects that do not exist.
 // Without a mode both are allowed.
 type DirectoryOrder struct {
 	Order
@@ -77,17 +77,19 @@ type ObjectName struct {
 	Name string     `json:"name"`
 }
 
-// Document has the whole directory and all databases in one file, for export and import.
+// Document has the settings of a boundary in one file, for export and import. If a list is missing, an import
+// leaves that kind of objects alone.
 type Document struct {
-	Databases []DocumentDatabase `json:"databases"`
-	Domains   []Domain           `json:"domains"`
-	Mailboxes []DocumentMailbox  `json:"mailboxes"`
-	Groups    []DocumentGroup    `json:"groups"`
-	NextHops  []NextHop          `json:"next_hops,omitempty"`
+	Parameters map[string]string  `json:"parameters"` // values by name
+	Databases  []DocumentDatabase `json:"databases"`
+	Domains    []Domain           `json:"domains"`
+	Mailboxes  []DocumentMailbox  `json:"mailboxes"`
+	Groups     []DocumentGroup    `json:"groups"`
+	NextHops   []NextHop          `json:"next_hops"`
 }
 
 // DocumentDatabase is a database in a file. The file does not determine which copy is
-// active.
+// active, whether activation is suspended, or up to which time a copy is complete.
 type DocumentDatabase struct {
 	Name        string  `json:"name"`
 	Verify      *bool   `json:"verify,omitempty"`       // if it is missing, an import keeps the present setting
@@ -122,7 +124,7 @@ type ImportOrder struct {
 	Document Document `json:"document"`
 	// Name of the list from which the document was made. The import then removes mailboxes and
 	// groups that earlier imports with this name have added, and that the document does not contain.
-	// It does not change what others have added. Without a source, the import removes nothing.
+	// It does not change what others have added. Without a source, only prune removes objects.
 	Source string `json:"source,omitempty"`
 	// Database of new mailboxes for which the document names none. If it is missing, they get that of
 	// their domain. Existing mailboxes stay in their database.
@@ -130,6 +132,11 @@ type ImportOrder struct {
 	// Also remove more than 5 % of these addresses, or addresses that are members of groups, and
 	// replace what others have added.
 	Force bool `json:"force,omitempty"`
+	// Remove the objects that the document lacks, and reset such parameters. Otherwise they are named in warnings.
+	// Addresses that only imports with a source have added stay.
+	Prune bool `json:"prune,omitempty"`
+	// Name of the boundary, to accept that the new parameters delete or return mail at once.
+	Consent string `json:"consent,omitempty"`
 	// The document has all recipients of its domains. If they are relay domains, the first import of the source sets has_list.
 	ListsRecipients bool `json:"lists_recipients,omitempty"`
 	// An import with a source leaves out addresses whose domains cannot have any, and warns of them.

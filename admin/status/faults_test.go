@@ -67,8 +67,8 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Member.Unusable = []api.UnusableDestination{{Name: "smtp://relay.example.org:25", Queue: "relay/smtp://relay.example.org:25", Since: b.Now.Add(-time.Hour), Error: "554 5.7.1 Relay access denied"}}
 		}, api.ValueWarn, "smtp://relay.example.org:25 has accepted no mail for 1h: 554 5.7.1 Relay access denied", "", "mailraft queue list"},
 		{"a database has no healthy copy", func(b *admintest.Boundary) {
-			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})
-			b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB2", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2.test:24"}}})
+			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx1.test:24"}}})
+			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2.test:24"}}})
 			b.SetHealth("DB2", "a", false)
 			b.SetHealth("DB2", "b", false)
 		}, api.ValueWarn, "DB2 gets no mail, because none of its copies answers: a on mbx1.test and b on mbx2.test.", "mbx1.test", "systemctl restart dovecot"},

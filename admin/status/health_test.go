@@ -24,7 +24,7 @@ func fetch(h http.Handler, path string) (int, string) {
 
 func TestHealth(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	h := newReporter(b).Health()
 	bad := api.Check{Name: "disk", Reason: "1 GiB free, below 2 GiB"}
 	for _, tt := range []struct {
@@ -53,7 +53,7 @@ func TestHealth(t *testing.T) {
 
 func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	r := newReporter(b)
 	r.CatchUp = func(context.Context) error { return context.DeadlineExceeded }
 	for _, path := range []string{"/active/DB1/a", "/active/DB1/b", "/active/DB9/a"} {

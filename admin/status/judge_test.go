@@ -100,7 +100,7 @@ func TestAnswers(t *testing.T) {
 			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: noQuorum, admintest.M3: noQuorum}
 		}, "critical", "No", "Yes", "Yes"},
 		{"one database is dead, and the other one is suspended", func(b *admintest.Boundary) {
-			b.Must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx2.test:24"}}})
+			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mbx2.test:24"}}})
 			b.SetHealth("DB1", "a", true)
 			b.SetHealth("DB2", "a", false)
 			b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
@@ -203,7 +203,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 
 func TestDatabaseJudgement(t *testing.T) {
 	b := admintest.New(t)
-	b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	stop := func(op string, copies ...tables.Copy) {
 		b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Op(op), Name: "DB1", Copies: copies, Reason: "upgrade"})
 	}

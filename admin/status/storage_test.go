@@ -27,7 +27,7 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		{"the test message", api.Suspicion{TestRefused: true}, time.Second, "No", faultStoresNothing, nil},
 	} {
 		b := admintest.New(t)
-		b.Must(command.KindDatabase, command.DatabaseChange{Op: "copy-add", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2:24", Live: true}}})
+		b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2:24", Live: true}}})
 		b.SetHealth("DB1", "a", true)
 		b.SetHealth("DB1", "b", true)
 		b.Accept(1, "ann@client.test", 1000, "bob@example.test")

@@ -132,7 +132,7 @@ func (b *testBoundary) found() {
 	for i, id := range []mail.MemberID{m1, m2, m3} {
 		b.must(command.KindMemberUp, command.MemberChange{Member: id, Addr: fmt.Sprintf("127.0.0.1:500%d", i), SMTP: fmt.Sprintf("127.0.0.1:252%d", i), Site: "north"})
 	}
-	b.must(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
+	b.must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}}})
 	b.must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}}})
 }
 

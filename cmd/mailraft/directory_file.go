@@ -11,12 +11,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// directoryExportCommand writes the domains, addresses and databases as one JSON document. An administrator can keep
+// directoryExportCommand writes the parameters, databases, domains and addresses as one JSON document. An administrator can keep
 // or edit the document, and load it again with "directory import".
 func directoryExportCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "export",
-		Usage:     "write the directory and the databases to a file",
+		Usage:     "write the parameters, the databases and the directory to a file",
 		ArgsUsage: "[FILE|-]",
 		Flags:     memberFlags(),
 		Action:    askMember(optionalArgument, exportDirectory),

@@ -20,13 +20,13 @@ import (
 func directoryImportCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "import",
-		Usage: "add, change and remove addresses so that they match a file",
+		Usage: "add, change and remove addresses or settings so that they match a file",
 		Description: "The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, " +
 			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
 			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. " +
 			"An import that would remove more than 5 % of its addresses changes nothing without --force.\n" +
-			"The output of \"directory export\" can also change routes, so it needs a name that ends in .json, or --format json. " +
-			"It removes nothing, unless you set --source.\n" +
+			"The output of \"directory export\" can also change routes and parameters, so it needs a name that ends in .json, or --format json. " +
+			"The import names what that file lacks, and --prune removes it.\n" +
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
 		ArgsUsage: "FILE|-",
 		Flags: memberChangeFlags(
@@ -40,6 +40,8 @@ func directoryImportCommand() *cli.Command {
 			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as programs and addresses in other domains"),
 			stringFlag("source",
 				"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
+			boolFlag("prune", "remove what the output of \"directory export\" lacks"),
+			consentFlag("boundary", "a shorter time deletes or returns mail at once"),
 			forceFlag("many addresses or members of groups would be removed, or settings of others replaced"),
 		),
 		Action: askMember(oneArgument, importFile),
@@ -62,6 +64,8 @@ func importFile(s *session) error {
 		Source:   s.String("source"),
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
+		Prune:    s.Bool("prune"),
+		Consent:  s.String("consent"),
 	}
 	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
 	// makes a file an export; only the command line does. A list on standard input always needs --source.

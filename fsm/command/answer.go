@@ -23,6 +23,8 @@ type Answer struct {
 	// Text is the number of the request for RequestAdd, and text for the operator for Activate, DatabaseChange
 	// and Configure.
 	Text string `cbor:"7,keyasint,omitempty"`
+	// Database is what a put of DatabaseChange has stored, so that a dry run needs no rules of its own.
+	Database *tables.Database `cbor:"8,keyasint,omitempty"`
 }
 
 // Refuse returns the answer of a command that changed nothing.

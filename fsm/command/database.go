@@ -12,17 +12,20 @@ import (
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is add, set, remove, copy-add, copy-set, copy-remove, report, suspend-activation or
-	// resume-activation.
+	// Op is put, remove, report, suspend-activation or resume-activation. Put adds the database unless it exists, adds or
+	// replaces the given copies, and leaves the others alone. It is the only way to change the settings of a database.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
-	By     string        `cbor:"4,keyasint,omitempty"`
-	Reason string        `cbor:"5,keyasint,omitempty"`
-	Verify bool          `cbor:"6,keyasint,omitempty"` // add, set: ask the mailbox server whether recipients exist
+	By     string        `cbor:"4,keyasint,omitempty"` // suspend-activation
+	Reason string        `cbor:"5,keyasint,omitempty"` // suspend-activation
 
-	TestMailbox string `cbor:"11,keyasint,omitempty"` // add, set: for tests of whether a copy stores mail
-	Vacate      bool   `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
+	// These fields are for ops.Put. A setting that is nil stays as it is.
+	Verify       *bool    `cbor:"6,keyasint,omitempty"`
+	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
+	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
+
+	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
 
 	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
 	// the copies that the run has filled, with the time at which it began as DataThrough.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"mailraft/fsm/params"
-	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -22,76 +21,63 @@ import (
 // Only the active copy gets mail from us. The others are passive, and are filled by replication. When a copy becomes
 // active, a resubmit request sends it the delivered mail that it lacks.
 
-// addCopies adds copies to a database. The first copy that a database ever has becomes
-// the active one.
-func addCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply {
-	for _, n := range copies {
-		if e.Copy(n.Name) != nil {
-			return mail.Replyf(550, "5.5.0", "database %s has a copy %s already", e.Name, n.Name)
-		}
-		n.Suspended = nil // only setSuspended changes this
-		if r := checkCopy(t, &e.Database, n); r != nil {
-			return r
-		}
-		limitToSources(t, e, &n, 0)
-		e.Copies = append(e.Copies, n)
-		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
-		if e.Active == "" {
-			e.Active, e.Since = n.Name, t.Now()
-			e.Activation++
-		}
+// addCopy adds a copy to a database. The first copy that a database ever has becomes the active one.
+func addCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
+	n.Suspended = nil // only setSuspended changes this
+	if r := checkCopy(t, &e.Database, n); r != nil {
+		return r
+	}
+	limitToSources(t, e, &n, 0)
+	e.Copies = append(e.Copies, n)
+	if e.Active == "" {
+		e.Active, e.Since = n.Name, t.Now()
+		e.Activation++
 	}
 	slices.SortStableFunc(e.Copies, func(a, b tables.Copy) int { return cmp.Compare(a.Name, b.Name) })
 	return nil
 }
 
-// setCopies replaces the properties of copies.
-func setCopies(t *tables.Tx, e *databaseEdit, copies []tables.Copy) *mail.Reply {
-	for _, n := range copies {
-		old := e.Copy(n.Name)
-		if old == nil {
-			return unknownCopy(&e.Database, n.Name)
-		}
-		n.Suspended = old.Suspended
-		switch sameAddr := n.Addr == old.Addr; {
-		case n.Name == e.Active: // the completeness of the active copy depends on its resubmit request
-			n.DataThrough = old.DataThrough
-		case sameAddr && n.DataThrough == 0: // the operator has given no time
-			n.DataThrough = old.DataThrough
-		case !sameAddr && n.DataThrough == old.DataThrough: // this time is about the store at the old address
-			n.DataThrough = 0
-		}
-		if r := checkCopy(t, &e.Database, n); r != nil {
-			return r
-		}
-		if n.DataThrough != old.DataThrough {
-			known := old.DataThrough
-			if n.Addr != old.Addr {
-				known = 0
-			}
-			limitToSources(t, e, &n, known)
-		}
-		if n.Addr != old.Addr && n.Name == e.Active {
-			e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
-				"if that is another store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
-				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME")))
-		}
-		*old = n
-		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
+// setCopy replaces the properties of a copy.
+func setCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
+	old := e.Copy(n.Name)
+	n.Suspended = old.Suspended
+	switch sameAddr := n.Addr == old.Addr; {
+	case n.Name == e.Active: // the completeness of the active copy depends on its resubmit request
+		n.DataThrough = old.DataThrough
+	case sameAddr && n.DataThrough == 0: // the operator has given no time
+		n.DataThrough = old.DataThrough
+	case !sameAddr && n.DataThrough == old.DataThrough: // this time is about the store at the old address
+		n.DataThrough = 0
 	}
+	if r := checkCopy(t, &e.Database, n); r != nil {
+		return r
+	}
+	if n.DataThrough != old.DataThrough {
+		known := old.DataThrough
+		if n.Addr != old.Addr {
+			known = 0
+		}
+		limitToSources(t, e, &n, known)
+	}
+	if n.Addr != old.Addr && n.Name == e.Active {
+		e.addWarning(fmt.Sprintf("copy %s of %s is active: mail that was delivered to %s is not sent again to %s; "+
+			"if that is another store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
+			mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME")))
+	}
+	*old = n
 	return nil
 }
 
 // removeCopies removes copies, but not the active one.
-func removeCopies(e *databaseEdit, copies []tables.Copy) *mail.Reply {
-	for _, n := range copies {
-		if n.Name == e.Active {
-			return mail.Replyf(550, "5.5.0", "copy %s of %s is active; activate another copy first", n.Name, e.Name)
+func removeCopies(e *databaseEdit, names []string) *mail.Reply {
+	for _, name := range names {
+		if name == e.Active {
+			return mail.Replyf(550, "5.5.0", "copy %s of %s is active; activate another copy first", name, e.Name)
 		}
-		if e.Copy(n.Name) == nil {
-			return unknownCopy(&e.Database, n.Name)
+		if e.Copy(name) == nil {
+			return unknownCopy(&e.Database, name)
 		}
-		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == n.Name })
+		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == name })
 	}
 	return nil
 }

@@ -1,10 +1,13 @@
 package failover
 
 import (
+	"cmp"
 	"regexp"
+	"slices"
 	"strings"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -17,29 +20,28 @@ import (
 func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	d, ok := t.Database(c.Name)
 	switch {
-	case c.Op == ops.Add && ok:
-		return command.Refuse(550, "5.5.0", "database %s already exists", d.Name)
-	case c.Op == ops.Add && !databaseName.MatchString(c.Name):
-		return command.Refuse(501, "5.5.4", "database name %q: use 1 to 64 letters, digits, dots, - or _", c.Name)
-	case c.Op != ops.Add && !ok:
+	case !ok && c.Op != ops.Put:
 		return command.Refuse(550, "5.1.0", "there is no database %q", c.Name)
-	case c.TestMailbox != "" && !isTestMailbox(c.TestMailbox):
-		return command.Refuse(501, "5.1.3", "test mailbox %q: use an address, such as mailraft-test@example.org", c.TestMailbox)
+	case !ok && !databaseName.MatchString(c.Name):
+		return command.Refuse(501, "5.5.4", "database name %q: use 1 to 64 letters, digits, dots, - or _", c.Name)
+	case !ok:
+		d.Name = c.Name
+		d.Activation, _ = t.LastActivation(c.Name)
 	case c.Op == ops.Remove:
-		return removeDatabase(t, d, c)
+		return removeDatabase(t, d)
 	}
 	e := &databaseEdit{Database: d}
-	if c.Op == ops.Add {
-		activation, _ := t.LastActivation(c.Name)
-		e.Database = tables.Database{Name: c.Name, Activation: activation, Verify: c.Verify, TestMailbox: c.TestMailbox}
-	}
 	if r := changeDatabase(t, e, c); r != nil {
 		return command.Answer{Refused: r}
 	}
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 	dropOldHealth(t, e.Database)
-	return command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
+	answer := command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
+	if c.Op == ops.Put {
+		answer.Database = &e.Database
+	}
+	return answer
 }
 
 // databaseName matches the valid names of databases. They are restricted because they become part of keys,
@@ -66,17 +68,8 @@ func (e *databaseEdit) addWarning(text string) {
 
 func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
-	case ops.Set:
-		// With Verify, members ask the mailbox server whether a recipient exists. TestMailbox gets the test messages
-		// that show whether a copy stores mail.
-		e.Verify, e.TestMailbox = c.Verify, c.TestMailbox
-		return nil
-	case ops.Add, ops.CopyAdd:
-		return addCopies(t, e, c.Copies)
-	case ops.CopySet:
-		return setCopies(t, e, c.Copies)
-	case ops.CopyRemove:
-		return removeCopies(e, c.Copies)
+	case ops.Put:
+		return putDatabase(t, e, c)
 	case ops.Report:
 		return reportCopies(t, e, c)
 	case ops.SuspendActivation:
@@ -90,9 +83,35 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	}
 }
 
+// putDatabase changes the settings and the copies of a database.
+func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
+	e.Verify = *cmp.Or(c.Verify, &e.Verify)
+	e.TestMailbox = *cmp.Or(c.TestMailbox, &e.TestMailbox)
+	if e.TestMailbox != "" && !isTestMailbox(e.TestMailbox) {
+		return mail.Replyf(501, "5.1.3", "test mailbox %q: use an address, such as mailraft-test@example.org", e.TestMailbox)
+	}
+	if r := removeCopies(e, c.RemoveCopies); r != nil {
+		return r
+	}
+	for i, n := range c.Copies {
+		if slices.ContainsFunc(c.Copies[:i], func(other tables.Copy) bool { return other.Name == n.Name }) {
+			return mail.Replyf(501, "5.5.4", "copy %s of %s is given twice", n.Name, e.Name)
+		}
+		put := setCopy
+		if e.Copy(n.Name) == nil {
+			put = addCopy
+		}
+		if r := put(t, e, n); r != nil {
+			return r
+		}
+		e.addWarning(safetynet.HoldWarning(t.Params(), e.Name, n))
+	}
+	return nil
+}
+
 // removeDatabase removes a database, unless the directory, queued mail or a resubmit
 // request still needs it.
-func removeDatabase(t *tables.Tx, d tables.Database, c command.DatabaseChange) command.Answer {
+func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 	if user := findDatabaseUser(t, d.Name); user != "" {
 		return command.Refuse(550, "5.5.0", "database %s is used by %s", d.Name, user)
 	}

@@ -55,7 +55,7 @@ func createBoundary(t *testing.T, dir string) {
 	for _, id := range []mail.MemberID{1, 2, 3} {
 		entry(command.KindMemberUp, command.MemberChange{Member: id, Addr: "a" + id.String()})
 	}
-	entry(command.KindDatabase, command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/x"}}})
+	entry(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:/x"}}})
 	entry(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}}})
 	if err := log.StoreLogs(logs); err != nil {
 		t.Fatal(err)

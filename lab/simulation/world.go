@@ -266,7 +266,7 @@ func (w *world) createBoundary() error {
 	if err != nil {
 		return err
 	}
-	db := command.DatabaseChange{Op: "add", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
+	db := command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
 		w.step(command.KindFound, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -21,7 +22,7 @@ var (
 	ErrUserExists = errors.New("the user already exists")
 )
 
-// Add adds a user to the file. It creates the file if necessary.
+// Add adds a user to the file. It creates the file if necessary, and can be repeated with the same values.
 func Add(path string, u User, password string) error {
 	if !isValidName(u.Name) {
 		return fmt.Errorf("invalid user name %q: want 1 to %d bytes without spaces and colons", u.Name, nameMax)
@@ -30,10 +31,15 @@ func Add(path string, u User, password string) error {
 		return err
 	}
 	return editFile(path, true, func(lines []string) ([]string, error) {
-		if findLine(lines, u.Name) >= 0 {
+		i := findLine(lines, u.Name)
+		if i < 0 {
+			return append(lines, formatLine(u, password)), nil
+		}
+		old, err := parseEntry(strings.TrimSpace(lines[i]))
+		if err != nil || !slices.Equal(old.user.Senders, u.Senders) || !old.hash.Matches(password) {
 			return nil, ErrUserExists
 		}
-		return append(lines, formatLine(u, password)), nil
+		return lines, nil
 	})
 }
 

@@ -196,11 +196,16 @@ func TestParseErrorNamesLineButNoPassword(t *testing.T) {
 
 func TestEditErrors(t *testing.T) {
 	path := newFile(t)
+	if err := Add(path, User{Name: "bob"}, "two"); err != nil {
+		t.Errorf("a repeated add: %v", err)
+	}
 	for _, c := range []struct {
 		err  error
 		want string
 	}{
 		{Add(path, User{Name: "anna"}, "y"), ErrUserExists.Error()},
+		{Add(path, User{Name: "anna"}, "one"), ErrUserExists.Error()},
+		{Add(path, User{Name: "bob"}, "y"), ErrUserExists.Error()},
 		{Add(path, User{Name: "a b"}, "y"), "invalid user name"},
 		{Add(path, User{Name: "#a"}, "y"), "invalid user name"},
 		{Add(path, User{Name: "carol", Senders: []string{"x"}}, "y"), "invalid sender"},

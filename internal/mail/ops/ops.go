@@ -36,6 +36,7 @@ const (
 
 // Operations on databases, their copies, and mailbox servers.
 const (
+	Put               Op = "put" // in the log: add or replace
 	CopyAdd           Op = "copy-add"
 	CopySet           Op = "copy-set"
 	CopyRemove        Op = "copy-remove"
