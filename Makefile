@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -69,6 +69,10 @@ lab:
 
 test:
 	go test ./...
+
+# Runs what a contributor needs before each commit. It needs only Go, and no root.
+check: lint test
+	go -C lab test ./controls ./build
 
 # Writes the generated parts of the documents, and the output that the scripts in testdata expect.
 generate:
