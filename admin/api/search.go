@@ -29,13 +29,13 @@ func ParseSearch(text string, now time.Time) url.Values {
 	text = timePhrase.ReplaceAllStringFunc(text, func(phrase string) string {
 		parts := timePhrase.FindStringSubmatch(phrase)
 		keyword, when := parts[1], strings.Trim(parts[2]+parts[3], punctuation)
-		moment, err := ParseLocalMoment(when, now)
+		filter, edge := "newer", Beginning
+		if strings.EqualFold(keyword, "before") {
+			filter, edge = "older", End
+		}
+		moment, err := ParseLocalMoment(when, now, edge)
 		if err != nil || moment.IsZero() {
 			return phrase // perhaps a part of the subject
-		}
-		filter := "newer"
-		if strings.EqualFold(keyword, "before") {
-			filter = "older"
 		}
 		value, _ := moment.MarshalText()
 		q.Set(filter, string(value))
@@ -75,9 +75,30 @@ func IsAddress(word string) bool {
 	return strings.ContainsAny(domain, ".*>") || hasDomain && strings.Contains(word, "*") || strings.HasPrefix(word, "<")
 }
 
+// Edge says which end of an interval a time is. When summer time ends, local times occur twice. The interval then gets
+// the longer meaning, so that a resubmission misses no mail.
+type Edge int
+
+// The edges.
+const (
+	Beginning Edge = -1
+	End       Edge = 1
+)
+
+// chooseOccurrence returns the first or the last moment that has the local time of t.
+func (e Edge) chooseOccurrence(t time.Time) time.Time {
+	_, offset := t.Zone()
+	_, beyond := t.Add(time.Duration(e) * 3 * time.Hour).Zone() // no clock is set back by more
+	other := t.Add(time.Duration(offset-beyond) * time.Second)
+	if other.Format(time.DateTime) == t.Format(time.DateTime) {
+		return other
+	}
+	return t
+}
+
 // ParseLocalMoment is like ParseMoment, but also understands days and times of day in the time zone of now. A day
 // stands for its beginning, and a time without a day is one of today. A weekday is the last one before today.
-func ParseLocalMoment(text string, now time.Time) (Moment, error) {
+func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 	days := map[string]time.Time{"today": now, "yesterday": now.AddDate(0, 0, -1)}
 	for ago := 1; ago <= 7; ago++ {
 		day := now.AddDate(0, 0, -ago)
@@ -93,7 +114,7 @@ func ParseLocalMoment(text string, now time.Time) (Moment, error) {
 	layouts := []string{time.DateOnly, "2.1.2006", "2006-01-02 15:04", time.DateTime, "2006-01-02T15:04", "2006-01-02T15:04:05"}
 	for _, layout := range layouts {
 		if t, err := time.ParseInLocation(layout, local, now.Location()); err == nil {
-			return ParseMoment(t.Format(time.RFC3339))
+			return ParseMoment(edge.chooseOccurrence(t).Format(time.RFC3339))
 		}
 	}
 	return ParseMoment(text)

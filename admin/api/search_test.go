@@ -4,6 +4,7 @@ import (
 	"net/url"
 	"testing"
 	"time"
+	_ "time/tzdata"
 
 	"mailraft/internal/mail"
 )
@@ -57,12 +58,33 @@ func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
 		"2026-12-21T13:50:00Z": "2026-12-21T14:50:00+01:00",
 		"2h":                   "2026-02-28T22:30:00+01:00",
 	} {
-		m, err := ParseLocalMoment(text, sunday)
+		m, err := ParseLocalMoment(text, sunday, Beginning)
 		if got := m.Of(mail.At(sunday)).Std().In(sunday.Location()).Format(time.RFC3339); err != nil || got != want {
 			t.Errorf("%q: %s (%v), want %s", text, got, err, want)
 		}
 	}
-	if _, err := ParseLocalMoment("25:00", sunday); err == nil {
+	if _, err := ParseLocalMoment("25:00", sunday, Beginning); err == nil {
 		t.Error("25:00 is taken for a time")
+	}
+}
+
+func TestRepeatedLocalTimeWidensTheInterval(t *testing.T) {
+	for _, tt := range []struct{ zone, text, beginning, end string }{
+		{"Europe/Berlin", "2026-10-25 02:30", "2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"},
+		{"America/New_York", "2026-11-01 01:30", "2026-11-01T05:30:00Z", "2026-11-01T06:30:00Z"},
+		{"Australia/Lord_Howe", "2026-04-05 01:45", "2026-04-04T14:45:00Z", "2026-04-04T15:15:00Z"},
+		{"Europe/Berlin", "2026-10-25 03:00", "2026-10-25T02:00:00Z", "2026-10-25T02:00:00Z"},
+		{"Europe/Berlin", "2026-03-29 03:30", "2026-03-29T01:30:00Z", "2026-03-29T01:30:00Z"},
+	} {
+		zone, err := time.LoadLocation(tt.zone)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for edge, want := range map[Edge]string{Beginning: tt.beginning, End: tt.end} {
+			m, err := ParseLocalMoment(tt.text, time.Now().In(zone), edge)
+			if got := m.Of(0).Std().UTC().Format(time.RFC3339); err != nil || got != want {
+				t.Errorf("%s in %s, edge %d: got %s, %v, want %s", tt.text, tt.zone, edge, got, err, want)
+			}
+		}
 	}
 }

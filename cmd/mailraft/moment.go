@@ -16,7 +16,11 @@ func (s *session) parseMoment(name string) (api.Moment, error) {
 	if s.IsSet(name) && text == "" {
 		return api.Moment{}, usageError("--%s must not be empty", name)
 	}
-	m, err := api.ParseLocalMoment(text, time.Now())
+	edge := api.Beginning // also for data-through, after which mail is sent again
+	if name == "end" || name == flagName("older") {
+		edge = api.End
+	}
+	m, err := api.ParseLocalMoment(text, time.Now(), edge)
 	if err != nil {
 		return m, usageError("--%s: time %q: want a form such as %s", name, text, momentForms)
 	}

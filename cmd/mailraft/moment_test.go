@@ -28,7 +28,7 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
 	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
 	shown := mail.LocalizeTimes(at.String(), time.FixedZone("", -9000))
-	if m, err := api.ParseLocalMoment(shown, time.Now()); err != nil || m.Of(0) != at {
+	if m, err := api.ParseLocalMoment(shown, time.Now(), api.Beginning); err != nil || m.Of(0) != at {
 		t.Errorf("%s means %s, want %s: %v", shown, m.Of(0), at, err)
 	}
 }
