@@ -17,27 +17,23 @@ cert=/etc/mailraft/$name.pem
 key=/etc/mailraft/$name.key
 [ $# = 1 ] || [ -e "$cert" ] || exit 0 # mailraft does not use this certificate
 
-trap 'rm -f "$cert.new" "$key.new" "$config.new"' EXIT
+trap 'rm -f "$cert.new" "$key.new" "$cert.toml"' EXIT
 install -m 640 -g mailraft "$live/fullchain.pem" "$cert.new"
 install -m 640 -g mailraft "$live/privkey.pem" "$key.new"
 
-# Check the new files with a copy of the configuration that names them.
-cp -p $config $config.new
-if [ $# = 1 ] && ! grep -qF "\"$cert\"" $config; then
-	sed -i -e "s|^# tls-cert = .*|tls-cert = \"$cert\"|" -e "s|^# tls-key  = .*|tls-key  = \"$key\"|" $config.new
-	if ! grep -qF "\"$cert\"" $config.new; then
-		echo "Write these lines to $config, below [smtp], and run this command again:" >&2
-		printf 'tls-cert = "%s"\ntls-key  = "%s"\n' "$cert" "$key" >&2
-		exit 78
-	fi
-fi
-sed -i -e "s|\"$cert\"|\"$cert.new\"|" -e "s|\"$key\"|\"$key.new\"|" $config.new
-runuser -u mailraft -- mailraft config check --config $config.new >/dev/null
+# Check only the pair of files, because certbot does not repeat this hook after an error in the configuration was corrected.
+printf 'name = "check"\nhostname = "check.invalid"\ndir = "/nonexistent"\n[cluster]\nlisten = "127.0.0.1:1"\n[smtp]\ntls-cert = "%s"\ntls-key = "%s"\n' "$cert.new" "$key.new" >"$cert.toml"
+chmod 644 "$cert.toml"
+runuser -u mailraft -- mailraft config check --config "$cert.toml" >/dev/null
 
 mv "$cert.new" "$cert" # a running member notices new files by itself
 mv "$key.new" "$key"
 [ $# = 1 ] || exit 0
-sed -i -e "s|\"$cert.new\"|\"$cert\"|" -e "s|\"$key.new\"|\"$key\"|" $config.new
-mv $config.new $config
+grep -qF "\"$cert\"" $config || sed -i -e "s|^# tls-cert = .*|tls-cert = \"$cert\"|" -e "s|^# tls-key  = .*|tls-key  = \"$key\"|" $config
+if ! grep -qF "\"$cert\"" $config; then
+	echo "Write these lines to $config, below [smtp], and run this command again:" >&2
+	printf 'tls-cert = "%s"\ntls-key  = "%s"\n' "$cert" "$key" >&2
+	exit 78
+fi
 echo "mailraft uses the certificate $name from now on, also after each renewal."
 if systemctl is-active --quiet mailraft; then systemctl reload mailraft; fi
