@@ -11,18 +11,17 @@ import (
 
 // arrangeArguments lets users place flags anywhere on the command line. It sorts the arguments into the only order
 // that the flag parser supports: command, flags, other arguments. args[0] is the name of the program.
-func arrangeArguments(app *cli.App, args []string) ([]string, error) {
+// It also returns the name of the command, such as "queue list", even with an error.
+func arrangeArguments(app *cli.App, args []string) (sorted []string, name string, err error) {
 	a := arrangement{app: app, subcommands: app.Commands, unread: args[1:]}
 	for len(a.unread) > 0 {
-		if err := a.sortArgument(a.nextArgument()); err != nil {
-			return nil, err
-		}
+		err = cmp.Or(err, a.sortArgument(a.nextArgument()))
 	}
-	sorted := slices.Concat([]string{app.Name}, a.words, a.flags)
+	sorted = slices.Concat([]string{app.Name}, a.words, a.flags)
 	if len(a.operands) > 0 {
 		sorted = slices.Concat(sorted, []string{"--"}, a.operands)
 	}
-	return sorted, nil
+	return sorted, strings.Join(a.words, " "), err
 }
 
 // arrangement is a command line while it is being sorted.

@@ -55,11 +55,14 @@ func inCategory(category string, commands ...*cli.Command) []*cli.Command {
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	app := newApp(in, out, errs)
-	args, err := arrangeArguments(app, args)
+	args, name, err := arrangeArguments(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, args)
 	}
 	if text := explainError(err); text != "" {
+		if name == checkName {
+			return reportCheckFailure(out, text)
+		}
 		// An error can quote the output of other programs, or the names in a foreign certificate.
 		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeSentence(text))
 	}

@@ -313,7 +313,7 @@ func findCommand(words []string) *cli.Command {
 // checkCommandLine returns an error if a command or one of its flags does not exist.
 func checkCommandLine(words []string) error {
 	app := newApp(nil, io.Discard, io.Discard)
-	args, err := arrangeArguments(app, append([]string{app.Name}, words...))
+	args, _, err := arrangeArguments(app, append([]string{app.Name}, words...))
 	if err != nil {
 		return err
 	}

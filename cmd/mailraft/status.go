@@ -32,9 +32,11 @@ func statusCommand() *cli.Command {
 	}
 }
 
+const checkName = "check"
+
 func checkCommand() *cli.Command {
 	return &cli.Command{
-		Name:        "check",
+		Name:        checkName,
 		Hidden:      true,
 		Usage:       "print the health in one line, for Nagios and similar programs",
 		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
@@ -180,13 +182,30 @@ func formatLease(d mail.Duration) string {
 // printCheck prints the one line that Nagios expects from a plugin.
 func printCheck(w io.Writer, st api.Status) {
 	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
-	reasons := strings.Join(st.Reasons, "; ")
-	if reasons == "" {
+	headline := strings.TrimSuffix(strings.ToLower(st.Headline.Text), ".")
+	isHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
+	reasons := strings.Join(slices.DeleteFunc(slices.Clone(st.Reasons), isHeadline), "; ")
+	if len(st.Reasons) == 0 {
 		reasons = fmt.Sprintf("%d of %d voters up, %d %s queued",
 			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages, english.PluralWord(st.Queue.Messages, "message", ""))
 	}
-	text := strings.ReplaceAll(st.Headline.Text+" "+reasons, "|", "/") // the bar separates the performance data
-	fmt.Fprintf(w, "MAILRAFT %s - %s | %s\n", word, localizeSentence(text), performanceData(st))
+	text := st.Headline.Text + " " + reasons
+	if len(st.Actions) > 0 {
+		text += fmt.Sprintf(" [%s: %s]", st.Actions[0].Label, st.Actions[0].Command)
+	}
+	fmt.Fprintf(w, "MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
+}
+
+// reportCheckFailure prints why "check" has no answer, and returns its exit code. Nagios reads only the standard output.
+func reportCheckFailure(w io.Writer, reason string) int {
+	reason = strings.ReplaceAll(strings.TrimPrefix(reason, "unknown: "), "\n", "; ")
+	fmt.Fprintln(mail.EscapingWriter{Writer: w}, "MAILRAFT UNKNOWN - "+formatForPlugin(reason))
+	return api.Unknown
+}
+
+// formatForPlugin returns a text as one line without the bar, which separates the performance data.
+func formatForPlugin(text string) string {
+	return localizeSentence(strings.Join(strings.Fields(strings.ReplaceAll(text, "|", "/")), " "))
 }
 
 // performanceData returns numbers in the format of Nagios. Without a leader, the member's view of the queue and the
