@@ -8,7 +8,6 @@ import (
 
 	"mailraft/admin"
 	"mailraft/admin/api"
-	"mailraft/admin/status"
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
@@ -24,10 +23,6 @@ import (
 // openAdmin connects the admin API to the parts of this member, and prepares its listeners. Package admin
 // must not import these parts, so this file adapts them to the interfaces that package admin declares.
 func (m *Member) openAdmin() error {
-	raftMetrics, err := status.RaftMetrics()
-	if err != nil {
-		return err
-	}
 	s := admin.New(admin.Config{
 		Self:       m.id.ID,
 		State:      m.fsm,
@@ -48,7 +43,7 @@ func (m *Member) openAdmin() error {
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {
 			return m.alerter.Test(ctx, dryRun) // openAlerts sets m.alerter below
 		},
-		Metrics: []prometheus.Collector{raftMetrics, metric.Collector(m.writeMetrics)},
+		Metrics: []prometheus.Collector{metric.Collector(m.writeMetrics)},
 		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
 		Logger:  m.log.Named("admin"),
 	})

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// All metrics of a running member must be in docs/metrics.md, except for those of the Raft library.
+// All metrics of a running member must be in docs/metrics.md.
 func TestMetricsAreDocumented(t *testing.T) {
 	doc, err := os.ReadFile("../docs/metrics.md")
 	if err != nil {
@@ -20,7 +20,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 		case !strings.HasPrefix(line, "# TYPE mailraft_"):
 		case strings.Contains(string(doc), "| `"+name+"` | "+kind+" |"):
 			documented++
-		case !strings.HasPrefix(name, "mailraft_raft_"):
+		default:
 			t.Errorf("docs/metrics.md does not list the %s %s", kind, name)
 		}
 	}

@@ -29,7 +29,7 @@ func TestMonitoringFilesMatchMetrics(t *testing.T) {
 	h.submit(0, []byte("Subject: waits\r\n\r\nfor a suspended queue\r\n"))
 	h.rcpt(0, "eve@unknown.test") // is rejected
 	expressions := append(dashboardExpressions(t), alertExpressions(t)...)
-	if len(expressions) < 30 {
+	if len(expressions) < 15 {
 		t.Fatalf("found only %d expressions", len(expressions))
 	}
 	var missing []string

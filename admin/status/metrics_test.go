@@ -3,14 +3,11 @@ package status
 import (
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"mailraft/admin/admintest"
 	"mailraft/fsm/command"
-
-	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 func TestMetrics(t *testing.T) {
@@ -59,39 +56,6 @@ func TestMetrics(t *testing.T) {
 	}
 	if t.Failed() {
 		t.Log(body)
-	}
-}
-
-func TestMetricsIncludeRaftLibrary(t *testing.T) {
-	sink, err := RaftMetrics()
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := admintest.New(t)
-	s := newReporter(b)
-	s.Metrics = []prometheus.Collector{sink}
-
-	c := raft.DefaultConfig()
-	c.LocalID, c.Logger = "1", hclog.NewNullLogger()
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	addr, tr := raft.NewInmemTransport("")
-	store := raft.NewInmemStore()
-	r, err := raft.NewRaft(c, &raft.MockFSM{}, store, store, raft.NewInmemSnapshotStore(), tr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = r.Shutdown().Error() }()
-	r.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "1", Address: addr}}})
-	for leader := range r.LeaderCh() {
-		if leader {
-			break
-		}
-	}
-	if err := r.Barrier(time.Minute).Error(); err != nil {
-		t.Fatal(err)
-	}
-	if _, body := fetch(s.Health(), "/metrics"); !strings.Contains(body, "\nmailraft_raft_state_leader 1") || !strings.Contains(body, "\nmailraft_raft_commitTime_count") {
-		t.Errorf("no series of Raft in %s", body)
 	}
 }
 

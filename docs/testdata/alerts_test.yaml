@@ -1,0 +1,62 @@
+rule_files: [../monitoring/mailraft-alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: a healthy boundary, a short drain, and another program that is down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mailraft",instance="m1"}', values: 1x9 0 0 1x10}
+      - {series: 'up{job="mailraft",instance="m2"}', values: 1x22}
+      - {series: 'mailraft_health{job="mailraft",instance="m2"}', values: 0x9 1 1 0x10}
+      - {series: 'up{job="node",instance="db"}', values: 0x22}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m, exp_samples: []}
+
+  - name: one member sees a fault, which becomes critical and ends
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mailraft",instance="m1"}', values: 1x30}
+      - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 1x9 2x9 0x10}
+      - {series: 'mailraft_health{job="mailraft",instance="m2"}', values: 0x30}
+    promql_expr_test:
+      - expr: &firing count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: [{labels: '{alertname="MailraftDegraded",job="mailraft"}', value: 1}]
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="MailraftDegraded",job="mailraft"}', value: 1}
+          - {labels: '{alertname="MailraftCritical",job="mailraft"}', value: 1}
+      - {expr: *firing, eval_time: 25m, exp_samples: []}
+
+  - name: two of three boundaries are dead, one of them since before Prometheus started
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mailraft-north",instance="m1"}', values: 1x20}
+      - {series: 'mailraft_health{job="mailraft-north",instance="m1"}', values: 0x20}
+      - {series: 'up{job="mailraft-south",instance="m1"}', values: 0x20}
+      - {series: 'up{job="west",instance="m1"}', values: 1x4 0x15}
+      - {series: 'mailraft_health{job="west",instance="m1"}', values: 0x4 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MailraftDown",job="mailraft-south"}', value: 1}
+          - {labels: '{alertname="MailraftDown",job="west"}', value: 1}
+          - {labels: '{alertname="MailraftProcessDown",job="mailraft-south"}', value: 1}
+          - {labels: '{alertname="MailraftProcessDown",job="west"}', value: 1}
+
+  - name: one front end is dead
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mailraft",instance="m1"}', values: 1x70}
+      - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x70}
+      - {series: 'up{job="mailraft",instance="f1"}', values: 0x70}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="MailraftProcessDown",job="mailraft"}', value: 1}
+
+  - name: nothing is scraped
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{alertname="MailraftNotMonitored"}', value: 1}]}
