@@ -172,7 +172,7 @@ func measureLife(t *testing.T, to ...string) cost {
 
 func TestMessageNeedsFewReadsAndWrites(t *testing.T) {
 	c := measureLife(t, "alice@example.test")
-	if limit := 26; c.writes > limit { // includes the position of the state, once for each of the four commits
+	if limit := 30; c.writes > limit { // includes the position of the state and the tally, once for each of the four commits
 		t.Errorf("%d writes, want at most %d", c.writes, limit)
 	}
 	if limit := 8; c.reads > limit {

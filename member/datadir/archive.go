@@ -79,6 +79,7 @@ func (a *Archive) openState(dir string) error {
 		return err
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
+	hole := a.Damage // commits are missing, but all rows can be read
 	machine := fsm.New(db, fatal, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
@@ -97,7 +98,7 @@ func (a *Archive) openState(dir string) error {
 	}
 	var end func()
 	a.State, end = machine.Preview(func(yield func(*raft.Log) bool) {
-		for i := at + 1; i <= last && a.Damage == nil; i++ {
+		for i := at + 1; i <= last && a.Damage == hole; i++ {
 			var l raft.Log
 			if err := log.GetLog(i, &l); err != nil {
 				fatal(fmt.Errorf("read entry %d: %w", i, err))
@@ -107,6 +108,9 @@ func (a *Archive) openState(dir string) error {
 		}
 	})
 	a.closers = append(a.closers, end)
+	if a.Damage == hole {
+		return nil // the caller decides whether the rows that are left will do
+	}
 	return a.Damage
 }
 

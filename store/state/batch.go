@@ -1,6 +1,7 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -11,13 +12,14 @@ import (
 // the changes of the entry. A batch must be ended by Commit or Discard.
 type Batch struct {
 	reader
-	b *pebble.Batch
+	b  *pebble.Batch
+	db *DB
 }
 
 // NewBatch returns an empty batch. Reads from it also see its own changes.
 func (d *DB) NewBatch() *Batch {
 	b := d.db.NewIndexedBatch()
-	return &Batch{reader: reader{src: b, fatal: d.fatal}, b: b}
+	return &Batch{reader: reader{src: b, fatal: d.fatal}, b: b, db: d}
 }
 
 // Set writes a row.
@@ -34,7 +36,9 @@ func (b *Batch) DeleteRange(lower, upper []byte) { b.checkError(b.b.DeleteRange(
 // after the next Sync. Batches become durable in the order of their commits.
 func (b *Batch) Commit() {
 	defer handleWritePanic(b.fatal)
-	b.checkError(b.b.Commit(pebble.NoSync))
+	b.checkError(b.db.countCommit(func(tally []byte) error {
+		return errors.Join(b.b.Merge(keyTally, tally, nil), b.b.Commit(pebble.NoSync))
+	}))
 	_ = b.b.Close()
 }
 

@@ -3,12 +3,14 @@ package state
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 )
@@ -103,4 +105,66 @@ func findsDamage(t *testing.T, dir string) (found bool) {
 		n++
 	}
 	return found || n != damageTestRows
+}
+
+// Wherever the manifest is cut or has a wrong bit, the tables either have all commits up to some commit, or are refused.
+func TestDamagedManifestLeavesNoHole(t *testing.T) {
+	const commits = 5
+	options := Options{FS: vfs.NewCrashableMem(), Dir: "state", Fatal: func(err error) { t.Error(err) }, Logger: hclog.NewNullLogger()}
+	intact := options.FS.(*vfs.MemFS)
+	d, err := Open(options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range commits {
+		key := fmt.Sprint("r", i)
+		if i == 3 { // this commit is in no write-ahead log
+			row := func(yield func(k, v []byte) bool) { yield([]byte(key), []byte("x")) }
+			err = errors.Join(err, d.Replace([]byte(key), []byte("s"), row, func() error { return nil }))
+		} else {
+			setRows(d, key, "x")
+		}
+		if i < 3 {
+			err = errors.Join(err, d.db.Flush())
+		}
+	}
+	if err := errors.Join(err, d.Close()); err != nil {
+		t.Fatal(err)
+	}
+	found, err := pebble.Peek("state", intact)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, _ := intact.Open(found.ManifestFilename)
+	manifest, _ := io.ReadAll(f)
+	refused := 0
+	for at := 0; at < len(manifest); at += 7 {
+		flipped := slices.Clone(manifest)
+		flipped[at] ^= 1
+		for _, damaged := range [][]byte{manifest[:at], flipped} {
+			options.FS = intact.CrashClone(vfs.CrashCloneCfg{})
+			f, _ := options.FS.Create(found.ManifestFilename, vfs.WriteCategoryUnspecified)
+			_, _ = f.Write(slices.Clone(damaged))
+			d, err := Open(options)
+			if errors.Is(err, ErrDamaged) {
+				refused++
+				continue
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			v, n := d.View(), 0
+			for key := range v.Scan([]byte("r"), []byte("s")) {
+				if string(key) != fmt.Sprint("r", n) {
+					t.Errorf("byte %d: row %d is %s", at, n, key)
+				}
+				n++
+			}
+			v.Close()
+			_ = d.Close()
+		}
+	}
+	if refused == 0 {
+		t.Error("no damage was found")
+	}
 }

@@ -34,6 +34,7 @@ func pebbleOptions(o Options) *pebble.Options {
 		LBaseMaxBytes: 8 << 20,
 		CacheSize:     32 << 20,
 		MaxOpenFiles:  512,
+		Merger:        tallyMerger,
 		Cleaner:       logDeleter{},
 		Logger:        log,
 		EventListener: &pebble.EventListener{

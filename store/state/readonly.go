@@ -1,7 +1,6 @@
 package state
 
 import (
-	"fmt"
 	"io"
 	"io/fs"
 
@@ -18,9 +17,13 @@ func OpenReadOnly(o Options) (*DB, error) {
 	po.FS = readOnlyFS{o.FS}
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
-		return nil, fmt.Errorf("open state tables in %s: %w", o.Dir, markDamage(err))
+		return nil, describeOpenError(o.Dir, err)
 	}
-	return &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}, nil
+	d := &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}
+	if err := d.readTally(); err != nil {
+		o.Fatal(describeOpenError(o.Dir, err)) // the rows that are left can still be read
+	}
+	return d, nil
 }
 
 // readOnlyFS refuses the operations of vfs.FS that change a directory or open a file for writing.

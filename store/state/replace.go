@@ -40,7 +40,7 @@ func (d *DB) Replace(lower, upper []byte, rows iter.Seq2[[]byte, []byte], readEr
 	if err := w.finish(); err != nil {
 		return errors.Join(fmt.Errorf("write new state tables: %w", err), w.discard())
 	}
-	if err := d.db.Ingest(context.Background(), w.paths); err != nil {
+	if err := d.countCommit(w.ingest); err != nil {
 		return errors.Join(fmt.Errorf("install new state tables: %w", err), w.discard())
 	}
 	return nil
@@ -81,6 +81,19 @@ func (w *installWriter) finish() error {
 		}
 	}
 	return w.closeTable(w.upper)
+}
+
+// ingest installs the tables, together with one that has the tally of this commit.
+func (w *installWriter) ingest(tally []byte) error {
+	if err := w.createTable(); err != nil {
+		return err
+	}
+	err := errors.Join(w.table.Merge(keyTally, tally), w.table.Close())
+	w.table = nil
+	if err != nil {
+		return err
+	}
+	return w.d.db.Ingest(context.Background(), w.paths)
 }
 
 func (w *installWriter) createTable() error {

@@ -21,7 +21,10 @@ import (
 	"io"
 	"io/fs"
 	"runtime"
+	"slices"
 	"strings"
+	"sync"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -46,16 +49,25 @@ type DB struct {
 	dir   string
 	opts  *pebble.Options
 	fatal func(error)
+
+	committing sync.Mutex
+	commits    uint64 // guarded by committing; the number of the last commit
 }
 
 // Open opens the tables in o.Dir, and creates them if there are none.
 func Open(o Options) (*DB, error) {
 	po := pebbleOptions(o)
+	// If the manifest is lost, Pebble would begin anew and delete the tables.
+	names, _ := o.FS.List(o.Dir) // Pebble reports why the directory cannot be read
+	po.ErrorIfNotExists = slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
-		return nil, fmt.Errorf("open state tables in %s: %w", o.Dir, markDamage(err))
+		return nil, describeOpenError(o.Dir, err)
 	}
 	d := &DB{db: db, fs: o.FS, dir: o.Dir, opts: po, fatal: o.Fatal}
+	if err := d.readTally(); err != nil {
+		return nil, errors.Join(describeOpenError(o.Dir, err), db.Close())
+	}
 	// The caller relies on the commits that it finds here. After a crash of the process
 	// they may be only in the page cache, so sync them.
 	if err := db.LogData(nil, pebble.Sync); err != nil {
@@ -67,6 +79,16 @@ func Open(o Options) (*DB, error) {
 	return d, nil
 }
 
+// describeOpenError returns the error of opening the tables. Pebble marks only some of the faults in its files as
+// corruption, so each error counts as damage unless it comes from the operating system, such as a full disk.
+func describeOpenError(dir string, err error) error {
+	var errno syscall.Errno
+	if (IsDamage(err) || !errors.As(err, &errno)) && !errors.Is(err, ErrDamaged) {
+		err = fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return fmt.Errorf("open state tables in %s: %w", dir, err)
+}
+
 // markDamage wraps err with ErrDamaged if it is due to damage.
 func markDamage(err error) error {
 	if IsDamage(err) {
@@ -75,8 +97,8 @@ func markDamage(err error) error {
 	return err
 }
 
-// IsDamage reports whether an error of Pebble is due to a wrong checksum, or to a file that is missing or too
-// short.
+// IsDamage reports whether an error of Pebble is due to a wrong checksum, to a block that cannot be read, or to a
+// file that is missing or too short.
 func IsDamage(err error) bool {
 	if err == nil {
 		return false
@@ -84,7 +106,9 @@ func IsDamage(err error) bool {
 	wrongSize := strings.Contains(err.Error(), "object size mismatch") // Pebble has no error value for it
 	isTruncated := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF)
 	isMissing := errors.Is(err, fs.ErrNotExist)
-	return wrongSize || pebble.IsCorruptionError(err) || isMissing || isTruncated
+	var access *fs.PathError
+	isBadBlock := errors.As(err, &access) && access.Op == "read" && errors.Is(err, syscall.EIO)
+	return wrongSize || pebble.IsCorruptionError(err) || isMissing || isTruncated || isBadBlock
 }
 
 // Close closes the tables. All views and batches must be closed before.
