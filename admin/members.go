@@ -40,11 +40,12 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 	return tables.Member{}, api.NotFoundf("there is no member %q", name)
 }
 
-// planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen.
+// planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen,
+// or be given up.
 func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrder) (p plan, err error) {
 	m, err := findMember(v, r.PathValue("name"))
-	if err != nil && order.Stolen && pathOp(r) == ops.Remove {
-		return planLateTheft(v, r.PathValue("name"), order)
+	if err != nil && pathOp(r) == ops.Remove {
+		return planFormerRemoval(v, r.PathValue("name"), order, err)
 	}
 	if err != nil {
 		return p, err
@@ -73,17 +74,30 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	return p, nil
 }
 
-// planLateTheft plans to record the theft of a member that was already removed, replaced or lost.
-func planLateTheft(v *tables.View, name string, order api.MemberOrder) (p plan, err error) {
+// planFormerRemoval plans to record the theft of a member that was already removed, replaced or lost, or to give up a
+// member that a recovery has shut out. It returns notFound if neither applies.
+func planFormerRemoval(v *tables.View, name string, order api.MemberOrder, notFound error) (p plan, err error) {
 	for f := range v.Formers() {
-		if strings.EqualFold(f.Name, name) || f.ID.String() == name {
-			p.warnf(theftWarning)
-			p.add(api.ChangeItem{Kind: ops.Member, Name: f.Name, Action: ops.Remove})
-			p.addStep(command.KindMemberRemove, command.MemberRemove{Member: f.ID, Stolen: true, By: order.By, Reason: order.Reason})
-			return p, nil
+		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
+		if !isNamed || !order.Stolen && !f.IsAwaited() {
+			continue
 		}
+		warning := "mail that only the disk of " + f.Name + " has counts as lost, and resubmit requests no longer wait for it"
+		if order.Stolen {
+			warning = theftWarning
+		} else if !order.DryRun && !strings.EqualFold(order.Consent, f.Name) {
+			return p, api.Problemf(http.StatusForbidden, "%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
+		}
+		p.warnings = append(p.warnings, warning)
+		p.add(api.ChangeItem{Kind: ops.Member, Name: f.Name, Action: ops.Remove})
+		remove := command.MemberRemove{Member: f.ID, Now: !order.Stolen, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
+		p.addStep(command.KindMemberRemove, remove)
+		return p, nil
 	}
-	return p, api.NotFoundf("there is no member or former member %q", name)
+	if order.Stolen {
+		return p, api.NotFoundf("there is no member or former member %q", name)
+	}
+	return p, notFound
 }
 
 // findMovedMember makes this member look for another member at a new address. It needs no quorum, because

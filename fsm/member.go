@@ -55,13 +55,18 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 }
 
 // removeMember applies MemberRemove. A member that is up is only marked as Leaving and drained, and is retired by a
-// later MemberRemove. With c.Now it is retired at once. Removing a removed member is no error.
+// later MemberRemove. With c.Now it is retired at once. Removing a removed member is no error. If a recovery has
+// shut the member out, c.Now gives up the mail that only its disk has.
 func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	m, ok := t.Member(c.Member)
 	former, isFormer := t.Former(c.Member)
 	switch {
 	case isFormer && c.Stolen: // the theft was noticed after the removal, or the thief has removed the member
 		recordTheft(t, former.Name)
+		return command.Answer{Count: 1}
+	case isFormer && former.IsAwaited() && c.Now:
+		former.GivenUp = true
+		t.PutFormer(former)
 		return command.Answer{Count: 1}
 	case isFormer:
 		return command.Answer{}

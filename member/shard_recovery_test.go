@@ -272,3 +272,70 @@ func (h *testBoundary) checkReadsOtherShard() {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
+
+// After a recovery on the witness, m1 joins with an empty disk. Only the old disk of m2 has the mail.
+func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		end  func(h *testBoundary)
+		want tables.RequestState
+	}{
+		"it returns":     {func(h *testBoundary) { h.rejoinWithContent(1) }, tables.RequestCompleted},
+		"it is replaced": {func(h *testBoundary) { h.rejoinEmpty(1) }, tables.RequestGaps},
+		"it is given up": {(*testBoundary).giveUpSecond, tables.RequestGaps},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, _ := queueInShape(t, api.TokenOrder{Witness: true})
+			h.hasAllKept(1)
+			h.stopAll()
+			if _, err := recovery.Recover(h.configs[2], consent(), quiet); err != nil {
+				t.Fatal(err)
+			}
+			h.start(2)
+			w := h.members[2]
+			h.until("the witness leads", w.node.Lease().Valid)
+			h.rejoinEmpty(0)
+			h.propose(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
+			request := func() tables.Request {
+				v := w.fsm.View()
+				defer v.Close()
+				r, _ := v.Request(1)
+				return r
+			}
+			h.ready() // the new member votes only after it has found that no running member has the mail
+			h.until("the request has found all mail", func() bool { return request().Scanned })
+			if r := request(); !r.Open() || w.repair.CountLost() > 0 {
+				t.Fatalf("the request is %s, and %d messages count as lost", r.State, w.repair.CountLost())
+			}
+			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
+			tt.end(h)
+			h.until("the request ends", func() bool { r := request(); return !r.Open() })
+			if r := request(); r.State != tt.want {
+				t.Errorf("the request is %s, want %s", r.State, tt.want)
+			}
+			isLost := tt.want == tables.RequestGaps
+			h.until("only mail that no disk has counts as lost", func() bool { return w.repair.CountLost() > 0 == isLost })
+		})
+	}
+}
+
+// giveUpSecond does what "mailraft boundary remove m2 --consent m2" does.
+func (h *testBoundary) giveUpSecond() {
+	remove := func(consent string) error {
+		order := api.MemberOrder{Consent: consent}
+		return api.NewClient(h.any().cfg.Socket).Post(h.ctx, "/v1/members/m2/remove", nil, order, new(api.Change))
+	}
+	if remove("") == nil {
+		h.t.Error("m2 was given up without consent")
+	}
+	if err := remove("m2"); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// rejoinEmpty replaces a member by one with an empty disk.
+func (h *testBoundary) rejoinEmpty(member int) {
+	h.t.Helper()
+	name := h.configs[member].Name
+	h.joinAs(h.configure(func(c *config.Config) { c.Name = name }), api.TokenOrder{Replace: name})
+}

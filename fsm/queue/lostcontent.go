@@ -13,6 +13,9 @@ import (
 //
 // The messages stay queued, and are delivered if a member finds the content. That member then sends the same command
 // with FoundOn set. The mark stays even so, and only the members in Holders count as having the content.
+//
+// Members that a recovery has shut out stay in Holders while they may join again. So their mail does not count as lost,
+// and requests wait for it. When they are replaced or given up, the members send the command again.
 func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 	if len(c.IDs) > command.ContentLostMax {
 		return command.Refuse(501, "5.5.4", "%d messages at once; at most %d", len(c.IDs), command.ContentLostMax)
@@ -21,11 +24,16 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Answer {
 		return addFinder(t, c)
 	}
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		if e.Lost() { // marked before, and not found since
+		awaited := t.FindAwaited(e.Message)
+		if e.ContentLost && slices.Equal(e.Holders, awaited) { // marked before, and not found since
 			return false
 		}
-		e.ContentLost, e.Holders = true, nil
-		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: "its content was marked as lost: " + c.Reason})
+		e.ContentLost, e.Holders = true, awaited
+		text := "its content was marked as lost: " + c.Reason
+		if len(awaited) > 0 {
+			text = "its content is only on the disks of members that have not joined again"
+		}
+		e.Note(tables.Event{Kind: tables.EventAdmin, At: t.Now(), Text: text})
 		return true
 	})
 }

@@ -235,17 +235,15 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 
 // missingContent returns the source of a message whose content no running member
 // has. The best hope is a member that is down and had the content, then any member
-// that is down, then a running member that may still fetch it. Only members that keep
-// the message count. The last hope is the disk of a member that a recovery has shut out.
+// that is down, then the disk of a member that a recovery has shut out, then a running member
+// that may still fetch it. Only members that keep the message count.
 // Without any of these, or if the content was given up, the message is lost.
 func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
-	var downWithContent, down, up, shutOut mail.MemberID // the first member of each kind
+	var downWithContent, down, up mail.MemberID // the first member of each kind
 	if !m.Lost() {
 		s := d.Settings()
 		for i := range s.Members {
 			switch mb := &s.Members[i]; {
-			case shutOut == 0 && hasOnOldDisk(d.Tables, mb, m):
-				shutOut = mb.ID
 			case mb.Retired != 0 || !mb.Keeps(m):
 			case !mb.Up && mb.Has(m) && downWithContent == 0:
 				downWithContent = mb.ID
@@ -257,10 +255,12 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 		}
 	}
 	waitFor := cmp.Or(downWithContent, down)
+	if waitFor == 0 && d.Settings().Boundary.Recovery != nil { // this wait also ends when a running member has fetched the content
+		waitFor = findOldDisk(d.Tables, m)
+	}
 	if waitFor == 0 && (d.awaitFetch || isOnlyOnWitness(d.Settings(), m)) {
 		waitFor = up
 	}
-	waitFor = cmp.Or(waitFor, shutOut)
 	if waitFor != 0 {
 		return source{waitFor: waitFor, needsContent: true, onBehalf: onBehalf}
 	}

@@ -18,7 +18,8 @@ import (
 //     when the awaited member has been running for that time without fetching it. While the member is down, the
 //     wait has no limit, because the member may have the last copy. Nor has it while only a witness has the content.
 //  3. Any wait is over if the member was removed. But a recovery shuts out members whose disks may be intact, and
-//     may have all mail of a shard. So a wait for their content lasts until a member has it, or it is marked as lost.
+//     may have all mail of a shard. So a wait for their content lasts until a member has it, it counts as lost, or
+//     an operator gives the member up.
 
 // nextServable returns the first wait of a request that is over. It returns false
 // if there is none.
@@ -37,7 +38,7 @@ func nextServable(t tables.Tables, r *tables.Request, now mail.Time) (w tables.R
 func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tables.Settings, now mail.Time) bool {
 	m := s.Member(w.Member)
 	switch {
-	case m == nil || m.Retired != 0 && !w.ContentMissing:
+	case (m == nil || m.Retired != 0) && !w.ContentMissing:
 		return true // it will not come back
 	case !w.ContentMissing:
 		return m.Up || m.Draining || now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
@@ -47,8 +48,8 @@ func isServable(t tables.Tables, r *tables.Request, w tables.RequestWait, s *tab
 		return true
 	}
 	isContentBack := slices.ContainsFunc(s.Members, func(mb tables.Member) bool { return mb.CanDeliver() && mb.Has(first) })
-	if m.Retired != 0 {
-		return isContentBack || !hasOnOldDisk(t, m, first)
+	if former, isFormer := t.Former(w.Member); isFormer || m == nil {
+		return isContentBack || !former.MayHave(first)
 	}
 	hasTimedOut := m.Up && now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
 	return isContentBack || hasTimedOut
@@ -78,14 +79,15 @@ func isOnlyOnWitness(s *tables.Settings, m *tables.Message) bool {
 	return slices.ContainsFunc(s.Members, has) && !slices.ContainsFunc(s.Members, hasAndSends)
 }
 
-// hasOnOldDisk reports whether a member had the content of a message when a recovery shut the member out. The content
-// comes back if the member joins again with its old disk. It returns false if the content was marked as lost since.
-func hasOnOldDisk(t tables.Tables, mb *tables.Member, m *tables.Message) bool {
-	if mb.Retired == 0 || !mb.Has(m) {
-		return false
+// findOldDisk returns a member that a recovery has shut out and whose disk may have the content of a message, or zero.
+// The content comes back if the member joins again with its old disk.
+func findOldDisk(t tables.Tables, m *tables.Message) mail.MemberID {
+	for f := range t.Formers() {
+		if f.MayHave(m) {
+			return f.ID
+		}
 	}
-	former, _ := t.Former(mb.ID)
-	return former.Cause == tables.CauseLost
+	return 0
 }
 
 // addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.waitFor.

@@ -2,6 +2,7 @@ package tables
 
 import (
 	"iter"
+	"slices"
 
 	"mailraft/internal/mail"
 )
@@ -24,6 +25,29 @@ type FormerMember struct {
 	// A member that replaces this one inherits Shard and Witness.
 	Shard   Shard `cbor:"11,keyasint,omitempty" json:"-"`
 	Witness bool  `cbor:"12,keyasint,omitempty" json:"-"`
+	// GivenUp means that an operator no longer expects the disk of a lost member.
+	GivenUp bool `cbor:"13,keyasint,omitempty" json:"-"`
+}
+
+// IsAwaited reports whether a recovery has shut the member out, and it may still join again with its old content.
+func (f *FormerMember) IsAwaited() bool {
+	return f.Cause == CauseLost && f.Successor == 0 && !f.GivenUp
+}
+
+// MayHave reports whether the disk of a member that a recovery has shut out may have the content of a message.
+func (f *FormerMember) MayHave(m *Message) bool {
+	hasKept := !f.Witness && f.Shard == m.Shard && m.Accepted <= f.At && !m.ContentLost
+	return f.Cause == CauseLost && !f.GivenUp && (hasKept || slices.Contains(m.Holders, f.ID))
+}
+
+// FindAwaited returns the members that may still join again with the content of a message.
+func (t Tables) FindAwaited(m *Message) (ids []mail.MemberID) {
+	for f := range t.Formers() {
+		if f.IsAwaited() && f.MayHave(m) {
+			ids = append(ids, f.ID)
+		}
+	}
+	return ids
 }
 
 // How a member left the boundary.

@@ -41,7 +41,7 @@ var ErrConsent = errors.New("nothing was changed")
 //
 // Recover returns a report on what may be lost, also if it returns ErrConsent.
 //
-// The new configuration, the messages marked as lost, and the new generation are
+// The new configuration and the new generation are
 // written to the log in one transaction. If the process dies after that, the next
 // start or the next Recover completes the recovery. See "Recovery" in
 // cluster/DESIGN.md for why this is safe.
@@ -146,9 +146,8 @@ func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error)
 }
 
 // newEntries returns the log entries of the recovery: a Raft configuration with this
-// member only, the messages whose content is lost, and last the command that begins
-// the new generation. They must be written in one transaction, because the first ones
-// have no meaning without the last.
+// member only, and the command that begins the new generation. They must be written in
+// one transaction, because the first has no meaning without the second.
 func (p *recoveryPlan) newEntries(o RecoverOrder) ([]*raft.Log, error) {
 	begin := command.Recover{
 		Generation:   p.report.Generation + 1,
@@ -161,10 +160,7 @@ func (p *recoveryPlan) newEntries(o RecoverOrder) ([]*raft.Log, error) {
 		LastIndex:    p.report.LastIndex,
 	}
 	log := newSoleMemberLog(p.self, p.report.LastTime)
-	err := errors.Join(
-		log.markLost(p.report.unheldIDs(), o.By, "the boundary was recovered on "+p.self.Name),
-		log.addCommand(command.KindRecover, begin),
-	)
+	err := log.addCommand(command.KindRecover, begin)
 	return log.logs, err
 }
 

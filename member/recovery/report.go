@@ -126,14 +126,6 @@ func highestCommit(t tables.Tables) (index uint64) {
 	return index
 }
 
-func (r *Recovery) unheldIDs() []mail.ID {
-	ids := make([]mail.ID, 0, len(r.Unheld))
-	for _, u := range r.Unheld {
-		ids = append(ids, u.ID)
-	}
-	return ids
-}
-
 // Warnings returns what the operator should know in addition to the figures.
 func (r *Recovery) Warnings() (text []string) {
 	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) is lost: "+
