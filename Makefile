@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -98,6 +98,9 @@ lint:
 # Scenarios with the real program and other mail programs.
 e2e:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestShape' $(E2E)
+
+damage:
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -run TestDamagedFiles ./e2e -all-files
 
 # Kills a Dovecot whose replica is behind, brings it back, and audits the mailboxes of 30 users.
 # It needs both cores, so it does not run beside other scenarios. Requires root.
@@ -201,7 +204,7 @@ controls-ci:
 
 # Runs the simulation for SOAKTIME, and then the benchmarks with up to five million messages. This needs 75 GB of disk space and some hours.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$' ./simulation
+	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$|TestDamageStorms' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 # Compares mailraft with Postfix, and writes docs/benchmarks.md and the figures of the README. Needs root, openssl and a quarter of an hour.

@@ -23,6 +23,7 @@ import (
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -88,9 +89,13 @@ func (h *testBoundary) verify(i int) (found int, text string) {
 // A member finds flipped bits and a truncated file among its segments, and replaces
 // the damaged content with copies from the other members.
 func TestDamagedContentIsRepaired(t *testing.T) {
-	h := newTestBoundary(t, 3, func(c *config.Config) { c.Content.ScrubRate, c.Content.ScrubEvery = "1GiB", "100ms" })
+	h := newTestBoundary(t, 3, func(c *config.Config) { c.Content.ScrubRate = "0" }) // a scrub would begin a new segment
 	h.send(40)
 	h.stop(1)
+	h.configs[1].Content = config.Content{ScrubRate: "1GiB", ScrubEvery: "100ms"}
+	if err := h.configs[1].Complete(); err != nil {
+		t.Fatal(err)
+	}
 	if found, text := h.verify(1); found > 0 {
 		t.Fatalf("verify found damage in an intact directory:\n%s", text)
 	}
@@ -148,7 +153,7 @@ func (h *testBoundary) wholeContent(i, n int) {
 	}
 }
 
-// A member with a damaged log or state does not start. The error says what to do, and
+// A member with a damaged log or state does not start if it has no other members. The error says what to do, and
 // verify finds the damage.
 func TestDamagedLogAndStateAreRefused(t *testing.T) {
 	h := newTestBoundary(t, 1)
@@ -276,5 +281,42 @@ func TestLostSegmentIsFetched(t *testing.T) {
 			h.hasAllContent(1, 20)
 			h.wholeContent(1, 20)
 		})
+	}
+}
+
+// A member puts its damaged state aside, also if a crash interrupts that. Until it has the state again, its mail
+// can be salvaged, and it cannot be the survivor of a recovery.
+func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
+	h.submit(1, []byte("Subject: waits\r\n\r\n"))
+	c, id := h.configs[1], h.members[1].id
+	applied, _ := h.members[1].fsm.Applied()
+	h.stop(1)
+	if err := id.Heal(&c, vfs.Default, datadir.Healing{Damage: "a bad block", Index: applied}); err != nil {
+		t.Fatal(err)
+	}
+	moving := c.Path(datadir.DirDamaged) + ".new"
+	err := os.Rename(c.Path(datadir.DirDamaged), moving)
+	if err := errors.Join(err, os.Rename(filepath.Join(moving, datadir.DirLog), c.Path(datadir.DirLog))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := recovery.Recover(c, consent(), quiet); err == nil || !strings.Contains(err.Error(), "mailraft salvage "+c.Path(datadir.DirDamaged)) {
+		t.Errorf("recover: %v", err)
+	}
+	old, err := recovery.OpenSalvage(c.Path(datadir.DirDamaged), quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if list := old.All(); len(list) != 1 || list[0].Missing {
+		t.Errorf("salvage finds %+v", list)
+	}
+	old.Close()
+
+	h.start(1)
+	h.until("the member votes again", func() bool { reason, _ := h.members[1].greeter.Limits(); return reason == "" })
+	h.sameState()
+	if notices := h.members[1].report().Notices; len(notices) != 1 || !strings.Contains(notices[0].Text, "a bad block") {
+		t.Errorf("notices: %+v", notices)
 	}
 }

@@ -1,9 +1,11 @@
 package member
 
 import (
+	"fmt"
 	"net"
 
 	"mailraft/internal/logbuffer"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/smtpd"
 )
@@ -36,8 +38,23 @@ func (m *Member) findFaults() []string {
 	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault != "" {
 		faults = append(faults, fault)
 	}
+	if err := m.checkIdentity(); err != nil {
+		replace := mail.ShellCommand("mailraft boundary token --replace", m.cfg.Name)
+		faults = append(faults, fmt.Sprintf("%v; replace the member: %s", err, replace))
+	}
 	faults = append(faults, logbuffer.Stderr.Faults()...)
 	return append(faults, m.inventories.FindIMAPFaults()...)
+}
+
+// checkIdentity returns an error if a file of the identity is damaged. The member may run for months without reading it.
+func (m *Member) checkIdentity() error {
+	stored, err := datadir.CheckIdentity(m.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	v := m.fsm.View()
+	defer v.Close()
+	return stored.CheckSecret(v.Tables)
 }
 
 // ClosedPorts returns why an SMTP listener is closed, and how many are.

@@ -35,6 +35,7 @@ import (
 	"mailraft/smtpd/ingress"
 	"mailraft/smtpd/milter"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -126,15 +127,50 @@ func (m *Member) openDirectory() error {
 		return err
 	}
 	m.id.Addr = m.cfg.Cluster.Advertise
+	stop := m.fatal
+	m.fatal = func(err error) {
+		m.id.RecordDamage(err)
+		stop(err)
+	}
 	return nil
 }
 
-// openStores opens the state, the content and the log.
+// openStores opens the state, the content and the log. It heals damage in the log or the state if it may. Otherwise
+// the member runs as long as it does not read the damaged part, because the others may need its vote.
 func (m *Member) openStores() error {
-	err := m.useStores(datadir.OpenStores(&m.cfg, m.log, m.fatal))
+	damage := m.id.KnownDamage()
+	if damage == nil && m.id.Starts > 1 && !datadir.HasLog(&m.cfg) {
+		damage = errors.New("the raft log is missing")
+	}
+	if damage != nil {
+		if err := m.heal(damage); err != nil {
+			m.log.Warn("cannot repair the log and the state now", "damage", damage, "reason", err)
+		}
+	}
+	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // a crash or an error may have interrupted it
+		return err
+	}
+	stores, err := datadir.OpenStores(&m.cfg, m.log, m.fatal)
+	if datadir.IsDamage(err) {
+		if reason := m.heal(err); reason != nil {
+			return fmt.Errorf("%w; this member cannot repair itself now: %w", err, reason)
+		}
+		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
+	}
+	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
 	m.onClose(m.work.Wait) // background work ends before the stores are closed
 	return err
+}
+
+// heal puts the log and the state aside, or returns why that is not safe now.
+func (m *Member) heal(damage error) error {
+	dialer, err := port.Dialer(port.Config{Credentials: m.id.Credentials, Now: cluster.WallTime})
+	if err != nil {
+		return err
+	}
+	defer dialer.Close()
+	return peering.Heal(&m.cfg, m.id, vfs.Default, dialer.Dial, damage, m.log)
 }
 
 // openCluster opens the port for connections between members, and starts Raft and the
@@ -145,10 +181,7 @@ func (m *Member) openCluster() (err error) {
 		<-opened
 		return m.port.Dial(ctx, addr, protocol)
 	}
-	m.addresses, err = peering.NewAddresses(m.id, m.fsm, dial, m.cfg.Cluster.Peers, m.log)
-	if err != nil {
-		return err
-	}
+	m.addresses = peering.NewAddresses(m.id, m.fsm, dial, m.cfg.Cluster.Peers, m.log)
 	m.greeter = peering.New(peering.Config{
 		Identity:       m.id,
 		Addresses:      m.addresses,

@@ -11,29 +11,6 @@ import (
 
 func rowID(n byte) mail.ID { return mail.NewID(mail.Time(n), uint64(n), 0) }
 
-func TestRangesAreMerged(t *testing.T) {
-	r := func(a, b byte) idRange { return idRange{rowID(a), rowID(b)} }
-	for name, c := range map[string]struct{ in, want []idRange }{
-		"none":        {},
-		"one":         {[]idRange{r(1, 2)}, []idRange{r(1, 2)}},
-		"apart":       {[]idRange{r(5, 6), r(1, 2)}, []idRange{r(1, 2), r(5, 6)}},
-		"touching":    {[]idRange{r(1, 2), r(2, 3)}, []idRange{r(1, 3)}},
-		"one in both": {[]idRange{r(1, 9), r(2, 3)}, []idRange{r(1, 9)}},
-	} {
-		if got := mergeRanges(slices.Clone(c.in)); !slices.Equal(got, c.want) {
-			t.Errorf("%s: got %v, want %v", name, got, c.want)
-		}
-	}
-	var many []idRange
-	for n := range byte(100) {
-		many = append(many, r(2*n+1, 2*n+2))
-	}
-	got := mergeRanges(slices.Clone(many))
-	if len(got) > rangesMax || got[0].Low != many[0].Low || got[len(got)-1].High != many[99].High {
-		t.Errorf("%d ranges from %v to %v", len(got), got[0].Low, got[len(got)-1].High)
-	}
-}
-
 // Content of active messages is fetched first, then content with the fewest copies,
 // then the newest. After each failure, a content waits longer, but others do not.
 func TestOrderOfFetches(t *testing.T) {

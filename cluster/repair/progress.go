@@ -26,17 +26,15 @@ func (s *survey) fetched(size int64) {
 	s.got += size
 }
 
-// startSurvey counts missing content in ranges of messages, in the background.
-func (r *Repairer) startSurvey(ranges []idRange) {
+// startSurvey counts missing content in the messages before end, in the background.
+func (r *Repairer) startSurvey(end mail.ID) {
 	r.mu.Lock()
 	round := r.survey.round + 1
 	r.survey = survey{round: round, began: time.Now()}
 	r.mu.Unlock()
 	r.spawn(func() {
-		for _, s := range ranges {
-			for low := s.Low; low != s.High && r.ctx.Err() == nil; {
-				low = r.countMissing(round, low, s.High)
-			}
+		for low := (mail.ID{}); low != end && r.ctx.Err() == nil; {
+			low = r.countMissing(round, low, end)
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()

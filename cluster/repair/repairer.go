@@ -39,7 +39,6 @@ type Config struct {
 	Changed func() <-chan struct{} // returns a channel that is closed when more entries are applied to State
 	Rows    Rows
 	Content *content.Store
-	Volume  string // identifies the content directory; another one may lack content that this one had
 	Log     Log
 	Caller  link.Caller // sends requests to other members
 
@@ -96,6 +95,8 @@ type Repairer struct {
 	completeTo       atomic.Uint64 // the content of all messages that this member keeps is here up to this index
 	activeCompleteTo atomic.Uint64 // the same for active messages, which are still to be delivered
 	rescan           atomic.Bool   // the next scan must begin again with all messages
+	startIndex       uint64        // of the state when the member started
+	hasVanished      atomic.Bool   // content that this member had confirmed before startIndex was found missing
 	checked          atomic.Int64  // messages checked since the start
 	limiter          rateLimiter   // of fetches
 	looking          chan struct{} // has an element while a fetcher is in awaitNext
@@ -123,6 +124,9 @@ func New(ctx context.Context, c Config) *Repairer {
 		limiter: rateLimiter{rate: c.FetchRate},
 		looking: make(chan struct{}, 1),
 	}
+	v := c.State.View()
+	defer v.Close()
+	r.startIndex = v.Tables.Applied().Index
 	r.scrub = newScrub(r)
 	return r
 }
@@ -149,7 +153,7 @@ func (r *Repairer) Complete() (all, active uint64) {
 	return all, max(all, r.activeCompleteTo.Load())
 }
 
-// Rescan has all messages checked again, because the state was replaced.
+// Rescan has all messages checked again, for example because the state was replaced.
 func (r *Repairer) Rescan() { r.rescan.Store(true) }
 
 // Refetch drops a damaged copy of a content, so that the content is fetched again from
@@ -162,6 +166,7 @@ func (r *Repairer) Refetch(err error) {
 	}
 	r.Logger.Error("stored content is damaged and will be fetched from another member", "error", err)
 	r.scrub.recordDamage(err)
+	r.scrub.updateRow(func(row *savedScrub) { row.FoundDamage = true })
 	r.fetchDamaged(d.ID)
 }
 

@@ -80,14 +80,12 @@ func (d disk) open() (r *Repairer, stop func()) {
 	d.t.Helper()
 	db := d.openState()
 	machine := fsm.New(db, d.fatal, hclog.NewNullLogger())
-	resume := SuspendProgress(machine)
 	contents, err := content.Open(content.Options{FS: d.fs, Dir: "content", Fatal: d.fatal})
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	resume("disk")
 	ctx, cancel := context.WithCancel(d.t.Context())
-	r = New(ctx, Config{Self: self, Name: "m1", State: machine, Rows: machine, Content: contents, Volume: "disk", Log: raft.NewInmemStore(),
+	r = New(ctx, Config{Self: self, Name: "m1", State: machine, Rows: machine, Content: contents, Log: raft.NewInmemStore(),
 		Changed: machine.Changed, FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubEvery: 24 * time.Hour, Logger: hclog.NewNullLogger()})
 	return r, func() {
 		d.t.Helper()
@@ -169,30 +167,73 @@ func TestMissingContentIsFetched(t *testing.T) {
 	})
 }
 
-// After a normal restart, the scan for missing content continues where it ended.
-func TestScanContinuesAfterRestart(t *testing.T) {
+// Files that vanish leave no trace in the content store, so the member must compare it with the state.
+func TestVanishedFilesAreFetched(t *testing.T) {
+	for _, tt := range []struct {
+		name              string
+		isSealed, isStart bool
+	}{
+		{name: "before a start", isStart: true},
+		{name: "the open segment of a running member"},
+		{name: "a sealed segment of a running member", isSealed: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const messages = 20
+				d := newDisk(t, messages, func(_ int, m *tables.Message) { m.Holders = []mail.MemberID{self} })
+				r, stop := d.open()
+				for n := range messages {
+					store(t, r.Content, contentID(n))
+				}
+				r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+				time.Sleep(time.Second)
+				if tt.isSealed {
+					r.Content.Seal()
+				}
+				if tt.isStart {
+					time.Sleep(time.Minute) // the first scrub ends, and the next one is far away
+					stop()
+				}
+				names, _ := d.fs.List("content")
+				for _, name := range names {
+					_ = d.fs.Remove(d.fs.PathJoin("content", name))
+				}
+				if tt.isStart {
+					r, stop = d.open()
+					r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
+				}
+				defer stop()
+				time.Sleep(time.Minute)
+				for n := range messages {
+					if err := r.Content.Verify(contentID(n)); err != nil {
+						t.Error(err)
+					}
+				}
+				if r.ScrubProgress().LastDamage == "" {
+					t.Error("the damage is not reported")
+				}
+			})
+		})
+	}
+}
+
+// A damaged content that no member could replace is not forgotten at a restart.
+func TestDamageOutlastsRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const messages = 20
-		d := newDisk(t, messages)
-		for _, want := range []int64{messages, 0} {
-			r, stop := d.open()
-			r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
-			time.Sleep(time.Minute)
-			if want == 0 && r.Checked() != 0 {
-				t.Errorf("checked %d messages again after a normal restart", r.Checked())
-			}
-			if want > 0 && r.Checked() < want {
-				t.Errorf("checked %d messages, want %d", r.Checked(), want)
-			}
-			stop()
-		}
+		d := newDisk(t, 1)
 		r, stop := d.open()
+		store(t, r.Content, contentID(0))
+		r.Content.Seal()
+		d.flip(body(contentID(0)))
+		r.Start(&peers{t: t, to: r.Content, except: []mail.ContentID{contentID(0)}}, make(proposals, 1), spawn)
+		time.Sleep(time.Minute)
+		stop()
+		r, stop = d.open()
 		defer stop()
-		r.Rescan()
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 		time.Sleep(time.Minute)
-		if r.Checked() < messages {
-			t.Errorf("checked %d messages after the state was replaced, want %d", r.Checked(), messages)
+		if err := r.Content.Verify(contentID(0)); err != nil {
+			t.Error(err)
 		}
 	})
 }

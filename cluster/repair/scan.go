@@ -2,8 +2,6 @@ package repair
 
 import (
 	"cmp"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -24,101 +22,49 @@ import (
 // scan records which messages were already checked for missing content.
 //
 // Message IDs are ordered by the time of acceptance, so new messages always have
-// higher IDs. They are checked as they arrive. After a start, or when the state was
-// replaced, older messages are checked as well. This backlog is a list of ID ranges,
-// and is checked from the newest message to the oldest.
+// higher IDs. They are checked as they arrive. After a start, when the state was
+// replaced, and after each scrub, all older messages are checked as well, because a file can vanish without
+// a trace. This backlog is checked from the newest message to the oldest.
 type scan struct {
-	next      mail.ID    // messages with lower IDs were checked, or are in backlog
+	next      mail.ID    // messages with lower IDs were checked, or are in the backlog
 	seenIndex uint64     // log index at which there were no messages from next on
-	backlog   []idRange  // in ascending order
+	backlog   mail.ID    // messages with lower IDs are not checked yet
 	active    activeScan // checks undelivered messages before the backlog
+	isCounted bool       // countBacklog has run
 	damages   int64      // damaged places that the content store had found at the last scan
-
-	saved   string // progress as it was last saved
-	savedAt time.Time
 }
-
-// idRange contains the messages with Low <= ID < High.
-type idRange struct{ Low, High mail.ID }
 
 const (
 	scanEvery    = 250 * time.Millisecond
 	restTime     = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
-	saveEvery    = 2 * time.Second        // saves the progress
 	scanMax      = 20_000                 // messages checked in one view, because an open view keeps disk space from being released
-	rangesMax    = 64                     // in the saved progress
 	throttleRows = 100                    // messages between two calls of throttle.pause
 )
 
-// keyProgress is the key under which the progress is saved. It is not replicated.
-const keyProgress = "refill"
-
-// savedProgress is the saved progress. After a restart, the scan continues from there.
-type savedProgress struct {
-	Next    mail.ID          `json:"next"`
-	Todo    []idRange        `json:"todo,omitempty"`   // not checked yet, or known to be missing
-	Damaged []mail.ContentID `json:"lost,omitempty"`   // not replaced yet
-	Volume  string           `json:"volume,omitempty"` // the content directory that was checked
-}
-
-// SuspendProgress deletes the saved progress, except the list of damaged contents, so
-// that all messages are checked after this start.
-//
-// The content store reports only once that it has repaired something. If the process dies
-// before it reacts, the next one must check all messages. So the caller suspends the
-// progress before it opens the store, and calls resume if the store opens without damage.
-// resume does nothing if another content directory was checked before.
-func SuspendProgress(rows Rows) (resume func(volume string)) {
-	was, ok := rows.Own(keyProgress)
-	var row savedProgress
-	if !ok || json.Unmarshal(was, &row) != nil {
-		return func(string) {}
-	}
-	b, _ := json.Marshal(savedProgress{Damaged: row.Damaged}) // cannot fail for this type
-	rows.SetOwn(keyProgress, b)
-	rows.Sync()
-	return func(volume string) {
-		if volume == row.Volume {
-			rows.SetOwn(keyProgress, was)
-		}
-	}
-}
-
-// loadProgress continues where the last process ended.
-func (r *Repairer) loadProgress() {
-	var row savedProgress
-	if b, ok := r.Rows.Own(keyProgress); ok && json.Unmarshal(b, &row) != nil {
-		row = savedProgress{}
-	}
-	for _, id := range row.Damaged {
-		if err := r.Content.Verify(id); errors.Is(err, content.ErrNotFound) {
-			r.fetchDamaged(id)
-		} else if err != nil { // if there is no error, it was replaced just before the last process ended
-			r.Refetch(err)
-		}
-	}
-	r.scan.backlog, r.scan.next = row.Todo, row.Next
-	r.addBacklog()
-}
-
-// addBacklog adds all messages to the backlog that exist now and were not checked.
+// addBacklog makes the backlog of all messages that exist now.
 func (r *Repairer) addBacklog() {
 	v := r.State.View()
 	defer v.Close()
+	r.scan = scan{damages: r.scan.damages}
+	r.mu.Lock()
+	r.survey = survey{round: r.survey.round + 1}
+	r.mu.Unlock()
 	// Only the newest message is read, because its ID is the end of the range.
-	for m := range v.MessagesBack(r.scan.next, mail.ID{}) {
-		end := nextID(m.ID)
-		r.scan.backlog = append(r.scan.backlog, idRange{Low: r.scan.next, High: end})
-		r.scan.next = end
+	for m := range v.MessagesBack(mail.ID{}, mail.ID{}) {
+		r.scan.backlog, r.scan.next = nextID(m.ID), nextID(m.ID)
 		break
 	}
-	fromFirstMessage := len(r.scan.backlog) > 0 && r.scan.backlog[0].Low.IsZero()
-	if fromFirstMessage && r.hasAllContent(v) {
-		r.scan.backlog = nil
-	}
-	r.scan.active.done = len(r.scan.backlog) == 0
-	if !r.scan.active.done {
-		r.startSurvey(slices.Clone(r.scan.backlog))
+}
+
+// countBacklog ends the backlog at once if no content is missing. Otherwise it has the missing content counted.
+func (r *Repairer) countBacklog() {
+	v := r.State.View()
+	defer v.Close()
+	r.scan.isCounted = true
+	if r.hasAllContent(v) {
+		r.scan.backlog = mail.ID{}
+	} else {
+		r.startSurvey(r.scan.backlog)
 	}
 }
 
@@ -147,7 +93,7 @@ func (r *Repairer) runScan() {
 			return
 		}
 	}
-	r.loadProgress()
+	r.addBacklog()
 	for r.sleep(scanEvery) {
 		changed := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
@@ -162,7 +108,6 @@ func (r *Repairer) runScan() {
 			}
 		}
 	}
-	r.saveProgress()
 }
 
 // scanSome checks some messages. It returns true if more can be checked at once.
@@ -179,7 +124,6 @@ func (r *Repairer) scanSome() (more bool) {
 	if r.rescan.Swap(false) { // before a view is opened, so that the view contains the new state
 		r.completeTo.Store(0) // until the scan ends, the leader must not rely on this member
 		r.activeCompleteTo.Store(0)
-		r.scan = scan{damages: r.scan.damages, saved: r.scan.saved, savedAt: r.scan.savedAt}
 		r.addBacklog()
 	}
 	if r.isFull(2 * queuedMax) { // new messages get more room in the queues than the backlog
@@ -188,14 +132,16 @@ func (r *Repairer) scanSome() (more bool) {
 	if r.scanNew() {
 		return true
 	}
-	if r.isFull(queuedMax) {
-		return false // new messages are still checked, otherwise completeTo would not rise
-	}
-	if !r.scan.active.done {
+	hasRoom := !r.isFull(queuedMax) // new messages are checked even without room, otherwise completeTo would not rise
+	switch {
+	case hasRoom && !r.scan.active.done:
 		r.scanActive()
 		return true
+	case !r.scan.isCounted:
+		r.updateProgress() // takeovers need not wait for the count
+		r.countBacklog()
 	}
-	return r.scanBacklog()
+	return hasRoom && r.scanBacklog()
 }
 
 // scanNew checks messages that were accepted since the last call. It returns true if
@@ -226,17 +172,16 @@ func (r *Repairer) scanNew() (more bool) {
 // scanBacklog checks the newest messages in the backlog. It returns true if more can
 // be checked at once.
 func (r *Repairer) scanBacklog() (more bool) {
-	if len(r.scan.backlog) == 0 {
+	if r.scan.backlog.IsZero() {
 		return false
 	}
-	last := &r.scan.backlog[len(r.scan.backlog)-1]
 	v := r.State.View()
 	defer v.Close()
 	var found []*missingContent
 	n := 0
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	for id, c := range v.MessageContentsBack(last.Low, last.High) {
+	for id, c := range v.MessageContentsBack(mail.ID{}, r.scan.backlog) {
 		n++
 		if n > scanMax || len(found) >= queuedMax {
 			r.addMissing(found)
@@ -245,14 +190,14 @@ func (r *Repairer) scanBacklog() (more bool) {
 		if n%throttleRows == 0 {
 			throttle.pause()
 		}
-		last.High = id
+		r.scan.backlog = id
 		if item := r.findMissing(v, contents, id, c); item != nil {
 			found = append(found, item)
 		}
 	}
-	r.scan.backlog = r.scan.backlog[:len(r.scan.backlog)-1]
+	r.scan.backlog = mail.ID{}
 	r.addMissing(found)
-	return len(r.scan.backlog) > 0 && !r.isFull(queuedMax)
+	return false
 }
 
 // findMissing returns the content of a message if this member keeps it but lacks it, and nil
@@ -268,6 +213,9 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	m, ok := v.Message(id)
 	if !ok || m.ContentLost {
 		return nil
+	}
+	if id.Index() <= r.startIndex && slices.Contains(m.Holders, r.Self) && !r.hasVanished.Swap(true) {
+		r.scrub.recordDamage(fmt.Errorf("the content of %s was stored here, and is missing", id))
 	}
 	return &missingContent{content: c.Content, message: id, active: m.Active(), copies: len(m.Holders)}
 }
@@ -302,12 +250,11 @@ func (r *Repairer) addMissing(found []*missingContent) {
 	})
 }
 
-// updateProgress computes up to which log index content is complete, and saves the
-// progress of the scan from time to time.
+// updateProgress computes up to which log index content is complete.
 func (r *Repairer) updateProgress() {
 	completeTo, activeCompleteTo := r.scan.seenIndex, r.scan.seenIndex
-	for _, s := range r.scan.backlog {
-		completeTo = min(completeTo, indexBefore(s.Low))
+	if !r.scan.backlog.IsZero() {
+		completeTo = 0
 	}
 	if !r.scan.active.done {
 		activeCompleteTo = 0
@@ -322,65 +269,14 @@ func (r *Repairer) updateProgress() {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
-	r.survey.exact = len(r.scan.backlog) == 0
+	r.survey.exact = r.scan.backlog.IsZero()
 	r.mu.Unlock()
 	r.completeTo.Store(completeTo)
 	r.activeCompleteTo.Store(activeCompleteTo)
-	if time.Since(r.scan.savedAt) > saveEvery {
-		r.saveProgress()
-	}
 }
 
 // indexBefore returns the last log index before a message was accepted.
 func indexBefore(id mail.ID) uint64 { return max(id.Index(), 1) - 1 }
-
-// saveProgress saves what the next process must check: the backlog, and the messages
-// whose content is known to be missing.
-func (r *Repairer) saveProgress() {
-	row := savedProgress{Next: r.scan.next, Todo: slices.Clone(r.scan.backlog), Volume: r.Volume}
-	r.mu.Lock()
-	for _, item := range r.missing {
-		if item.message.IsZero() { // found as a damaged copy, not through a message
-			row.Damaged = append(row.Damaged, item.content.ID)
-		} else {
-			row.Todo = append(row.Todo, idRange{Low: item.message, High: nextID(item.message)})
-		}
-	}
-	r.mu.Unlock()
-	row.Todo = mergeRanges(row.Todo)
-	slices.SortFunc(row.Damaged, func(a, b mail.ContentID) int { return slices.Compare(a[:], b[:]) })
-	r.scan.savedAt = time.Now()
-	b, _ := json.Marshal(row) // cannot fail for this type
-	if string(b) != r.scan.saved {
-		r.Rows.SetOwn(keyProgress, b)
-		r.scan.saved = string(b)
-		if len(row.Damaged) > 0 { // no scan would find the damaged contents again, and an idle member rarely syncs
-			r.Rows.Sync()
-		}
-	}
-}
-
-// mergeRanges sorts ranges and joins those that touch. If there are too many, it
-// joins the last ones although they do not touch, so that some messages are checked
-// twice.
-func mergeRanges(ranges []idRange) []idRange {
-	slices.SortFunc(ranges, func(a, b idRange) int { return slices.Compare(a.Low[:], b.Low[:]) })
-	var out []idRange
-	for _, s := range ranges {
-		if len(out) > 0 {
-			last := &out[len(out)-1]
-			touches := slices.Compare(s.Low[:], last.High[:]) <= 0
-			if touches || len(out) == rangesMax {
-				if slices.Compare(s.High[:], last.High[:]) > 0 {
-					last.High = s.High
-				}
-				continue
-			}
-		}
-		out = append(out, s)
-	}
-	return out
-}
 
 // nextID returns the ID that follows id.
 func nextID(id mail.ID) mail.ID {

@@ -16,10 +16,11 @@ import (
 // scrub slowly reads everything that is stored on this member, pass after pass. It
 // finds damage while other members still have intact copies. Damaged content is
 // fetched again from another member. Damage in the log or in the state stops the
-// process, because the member must then join again.
+// process, so that the next one can replace them.
 //
 // A pass reads the content (the bytes of messages, in numbered files called segments), then the Raft log, then the
-// rows of the replicated state. Only the position in the segments is saved for a restart.
+// rows of the replicated state. Then it has the scan look for content that is missing. Only the position in the
+// segments is saved for a restart.
 type scrub struct {
 	r       *Repairer
 	limiter rateLimiter
@@ -51,6 +52,8 @@ type savedScrub struct {
 	Last    uint32    `json:"last"`    // newest segment when the pass began; newer ones belong to the next pass
 	Bytes   int64     `json:"bytes"`
 	Done    mail.Time `json:"done"` // end of the last pass by the wall clock; zero while a pass is running
+	// FoundDamage makes the next process begin a new pass, because the content store forgets damaged copies.
+	FoundDamage bool `json:"found_damage,omitempty"`
 }
 
 const (
@@ -66,6 +69,9 @@ func newScrub(r *Repairer) *scrub {
 	s := &scrub{r: r, limiter: rateLimiter{rate: r.ScrubRate}}
 	if b, ok := r.Rows.Own(keyScrub); ok {
 		_ = json.Unmarshal(b, &s.at) // if this fails, the first pass begins
+	}
+	if s.at.FoundDamage {
+		s.at = savedScrub{Pass: s.at.Pass}
 	}
 	return s
 }
@@ -102,6 +108,7 @@ func (s *scrub) row() savedScrub {
 // readAll continues the current pass, or begins a new one. It returns when the pass
 // has ended or the member stops.
 func (s *scrub) readAll() error {
+	s.r.Content.Seal() // only sealed segments are read
 	s.updateRow(func(r *savedScrub) {
 		if r.Done != 0 || r.Last == 0 { // the last pass has ended, or none has begun
 			*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest()}
@@ -120,6 +127,7 @@ func (s *scrub) readAll() error {
 	if !s.readLog() || !s.readState() {
 		return nil // the member is stopping
 	}
+	s.r.Rescan()
 	s.updateRow(func(r *savedScrub) { r.Done = mail.At(cluster.WallTime()) })
 	s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
 	return nil

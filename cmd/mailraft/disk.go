@@ -30,8 +30,8 @@ func checkDisk(c *cli.Context) error {
 	}
 	if found > 0 {
 		return fmt.Errorf("%s: found damage in %s. "+
-			"A running member replaces damaged content with copies from other members. "+
-			"If the state or the log is damaged, the member must join again: mailraft boundary token --replace NAME",
+			"Start the member: while the other members work, it repairs its content, its log and its state. "+
+			"If it cannot, or if its identity is damaged, it must join again: mailraft boundary token --replace NAME",
 			dir, countItems(found, "place"))
 	}
 	fmt.Fprintln(c.App.Writer, dir+": ok")

@@ -36,8 +36,8 @@ func (b *boundary) verify(m *loopback.Member) (text string, ok bool) {
 }
 
 // Content on one member is damaged. mailraft disk check must report it, and the member must
-// repair it from the others. Then the log is damaged. The member must refuse to start and
-// name the remedy, while the others continue.
+// repair it from the others. Then the log is damaged twice. The member must repair the first damage. After the
+// second, it must refuse to start and name the remedy, while the others continue.
 func TestDamagedDisk(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -70,8 +70,14 @@ func TestDamagedDisk(t *testing.T) {
 		b.awaitAdvice(seen, "The disk of m3 has damaged stored messages. All of them were replaced from other members.", "journalctl --dmesg --priority=err")
 	}
 
-	m.Stop()
-	b.flipBits(filepath.Join(m.Dir, "raft", "raft.db"), func(int) []int { return []int{4096 + 20} })
+	damageLog := func() {
+		m.Stop()
+		b.flipBits(filepath.Join(m.Dir, "raft", "raft.db"), func(int) []int { return []int{4096 + 20} })
+	}
+	damageLog()
+	b.startMember(m)
+	b.awaitReady()
+	damageLog()
 	if text, ok := b.verify(m); ok || !strings.Contains(text, "DAMAGED log") || strings.Contains(text, "DAMAGED content") {
 		t.Errorf("verify: %v\n%s", ok, text)
 	}

@@ -128,9 +128,7 @@ func (w *world) newDir() string {
 func (c *clusterPort) start(id *datadir.Identity) (err error) {
 	p, m, w := c.p, c.p.machine, c.p.machine.world
 	log := w.log.Named(m.name).Named("peering")
-	if c.addresses, err = peering.NewAddresses(id, p.engine.State(), c.Dial, nil, log); err != nil {
-		return err
-	}
+	c.addresses = peering.NewAddresses(id, p.engine.State(), c.Dial, nil, log)
 	c.greeter = peering.New(peering.Config{
 		Identity:  id,
 		Addresses: c.addresses,

@@ -15,7 +15,7 @@ import (
 )
 
 // damageDisk stops a member, damages its disk, and starts it again. If the log or the
-// state is damaged, the member must refuse to start, and is replaced.
+// state is damaged, the member must repair itself or refuse to start. It is then replaced, so that it can be damaged again.
 func (r *run) damageDisk(s Step) {
 	m := r.b.Members[s.Member]
 	r.kill(s.Member)
@@ -49,8 +49,8 @@ func (r *run) damageDisk(s Step) {
 		return
 	}
 	r.pause(aliveTime)
-	if m.Running() { // the damage is detected when it is read, which can be later
-		r.log("%s has not read the damaged part yet; replacing it", m.Name)
+	if m.Running() {
+		r.log("%s has repaired itself, or has not read the damaged part yet; replacing it", m.Name)
 	} else if !strings.Contains(m.LastLogLine(), "boundary token --replace") {
 		r.violation("%s does not name the remedy: %s", m.Name, m.LastLogLine())
 	}

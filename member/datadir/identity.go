@@ -7,16 +7,22 @@
 package datadir
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"mailraft/cluster/enroll"
+	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/fsm/tables"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
@@ -60,6 +66,9 @@ const (
 // ErrNoIdentity reports a data directory without a member. The message does not suggest to create
 // one, because the disk of an existing member may only be missing.
 var ErrNoIdentity = errors.New("the data directory contains no member")
+
+// ErrIdentityDamaged reports a file of the identity that is missing or damaged. No other member has these files.
+var ErrIdentityDamaged = errors.New("the identity of this member is damaged")
 
 // ErrOtherMember reports a data directory that belongs to a member with another name.
 var ErrOtherMember = errors.New("the data directory belongs to another member")
@@ -115,35 +124,115 @@ func ReadIdentity(dir string) (*Identity, error) {
 	d := IdentityDir(dir)
 	path := filepath.Join(d, fileMember)
 	b, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
+	_, secretErr := os.Stat(filepath.Join(d, FileSecret))
+	_, logErr := os.Stat(filepath.Join(dir, DirLog))
+	if errors.Is(err, os.ErrNotExist) && (secretErr != nil || logErr != nil) {
 		return nil, fmt.Errorf("%w: %s is missing."+
 			" If this member has run before, its disk is not mounted, or dir is wrong in the configuration."+
 			" See \"%s\". To set up a new member, see \"mailraft boundary --help\"",
 			ErrNoIdentity, path, mail.ShellCommand("findmnt --target", dir))
 	}
-	if err != nil {
-		return nil, fmt.Errorf("read identity: %w", err)
-	}
 	if err := cmp.Or(checkLayout(dir), checkUsable(d)); err != nil {
 		return nil, err
 	}
 	id := &Identity{dir: d}
-	if err := json.Unmarshal(b, id); err != nil {
-		return nil, fmt.Errorf("read identity %s: %w", path, err)
+	if err == nil {
+		err = id.readFiles(b)
 	}
-	if id.secret, err = os.ReadFile(id.Path(FileSecret)); err != nil {
+	var errno syscall.Errno
+	switch {
+	case errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO: // such as a wrong owner
 		return nil, fmt.Errorf("read identity: %w", err)
+	case err != nil:
+		return nil, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, d, err)
 	}
-	id.credentials, err = enroll.Open(d)
+	_, err = id.LastHealing()
 	return id, err
 }
 
+// readFiles fills the identity from the text of member.json, and from the other files.
+func (id *Identity) readFiles(member []byte) (err error) {
+	if err := unmarshalChecked(member, id); err != nil {
+		return fmt.Errorf("%s: %w", fileMember, err)
+	}
+	if id.secret, err = os.ReadFile(id.Path(FileSecret)); err != nil {
+		return err
+	}
+	id.credentials, err = enroll.Open(id.dir)
+	return err
+}
+
+// CheckIdentity returns an error if the identity in a data directory cannot be read, or if other members would refuse
+// its certificate. It also returns the identity.
+func CheckIdentity(dir string) (*Identity, error) {
+	id, err := ReadIdentity(dir)
+	if err != nil {
+		return nil, err
+	}
+	own := id.Credentials()
+	ca, err := x509.ParseCertificate(own.CADER)
+	if err == nil {
+		err = cmp.Or(ca.CheckSignatureFrom(ca), own.Cert.Leaf.CheckSignatureFrom(ca))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s or %s: %w", ErrIdentityDamaged, id.Path(enroll.FileCert), enroll.FileCA, err)
+	}
+	return id, nil
+}
+
+// CheckSecret returns an error if the secret does not open the key of the CA in a state. That does no harm after a
+// rotation of the CA, because the member then takes the secret from the state, or while the state is older than the secret.
+func (id *Identity) CheckSecret(state tables.Tables) error {
+	b, _ := state.Boundary()
+	self, isMember := state.Member(id.ID)
+	if !isMember || len(self.NewSecret) > 0 || state.Applied().Index < id.CAIndex {
+		return nil
+	}
+	if _, err := pki.OpenCA(b.CA, b.CAKey, id.secret); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, id.Path(FileSecret), err)
+	}
+	return nil
+}
+
 func (id *Identity) write() error {
-	b, err := json.MarshalIndent(id, "", "  ")
+	b, err := marshalChecked(id)
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	return files.WriteFile(id.Path(fileMember), append(b, '\n'))
+}
+
+// fieldChecksum is a field of small JSON files. Without it, a wrong bit could turn one number into another.
+const fieldChecksum = "checksum"
+
+// marshalChecked returns a struct as JSON, with a checksum.
+func marshalChecked(v any) ([]byte, error) {
+	var fields map[string]json.RawMessage
+	text, err := json.Marshal(v)
+	if err := cmp.Or(err, json.Unmarshal(text, &fields)); err != nil {
+		return nil, err
+	}
+	fields[fieldChecksum] = sumFields(fields)
+	return json.MarshalIndent(fields, "", "  ")
+}
+
+// unmarshalChecked is like json.Unmarshal, but returns an error if the text has a wrong checksum.
+func unmarshalChecked(text []byte, v any) error {
+	var fields map[string]json.RawMessage
+	if err := json.Unmarshal(text, &fields); err != nil {
+		return err
+	}
+	sum, hasSum := fields[fieldChecksum]
+	delete(fields, fieldChecksum)
+	if hasSum && !bytes.Equal(sum, sumFields(fields)) {
+		return errors.New("wrong checksum")
+	}
+	return json.Unmarshal(text, v)
+}
+
+func sumFields(fields map[string]json.RawMessage) json.RawMessage {
+	text, _ := json.Marshal(fields) // the fields were parsed as JSON
+	return fmt.Append(nil, crc32.ChecksumIEEE(text))
 }
 
 // SetCertificate replaces the member's certificate. It is used from the next handshake on.

@@ -4,6 +4,7 @@ import (
 	"mailraft/internal/files"
 	"mailraft/member/config"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -26,6 +27,9 @@ func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offlin
 	o.Identity, err = ReadIdentity(c.Dir)
 	if err == nil {
 		err = o.Identity.CheckName(c)
+	}
+	if err == nil {
+		err = o.Identity.FinishHealing(c, vfs.Default)
 	}
 	if err == nil {
 		o.Stores, err = OpenStores(c, log, fatal)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"time"
 
-	"mailraft/cluster/repair"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/internal/limit"
@@ -30,7 +29,6 @@ type Stores struct {
 	State   *state.DB
 	FSM     *fsm.FSM // applies the log to State
 	Content *content.Store
-	Volume  string         // ID of the content directory, see readVolumeID
 	Log     *raftlog.Store // nil until OpenLog or UseLog
 
 	ContentWrites limit.Stopwatch // shows a slow or frozen disk
@@ -91,8 +89,6 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	if err := checkFormat(s.FSM); err != nil {
 		return err
 	}
-	// The record of which content this member has is trusted again only if the content store opens without damage.
-	resumeRepair := repair.SuspendProgress(s.FSM)
 	s.Content, err = content.Open(content.Options{
 		FS:         fs,
 		Dir:        c.Path(DirContent),
@@ -102,16 +98,7 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 		Logger:     s.logger.Named("content"),
 		Stopwatch:  &s.ContentWrites,
 	})
-	if err != nil {
-		return err
-	}
-	if s.Volume, err = readVolumeID(fs, c.Path(DirContent)); err != nil {
-		return fmt.Errorf("open content: %w", err)
-	}
-	if x := s.Content.Stats(); x.Damages+x.Torn == 0 {
-		resumeRepair(s.Volume)
-	}
-	return nil
+	return err
 }
 
 // Close closes the stores. Nothing may use them any more.
@@ -149,6 +136,12 @@ func (s *Stores) OpenLog() (err error) {
 		Logger: s.logger.Named("log"),
 	})
 	return err
+}
+
+// HasLog reports whether a data directory has the file of the log.
+func HasLog(c *config.Config) bool {
+	_, err := os.Stat(c.Path(DirLog, fileLog))
+	return !errors.Is(err, os.ErrNotExist)
 }
 
 // UseLog reconciles a log with the state. Close closes it.

@@ -10,8 +10,6 @@ import (
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
-	"mailraft/store/raftlog"
-	"mailraft/store/state"
 )
 
 // ErrUnusable reports a data directory that must not be used, because the boundary
@@ -50,7 +48,7 @@ func (id *Identity) SetMark(mark, reason string) error {
 // Mark returns the reason for a mark, and whether it is set. For safety, a mark that cannot be read counts as set.
 func (id *Identity) Mark(mark string) (reason string, ok bool) {
 	b, err := os.ReadFile(id.Path(mark))
-	if errors.Is(err, os.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) || id.dir == "" { // an identity without a directory is simulated
 		return "", false
 	}
 	if err != nil {
@@ -109,7 +107,8 @@ func checkUsable(identity string) error {
 // managers can be configured not to restart a process that exits with this status.
 func ExitCode(err error) int {
 	const exitConfig = 78
-	for _, e := range []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrOtherMember, files.ErrForeign} {
+	lasting := []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrIdentityDamaged, ErrOtherMember, files.ErrForeign}
+	for _, e := range lasting {
 		if errors.Is(err, e) {
 			return exitConfig
 		}
@@ -138,14 +137,12 @@ func rejoinHelp(c *config.Config) string {
 // has acknowledged, so it joins again as a new member. The other members have all its
 // mail.
 func AddRemedy(c *config.Config, err error) error {
-	if errors.Is(err, ErrUnusable) {
+	if errors.Is(err, ErrUnusable) || errors.Is(err, ErrIdentityDamaged) {
 		return fmt.Errorf("%w\n%s", err, rejoinHelp(c))
 	}
-	for _, e := range []error{state.ErrDamaged, raftlog.ErrDamaged, raftlog.ErrMismatch} {
-		if errors.Is(err, e) {
-			return fmt.Errorf("%w\nThis data directory must not be used again. The other members have its mail. "+
-				"%s \"%s\" shows what is damaged", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
-		}
+	if IsDamage(err) {
+		return fmt.Errorf("%w\nUnless the next start repairs it, this data directory must not be used again. "+
+			"%s \"%s\" shows what is damaged", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
 	}
 	return err
 }

@@ -77,7 +77,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 // EraseExpired removes expired mail from the files, because it is personal data. A busy member soon rewrites its
 // files anyway, but a small site would keep expired mail for months.
 // deleteEntries deletes the log entries that are older than an age.
-func (s *Stores) EraseExpired(ctx context.Context, deleteEntries func(age time.Duration) error) {
+func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries func(age time.Duration) error) {
 	const (
 		attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
 		passesKept  = 4  // a log entry is kept for so many passes, which makes a day
@@ -93,7 +93,7 @@ func (s *Stores) EraseExpired(ctx context.Context, deleteEntries func(age time.D
 			}
 			err = s.Log.EraseDeleted()
 		}
-		err = errors.Join(deleteErr, err, s.State.Compact(ctx))
+		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ForgetHealing(s.config))
 		if err == nil {
 			err = s.recordErasure()
 		}

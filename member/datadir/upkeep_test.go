@@ -23,7 +23,7 @@ func TestMemberThatRestartsOftenErasesExpiredMail(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), life)
-		s.EraseExpired(ctx, func(time.Duration) error {
+		s.EraseExpired(ctx, &Identity{}, func(time.Duration) error {
 			passes++
 			return nil
 		})

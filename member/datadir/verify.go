@@ -1,14 +1,14 @@
 package datadir
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
-	"mailraft/cluster/enroll"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/files"
@@ -37,8 +37,8 @@ const (
 type verifier struct {
 	dir      string
 	out      io.Writer
-	problems int           // number of problems found
-	member   mail.MemberID // set by checkIdentity
+	problems int      // number of problems found
+	identity Identity // set by checkIdentity; zero if it cannot be read
 }
 
 // reportDamage prints and counts a problem.
@@ -80,31 +80,22 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 }
 
 func (v *verifier) checkIdentity() {
-	d := IdentityDir(v.dir)
-	var id Identity
-	b, err := os.ReadFile(filepath.Join(d, fileMember))
-	if err == nil {
-		err = json.Unmarshal(b, &id)
-	}
-	if err == nil && id.ID == 0 {
-		err = errors.New("the queue database ID is missing")
-	}
-	if err == nil {
-		_, err = enroll.Read(d)
-	}
-	if err == nil {
-		_, err = os.Stat(filepath.Join(d, FileSecret))
+	id, err := CheckIdentity(v.dir)
+	if errors.Is(err, ErrUnusable) { // no file is damaged
+		v.printf("identity  %v", err)
+		return
 	}
 	if err != nil {
 		v.reportDamage("identity", err)
 		return
 	}
-	v.member = id.ID
+	v.identity = *id
 	v.printf("identity  member %s, queue database id %s, started %d times", id.Name, id.ID, id.Starts)
 }
 
-// checkState checks the state tables. It returns the contents that this member keeps, and
-// the last log entry that was applied. It returns an error only if this version cannot read the state.
+// checkState checks the state tables. It returns the contents that this member keeps, each with whether
+// the member has confirmed to have it, and the last log entry that was applied.
+// It returns an error only if this version cannot read the state.
 func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied, err error) {
 	wanted = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }
@@ -127,11 +118,14 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	defer view.Close()
 	applied = view.Tables.Applied()
 	messages := view.Verify(bad)
-	self, _ := view.Member(v.member)
-	for _, c := range view.MessageContents(mail.ID{}) {
-		if c.KeptBy(&self) {
-			wanted[c.ID] = true
+	self, _ := view.Member(v.identity.ID)
+	for m := range view.Messages(mail.ID{}) {
+		if self.Keeps(m) {
+			wanted[m.Content.ID] = wanted[m.Content.ID] || self.Has(m)
 		}
+	}
+	if err := v.identity.CheckSecret(view.Tables); err != nil {
+		v.reportDamage("identity", err)
 	}
 	v.printf("state     applied entry %d of term %d; %d messages, which need %d contents",
 		applied.Index, applied.Term, messages, len(wanted))
@@ -154,8 +148,8 @@ func (v *verifier) checkLog(applied tables.Applied) {
 	v.printf("log       entries %d to %d, term %d", r.First, r.Last, r.Term)
 }
 
-// checkContent checks every file with stored content. Missing content is not reported as
-// damage, because the member fetches it from others.
+// checkContent checks every file with stored content. Missing content is damage only if the
+// member has had it.
 func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	found := func(c mail.Content) { delete(wanted, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }
@@ -168,6 +162,9 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 		return err
 	}
 	v.printf("content   %d contents in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
+	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(wasHere bool) bool { return wasHere }); n > 0 {
+		bad(fmt.Errorf("%d contents were stored here, and are missing", n))
+	}
 	if len(wanted) > 0 {
 		v.printf("content   %d more contents are needed, but missing or damaged here; "+
 			"the member will fetch them from other members", len(wanted))

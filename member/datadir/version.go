@@ -4,7 +4,6 @@ package datadir
 // file recognizes such a directory before its stores are judged.
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -30,7 +29,7 @@ func checkLayout(dir string) error {
 	var id Identity
 	text, err := os.ReadFile(filepath.Join(IdentityDir(dir), fileMember))
 	switch {
-	case err != nil || json.Unmarshal(text, &id) != nil || id.ID == 0:
+	case err != nil || unmarshalChecked(text, &id) != nil || id.ID == 0:
 		return nil
 	case id.Layout < layout:
 		return fmt.Errorf("%s: %w", dir, errOldDirectory)

@@ -47,27 +47,29 @@ type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
 // NewAddresses returns the addresses that this member knows. peers are additional ones from the
 // configuration file.
-func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) (*Addresses, error) {
-	a := &Addresses{
+func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) *Addresses {
+	return &Addresses{
 		id:     id,
 		state:  state,
 		dial:   dial,
 		peers:  peers,
 		log:    log,
 		claims: map[mail.MemberID]string{},
-		proven: map[mail.MemberID]string{},
+		proven: readAddresses(id, log),
 	}
+}
+
+// readAddresses returns the addresses at which the members were reached last. The file is a cache, so damage is ignored.
+func readAddresses(id *datadir.Identity, log hclog.Logger) map[mail.MemberID]string {
+	proven := map[mail.MemberID]string{}
 	b, err := os.ReadFile(id.Path(datadir.FileAddresses))
-	if errors.Is(err, os.ErrNotExist) {
-		return a, nil
-	}
 	if err == nil {
-		err = json.Unmarshal(b, &a.proven)
+		err = json.Unmarshal(b, &proven)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("read the last addresses of the other members: %w; you can delete this file", err)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		log.Warn("cannot read the last addresses of the other members, will find them again", "error", err)
 	}
-	return a, nil
+	return proven
 }
 
 // attemptTime limits the attempt at one address if there are other addresses to try.

@@ -39,11 +39,7 @@ func newSwappedAddresses(t *testing.T) *Addresses {
 	}
 	t.Chdir(t.TempDir()) // for the file of addresses
 	self := &datadir.Identity{ID: 1, Addr: "b"}
-	a, err := NewAddresses(self, settingsFunc(func() *tables.Settings { return state }), dial, nil, hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return a
+	return NewAddresses(self, settingsFunc(func() *tables.Settings { return state }), dial, nil, hclog.NewNullLogger())
 }
 
 func TestDialFindsAMemberAtTheAddressThatThisOneHasLeft(t *testing.T) {

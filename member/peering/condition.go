@@ -257,6 +257,7 @@ func (g *Greeter) survey(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
 	began := time.Now()
+	applied, _ := g.State.Applied() // before the voters are read
 	voters := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	var calls sync.WaitGroup
 	for _, s := range voters {
@@ -270,7 +271,9 @@ func (g *Greeter) survey(ctx context.Context) {
 	defer g.mu.Unlock()
 	g.greeted = g.greeted || g.hasAsked(voters, began, own)
 	g.review()
-	if g.condition.kind == setBack {
+	g.reviewHealing()
+	// A member that has healed itself applies the log from its beginning, and meanwhile knows the voters of long ago.
+	if g.condition.kind == setBack && applied >= g.healing.Index {
 		g.reviewVotes(voters, began, own)
 	}
 }

@@ -68,8 +68,9 @@ type Greeter struct {
 	greeted    bool                   // all voters were asked since the start of this process
 	condition  condition
 	votes      voteRule
-	wasSetBack bool      // the disk was set back when this process started, or later
-	rollback   mail.Time // see markRollback; zero if there is nothing to report
+	wasSetBack bool            // the disk was set back when this process started, or later
+	healing    datadir.Healing // zero if the member has not healed itself
+	rollback   mail.Time       // see markRollback; zero if there is nothing to report
 }
 
 // peer is what the last conversation with a member has shown.
@@ -108,6 +109,7 @@ func New(c Config) *Greeter {
 	g.condition = readCondition(c.Identity)
 	g.rollback = readRollback(c.Identity)
 	g.wasSetBack = g.condition.kind == setBack
+	g.healing, _ = c.Identity.LastHealing() // the engine does not open after an error
 	return g
 }
 

@@ -82,7 +82,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		case isRecent && p.waits != "":
 			add(id, p.name, describe(waiting, p.waits))
 		case isRecent && p.SetBack:
-			add(id, p.name, describe(setBack, "its disk was set back to an older copy"))
+			add(id, p.name, describe(setBack, "its disk was set back to an older copy, or was damaged"))
 		case recorded != "" && p.Address != "" && p.Address != recorded:
 			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
 				"if this does not change, check advertise in [cluster] of its configuration")

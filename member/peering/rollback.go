@@ -27,8 +27,12 @@ func (g *Greeter) markRollback(from mail.Time) {
 
 // readRollback returns the time that markRollback has recorded, or zero.
 func readRollback(id *datadir.Identity) mail.Time {
-	text, _ := id.Mark(datadir.MarkRollback)
-	from, _ := strconv.ParseInt(text, 10, 64)
+	text, isSet := id.Mark(datadir.MarkRollback)
+	from, err := strconv.ParseInt(text, 10, 64)
+	if isSet && err != nil {
+		const earliest = 1
+		return earliest // the file is damaged, so any mail may be missing
+	}
 	return mail.Time(from)
 }
 

@@ -38,7 +38,10 @@ const candidacyMax = 10 * time.Second
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.reviewHealing()
 	switch {
+	case term <= g.healing.Term:
+		return errors.New("this member may have voted in this term before its log was damaged")
 	case !g.greeted:
 		return errors.New("this member has not asked the others yet whether it may vote")
 	case g.condition.kind == normal:
@@ -109,6 +112,21 @@ func (g *Greeter) reviewLeader(answers []greeting, own greeting) {
 	if own.History.Applied < g.votes.catchUp || own.Term != leader.Term {
 		return
 	}
+	g.resumeVoting()
+}
+
+// reviewHealing lets a member vote that has healed itself, and has all entries again. That holds only for the process
+// that has asked the others, because a later one may run on an old image. The caller must hold mu.
+func (g *Greeter) reviewHealing() {
+	applied, _ := g.State.Applied()
+	isHealing := g.condition.kind == setBack && g.healing.At != 0 && g.healing.Start == g.Identity.Starts
+	if isHealing && applied >= g.healing.Index {
+		g.resumeVoting()
+	}
+}
+
+// resumeVoting ends the condition setBack. The caller must hold mu.
+func (g *Greeter) resumeVoting() {
 	if err := g.Identity.ClearMark(datadir.MarkSetBack); err != nil {
 		g.Fatal(err)
 		return

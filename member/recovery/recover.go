@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -114,6 +115,12 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 		return nil, fmt.Errorf("read the last index of the log: %w", err)
 	}
 	last = max(last, at.Index)
+	// With an old state, the member would delete the content of all newer messages.
+	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
+		return nil, fmt.Errorf("this member has not received its state again since it was damaged: recover on another member, "+
+			"or create a new boundary and run: %s",
+			mail.ShellCommand("mailraft salvage", filepath.Join(dir.Identity.DataDir(), datadir.DirDamaged)))
+	}
 	p := &recoveryPlan{report: Recovery{
 		Member:       dir.Identity.Name,
 		MemberID:     dir.Identity.ID,

@@ -235,6 +235,12 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		return nil
 	}
 	now := v.Tables.Applied().Time
+	t.mu.Lock()
+	isBehind := now < t.at.Seen // the state is applied again, for example after damage, and must not replace newer records
+	t.mu.Unlock()
+	if isBehind {
+		return nil
+	}
 	t.findGap(now, p)
 	t.mu.Lock()
 	at := t.at

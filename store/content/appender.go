@@ -53,6 +53,7 @@ func (a *appender) writeBatch(batch []*request) {
 	for i, r := range batch {
 		if r.roll {
 			a.rollSegment()
+			r.done(nil)
 		} else {
 			a.appendRecord(r)
 		}

@@ -130,6 +130,9 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.Logger.Error("the index of a content segment is damaged, using the records instead",
 		"segment", bad.number, "error", cause)
 	seg, err := s.recoverSegment(bad.segmentID)
+	if errors.Is(err, fs.ErrNotExist) { // the segment is gone too, and all its contents are missing
+		seg, err = newSegment(bad.segmentID, segmentHeaderLen, nil), nil
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -224,7 +224,15 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 // Roll closes the open segment in the background, so that sweeps can delete it.
 func (s *Store) Roll() {
 	// An error means that the store is closed, which ends the segment too.
-	_ = s.queue.put(neverWait, &request{roll: true})
+	_ = s.queue.put(neverWait, &request{roll: true, done: func(error) {}})
+}
+
+// Seal is like Roll, but returns when the segment is closed.
+func (s *Store) Seal() {
+	sealed := make(chan struct{})
+	if s.queue.put(neverWait, &request{roll: true, done: func(error) { close(sealed) }}) == nil {
+		<-sealed
+	}
 }
 
 // pinOpenContents pins the segments of contents that end in the open segment. They cannot

@@ -96,6 +96,15 @@ func (s *Store) currentTerm() (uint64, error) {
 	return term, err
 }
 
+// RaiseTerm stores a term as Raft's own, unless that is higher. Raft must not be running.
+func (s *Store) RaiseTerm(term uint64) error {
+	current, err := s.currentTerm()
+	if err != nil || current >= term {
+		return err
+	}
+	return s.SetUint64(keyCurrentTerm, term)
+}
+
 // readVote returns the last vote, or ErrNotFound.
 func (s *Store) readVote() (term uint64, cand []byte, err error) {
 	rec, err := s.readKey(keyVote)

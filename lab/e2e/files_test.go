@@ -1,0 +1,160 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/mail"
+)
+
+var allFiles = flag.Bool("all-files", false, "damage each file in each way, instead of a few")
+
+// dataFiles has a pattern for each file of a data directory.
+var dataFiles = []string{
+	"LOCK", "crash", "in-flight", "short-runs", "mailraft.toml.valid",
+	"identity/member.json", "identity/key.pem", "identity/cert.pem", "identity/ca.pem", "identity/boundary.secret", "identity/addresses.json",
+	"raft/raft.db", "raft/raft.journal",
+	"state/*.sst", "state/*.log", "state/MANIFEST-*", "state/OPTIONS-*", "state/marker.format-version.*", "state/marker.manifest.*", "state/LOCK",
+	"content/*.seg", "content/*.idx", "content/LOCK",
+	"tracking/*",
+}
+
+// The damages apply to the bytes before the zeros at the end, because some files are larger than their data.
+var damages = map[string]func(path string, data []byte, used int) error{
+	"delete": func(path string, _ []byte, _ int) error { return os.Remove(path) },
+	"cut":    func(path string, _ []byte, used int) error { return os.Truncate(path, int64(used/2)) },
+	"flip": func(path string, data []byte, used int) error {
+		if used == 0 {
+			data = []byte{0}
+		}
+		data[used/2] ^= 1
+		return os.WriteFile(path, data, 0o600)
+	},
+}
+
+// fewDamages are the cases of the short form.
+var fewDamages = []string{"delete content/*.seg", "cut state/MANIFEST-*", "flip state/*.sst", "flip identity/member.json"}
+
+// One file of a member of a pair is damaged. Either the member repairs itself, so that no mail is lost with the disk
+// of its partner. Or "mailraft check" or the end of the process names the remedy.
+func TestDamagedFiles(t *testing.T) {
+	t.Parallel()
+	for _, pattern := range dataFiles {
+		for kind := range damages {
+			if name := kind + " " + pattern; *allFiles || slices.Contains(fewDamages, name) {
+				t.Run(strings.ReplaceAll(name, "/", " "), func(t *testing.T) {
+					t.Parallel()
+					damageFile(t, pattern, kind)
+				})
+			}
+		}
+	}
+}
+
+func damageFile(t *testing.T, pattern, kind string) {
+	scrubSoon := func(_ int, text string) string { return "content.scrub-every = \"2s\"\n" + text }
+	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, Edit: scrubSoon})
+	m1, m2 := b.Members[0], b.Members[1]
+	b.cli("queue", "suspend", "DB1")
+	s := b.newSender(10, 1, 0)
+	s.Targets = []string{m2.SMTP}
+	s.Run(b.ctx)
+	m1.Stop() // the state gets a table, and the content an index
+	b.startMember(m1)
+	b.awaitReady()
+	s.Run(b.ctx)
+	b.kill(m1)
+
+	if *allFiles {
+		b.checkFilesAreKnown(m1)
+	}
+	paths, _ := filepath.Glob(filepath.Join(m1.Dir, pattern))
+	if len(paths) == 0 {
+		t.Fatal("there is no such file")
+	}
+	for _, path := range paths {
+		data, err := os.ReadFile(path)
+		if err := errors.Join(err, damages[kind](path, data, len(bytes.TrimRight(data, "\x00")))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if remedy := b.awaitRepair(m1); remedy != "" {
+		if !strings.HasPrefix(pattern, "identity/") || pattern == "identity/addresses.json" {
+			t.Errorf("the member has not repaired itself: %s", remedy)
+		}
+		t.Log(remedy)
+		return
+	}
+
+	b.kill(m2)
+	if err := os.RemoveAll(filepath.Join(m2.Dir, "content")); err != nil {
+		t.Fatal(err)
+	}
+	b.eventually("m1 resumes the queue", func() error { _, err := b.Ask(b.ctx, m1, "queue", "resume", "DB1"); return err })
+	if a := b.audit(s.Ledger); a.Accepted != 20 {
+		t.Errorf("%d messages were accepted", a.Accepted)
+	}
+}
+
+// checkFilesAreKnown fails if dataFiles lacks a file of a member.
+func (b *boundary) checkFilesAreKnown(m *loopback.Member) {
+	_ = fs.WalkDir(os.DirFS(m.Dir), ".", func(path string, e fs.DirEntry, err error) error {
+		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, path); return ok }
+		isIgnored := path == "mailraft.log" || path == "mailraft.toml" || filepath.Ext(path) == ".new" // a kill can leave those
+		if err == nil && e.Type().IsRegular() && !isIgnored && !slices.ContainsFunc(dataFiles, matches) {
+			b.t.Errorf("dataFiles lacks %s", path)
+		}
+		return nil
+	})
+}
+
+// awaitRepair starts a member as often as it ends, as systemd does. It returns "" when the member has read its whole
+// disk, and "mailraft check" reports nothing but a repair and the suspended queue.
+// It returns the advice if the member must be replaced.
+func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
+	const startsMax = 5
+	began, starts := mail.At(time.Now()), 0
+	replace := "mailraft boundary token --replace " + m.Name
+	isHarmless := func(reason string) bool {
+		return regexp.MustCompile("has repaired its damaged|has damaged stored content|^queues are suspended").MatchString(reason)
+	}
+	b.eventually("the member is repaired, or names the remedy", func() error {
+		if !m.Running() && starts == startsMax {
+			log, _ := os.ReadFile(filepath.Join(m.Dir, "mailraft.log"))
+			if remedy = string(log[max(0, len(log)-1000):]); !strings.Contains(remedy, replace) {
+				b.t.Errorf("the member ends without a remedy: %s", remedy)
+			}
+			return nil
+		}
+		if !m.Running() {
+			starts++
+			b.startMember(m)
+		}
+		line, _ := b.Ask(b.ctx, m, "check")
+		if strings.Contains(line, "identity of this member is damaged") && strings.Contains(line, replace) {
+			remedy = line
+			return nil
+		}
+		st, err := b.Status(b.ctx, m)
+		isRead := st.Member.Scrub.Finished > began && st.Member.ContentMissing == 0 && !st.Member.Refill.Counting
+		if err != nil || !isRead || len(slices.DeleteFunc(st.Reasons, isHarmless)) > 0 {
+			return fmt.Errorf("%s (%v)", line, err)
+		}
+		b.t.Log(line)
+		return nil
+	})
+	return remedy
+}

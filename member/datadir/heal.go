@@ -1,0 +1,162 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"mailraft/cluster"
+	"mailraft/internal/mail"
+	"mailraft/member/config"
+	"mailraft/store/raftlog"
+	"mailraft/store/state"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// The other members have all that is in the log and the state. So a member heals damage in either: it puts both aside,
+// keeps its identity and its content, and returns like a member whose disk was set back. This file changes the
+// directory. Package peering decides whether that is safe.
+
+// Healing records that the log and the state were put aside.
+type Healing struct {
+	At     mail.Time `json:"at"`
+	Damage string    `json:"damage"`
+	Start  uint64    `json:"start"` // Identity.Starts of the process that did it
+	Term   uint64    `json:"term"`  // the highest that the other voters knew; the member must follow no older leader
+	Index  uint64    `json:"index"` // the end of the leader's log, which has all that the member has lost
+}
+
+const (
+	// DirDamaged has the log and the state that were put aside. "mailraft salvage" can read it like a data directory.
+	DirDamaged = "damaged"
+	dirMoving  = "damaged.new" // becomes DirDamaged when it has both
+
+	markDamaged = "damaged" // a running member has found damage, which the next start may not read
+	markHealed  = "healed"  // has the last Healing
+
+	healPause = 7 * 24 * time.Hour // a disk that damages more within this time must be replaced
+)
+
+// IsDamage reports whether an error is due to damage in the log or the state.
+func IsDamage(err error) bool {
+	return errors.Is(err, state.ErrDamaged) || errors.Is(err, raftlog.ErrDamaged) || errors.Is(err, raftlog.ErrMismatch)
+}
+
+// RecordDamage tells the next start about an error that ends the process, if the error is due to damage.
+func (id *Identity) RecordDamage(err error) {
+	if IsDamage(err) {
+		_ = id.SetMark(markDamaged, err.Error()) // without the mark, the next process finds the damage again
+	}
+}
+
+// KnownDamage returns the damage that opening the stores may not show, or nil.
+func (id *Identity) KnownDamage() error {
+	if text, ok := id.Mark(markDamaged); ok {
+		return errors.New(text)
+	}
+	return nil
+}
+
+// LastHealing returns the zero value if the member has never healed itself, or if it has caught up long ago.
+func (id *Identity) LastHealing() (h Healing, err error) {
+	if text, ok := id.Mark(markHealed); ok {
+		if err := unmarshalChecked([]byte(text), &h); err != nil {
+			return h, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, id.Path(markHealed), err)
+		}
+	}
+	return h, nil
+}
+
+// isRecent reports whether the healing is less than a time ago. It is not if the clock was wrong by more than that.
+func (h Healing) isRecent(within time.Duration) bool {
+	return h.At != 0 && mail.At(cluster.WallTime()).Sub(h.At).Abs() < within
+}
+
+// MayHeal returns why the member must not put its log and its state aside, or nil.
+func (id *Identity) MayHeal() error {
+	if _, waits := id.Mark(MarkWaiting); waits {
+		return errors.New("it waits for an operator")
+	}
+	h, err := id.LastHealing()
+	if _, isSetBack := id.Mark(MarkSetBack); h.isRecent(healPause) || h.At != 0 && isSetBack {
+		return fmt.Errorf("it has repaired other damage at %s, so its disk is unreliable", h.At)
+	}
+	return err
+}
+
+// Heal puts the log and the state aside. The stores must be closed. If the process ends meanwhile, either nothing
+// has moved, or FinishHealing moves the rest.
+func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
+	h.At, h.Start = mail.At(cluster.WallTime()), id.Starts
+	text, err := marshalChecked(h)
+	if err != nil {
+		return err
+	}
+	// The state of an earlier healing is of no use, because MayHeal has shown that the member has caught up since.
+	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkSetBack, "its log or its state was damaged")); err != nil {
+		return err
+	}
+	if err := id.SetMark(markHealed, string(text)); err != nil {
+		return err
+	}
+	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), syncDir(fs, c.Dir)); err != nil {
+		return fmt.Errorf("put the damaged files aside: %w", err)
+	}
+	return id.FinishHealing(c, fs)
+}
+
+// FinishHealing moves the log and the state, if Heal has begun to. It must be called before the stores are opened.
+func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
+	if _, err := fs.Stat(c.Path(dirMoving)); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	for _, name := range []string{DirState, DirLog} {
+		if err := fs.Rename(c.Path(name), c.Path(dirMoving, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("put the damaged files aside: %w", err)
+		}
+	}
+	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir), id.ClearMark(markDamaged))
+	if err == nil {
+		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), syncDir(fs, c.Dir))
+	}
+	if err != nil {
+		return fmt.Errorf("put the damaged files aside: %w", err)
+	}
+	return nil
+}
+
+func syncDir(fs vfs.FS, path string) error {
+	dir, err := fs.OpenDir(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// ForgetHealing deletes what was put aside, because it has personal data. That happens a week after the healing, and
+// only if the member has caught up, which shows that the boundary has all that was committed.
+func (id *Identity) ForgetHealing(c *config.Config) error {
+	if h, _ := id.LastHealing(); h.At == 0 || id.MayHeal() != nil {
+		return nil
+	}
+	if err := os.RemoveAll(c.Path(DirDamaged)); err != nil {
+		return err
+	}
+	return id.ClearMark(markHealed)
+}
+
+// DescribeDamage returns notices about damage in the log or the state, each with its remedy.
+func (id *Identity) DescribeDamage() (notices []string) {
+	replace := mail.ShellCommand("mailraft boundary token --replace", id.Name)
+	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
+		notices = append(notices, fmt.Sprintf("has repaired its damaged log or state at %s (%s); "+
+			`if "journalctl --dmesg --priority=err" shows errors of its disk, replace the disk and the member: %s`, h.At, h.Damage, replace))
+	}
+	if damage := id.KnownDamage(); damage != nil {
+		notices = append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); "+
+			"it tries again at each start; if all members are up and this stays, replace it: %s", damage, replace))
+	}
+	return notices
+}

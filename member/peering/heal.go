@@ -1,0 +1,106 @@
+package peering
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"mailraft/cluster/port"
+	"mailraft/internal/mail"
+	"mailraft/member/config"
+	"mailraft/member/datadir"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+)
+
+// A member whose log or state is damaged may give both up only if the others can do without them. It cannot read
+// who the voters are, so it asks at the addresses that it has reached last. DESIGN.md has the proof.
+
+// Heal puts the damaged log and state in fs aside, or returns why that is not safe now. The member must not
+// answer at its cluster port meanwhile, so that another damaged member does not count on it.
+func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, damage error, log hclog.Logger) error {
+	if err := id.MayHeal(); err != nil {
+		return err
+	}
+	addrs := slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
+	h, err := awaitQuorum(id, dial, addrs)
+	if err != nil {
+		return err
+	}
+	h.Damage = damage.Error()
+	log.Error("the log or the state is damaged, both are put aside and fetched from the other members",
+		"error", damage, "to", c.Path(datadir.DirDamaged))
+	return id.Heal(c, fs, h)
+}
+
+var errNoQuorum = errors.New("the other members have no quorum without it; start them")
+
+// stepDownTime is longer than a leader stays in office without a quorum.
+const stepDownTime = 3 * time.Second
+
+// awaitQuorum returns the term and the end of the log of a leader that has a quorum without this member. It waits
+// only while enough voters answer, because a member that can still run with its damage may be needed for a quorum.
+func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
+	for began := time.Now(); time.Since(began) < 2*candidacyMax; time.Sleep(surveyInterval) {
+		isSettled := time.Since(began) >= stepDownTime // the leader no longer counts on this member
+		hasWaited := time.Since(began) > candidacyMax  // no vote that this member has given counts any more
+		answers := askAll(id, dial, addrs)
+		var newest greeting // of the leader, if there is one
+		for _, a := range answers {
+			if a.Term > newest.Term || a.Term == newest.Term && a.Leads {
+				newest = a
+			}
+		}
+		voters := append(slices.Clone(newest.OtherVoters), newest.Address)
+		isNew := func(addr string) bool { return addr != "" && addr != id.Addr && !slices.Contains(addrs, addr) }
+		if slices.ContainsFunc(voters, isNew) {
+			addrs = append(addrs, voters...)
+			continue
+		}
+		remembering := 0
+		for _, a := range answers {
+			if slices.Contains(voters, a.Address) && !a.SetBack {
+				remembering++
+			}
+		}
+		if remembering <= len(voters)/2 {
+			break
+		}
+		hasLeader := newest.Leads && newest.Serving && isSettled
+		if hasLeader && (hasWaited || remembering >= len(voters)-1) {
+			return datadir.Healing{Term: newest.Term, Index: newest.Last}, nil
+		}
+	}
+	return datadir.Healing{}, errNoQuorum
+}
+
+// askAll returns the greetings of the other members that answer at the addresses, and that accept this member.
+func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
+	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
+	defer cancel()
+	answers := map[mail.MemberID]greeting{}
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for _, addr := range addrs {
+		calls.Go(func() {
+			c, err := dial(ctx, addr, port.Raft)
+			if err != nil {
+				return
+			}
+			defer c.Close()
+			_ = c.SetDeadline(time.Now().Add(surveyTime)) // the exchange fails if the connection is closed
+			a, err := exchange(c, greeting{Address: id.Addr, Question: true})
+			mu.Lock()
+			defer mu.Unlock()
+			if from := identityOf(c).Member; err == nil && from != id.ID && a.Verdict.Denied+a.Verdict.Waiting == "" {
+				answers[from] = a.Greeting
+			}
+		})
+	}
+	calls.Wait()
+	return answers
+}
