@@ -58,7 +58,7 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	case ops.Drain:
 		if m.Draining {
 			skipItem(&item, "already being drained")
-		} else if err := checkShadowServers(v, m); err != nil && !order.Now {
+		} else if err := s.checkShadowServers(r.Context(), v, m); err != nil && !order.Now {
 			return p, err
 		}
 		p.warnings = warnTooFewMembers(v, m)
@@ -146,7 +146,7 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 	if isDead {
 		err = s.planContentLoss(ctx, &p, m, order)
 	} else if !order.Now {
-		err = checkShadowServers(v, m)
+		err = s.checkShadowServers(ctx, v, m)
 	}
 	if err == nil {
 		err = planSingleDisk(&p, v, m, order)
@@ -218,7 +218,7 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 
 // warnTooFewMembers warns if fewer members than min-voters would be in service once a member is gone.
 func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
-	n := countInService(v, removed)
+	n := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
 	if n >= v.Params().MinVoters {
 		return nil
 	}
@@ -229,26 +229,23 @@ func warnTooFewMembers(v *tables.View, removed tables.Member) []string {
 
 // checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.
 // Each message needs a shadow server: a second member that stores it, and delivers it if the first one fails.
-func checkShadowServers(v *tables.View, removed tables.Member) error {
-	n := countInService(v, removed)
+func (s *Server) checkShadowServers(ctx context.Context, v *tables.View, removed tables.Member) error {
+	reports := s.Host.Reports(ctx)
+	leader, _ := reports.OfLeader()
+	n := tables.Count(status.Members(v, reports), func(m api.MemberInfo) bool {
+		report, hasReplied := reports.ByMember[m.ID]
+		hasJustFailed := !hasReplied && leader.Unreachable[m.ID] > 0
+		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.SetBack
+		return m.ID != removed.ID && isReliable && m.CanStore()
+	})
 	needsShadow := v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure
 	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
 	return api.Problemf(http.StatusConflict,
 		"without %s fewer than two members can store mail, but each message needs two, "+
-			"so all mail would be rejected with 451 once it stops; start another member first, or use: %s",
+			"so all mail would be rejected with 451 once it stops; first start another member or free its disk, or use: %s",
 		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
-}
-
-// countInService counts the members that can store new mail, including a witness, but not the given member.
-func countInService(v *tables.View, without tables.Member) (n int) {
-	for m := range v.Members() {
-		if m.ID != without.ID && m.InService() {
-			n++
-		}
-	}
-	return n
 }
 
 // transferLeader makes the named member, or any member that can lead, the Raft leader.

@@ -2,6 +2,8 @@ package member
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -93,6 +95,9 @@ func (m *Member) report() api.MemberReport {
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.awayPeers(),
 	}
+	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
+	why, _ := m.greeter.Limits()
+	r.SetBack = why != ""
 	if !m.id.Witness {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}

@@ -3,14 +3,18 @@
 package member
 
 import (
+	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
+	"mailraft/fsm/command"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/resubmit"
@@ -80,4 +84,52 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	if since := w.tracker.Oldest(); since != 0 {
 		t.Errorf("the witness has tracking records since %s", since)
 	}
+}
+
+// A full witness cannot stand in. That must show before a drain, and before a client has sent its message.
+func TestFullWitness(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	h.addWitness()
+	h.stop(1)
+	h.send(3)
+	h.start(1)
+	h.stop(2)
+	h.configs[2].Disk = config.Disk{SpaceMin: "1000000GiB"}
+	if err := h.configs[2].Complete(); err != nil {
+		t.Fatal(err)
+	}
+	h.start(2)
+	h.ready()
+	h.hasAllContent(1, 3)
+	m1, client := h.members[0], api.NewClient(h.configs[0].Socket)
+	drain := func() error {
+		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberOrder{Order: api.Order{DryRun: true}}, new(api.Change))
+	}
+	h.until("the drain is refused", func() bool { err := drain(); return err != nil && strings.Contains(err.Error(), "fewer than two") })
+
+	h.stop(1)
+	h.until("m1 refuses clients", func() bool {
+		u, err := m1.queue.Begin(h.ctx, mail.Client{})
+		if err == nil {
+			u.Abort()
+		}
+		return fmt.Sprint(err) == reply.NoRoom.Reply().Error()
+	})
+	if !slices.ContainsFunc(host{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckCopies && !c.OK }) {
+		t.Error("m1 is ready")
+	}
+	setRejection := func(value string) {
+		h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": value}})
+	}
+	setRejection("false")
+	h.send(3)
+	setRejection("true")
+
+	h.start(1)
+	h.hasAllContent(1, 6)
+	h.stop(2)
+	h.rejoinEmpty(2)
+	h.until("the drain is allowed", func() bool { return drain() == nil })
+	h.stop(1)
+	h.send(3)
 }

@@ -188,3 +188,9 @@ type Former = tables.FormerMember
 
 // ClientInfo is a client of the API that has a certificate.
 type ClientInfo = tables.Peer
+
+// CanStore reports whether the member is a running voter whose disk has room for new mail.
+func (m MemberInfo) CanStore() bool {
+	isFull := m.Refusal != nil && m.Refusal.Name == CheckDisk
+	return m.IsRunning() && m.Role != RoleNonVoter && !isFull
+}

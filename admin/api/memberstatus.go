@@ -99,6 +99,10 @@ type MemberReport struct {
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 	// how long the member has not heard from other members; connected members are missing
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
+	// the other members to which it is connected
+	Connected []mail.MemberID `json:"connected,omitempty"`
+	// it does not vote, because its data is outdated
+	SetBack bool `json:"set_back,omitempty"`
 	// how long other members have not answered its requests for their reports; set only in the asked member's own report
 	Unanswered map[mail.MemberID]mail.Duration `json:"-"`
 }

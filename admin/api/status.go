@@ -157,6 +157,7 @@ const (
 	CheckInService CheckName = "in-service" // it is not being drained or shut down
 	CheckVoter     CheckName = "voter"      // it has a vote
 	CheckShadow    CheckName = "shadow"     // another member can store copies of its messages
+	CheckCopies    CheckName = "copies"     // full disks do not keep the other members from storing these copies
 )
 
 // The health of a boundary, as the exit codes of the commands status and check.

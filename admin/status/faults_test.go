@@ -31,10 +31,10 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB", Command: "df -h /var/lib/mailraft"},
 				{Name: "pressure", Resource: api.ResourceDisk, Reason: "back pressure is high: disk: 524288000 bytes are free, high begins below 1073741824", Command: listQueues}}
 			b.Member.Pressure = api.Pressure{Level: api.PressureHigh, Resources: []api.Resource{{Name: "disk", Value: 500 << 20, Level: api.PressureHigh, Medium: 2 << 30, High: 1 << 30}}}
-		}, api.ValueWarn, "m1 accepts no mail, because its disk is full. m2 and m3 still do.", "mx1.test", "df -h"},
+		}, api.ValueWarn, "m1 accepts no mail, because its disk is full. m2 and m3 still do.", "mx1.test", showDisks},
 		{"the disk of another member is full", func(b *admintest.Boundary) {
 			b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {Refusal: &api.Check{Name: api.CheckDisk, Reason: "524288000 bytes are free in /var/lib/mailraft, space-min is 1GiB"}}}
-		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", "df -h"},
+		}, api.ValueWarn, "m2 accepts no mail, because its disk is full. m1 and m3 still do.", "mx2.test", showDisks},
 		{"a mailbox server accepts connections, but hangs", func(b *admintest.Boundary) {
 			b.SetHealth("DB1", "a", true)
 			b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: b.Now.Add(-20 * time.Minute), Error: "451 4.4.2 no answer for 5m"}}

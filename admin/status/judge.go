@@ -40,6 +40,8 @@ func (p *problem) health() int {
 type facts struct {
 	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
 	day         dayCount                           // mail of the last 24 hours
+	peers       []tables.Peer                      // clients of the API
+	awaited     []string                           // members that a recovery has shut out, and that may still join again
 	minVoters   int                                // the parameter min-voters
 	expiration  time.Duration                      // the parameter message-expiration-timeout
 	holdTime    time.Duration                      // the parameter safety-net-hold-time
@@ -63,11 +65,17 @@ type judgement struct {
 func judge(st *api.Status, f facts) {
 	j := judgement{facts: f, st: st, shards: st.Shards(), now: st.Now()}
 	base := j.describeAnswers()
-	if st.Boundary.Opened {
+	switch {
+	case st.Boundary.Opened:
 		j.judgeQuorum()
 		j.judgeAcceptance()
 		j.limitToOwnView()
-	} else {
+	case f.reports[st.Member.ID].SetBack: // it has put its damaged state aside
+		text := st.Member.Name + " accepts and delivers no mail until it has the state again. Ask another member."
+		unknown := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
+		base = api.Answers{Accepted: unknown, Delivered: unknown, Protected: unknown}
+		j.add(problem{critical: true, text: text, answers: base})
+	default:
 		base = j.judgeSetup()
 	}
 	j.judgeMembers()

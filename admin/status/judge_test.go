@@ -172,7 +172,7 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 		want bool
 	}{{2, false}, {3, true}} {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.up + 1, VotersUp: c.up},
-			Members:    []api.MemberInfo{{Name: "m1", State: "up", Role: api.RoleLeader}, {Name: "m2", State: "down", Role: api.RoleVoter}},
+			Members:    []api.MemberInfo{{Name: "m1", State: "up", Role: api.RoleLeader}, {ID: admintest.M2, Name: "m2", State: "down", Role: api.RoleVoter}},
 			Member:     api.MemberStatus{Leader: admintest.M1},
 			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
 		judge(&st, facts{minVoters: 3})

@@ -29,6 +29,9 @@ const (
 	overdueMax     = 15 * time.Minute     // until a message that is due for a database is attempted
 )
 
+// clientLife is how long the certificate of a client is valid. A test compares it with pki.ClientLife.
+const clientLife = 365 * 24 * time.Hour
+
 // Commands of several remedies.
 const (
 	listQueues = "mailraft queue list"
@@ -56,7 +59,11 @@ func (j *judgement) judgeMail() {
 	j.judgeImports()
 	for _, r := range j.st.Requests.Items {
 		for _, w := range r.Waiting {
-			j.warnAs("resubmissions wait for "+w.Member, describeWait(r.ID, w))
+			p := problem{key: "resubmissions wait for " + w.Member, text: describeWait(r.ID, w)}
+			if w.ContentMissing {
+				p.lastResort = j.giveUpAwaited()
+			}
+			j.add(p)
 		}
 	}
 	if h := j.st.SafetyNet.Held; h != nil {
@@ -65,6 +72,18 @@ func (j *judgement) judgeMail() {
 				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
 			h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
 	}
+}
+
+// giveUpAwaited returns the command that ends the wait for the disk of a member that a recovery has shut out.
+func (j *judgement) giveUpAwaited() (remedies []api.Action) {
+	for _, name := range j.awaited {
+		remedies = append(remedies, api.Action{
+			Label:   "Only if the disk of " + name + " will never return, give it up",
+			Command: mail.ShellCommand("mailraft boundary remove", name),
+			Effect:  "Asks for consent. Mail that only this disk has then counts as lost.",
+		})
+	}
+	return remedies
 }
 
 // describeWait says what deliveries of a resubmit request wait for. A wait for content has no limit, so the text
@@ -130,8 +149,29 @@ func (j *judgement) judgeBoundary() {
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
 		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
 	}
+	for _, p := range j.peers {
+		j.judgePeer(p)
+	}
 	if b.CARotationSince != 0 && j.now.Sub(b.CARotationSince) > rotationMax {
 		j.warn("a rotation of the CA is not finished, and the old CA is still trusted", showRotation)
+	}
+}
+
+// judgePeer reports the certificate of a client or a mailbox server that expires soon. They renew it long
+// before, unless they are not used. With an expired certificate they cannot connect, and so cannot report it.
+func (j *judgement) judgePeer(p tables.Peer) {
+	subject := "client " + p.Name
+	renew := api.Action{Label: "Use it once on its host, which renews it", Command: "mailraft --addr HOST:PORT --identity DIR status"}
+	if p.Role == tables.RoleMailbox {
+		subject = "mailbox server " + p.Name
+		renew = api.Action{Label: "See why its service does not report", Command: "journalctl -u mailraft-dovecot"}
+	}
+	end := max(p.Joined, p.Renewed).Add(clientLife)
+	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
+	if j.now > end {
+		j.warn(subject+": its certificate has expired", api.Action{Label: "Remove it; if you need it, enroll it again", Command: remove})
+	} else if end.Sub(j.now) < certWarnTime {
+		j.warn(subject+": its certificate expires at "+end.String(), renew, api.Action{Label: "Or remove it", Command: remove})
 	}
 }
 
@@ -275,10 +315,11 @@ func (j *judgement) judgeQueue() {
 	if q.Waiting > 0 {
 		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
 		j.add(problem{
-			key:      "messages wait for their content",
-			text:     text,
-			answers:  api.Answers{Delivered: yesBut("", unknownSince, sentence(text))},
-			remedies: []api.Action{listMessages(api.StateWaiting), salvageContent},
+			key:        "messages wait for their content",
+			text:       text,
+			answers:    api.Answers{Delivered: yesBut("", unknownSince, sentence(text))},
+			remedies:   []api.Action{listMessages(api.StateWaiting), salvageContent},
+			lastResort: j.giveUpAwaited(),
 		})
 	}
 	if q.Unrouted > 0 {

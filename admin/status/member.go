@@ -179,14 +179,17 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	}
 	left = max(left, m.Refill.Missing) // after a start, damaged contents count as missing
 	state := "All of them were replaced from other members."
+	var answers api.Answers
 	if left > 0 {
 		state = countMessages(int(left), "still has", "still have") + " to be replaced from other members."
+		answers.Protected = yesBut("", m.Scrub.LastDamageTime, "The disk of "+m.Name+" has lost messages. "+state)
 	}
 	key := m.Name + ": its disk has damaged stored content"
 	j.add(problem{
 		key:      key,
 		text:     key + ": " + m.Scrub.LastDamage,
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
+		answers:  answers,
 		remedies: []api.Action{
 			{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
 			replaceMember("If there are any, replace the disk and the member", m.Name),

@@ -80,14 +80,18 @@ func (j *judgement) judgeSetup() api.Answers {
 func (j *judgement) judgeQuorum() {
 	b := &j.st.Boundary
 	addAnother := addMember("Add another member")
+	if len(j.awaited) > 0 {
+		addAnother = replaceMember("Let "+j.awaited[0]+" join again, with its old content if its disk exists", j.awaited[0])
+	}
 	majority := b.Voters/2 + 1
 	lacksQuorum := b.VotersUp < majority || j.st.Member.Leader == 0
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
+	setBack := countSetBack(j.st.Members, j.reports) // they vote only after a leader was elected without them
 	switch {
 	case lacksQuorum && j.othersHaveQuorum():
 		j.reportLeftOut()
-	case b.Voters-len(unreached) < majority:
-		j.reportMajorityLost(unreached, majority)
+	case b.Voters-len(unreached) < majority, lacksQuorum && len(unreached) > 0 && b.Voters-len(unreached)-setBack < majority:
+		j.reportMajorityLost(unreached, majority+setBack)
 	case lacksQuorum:
 		j.reportNoLeader()
 	case b.VotersUp < b.Voters:
@@ -221,7 +225,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	b := &j.st.Boundary
 	names := namesOf(down)
 	since := j.majorityLostSince(down, majority)
-	missing := majority - (b.Voters - len(down))
+	missing := min(majority-(b.Voters-len(down)), len(down))
 	needed := fmt.Sprintf("%d of them", missing)
 	switch {
 	case missing == len(down) && missing == 1:
@@ -253,6 +257,10 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	const restartsShown = 3
 	for i, m := range down[:min(len(down), restartsShown)] {
 		a := j.restartMember(m)
+		if j.isHeard(m) {
+			p.remedies = append(p.remedies, a)
+			continue
+		}
 		a.Label += ", or connect it again"
 		a.Effect = "Mail flows again in about a minute, or in seconds if all members are up."
 		if i >= missing {
@@ -262,6 +270,11 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 		p.remedies = append(p.remedies, a)
 	}
 	j.add(p)
+}
+
+// countSetBack counts the voters that do not vote until they have caught up with a leader.
+func countSetBack(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
+	return tables.Count(members, func(m api.MemberInfo) bool { return m.Role != api.RoleNonVoter && reports[m.ID].SetBack })
 }
 
 // reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within
@@ -333,13 +346,32 @@ func (j *judgement) reportVotersDown() {
 	for _, m := range down {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
-	for _, name := range names {
+	silent := slices.DeleteFunc(slices.Clone(down), j.isHeard)
+	for _, name := range namesOf(silent) {
 		p.remedies = append(p.remedies, replaceMember("Or, if the disk of "+name+" is lost, replace it", name))
+	}
+	if len(silent) == 0 {
+		p.headline = subject + " running, but out of service. Mail still flows, " + spare + "." + j.describeStandIns()
 	}
 	j.add(p)
 }
 
+// isHeard reports whether a member has replied, or whether a member that has replied is connected to it.
+func (j *judgement) isHeard(m *api.MemberInfo) bool {
+	for _, r := range j.reports {
+		if slices.Contains(r.Connected, m.ID) {
+			return true
+		}
+	}
+	return j.hasReplied(m)
+}
+
+// restartMember returns the remedy for a member that counts as down. If any member hears it, a restart does not help.
 func (j *judgement) restartMember(m *api.MemberInfo) api.Action {
+	if j.isHeard(m) {
+		label := m.Name + " is running: check the network and the firewall between it and the other members"
+		return api.Action{Label: label, Host: j.hostOf(m.ID), Command: recentWarnings}
+	}
 	return api.Action{Label: "Restart " + m.Name, Host: j.hostOf(m.ID), Command: restartCommand, Effect: "It catches up by itself."}
 }
 
@@ -351,7 +383,7 @@ func (j *judgement) judgeMembers() {
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
 			j.warnAs(m.Name+": "+stablePart(text), m.Name+": "+text)
 		}
-		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter
+		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
 		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters && j.isSurplus(m) {
 			j.warn(m.Name+" is down, but still counts for the quorum",
 				api.Action{
@@ -404,6 +436,7 @@ var refusals = map[api.CheckName]string{
 	api.CheckInService: "it is being drained or shut down",
 	api.CheckVoter:     "it has no vote yet",
 	api.CheckShadow:    "no other member can store copies of its messages",
+	api.CheckCopies:    "no other member has room for copies of its messages",
 }
 
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
@@ -453,10 +486,7 @@ func (j *judgement) endDrains() (remedies []api.Action) {
 
 // countStoring counts the running voters whose disks have room for new mail.
 func countStoring(members []api.MemberInfo) int {
-	return tables.Count(members, func(m api.MemberInfo) bool {
-		isFull := m.Refusal != nil && m.Refusal.Name == api.CheckDisk
-		return m.IsRunning() && m.Role != api.RoleNonVoter && !isFull
-	})
+	return tables.Count(members, api.MemberInfo.CanStore)
 }
 
 // reportRefusal reports that a member accepts no mail because of a failed check.
@@ -483,61 +513,15 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.answers.Accepted = no(unknownSince, sendersRetry)
 		p.remedies = j.endDrains()
 	}
-	if c.Name == api.CheckDisk || c.Resource == api.ResourceDisk {
+	switch {
+	case c.Name == api.CheckDisk && j.isWitness(id):
+		p.remedies = append(p.remedies, j.freeWitness(id, member)...)
+	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
 		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
-	} else {
+	case c.Name == api.CheckCopies && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
+		return // the member that is full has the remedy
+	default:
 		p.remedies = append(p.remedies, api.Action{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)})
 	}
 	j.add(p)
-}
-
-// judgeClocks reports clocks that are wrong. They matter because the members agree on one time of the boundary,
-// by which mail expires. Only the leader has measured the clocks of the other members.
-func (j *judgement) judgeClocks() {
-	leader := &j.st.LeaderView
-	checkClock := func(label, host string) []api.Action {
-		return []api.Action{
-			{Label: label, Host: host, Command: "timedatectl"},
-			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."},
-		}
-	}
-	switch {
-	case len(leader.Progress) == 0:
-		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
-		return
-	case j.st.Boundary.VotersUp <= j.st.Boundary.Voters/2: // the leader cannot compare the clocks of a majority
-		return
-	case !leader.TimeTrusted:
-		j.add(problem{
-			critical: true,
-			text: "the clocks of a majority do not agree with the clock of the leader; " +
-				"until you set them, mail may expire too late, but not too early",
-			headline: "The clocks of the members do not agree. Mail flows, but may expire too late.",
-			remedies: checkClock("Compare the clocks of all members", ""),
-		})
-		return
-	}
-	for _, m := range j.st.Members {
-		if m.Progress != nil && m.Progress.ClockOffset.Std() > clockOffsetMax {
-			offset := formatSpan(m.Progress.ClockOffset.Std())
-			j.add(problem{
-				key:      m.Name + ": its clock is wrong",
-				text:     fmt.Sprintf("%s: its clock differs by %s from the clock of the leader, and is ignored", m.Name, offset),
-				headline: fmt.Sprintf("The clock of %s is wrong by %s. Mail flows, because the other clocks agree.", m.Name, offset),
-				remedies: checkClock("Look at the clock of "+m.Name, j.hostOf(m.ID)),
-			})
-		}
-	}
-	if at := j.st.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
-		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail then expires",
-			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
-		j.warnAs("the clocks have jumped ahead", text,
-			api.Action{Label: "Check the clocks, and correct the time server if they are wrong", Command: "timedatectl"},
-			api.Action{Label: "If the clocks are right, follow them now", Command: "mailraft boundary confirm-time"})
-	}
-	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
-		j.warnAs("the time of the boundary is ahead",
-			fmt.Sprintf("the time of the boundary is %s ahead because clocks were set back; it runs at half speed until they have caught up",
-				mail.FormatDuration(ahead)))
-	}
 }

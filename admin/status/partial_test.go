@@ -2,12 +2,15 @@ package status
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
 
@@ -102,5 +105,97 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 	st := currentStatus(t, b)
 	if slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Label == "Restart m1, or connect it again" }) {
 		t.Errorf("m1 cannot reach itself: %s", st.Headline.Text)
+	}
+}
+
+func TestExpiringPeersAreReported(t *testing.T) {
+	now := admintest.Start.Add(2 * pki.ClientLife)
+	j := judgement{st: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
+	j.peers = []tables.Peer{
+		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLife * 2 / 3)},
+		{Name: "used", Joined: now.Add(-pki.ClientLife + certWarnTime), Role: tables.RoleClient},
+		{Name: "unused", Joined: now.Add(-pki.ClientLife + time.Hour), Role: tables.RoleMonitor},
+		{Name: "mbx1", Joined: now.Add(-pki.ClientLife + time.Hour), Role: tables.RoleMailbox},
+		{Name: "old", Joined: now.Add(-pki.ClientLife - time.Hour), Role: tables.RoleReader},
+	}
+	j.judgeBoundary()
+	var got []string
+	for _, p := range j.problems {
+		got = append(got, stablePart(p.text)+" / "+p.remedies[len(p.remedies)-1].Command)
+	}
+	want := []string{
+		"client unused: its certificate expires at / mailraft boundary client remove unused",
+		"mailbox server mbx1: its certificate expires at / mailraft boundary client remove mbx1",
+		"client old: its certificate has expired / mailraft boundary client remove old",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func listCommands(st api.Status) (commands []string) {
+	for _, a := range st.Actions {
+		commands = append(commands, a.Command)
+	}
+	return commands
+}
+
+// The link between m1 and m2 is cut, and the witness hears both.
+func TestMemberThatIsHeardIsNotRestarted(t *testing.T) {
+	for _, leader := range []mail.MemberID{admintest.M1, admintest.M2} {
+		b := admintest.NewShape(t, 1, 1, admintest.Witness)
+		b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
+		if leader != admintest.M1 {
+			b.Member.Leader = 0
+		}
+		witness := working(leader)
+		witness.Connected = []mail.MemberID{admintest.M1, admintest.M2}
+		b.Reported = byMember{admintest.M3: witness}
+		st := currentStatus(t, b)
+		advice := strings.Join(listCommands(st), "; ")
+		if advice == "" || strings.Contains(advice, "restart") || strings.Contains(advice, "--replace") {
+			t.Errorf("%s The advice is: %s", st.Headline.Text, advice)
+		}
+	}
+}
+
+// m1 was restored from an image, and m2 is off.
+func TestImpossibleElectionIsNotPromised(t *testing.T) {
+	b := admintest.NewShape(t, 1, 1, admintest.Witness)
+	b.Member.Leader = 0
+	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
+	b.Reported = byMember{admintest.M1: {SetBack: true}, admintest.M3: {}}
+	st := currentStatus(t, b)
+	if !strings.Contains(st.Headline.Text, "cannot reach m2, and needs it") || st.Answers.Protected.Value == api.ValueOK {
+		t.Errorf("%s Protected: %s", st.Headline.Text, st.Answers.Protected.Short)
+	}
+	if got, want := listCommands(st), []string{restartCommand, "mailraft boundary recover --help"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	b.Member.Leader, b.Unreachable = admintest.M1, nil
+	b.Reported = byMember{admintest.M2: {SetBack: true}}
+	if n := currentStatus(t, b).Boundary.Tolerance; n != 0 {
+		t.Errorf("%d members may fail while m2 does not vote", n)
+	}
+}
+
+func TestFullWitnessCostsNoSafetyNet(t *testing.T) {
+	for name, isDown := range map[string]bool{"mailraft boundary token --replace w1": false, "reject-message-on-shadow-failure=false": true} {
+		b := admintest.NewShape(t, 1, 1, admintest.Witness)
+		witness := working(admintest.M1)
+		witness.Refusal = &api.Check{Name: api.CheckDisk}
+		b.Reported = byMember{admintest.M2: working(admintest.M1), admintest.M3: witness}
+		if isDown {
+			delete(b.Reported, admintest.M2)
+			b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
+		}
+		st := currentStatus(t, b)
+		advice := strings.Join(listCommands(st), "; ")
+		if !strings.Contains(advice, name) || strings.Contains(advice, "safety") || isDown && strings.Contains(advice, "--replace w1") {
+			t.Errorf("m2 is down: %v; the advice is: %s", isDown, advice)
+		}
+		if isDown != (api.HealthCode(st.Health) == api.Critical) {
+			t.Errorf("m2 is down: %v; the health is %s", isDown, st.Health)
+		}
 	}
 }

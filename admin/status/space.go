@@ -68,12 +68,35 @@ func describeClients(clients []tables.Stored) string {
 	return strings.Join(names, ", ")
 }
 
+// freeWitness returns the remedies for a full witness. It keeps the mail of an outage for the hold time, also after the
+// other members have fetched it. To shorten that time would cost their Safety Net too, so it is not suggested.
+func (j *judgement) freeWitness(id mail.MemberID, name string) []api.Action {
+	remedies := []api.Action{{Label: "Enlarge the disk of the witness, or delete other files", Host: j.hostOf(id), Command: showDisks}}
+	mayLackMail := func(m api.MemberInfo) bool {
+		return m.ID != id && (m.Refill == nil || m.Refill.Missing > 0 || m.Refill.Counting || !m.IsRunning())
+	}
+	if !slices.ContainsFunc(j.st.Members, mayLackMail) {
+		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", name))
+	}
+	if j.needsCopies && countStoring(j.st.Members) < j.st.Boundary.Copies {
+		remedies = append(remedies, api.Action{
+			Label:   "Or accept mail on a single disk, until all members are back",
+			Command: "mailraft config set reject-message-on-shadow-failure=false",
+			Effect:  "That mail is lost if this disk fails. Set it back afterwards.",
+		})
+	}
+	return remedies
+}
+
+// showDisks also shows the inodes, because a disk without any counts as full.
+const showDisks = "df -h --output=target,size,avail,iavail"
+
 // freeDisk returns the remedies for a full disk.
 func (j *judgement) freeDisk(host string) []api.Action {
 	remedies := []api.Action{{
 		Label:   "See how full the disk is, and delete what does not belong there",
 		Host:    host,
-		Command: "df -h",
+		Command: showDisks,
 		Effect:  "Mail is accepted again within seconds.",
 	}}
 	if len(j.largest) > 0 {

@@ -81,12 +81,22 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 	st.SafetyNet = describeSafetyNet(v, st.Requests.Items, st.Time)
 	st.RefusedImports = slices.Collect(v.ImportRefusals())
 	st.Boundary = r.describeBoundary(v, st.Members, q.lost)
+	voting := st.Boundary.VotersUp - countSetBack(st.Members, reports.ByMember)
+	st.Boundary.Tolerance = min(st.Boundary.Tolerance, max(voting-(st.Boundary.Voters/2+1), 0))
 	st.Flow = describeFlow(v, &st, reports, q.waiting)
 	filling := map[mail.MemberID]bool{}
 	for m := range v.Members() {
 		filling[m.ID] = v.IsFilling(&m)
 	}
+	var awaited []string
+	for f := range v.Formers() {
+		if f.IsAwaited() {
+			awaited = append(awaited, f.Name)
+		}
+	}
 	judge(&st, facts{
+		peers:       slices.Collect(v.Peers()),
+		awaited:     awaited,
 		reports:     reports.ByMember,
 		minVoters:   v.Params().MinVoters,
 		expiration:  v.Params().MessageExpirationTimeout,

@@ -158,6 +158,9 @@ func (u *Upload) recordOwnCommit(err error) {
 // a new connection wakes the upload.
 const recheckTime = time.Second
 
+// awayTime is longer than a running peer needs to connect again.
+const awayTime = 3 * time.Second
+
 // waitForMajority returns the holders when they are enough, or an error when they
 // cannot become enough.
 func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
@@ -183,6 +186,8 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 			}
 		case v.confirmed+v.possible < need, // a majority is out of reach
 			hasMajority && v.possible+v.unanswered == 0: // no peer is left that could satisfy Enough
+			return u.Holders(), u.noMajority(errRefused)
+		case v.refused > 0 && v.confirmed+v.possible-v.away < need: // to wait for a member that is down would take the whole timeout
 			return u.Holders(), u.noMajority(errRefused)
 		case v.confirmed+v.streaming < need, // a majority needs voters that were left out, or stand-ins
 			hasMajority && v.streaming == 0: // Enough needs them
@@ -236,6 +241,8 @@ type votes struct {
 	confirmed int
 	streaming int  // voters that got every frame, have not answered yet, and are not overdue
 	possible  int  // voters that may still confirm: those streaming, left out or spare
+	away      int  // those of possible that have had no connection for awayTime
+	refused   int  // voters that are not asked again
 	stored    bool // the own disk has synced the content
 	ownErr    error
 
@@ -267,6 +274,11 @@ func (u *Upload) countVotes() votes {
 			v.possible++
 		case leftOut, spare:
 			v.possible++
+			if t.link.away() > awayTime {
+				v.away++
+			}
+		default:
+			v.refused++
 		}
 	}
 	return v

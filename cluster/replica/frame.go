@@ -30,6 +30,7 @@ const (
 	kindNack  = 8  // id, reason 1
 	kindPull  = 9  // id, size 8, sum 8
 	kindPing  = 10 // nothing
+	kindFull  = 11 // nothing; the receiver of uploads sends it instead of a ping while its disk is full
 )
 
 const (
@@ -130,15 +131,17 @@ func bodySizes(kind byte) (least, most int64) {
 		return idSize + 16, idSize + 16
 	case kindNack:
 		return idSize + 1, idSize + 1
-	case kindPing:
+	case kindPing, kindFull:
 		return 0, 0
 	}
 	return 1, 0
 }
 
+func hasID(kind byte) bool { return kind != kindHello && kind != kindPing && kind != kindFull }
+
 func parseFrame(kind byte, b []byte) (frame, error) {
 	f := frame{kind: kind}
-	if kind == kindHello || kind == kindPing {
+	if !hasID(kind) {
 		f.data = b
 		return f, nil
 	}
@@ -174,7 +177,7 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 func (f frame) append(b []byte) []byte {
 	start := len(b)
 	b = append(b, 0, 0, 0, 0, f.kind) // the length is set at the end
-	if f.kind != kindHello && f.kind != kindPing {
+	if hasID(f.kind) {
 		b = append(b, f.id[:]...)
 	}
 	u64 := binary.BigEndian.AppendUint64

@@ -421,7 +421,11 @@ func (rc *receiver) writeAnswers(done <-chan struct{}) {
 			if since != 0 && now.UnixNano()-since > int64(2*pingInterval) {
 				continue
 			}
-			if _, err := rc.conn.Write(pingFrame); err != nil {
+			ping := frame{kind: kindPing}
+			if rc.r.IsFull != nil && rc.r.IsFull() {
+				ping.kind = kindFull
+			}
+			if _, err := rc.conn.Write(ping.append(nil)); err != nil {
 				return
 			}
 		}

@@ -55,6 +55,9 @@ type Config struct {
 	Extra     func(holders []mail.MemberID) bool
 	ExtraWait time.Duration // 2 s
 
+	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second. It may be nil.
+	IsFull func() bool
+
 	// Damaged is called when the own copy turns out to be damaged while it is sent
 	// to a peer.
 	Damaged func(mail.ContentID, error)
@@ -149,6 +152,27 @@ func (r *Replica) Close() {
 	r.mu.Unlock()
 	r.stop(ErrClosed)
 	r.wg.Wait()
+}
+
+// LacksRoom reports whether uploads must fail because of full disks: a voter has said that its disk is full, and the
+// other connected voters are not enough. Clients can then be refused before they send their messages.
+func (r *Replica) LacksRoom() bool {
+	able := []mail.MemberID{r.Self}
+	voters, isAnyFull := 1, false
+	for _, p := range r.Peers() {
+		if !p.Voter {
+			continue
+		}
+		voters++
+		switch s := r.linkTo(p).session(); {
+		case s == nil:
+		case s.isFull.Load():
+			isAnyFull = true
+		default:
+			able = append(able, p.ID)
+		}
+	}
+	return isAnyFull && (len(able) < r.Need(voters) || !r.Enough(able))
 }
 
 // startTask runs f in a goroutine that Close waits for. It returns false if the

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"mailraft/internal/mail"
@@ -23,6 +24,7 @@ type session struct {
 	dec    *decoder
 	queued chan struct{} // signalled when the queue is not empty
 	done   chan struct{} // closed when the session has ended
+	isFull atomic.Bool   // the peer has said that its disk is full
 
 	mu         sync.Mutex
 	err        error // why the session has ended; nil while it runs
@@ -340,7 +342,8 @@ func (s *session) readAnswers() error {
 			return fmt.Errorf("read from peer: %w", err)
 		}
 		switch f.kind {
-		case kindPing:
+		case kindPing, kindFull:
+			s.isFull.Store(f.kind == kindFull)
 		case kindAck, kindNack:
 			s.mu.Lock()
 			t := s.unanswered[f.id]

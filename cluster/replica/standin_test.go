@@ -266,3 +266,22 @@ func TestPullAsksTheOwnShardFirst(t *testing.T) {
 		}
 	})
 }
+
+// The partner is down, and the witness is full. An upload must not wait for the partner.
+func TestUploadFailsAtOnceWithoutASecondDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newShardOfTwo(t, nil, anyTwo, Witness)
+		tc.disks[2].full = true
+		tc.replicas[1].Close()
+		time.Sleep(2 * awayTime)
+		u, err := tc.replicas[0].Begin(mail.ContentID{1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, _, err := u.Close(ctx, 1); !errors.Is(err, errRefused) {
+			t.Errorf("got %v, want %v", err, errRefused)
+		}
+	})
+}

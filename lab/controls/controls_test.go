@@ -136,6 +136,12 @@ var outageControls = []control{
 		[]string{"TestStopwatchShowsOnlyLastingDelays"}, "a slow disk is not named"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "&& !leavesAPair", New: "&& (true || leavesAPair)"},
 		[]string{"TestScripts/drain-pair"}, "the removal of one of two members never ends under steady mail"},
+	{build.Edit{File: "admin/status/mail.go", Old: "Add(clientLife)", New: "Add(2 * clientLife)"},
+		[]string{"TestExpiringPeersAreReported"}, "check is OK although a mailbox server has an expired certificate"},
+	{build.Edit{File: "member/peering/vote.go", Old: "isHealing && applied >= g.healing.Index", New: "isHealing && applied >= 0"},
+		[]string{"TestHealedMemberVotesOnlyWithItsEntries"}, "a member votes although it has lost committed entries"},
+	{build.Edit{File: "store/state/count.go", Old: "t.Present != t.Last", New: "false"},
+		[]string{"TestDamagedManifestLeavesNoHole"}, "a member leads with a state that lacks entries"},
 	{build.Edit{File: "member/datadir/restarts.go", Old: "fl.last = suspects", New: "_ = suspects"},
 		[]string{"TestRestartLoopCountsAsOneCrash"}, "a message that gets its member killed goes from member to member for ever"},
 	{build.Edit{File: "fsm/apply.go", Old: "recordOutage(t, at)", New: ""},
@@ -226,12 +232,13 @@ func removeChecks(t *testing.T, list []control) {
 
 // unusualPackages has the packages of tests for which the rules of packageOfTest do not hold.
 var unusualPackages = map[string]string{
-	"TestPartialFaultsAreNoStop":          "./admin/status",
-	"TestEarlierSuccessDoesNotHideAFault": "./member/queue",
-	"TestSeeds":                           "./lab/simulation",
-	"TestStandInHasTheLastCopy":           "./lab/simulation",
-	"TestMemberLeavesAfterTheRefill":      "./lab/simulation",
-	"TestLostQuorumLeavesAnEvent":         "./admin",
+	"TestPartialFaultsAreNoStop":              "./admin/status",
+	"TestEarlierSuccessDoesNotHideAFault":     "./member/queue",
+	"TestHealedMemberVotesOnlyWithItsEntries": "./lab/simulation",
+	"TestSeeds":                      "./lab/simulation",
+	"TestStandInHasTheLastCopy":      "./lab/simulation",
+	"TestMemberLeavesAfterTheRefill": "./lab/simulation",
+	"TestLostQuorumLeavesAnEvent":    "./admin",
 }
 
 // packageOfTest returns the package with a test of a file.

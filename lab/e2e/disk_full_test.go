@@ -46,7 +46,8 @@ func TestFullDisks(t *testing.T) {
 			}
 			return nil
 		})
-		b.awaitAdvice(m, "No member accepts mail. "+m.Name+" does not, because its disk is full.", "df -h")
+		// The last member may have a little room left, but finds none for the second copy.
+		b.awaitAdvice(m, "No member accepts mail.", "df -h --output=target,size,avail,iavail")
 	}
 
 	b.cli("config", "set", "safety-net-hold-time=1s", "--consent", "dev")

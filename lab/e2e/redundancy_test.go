@@ -222,8 +222,8 @@ func TestFewerCopies(t *testing.T) {
 		}
 		return nil
 	})
-	if code := b.submit(first, "refused"); code != 451 {
-		t.Errorf("with space on one member only: reply %d, want 451", code)
+	if code := b.submit(first, "refused"); code != 451 && code != 452 { // 452 once it has heard that they are full
+		t.Errorf("with space on one member only: reply %d, want 451 or 452", code)
 	}
 	b.cli("config", "set", "reject-message-on-shadow-failure=false")
 	b.eventually("mail is accepted with one copy", func() error {

@@ -16,6 +16,7 @@ type results struct {
 	slots   [6]resultSlot // the last minute
 	refusal string        // reason of the last refusal
 	failed  time.Time     // of the last refusal; zero if a message was accepted since
+	inARow  int           // refusals since the last accepted message
 	waiting int           // clients that wait for Commit
 	trying  time.Time     // since when clients have waited or were refused, while no message was accepted
 }
@@ -23,7 +24,10 @@ type results struct {
 // resultSlot has the results of one period of slotTime.
 type resultSlot struct{ period, accepted, refused int64 }
 
-const slotTime = 10 * time.Second
+const (
+	slotTime  = 10 * time.Second
+	inARowMax = 3 // so many refusals in a row show a fault, however short their time
+)
 
 // wait records that a client waits for Commit, until done is called. It does not block.
 func (r *results) wait(now time.Time) (done func()) {
@@ -62,10 +66,11 @@ func (r *results) add(now time.Time, err error) {
 	}
 	if err == nil {
 		s.accepted++
-		r.failed = time.Time{}
+		r.failed, r.inARow = time.Time{}, 0
 		return
 	}
 	s.refused++
+	r.inARow++
 	r.failed = now
 	r.refusal = "internal error, see the log" // the error may contain addresses, and /readyz is public
 	if reply != nil {
@@ -88,7 +93,7 @@ func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 	switch {
 	case isStuck && r.failed.IsZero():
 		return "its clients wait in vain for their messages to be stored", true
-	case isStuck:
+	case isStuck, r.inARow >= inARowMax && balance < 0:
 		return "its last messages were refused: " + r.refusal, true
 	case balance < 0:
 		return "most messages of the last minute were refused: " + r.refusal, false
@@ -97,7 +102,8 @@ func (r *results) findRefusal(now time.Time) (reason string, refusesAll bool) {
 }
 
 // Refusal returns what is wrong with the last results of this member, or "". refusesAll is true if clients have
-// tried for slotTime, and no message was accepted. It is false if only most messages of the last minute were refused.
+// tried for slotTime or inARowMax times, and no message was accepted. It is false if only most messages of the last
+// minute were refused.
 func (q *Queue) Refusal() (reason string, refusesAll bool) { return q.results.findRefusal(time.Now()) }
 
 // countResult counts the result of a message. It skips a failure without a quorum, because the status reports

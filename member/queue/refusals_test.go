@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -55,4 +56,20 @@ func TestEarlierSuccessDoesNotHideAFault(t *testing.T) {
 	expect("the client was refused", true)
 	r.add(now, nil)
 	expect("a message was accepted", false)
+}
+
+// Monitoring asks only every few minutes, so refusals count although the clients have given up.
+func TestRefusalsInARowAreAFault(t *testing.T) {
+	var r results
+	now := time.Unix(1000, 0)
+	for range inARowMax {
+		r.add(now, errors.New("no space left on device"))
+	}
+	if _, refusesAll := r.findRefusal(now.Add(3 * slotTime)); !refusesAll {
+		t.Error("the member counts as accepting")
+	}
+	r.add(now, nil)
+	if _, refusesAll := r.findRefusal(now); refusesAll {
+		t.Error("the member counts as refusing after it has accepted a message")
+	}
 }

@@ -34,7 +34,7 @@ const notAfterTime = 10 * time.Minute
 // runs at half speed (cluster/DESIGN.md).
 const withdrawTime = 2*notAfterTime + time.Minute
 
-// Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or the client must wait for space.
+// Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or if space is lacking.
 // Reports to senders are still accepted, because they use beginUpload.
 func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, error) {
 	if err := q.checkPressure(); err != nil {
@@ -42,6 +42,9 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 	}
 	if err := q.checkSpace(client); err != nil {
 		return nil, err
+	}
+	if q.Replica.LacksRoom() {
+		return nil, reply.NoRoom.Reply()
 	}
 	u, err := q.beginUpload()
 	if err != nil {

@@ -65,6 +65,12 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 				settings.Params.ShadowMessagePreference),
 			Command: listMembers,
 		},
+		{
+			Name:    api.CheckCopies,
+			OK:      self.Witness || !q.Replica.LacksRoom(),
+			Reason:  "the other members that could store copies of its messages are down or full",
+			Command: listMembers,
+		},
 	}
 	for i, c := range checks {
 		if c.OK { // the other fields describe a failure

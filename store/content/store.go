@@ -7,6 +7,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
@@ -144,7 +145,7 @@ func (s *Store) failed() error {
 // Create begins an upload. It returns ErrExists if the content is stored or being uploaded,
 // and ErrFull if there is too little free space.
 func (s *Store) Create(id mail.ContentID) (*Writer, error) {
-	if err := s.checkSpace(); err != nil {
+	if err := s.checkSpaceRarely(); err != nil {
 		return nil, err
 	}
 	w := &Writer{store: s, id: id}
@@ -170,20 +171,42 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	return nil, fmt.Errorf("create content %s: %w", id, err)
 }
 
-// checkSpace returns ErrFull if less than SpaceMin is free. To save system calls, it asks the file
+// checkSpaceRarely returns ErrFull if less than SpaceMin is free. To save system calls, it asks the file
 // system again only after this store has written a 256th of SpaceMin. The caller must watch what
 // other programs write to the disk.
-func (s *Store) checkSpace() error {
+func (s *Store) checkSpaceRarely() error {
 	written := s.written.Load()
 	if s.SpaceMin <= 0 || written < s.roomUntil.Load() {
 		return nil
 	}
-	u, err := s.FS.GetDiskUsage(s.Dir)
-	if err == nil && u.AvailBytes < uint64(s.SpaceMin) {
-		return fmt.Errorf("%w: %d bytes are free, %d are required", ErrFull, u.AvailBytes, s.SpaceMin)
+	if err := s.CheckSpace(); err != nil {
+		return err
 	}
 	s.roomUntil.Store(written + s.SpaceMin/256)
 	return nil
+}
+
+// CheckSpace returns ErrFull if less than SpaceMin is free now.
+func (s *Store) CheckSpace() error {
+	if free := s.measureFree(); free != FreeUnknown && free < s.SpaceMin {
+		return fmt.Errorf("%w: %d bytes are free, %d are required", ErrFull, free, s.SpaceMin)
+	}
+	return nil
+}
+
+// measureFree returns the free bytes, or FreeUnknown. A disk on which hardly any file can be created has none.
+func (s *Store) measureFree() int64 {
+	const inodesMin = 64 // the state needs new files too
+	u, err := s.FS.GetDiskUsage(s.Dir)
+	if err != nil {
+		return FreeUnknown
+	}
+	var disk syscall.Statfs_t
+	hasInodes := s.FS == vfs.Default && syscall.Statfs(s.Dir, &disk) == nil && disk.Files > 0 // Btrfs reports none
+	if hasInodes && disk.Ffree < inodesMin {
+		return 0
+	}
+	return int64(u.AvailBytes)
 }
 
 // enqueue passes the last record of a content to the appender.
@@ -363,10 +386,7 @@ func (s *Store) Stats() Stats {
 		Syncs:   s.syncs.Load(),
 		Damages: s.damages.Load(),
 		Torn:    s.torn.Load(),
-		Free:    FreeUnknown,
-	}
-	if u, err := s.FS.GetDiskUsage(s.Dir); err == nil {
-		st.Free = int64(u.AvailBytes)
+		Free:    s.measureFree(),
 	}
 	s.queue.mu.Lock()
 	st.Queued = s.queue.bytes

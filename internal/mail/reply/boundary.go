@@ -48,6 +48,11 @@ var (
 
 // Replies of a member that has no room, to DATA, BDAT and the end of the message.
 var (
+	NoRoom = define(Entry{
+		Code: 452, Enhanced: "4.3.1", At: Data,
+		Text: "no other member has room for a copy of the message; try again later",
+		When: "the members that could store the second copy are down or full, and at least one is full",
+	})
 	DiskFull = define(Entry{
 		Code: 452, Enhanced: "4.3.1", At: Data, Limit: "space-min",
 		Text: "the disk of %s is almost full; try another server",
