@@ -77,6 +77,7 @@ func TestStatusDescribesTheShape(t *testing.T) {
 		name: "one of three is drained", shape: []int{1, 1, 1}, health: "healthy", tolerance: 1,
 		do: func(b *admintest.Boundary) {
 			b.Must(command.KindDrain, command.Drain{Member: 2})
+			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 1, Index: b.Index}}})
 			b.Must(command.KindTakeover, command.MemberChange{Member: 2})
 		},
 		headline: "Mail flows. Member m2 is drained. Any one member may fail.",
