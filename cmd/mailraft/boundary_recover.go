@@ -24,7 +24,7 @@ func boundaryRecoverCommand() *cli.Command {
 		Description: `Stop the member first. The command shows what may be lost, and changes nothing without --consent.
 If several members have survived, run it on each with --dry-run. ` +
 			`Continue with the member whose log ends at the highest term, then at the highest entry.
-All other members must join again, including those that have survived. docs/operate.md describes all steps.`,
+All other members must join again, including those that have survived. docs/repair.md describes all steps.`,
 		Flags: append(changeFlags(), configFlag(),
 			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
 			forceFlag("a program answers at the address of a lost member; you also need --consent"),

@@ -34,7 +34,7 @@ type guide struct {
 
 func readGuide(t *testing.T, mailboxServer string) *guide {
 	t.Helper()
-	g := &guide{t: t, Page: page.Read(t, "install", "operate", "containers").Replace(
+	g := &guide{t: t, Page: page.Read(t, "install", "operate", "repair", "containers").Replace(
 		"mbx1.example.org:24", mailboxServer, "192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1))}
 	for i := range 3 {
 		g.newHost(i)
@@ -375,15 +375,17 @@ func retry(t *testing.T, f func() error) {
 	}
 }
 
-// TestGuideIsComplete checks that every section of docs/operate.md for an event is executed.
+// TestGuideIsComplete checks that every section of docs/operate.md and docs/repair.md for an event is executed.
 func TestGuideIsComplete(t *testing.T) {
 	text, err := os.ReadFile("../../docs/operate.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+	repair, err0 := os.ReadFile("../../docs/repair.md")
+	text = append(text, repair...)
 	install, err1 := os.ReadFile("install_test.go")
 	operate, err2 := os.ReadFile("operate_test.go")
-	if err := errors.Join(err1, err2); err != nil {
+	if err := errors.Join(err0, err1, err2); err != nil {
 		t.Fatal(err)
 	}
 	source := string(install) + string(operate)
@@ -392,7 +394,7 @@ func TestGuideIsComplete(t *testing.T) {
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {
-			t.Errorf("no test executes the section %q of docs/operate.md", heading)
+			t.Errorf("no test executes the section %q", heading)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // The commands in docs/install.md must create a boundary that delivers mail, and those in
-// docs/operate.md must replace a member with a lost disk.
+// docs/repair.md must replace a member with a lost disk.
 func TestInstallGuide(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {

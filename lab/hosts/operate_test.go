@@ -26,7 +26,7 @@ func TestPackage(t *testing.T) {
 	}
 	a := &administrator{t: t}
 	t.Cleanup(a.printLogs)
-	install, operate := page.Read(t, "install"), page.Read(t, "operate")
+	install, operate := page.Read(t, "install"), page.Read(t, "operate", "repair")
 	server := startMailboxServer(t)
 
 	copyPackage(t, packages+"/this", allHosts...)
