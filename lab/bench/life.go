@@ -310,11 +310,14 @@ func writeCertificates(dir string, keys []Key) error {
 // checkCheapKey returns an error if a system that has two certificates uses the one with RSA.
 func checkCheapKey(ctx context.Context, target string) error {
 	session, err := realMail.connect(ctx, target)
+	if err != nil {
+		return err
+	}
 	defer session.Close()
-	if err == nil && session.nc.(*tls.Conn).ConnectionState().PeerCertificates[0].PublicKeyAlgorithm == x509.RSA {
+	if session.nc.(*tls.Conn).ConnectionState().PeerCertificates[0].PublicKeyAlgorithm == x509.RSA {
 		return errors.New("the system uses its RSA certificate, although it has a cheaper one")
 	}
-	return err
+	return nil
 }
 
 // LifeTable writes the results of Compare as a Markdown table. The ratio compares a system with the first one.
