@@ -107,6 +107,7 @@ func (m *Message) Note(e Event) {
 		}
 	}
 	if len(m.Events) >= eventsMax {
+		m.HasHiddenAttempts = m.HasHiddenAttempts || hidesAttempt(m.Events[eventsFirst])
 		m.Events = append(m.Events[:eventsFirst], m.Events[eventsFirst+1:]...)
 	}
 	m.Events = append(m.Events, e)

@@ -43,6 +43,8 @@ type Message struct {
 	Faults     int         `cbor:"27,keyasint,omitempty"`
 	Recipients []Recipient `cbor:"11,keyasint"`
 	Events     []Event     `cbor:"13,keyasint,omitempty"`
+	// HasHiddenAttempts is set if Events has dropped an event for which hidesAttempt is true.
+	HasHiddenAttempts bool `cbor:"40,keyasint,omitempty"`
 
 	// Safety Net.
 	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active
@@ -127,15 +129,15 @@ func (m *Message) MayHaveArrived(r *Recipient) bool {
 	if m.Request != 0 || r.Attempts > 0 || r.InDoubt {
 		return true
 	}
-	// After a takeover, a delivery to an outdated database copy or a change of the destination, an attempt may have
-	// been made that Attempts does not count.
-	hidesAttempt := func(e Event) bool {
-		return e.Kind == EventTakeover || e.Kind == EventStale || e.Kind == EventRedirected
-	}
-	// Such an event may be missing: a full history drops events, and a redirect of many recipients has none.
-	return slices.ContainsFunc(m.Events, hidesAttempt) ||
-		len(m.Events) >= eventsMax ||
-		slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Redirected })
+	// A redirect of many recipients has no event.
+	isRedirected := func(r Recipient) bool { return r.State == Redirected }
+	return m.HasHiddenAttempts || slices.ContainsFunc(m.Events, hidesAttempt) || slices.ContainsFunc(m.Recipients, isRedirected)
+}
+
+// hidesAttempt reports whether an attempt may have been made before the event that Recipient.Attempts does not count.
+// That is so for a takeover, a delivery to an outdated database copy, and a change of the destination.
+func hidesAttempt(e Event) bool {
+	return e.Kind == EventTakeover || e.Kind == EventStale || e.Kind == EventRedirected
 }
 
 // Marks returns header fields that tell recipients about a resubmission, each with

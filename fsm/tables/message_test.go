@@ -17,10 +17,23 @@ func TestMayHaveArrived(t *testing.T) {
 		"sent to an old copy": {Message{Events: []Event{{Kind: EventReceive}, {Kind: EventStale}}}, Recipient{}, true},
 		"moved":               {Message{Events: []Event{{Kind: EventReceive}, {Kind: EventUncertain}, {Kind: EventRedirected}}}, Recipient{}, true},
 		"redirected":          {Message{Recipients: []Recipient{{State: Redirected, RedirectedTo: 2}, {}}}, Recipient{}, true},
-		"incomplete history":  {Message{Events: make([]Event, eventsMax)}, Recipient{}, true},
+		"others have it":      {afterDeliveries(EventDeliver), Recipient{}, false},
+		"takeover dropped":    {afterDeliveries(EventTakeover), Recipient{}, true},
 	} {
 		if got := c.message.MayHaveArrived(&c.recipient); got != c.want {
 			t.Errorf("%s: %t, want %t", name, got, c.want)
 		}
 	}
+}
+
+// afterDeliveries returns a message whose history has dropped an event, because many other recipients got the message.
+func afterDeliveries(dropped EventKind) (m Message) {
+	for n := range 200 {
+		kind := EventDeliver
+		if n == 2*eventsFirst {
+			kind = dropped
+		}
+		m.Note(Event{Kind: kind})
+	}
+	return m
 }
