@@ -230,6 +230,8 @@ func (s *script) setting(arg string) (err error) {
 	switch name {
 	case "recipients-max":
 		number(&l.Recipients)
+	case "count-details":
+		s.cfg.UserOfDetail = func(a mail.Address) string { return strings.Split(a.Local, "+")[0] }
 	case "sessions-max":
 		number(&l.Sessions)
 	case "sessions-per-client":

@@ -67,6 +67,10 @@ type Config struct {
 	Gate      Gate
 	Users     Users // checks passwords; may be nil if no listener offers AUTH
 
+	// UserOfDetail returns the user of a recipient user+detail if the mailbox may store a message once for each
+	// detail, and otherwise "". If it is nil, details are not limited.
+	UserOfDetail func(mail.Address) string
+
 	Resolver Resolver // finds the names of clients; nil if they are not looked up
 	SpoolDir string   // has large messages while milters check them; default os.TempDir()
 

@@ -31,6 +31,7 @@ type transaction struct {
 	env       mail.Envelope
 	charged   mail.Client     // for the disk space and the questions that the transaction needs
 	accepted  map[string]bool // recipients
+	details   map[string]int  // number of accepted details for each user, see countDetail
 	rcptCount int             // RCPT commands, including rejected ones
 	memory
 }
@@ -188,11 +189,37 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if tx.accepted[text] { // the client has named the recipient twice
 		return nil
 	}
+	if err := s.countDetail(addr); err != nil {
+		return err
+	}
 	if err := s.filter.Rcpt(text, esmtpParameters(s.conn.Command())); err != nil {
 		return err
 	}
 	tx.accepted[text] = true
 	addRecipient(&tx.env, text, dsn)
+	return nil
+}
+
+// detailsMax limits the recipients user+detail of one user in a transaction.
+const detailsMax = 10
+
+// countDetail defers a recipient if its user has too many details in this transaction. Otherwise a stranger could send
+// a message once, and make a mailbox store it a thousand times. Details are never merged instead, because a
+// server may take them for different mailboxes or folders.
+func (s *session) countDetail(addr mail.Address) error {
+	if s.srv.cfg.UserOfDetail == nil {
+		return nil
+	}
+	user := s.srv.cfg.UserOfDetail(addr)
+	switch {
+	case user == "":
+		return nil
+	case s.tx.details[user] == detailsMax:
+		return reply.TooManyDetails.Reply()
+	case s.tx.details == nil:
+		s.tx.details = map[string]int{}
+	}
+	s.tx.details[user]++
 	return nil
 }
 

@@ -40,3 +40,14 @@ func ReplaceDetail(a mail.Address, detail string) (mail.Address, bool) {
 	}
 	return a, old != ""
 }
+
+// FindUserOfDetail returns the address of the user if a is user+detail, and the mailbox server gets it as a recipient
+// of its own. Otherwise it returns "". Such a server may store a message once for each detail.
+func FindUserOfDetail(l Lookup, a mail.Address) string {
+	m := findMatch(l, a)
+	user, detail := m.domain.cutDetail(m.address)
+	if detail == "" || m.isListed() || m.findDestination(l).Kind != ToMailbox {
+		return ""
+	}
+	return Key(user)
+}

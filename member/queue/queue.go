@@ -181,6 +181,13 @@ func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {
 	return directory.Verify(v, rcpt, relay)
 }
 
+// FindUserOfDetail is directory.FindUserOfDetail with the present state.
+func (q *Queue) FindUserOfDetail(rcpt mail.Address) string {
+	v := q.State.View()
+	defer v.Close()
+	return directory.FindUserOfDetail(v, rcpt)
+}
+
 // Report implements deliver.Reporter. The state machine can refuse single reports,
 // for example because the content of a bounce is on too few members. This is no
 // error: the recipient stays pending, and the next delivery attempt creates a new

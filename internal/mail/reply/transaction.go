@@ -190,6 +190,11 @@ var (
 		Text: "Too many recipients",
 		When: "the message has `recipients-max` recipients, or it has 100 while those of all sessions use 64 MiB. The client should send the message to the others in another transaction",
 	})
+	TooManyDetails = define(Entry{
+		Code: 452, Enhanced: "4.5.3", At: RcptTo,
+		Text: "Too many addresses of one user",
+		When: "the message has ten recipients `user+detail` of this unlisted user. The client should send it to the others in another transaction",
+	})
 	RecipientRate = define(Entry{
 		Code: 450, Enhanced: "4.7.1", At: RcptTo, Limit: "recipient-rate",
 		Text: "Too many recipients from your address, try again later",
