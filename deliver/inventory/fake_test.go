@@ -26,6 +26,8 @@ type fakeServer struct {
 	isSilent   bool
 	peer       net.IP
 	logins     []string // SASL messages
+
+	unknownPrefix string // begins the names of the users that do not exist; empty: all exist
 }
 
 type stored struct{ header, flags string }
@@ -89,6 +91,9 @@ func (f *fakeServer) answer(command, selected string) (data string, ok bool) {
 	case words[0] == "AUTHENTICATE":
 		login, _ := base64.StdEncoding.DecodeString(words[2])
 		f.logins = append(f.logins, string(login))
+		if f.unknownPrefix != "" && strings.HasPrefix(string(login), f.unknownPrefix) {
+			return "", false
+		}
 	case words[0] == "NAMESPACE":
 		data = "* NAMESPACE " + f.namespaces + "\r\n"
 	case words[0] == "LIST":

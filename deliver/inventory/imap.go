@@ -47,6 +47,8 @@ const stepTimeout = time.Minute
 
 var errNoAnswer = fmt.Errorf("no answer within %v", stepTimeout)
 
+var errLoginRefused = errors.New("refused")
+
 // serverError is an error that may quote the server. Its text is one short line, because it appears in the status and in alerts.
 type serverError struct{ error }
 
@@ -111,7 +113,11 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 		return nil, err
 	}
 	// The mailbox is the authorization identity (RFC 4616 §2).
-	if err := client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password)); err != nil {
+	err = client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password))
+	if refusal := (*imap.Error)(nil); errors.As(err, &refusal) && refusal.Code != imap.ResponseCodeUnavailable {
+		err = fmt.Errorf("%w: %w", errLoginRefused, err)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("log in as master user %s: %w", login.User, err)
 	}
 	return client, nil

@@ -35,6 +35,25 @@ func TestMasterUserLogsInForTheMailbox(t *testing.T) {
 	}
 }
 
+func TestDetailIsCutOnlyIfTheServerKnowsNoSuchUser(t *testing.T) {
+	f := newFakeServer(t)
+	f.unknownPrefix = "ann+"
+	reader := &Reader{Login: master}
+	for _, mailbox := range []string{"ann+1@example.test", "ann+2@example.test", "bob+1@example.test"} {
+		if _, err := reader.Read(t.Context(), "imap://mbx", mailbox, 1e12); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var users []string
+	for _, login := range f.logins {
+		user, _, _ := strings.Cut(login, "@")
+		users = append(users, user)
+	}
+	if want := []string{"ann+1", "ann", "ann", "bob+1"}; !slices.Equal(users, want) {
+		t.Errorf("logins for %q, want %q", users, want)
+	}
+}
+
 func TestPasswordNeedsTLSBeyondLoopback(t *testing.T) {
 	f := newFakeServer(t)
 	f.peer = net.IPv4(192, 0, 2, 1)

@@ -1,7 +1,10 @@
 package inventory
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -20,7 +23,8 @@ type Reader struct {
 	mu       sync.Mutex
 	failures map[string]failure // by address
 	cache    map[cacheKey]*cacheEntry
-	cached   int // messages in all entries
+	cached   int                   // messages in all entries
+	details  map[cacheKey]*details // by address and user
 }
 
 // failure counts the readings of a server that have failed since the last one that succeeded.
@@ -35,11 +39,54 @@ type failure struct {
 // many different mailboxes is no mailbox of the server asked (expectsFailure).
 const failuresMax = 3
 
-// Read returns the present inventory of a mailbox, like the function Read.
+// Read returns the present inventory of a mailbox, like ReadQuietly, and remembers a failure.
 func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
-	inventory, err := Read(ctx, r.Login, addr, mailbox, since)
+	inventory, err := r.ReadQuietly(ctx, addr, mailbox, since)
 	r.recordResult(addr, mailbox, err)
 	return inventory, err
+}
+
+// ReadQuietly is like the function Read, but also finds the mailbox of user+detail.
+//
+// Most servers deliver such mail to the mailbox of user, and know no such login. Others have a mailbox of that name,
+// whose mail must not be looked for elsewhere. So the detail is cut only after the server has refused a login with one.
+func (r *Reader) ReadQuietly(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
+	user := detailInAddress.ReplaceAllString(mailbox, "$1@")
+	if user == mailbox {
+		return Read(ctx, r.Login, addr, mailbox, since)
+	}
+	known := r.findDetails(addr, user)
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if !known.areCut {
+		if inventory, err := Read(ctx, r.Login, addr, mailbox, since); !errors.Is(err, errLoginRefused) {
+			return inventory, err
+		}
+	}
+	inventory, err := Read(ctx, r.Login, addr, user, since)
+	known.areCut = err == nil
+	return inventory, err
+}
+
+var detailInAddress = regexp.MustCompile(`^([^+"]+)\+[^@]*@`)
+
+// details is what is known about the details of one user at one server. They are read one after the other, so that only
+// one login is refused. Servers make a client wait longer after each refusal.
+type details struct {
+	mu     sync.Mutex
+	areCut bool // the server has refused a login as user+detail, and has accepted one as user
+}
+
+func (r *Reader) findDetails(addr, user string) *details {
+	const usersMax = 100_000
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.details == nil || len(r.details) == usersMax {
+		r.details = map[cacheKey]*details{}
+	}
+	k := cacheKey{addr: addr, mailbox: user}
+	r.details[k] = cmp.Or(r.details[k], &details{})
+	return r.details[k]
 }
 
 // TestLogin logs in for a mailbox. It opens no folder, because Dovecot would create INBOX on a replica that does not

@@ -29,7 +29,7 @@ func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, 
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)
 	}
-	found, err := inventory.Read(ctx, in.Reader.Login, c.IMAP, mailbox, since)
+	found, err := in.Reader.ReadQuietly(ctx, c.IMAP, mailbox, since)
 	if err != nil {
 		return nil, err
 	}
