@@ -8,7 +8,7 @@ REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFl
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -97,7 +97,7 @@ lint:
 
 # Scenarios with the real program and other mail programs.
 e2e:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestShape' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
 damage:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -run TestDamagedFiles ./e2e -all-files
@@ -112,10 +112,23 @@ DOVECOT24 ?= /var/cache/mailraft-dovecot24
 
 $(DOVECOT24):
 	rm -rf $@.new
-	mmdebstrap --variant=extract --include=base-files,coreutils,dash,grep,dovecot-imapd,dovecot-lmtpd,dovecot-sieve trixie $@.new
-	printf '%s\n' root:x:0:0::/root:/bin/sh nobody:x:65534:65534::/:/bin/false >$@.new/etc/passwd
+	mmdebstrap --variant=extract --include=base-files,coreutils,dash,findutils,grep,sed,util-linux,dovecot-imapd,dovecot-lmtpd,dovecot-pop3d,dovecot-sieve trixie $@.new
+	printf '%s\n' root:x:0:0::/root:/bin/sh mail:x:8:8::/:/bin/false nobody:x:65534:65534::/:/bin/false >$@.new/etc/passwd
 	printf '%s\n' root:x:0: nogroup:x:65534: >$@.new/etc/group
 	mv $@.new $@
+
+# Damages, kills and fails over two Dovecots at random while users work. Each kind of fault happens once, with Maildir and
+# mdbox, and with Dovecot 2.3 and 2.4. Requires root.
+PAIRSEED ?= $(shell date +%s)
+PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m ./e2e
+
+pair: | $(DOVECOT24)
+	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
+	$(PAIR) -run 'TestPairUnder|TestDovecotSync' -pair-seed $(PAIRSEED) -pair-episodes 14 -dovecot24 $(DOVECOT24)
+
+# Shares the kinds of faults between the two formats, with a fixed seed.
+pair-ci:
+	$(PAIR) -run TestPairUnder
 
 # Writes the pictures of the console in the documents.
 pictures:

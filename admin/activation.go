@@ -28,9 +28,13 @@ func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Act
 	}
 	reply, activate, err := planActivation(r, v, as, &order)
 	v.Close()
-	if err == nil && !order.DryRun {
-		err = s.commitActivation(r.Context(), &reply, activate)
+	if err != nil || order.DryRun {
+		return reply, err
 	}
+	if err := s.prepareSwitchover(r.Context(), activate, order.Force); err != nil {
+		return reply, err
+	}
+	err = s.commitActivation(r.Context(), &reply, activate)
 	return reply, err
 }
 
@@ -80,6 +84,9 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 	}
 	if !isKnownHealthy(v, d, order.Copy) {
 		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not known to be healthy; mail for "+d.Name+" waits until it is")
+	}
+	if d.ReplicationOf(order.Copy).Unfilled {
+		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+" is not filled yet, so users may not see their older mail there")
 	}
 	// The administrator may claim that the copy is more complete than the reports of its replication say.
 	known := failover.MissingSince(v.Tables, d, order.Copy, 0, as.Time).Through // 0: ignore the claim

@@ -19,6 +19,7 @@ type plan struct {
 	steps        []step           // what the state machine gets
 	warnings     []string
 	needsConsent bool
+	isForced     bool // activations do not wait for a last run of the replication
 }
 
 // step is one command of a plan.
@@ -103,7 +104,11 @@ func (s *Server) commitPlan(r *http.Request, as api.AsOf, order api.Order, p pla
 	recorded := 0 // number of items that the earlier steps have carried out
 	for n, st := range p.steps {
 		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
-		answer, err := s.propose(r.Context(), st.kind, addRecord(order, st.body, items))
+		var answer command.Answer
+		err := s.prepareSwitchover(r.Context(), st.body, p.isForced)
+		if err == nil {
+			answer, err = s.propose(r.Context(), st.kind, addRecord(order, st.body, items))
+		}
 		if err != nil {
 			if n > 0 {
 				problem := *problemFromError(err)

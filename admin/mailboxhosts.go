@@ -31,8 +31,9 @@ type hostPlan struct {
 }
 
 // planMailboxHost plans the operation in the path for all copies on a host.
-func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Order) (plan, error) {
+func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.HostOrder) (plan, error) {
 	p := hostPlan{server: s, v: v, now: v.Tables.Applied().Time, host: r.PathValue("host"), op: pathOp(r), by: order.By}
+	p.isForced = order.Force
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate {
 		p.reason = "away from " + strings.ToLower(p.host)
@@ -97,12 +98,12 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	}
 	for _, x := range failover.InOrder(p.v.Tables, d, p.now) {
 		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
-		if isAllowed && isKnownHealthy(p.v, d, x.Name) {
+		if isAllowed && p.isReady(d, x.Name) {
 			p.activate(d, x)
 			return
 		}
 	}
-	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy without a lag; its mail waits while %s is down", p.host, p.host))
+	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy with all old mail; its mail waits while %[1]s is down", p.host))
 }
 
 // release allows the automatic activation of a copy again. For ops.Return, it also activates the
@@ -115,11 +116,16 @@ func (p *hostPlan) release(d tables.Database, c api.Copy) {
 	shouldReturn := p.op == ops.Return && c.Name != d.Active && hasLeft
 	switch {
 	case !shouldReturn:
-	case isKnownHealthy(p.v, d, c.Name):
+	case p.isReady(d, c.Name):
 		p.activate(d, c)
 	default:
-		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet; repeat the command later", d.Active, c.Name))
+		p.stay(d, fmt.Sprintf("stays on copy %s: copy %s is not healthy yet, or not filled; repeat the command later", d.Active, c.Name))
 	}
+}
+
+// isReady reports whether a copy is healthy, and has the mail that is older than the Safety Net.
+func (p *hostPlan) isReady(d tables.Database, copy string) bool {
+	return isKnownHealthy(p.v, d, copy) && !d.ReplicationOf(copy).Unfilled
 }
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {

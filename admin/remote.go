@@ -78,12 +78,13 @@ func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
 	return &limited
 }
 
-// newReportHandler returns the handler for mailbox servers. It knows only the route for reports, so that no
+// newReportHandler returns the handler for mailbox servers. It knows only their two routes, so that no
 // spelling of a path can reach another route.
 func (s *Server) newReportHandler() http.Handler {
 	mux := http.NewServeMux()
-	report := s.reportRoute()
-	mux.HandleFunc(report.pattern, report.handler)
+	for _, rt := range []route{s.reportRoute(), s.rolesRoute()} {
+		mux.HandleFunc(rt.pattern, rt.handler)
+	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		writeProblem(w, api.Problemf(http.StatusForbidden,
 			"this certificate is for a mailbox server, and allows only database report; run other commands on a member"))

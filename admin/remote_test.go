@@ -71,7 +71,8 @@ func TestMailboxServersCanOnlyReport(t *testing.T) {
 		method, path, _ := strings.Cut(r.pattern, " ")
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(method, path, http.NoBody))
-		if allowed := w.Code != http.StatusForbidden; allowed != (r.pattern == "POST /v1/databases/{name}/report") {
+		isTheirs := r.pattern == "POST /v1/databases/{name}/report" || r.pattern == "GET /v1/databases/{name}/roles"
+		if allowed := w.Code != http.StatusForbidden; allowed != isTheirs {
 			t.Errorf("%s: %d", r.pattern, w.Code)
 		}
 	}

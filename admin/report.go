@@ -25,8 +25,11 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 	if err != nil {
 		return p, err
 	}
-	if order.DataThrough.IsZero() && len(order.Failed) == 0 {
+	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
 		return p, api.BadRequestf("data_through is missing: the time up to which the copy is complete")
+	}
+	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.SetBack, tables.Emptied}, order.Damage) {
+		return p, api.BadRequestf("damage must be %q or %q", tables.SetBack, tables.Emptied)
 	}
 	if err := completeReport(d, &order); err != nil {
 		return p, err
@@ -44,7 +47,7 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 	switch {
 	case c.Name == d.Active:
 		skipItem(&item, "it is the active copy; if it was restored, activate it with data-through")
-	case through == c.DataThrough && !hasFailures:
+	case through == c.DataThrough && !hasFailures && order.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
 	p.add(item)
@@ -54,6 +57,7 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 		Copies:   []api.Copy{{Name: c.Name, DataThrough: through}},
 		From:     order.From,
 		Failures: len(order.Failed),
+		Run:      order.RunState,
 	}
 	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
 		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})

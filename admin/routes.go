@@ -90,10 +90,11 @@ func (s *Server) databaseRoutes() []route {
 		changeRoute(s, "POST /v1/mailbox-hosts/{host}/{op}", "Move databases away from a mailbox server, or back",
 			[]ops.Op{ops.Vacate, ops.Return, ops.Resume}, s.planMailboxHost),
 		s.reportRoute(),
+		s.rolesRoute(),
 	}
 }
 
-// reportRoute stands apart, because it is the only route that mailbox servers may use.
+// reportRoute stands apart, because mailbox servers may use only this route and rolesRoute.
 func (s *Server) reportRoute() route {
 	return changeRoute(s, "POST /v1/databases/{name}/report", "Report up to which time a copy is complete", nil, planCopyReport)
 }

@@ -39,6 +39,7 @@ type Copy struct {
 	Name      string
 	Addr      string
 	Suspended bool // it is not activated automatically
+	Unfilled  bool // it is new or was emptied, so it is not activated automatically either
 	// The last Verdict, which is what a majority of the judges has found, as the state records it:
 	Judged        bool // there is a verdict; otherwise the next two fields mean nothing
 	Healthy       bool

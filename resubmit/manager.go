@@ -216,6 +216,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		case c.Name == d.Active:
 		case c.Suspended:
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
+		case c.Unfilled:
+			obstacles = append(obstacles, c.Name+": it is new or was emptied, and is not filled yet")
 		case !found.steady || !c.Healthy:
 			obstacles = append(obstacles, c.Name+": "+found.obstacle())
 		case activeVotes.storesNothing && !found.passedTest:

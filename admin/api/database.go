@@ -171,6 +171,7 @@ type ActivateOrder struct {
 	DataThrough    Moment `json:"data_through,omitzero"`
 	From           string `json:"from,omitempty"`
 	FromActivation uint64 `json:"from_activation,omitempty"`
+	Force          bool   `json:"force,omitempty"` // do not wait for a last run of the replication
 }
 
 // Activation is the reply to an activation.
@@ -203,6 +204,33 @@ type CopyReport struct {
 	// the run; may be missing if mailboxes have failed
 	DataThrough Moment          `json:"data_through,omitzero"`
 	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that could not be replicated
+	RunState
+}
+
+// RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
+type RunState = tables.RunState
+
+// Damage says how much old mail a copy lacks.
+type Damage = tables.Damage
+
+// The degrees of damage.
+const (
+	SetBack = tables.SetBack
+	Emptied = tables.Emptied
+)
+
+// Roles is the reply to GET /v1/databases/{name}/roles. It tells the replication in which direction to copy.
+type Roles struct {
+	Active     string `json:"active"`     // name of the active copy
+	Activation uint64 `json:"activation"` // number of this activation
+	// deadline of a planned activation that waits until the users' sessions have ended, and a further run is reported
+	Switchover mail.Time `json:"switchover,omitzero"`
+}
+
+// HostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
+type HostOrder struct {
+	Order
+	Force bool `json:"force,omitempty"` // do not wait for a last run of the replication
 }
 
 // FailedMailbox is a mailbox that could not be replicated, and the reason.

@@ -21,6 +21,7 @@ type Replication struct {
 	LossFrom mail.Time       `json:"loss_from,omitzero"`
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
+	Unfilled bool            `json:"unfilled,omitempty"` // it is new or was emptied, and is not activated automatically
 }
 
 // Describe returns how far the copy is behind, and when a failover would begin to lose mail.

@@ -132,7 +132,8 @@ func (j *judgement) isSuspended(d *api.Database) bool {
 // the copy, that is all of this mail, and Resends is set.
 func (j *judgement) judgeCopies(d *api.Database) {
 	for _, c := range d.Copies {
-		if c.Resends != nil {
+		isUnfilled := c.Replication != nil && c.Replication.Unfilled // judgeReplication reports this
+		if c.Resends != nil && !isUnfilled {
 			j.add(problem{
 				key:  fmt.Sprintf("database %s: a failover to copy %s would send all mail again", d.Name, c.Name),
 				text: d.DescribeResends(c.Copy, *c.Resends),

@@ -36,6 +36,13 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 			remedies: []api.Action{repair},
 		})
 	}
+	if r.Unfilled {
+		j.add(problem{
+			text:     fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name),
+			headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
+			remedies: []api.Action{{Label: "Wait for the first complete round, or read the log of the service", Command: repair.Command}},
+		})
+	}
 	if !r.Stale {
 		return
 	}

@@ -119,6 +119,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 			Name:          c.Name,
 			Addr:          c.Addr,
 			Suspended:     c.Suspended != nil,
+			Unfilled:      d.ReplicationOf(c.Name).Unfilled,
 			Judged:        judged,
 			Healthy:       record.Healthy,
 			StoresNothing: record.StoresNothing,

@@ -23,7 +23,7 @@ func activateCopy(s *session) error {
 	case s.Args().Len() == 0 || s.String("copy") == "":
 		return usageError("name a database and --copy, or use --away-from or --back-to")
 	}
-	o := api.ActivateOrder{Order: s.newOrder(), Copy: s.String("copy")}
+	o := api.ActivateOrder{Order: s.newOrder(), Copy: s.String("copy"), Force: s.Bool("force")}
 	var err error
 	if o.DataThrough, err = s.parseMoment("data-through"); err != nil {
 		return err
@@ -45,7 +45,7 @@ func changeHost(s *session, host string, op ops.Op) error {
 	if s.IsSet("data-through") {
 		return usageError("--data-through describes one copy; use it with a database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, s.newOrder())
+	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, api.HostOrder{Order: s.newOrder(), Force: s.Bool("force")})
 	if err != nil {
 		return err
 	}

@@ -28,10 +28,12 @@ func activationCommands() []*cli.Command {
 				stringFlag("away-from",
 					"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
 				stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
+				boolFlag("force", "continue even if the service of a Dovecot pair has not copied the last changes of the users"),
 			),
 			Action: askMember(optionalArgument, activateCopy),
 			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
 				"If that time is unknown, everything in the Safety Net is sent again.\n" +
+				"If mailraft synchronizes two Dovecots and the active one runs, the users' sessions end first, and their last changes are copied.\n" +
 				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
 				"--dry-run shows how much would be sent, from which time, and why.\n" +
 				example("mailraft database activate DB1 --copy b --dry-run"),

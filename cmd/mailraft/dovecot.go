@@ -6,9 +6,11 @@ import "github.com/urfave/cli/v2"
 // and keep a pair of servers synchronized, so that either server can take over. Package dovecot does the work.
 func dovecotCommand() *cli.Command {
 	return &cli.Command{
-		Name:        "dovecot",
-		Usage:       "prepare the Dovecot of this host for failovers",
-		Subcommands: []*cli.Command{dovecotSetupCommand(), dovecotSyncCommand(), dovecotTwinsCommand()},
+		Name:  "dovecot",
+		Usage: "prepare the Dovecot of this host for failovers",
+		Subcommands: []*cli.Command{
+			dovecotSetupCommand(), dovecotRecoverCommand(), dovecotTwinsCommand(), dovecotSyncCommand(), dovecotAgentCommand(),
+		},
 	}
 }
 

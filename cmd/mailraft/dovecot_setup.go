@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -43,9 +45,9 @@ func dovecotSetupCommand() *cli.Command {
 			&cli.IntFlag{
 				Name:        "doveadm-port",
 				DefaultText: "none",
-				Usage:       "`PORT` for the synchronization with the other server; 0 closes it",
+				Usage:       "`PORT` for the other server of a pair, which also uses the next port; with --peer, the peer's is the default; 0 closes it",
 			},
-			stringFlag("listen", "IP `ADDRESS` of both ports; default: Dovecot's setting listen"),
+			stringFlag("listen", "IP `ADDRESS` of these ports; default: Dovecot's setting listen"),
 			&cli.IntFlag{
 				Name:        "keep-deleted-days",
 				DefaultText: "7",
@@ -79,6 +81,11 @@ func setUpDovecot(c *cli.Context) error {
 	setFromFlag(s, "doveadm-port", &setup.DoveadmPort)
 	setFromFlag(s, "listen", &setup.Listen)
 	setFromFlag(s, "keep-deleted-days", &setup.KeepDeletedDays)
+	if syncFlags != nil {
+		_, port, _ := net.SplitHostPort(c.String("peer"))
+		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
+		setup.DoveadmPort, setup.RunsService = cmp.Or(setup.DoveadmPort, peerPort), true
+	}
 	if setup.KeepDeletedDays < 1 {
 		return usageError("--keep-deleted-days must be at least 1")
 	}
@@ -99,13 +106,25 @@ func setUpDovecot(c *cli.Context) error {
 		fmt.Fprintln(s.out, "dry run: nothing was changed")
 		return nil
 	}
-	if err := applyDovecotPlan(c, setup, plan); err != nil || syncFlags == nil {
+	if syncFlags != nil { // before a port is open, because the boundary would take an empty server for a healthy one
+		if err := enrollSyncService(c); err != nil {
+			return err
+		}
+	}
+	if err := plan.Apply(c.Context); err != nil {
+		return configurationError(err)
+	}
+	err = reloadDovecot(c, setup)
+	if err == nil && syncFlags != nil {
+		err = startSyncService(c, syncFlags)
+	}
+	if err != nil {
+		err = plan.Undo(err)
+		_, _ = setup.Reload(c.Context) // closes the ports; if it fails, they were never open
 		return err
 	}
-	if err := enrollSyncService(c); err != nil {
-		return err
-	}
-	return startSyncService(c, syncFlags)
+	printPorts(s.out, setup)
+	return nil
 }
 
 // collectSyncFlags returns the flags of "dovecot sync", or nil if this server does not run the service.
@@ -186,32 +205,34 @@ func printMissingLines(w io.Writer, mark, text, other string) {
 	}
 }
 
-func applyDovecotPlan(c *cli.Context, setup *dovecot.Setup, plan *dovecot.Plan) error {
+func reloadDovecot(c *cli.Context, setup *dovecot.Setup) error {
 	w := c.App.Writer
-	if err := plan.Apply(c.Context); err != nil {
-		return configurationError(err)
-	}
 	isRunning, err := setup.Reload(c.Context)
 	switch {
 	case err != nil:
-		return fmt.Errorf("the settings are written, but Dovecot was not reloaded: %w; restart it", err)
+		return fmt.Errorf("reload Dovecot: %w", err)
 	case isRunning:
 		fmt.Fprintln(w, "Dovecot was reloaded.")
 	default:
 		fmt.Fprintln(w, "Dovecot is not running. It uses the settings when it starts.")
 	}
+	return nil
+}
+
+// printPorts says which hosts may reach the new ports. The secret comes last, so that a script can take it.
+func printPorts(w io.Writer, setup *dovecot.Setup) {
 	fmt.Fprintf(w, "Let only the members reach port %d, because LMTP asks for no password.\n", setup.LMTPPort)
 	if setup.DoveadmPort == 0 {
-		return nil
+		return
 	}
-	fmt.Fprintf(w, "Let only the other mailbox server reach port %d, over a private network or a tunnel. "+
-		"The secret gives access to all mail, and neither the secret nor the mail is encrypted.\n", setup.DoveadmPort)
+	fmt.Fprintf(w, "Let only the other mailbox server reach ports %d and %d, over a private network or a tunnel. "+
+		"The secret gives full access to this host, and neither the secret nor the mail is encrypted.\n",
+		setup.DoveadmPort, setup.DoveadmPort+1)
 	if setup.HasOwnSecret {
 		fmt.Fprintln(w, "The secret is the doveadm_password in your settings.")
-	} else {
+	} else if !setup.RunsService {
 		fmt.Fprintf(w, "Paste this secret when \"mailraft dovecot setup --peer\" asks for it on the other server:\n\n%s\n", setup.Secret)
 	}
-	return nil
 }
 
 // enrollSyncService gets a certificate unless the service has one. The service renews it.
@@ -222,14 +243,16 @@ func enrollSyncService(c *cli.Context) error {
 			"To get a new one, delete this directory, and run this command again.\n", dir)
 		return nil
 	}
+	host, _ := os.Hostname()
+	name := "dovecot@" + host
 	token, err := readSecret(c, "Token: ")
 	if err == nil {
-		host, _ := os.Hostname()
 		member, _, _ := strings.Cut(c.String("addr"), ",")
-		err = boundary.Enroll(c.Context, dir, "dovecot@"+host, member, token)
+		err = boundary.Enroll(c.Context, dir, name, member, token)
 	}
 	if err != nil {
-		return fmt.Errorf("get a certificate: %w; run \"mailraft boundary token --role mailbox\" on a member, and this command again", err)
+		return fmt.Errorf("get a certificate: %w; nothing was changed; run \"mailraft boundary token --role mailbox\" on a member, "+
+			"and this command again; if this host was set up before, first run: mailraft boundary client remove %s", err, name)
 	}
 	fmt.Fprintf(c.App.Writer, "The certificate of the service is in %s.\n", dir)
 	return nil

@@ -1,12 +1,13 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"mailraft/admin/api"
@@ -19,8 +20,8 @@ import (
 
 var dovecotPeerFlag = stringFlag("peer", "`HOST:PORT` of doveadm on the other server")
 
-// dovecotSyncCommand replicates the mailboxes between two Dovecot servers, in rounds. After each round it reports to the
-// boundary up to which time both servers are complete, so that a failover sends only newer mail again.
+// dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
+// reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
 func dovecotSyncCommand() *cli.Command {
 	return &cli.Command{
 		Name:   "sync",
@@ -30,7 +31,7 @@ func dovecotSyncCommand() *cli.Command {
 			example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b"),
 		Flags: append([]cli.Flag{
 			dovecotPeerFlag,
-			stringFlag("database", "`NAME` of the database to report about; default: no reports"),
+			stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 			stringFlag("copy", "`NAME` of the copy on this server"),
 			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
 			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` from the start of one round to the next"},
@@ -39,6 +40,47 @@ func dovecotSyncCommand() *cli.Command {
 		}, connectionFlags()...),
 		Action: syncDovecot,
 	}
+}
+
+// dovecotAgentCommand is started by Dovecot on the server without the service, with a connection as its standard input.
+func dovecotAgentCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "agent",
+		Hidden:      true,
+		Usage:       "run the commands of the service on the other server",
+		Description: "Dovecot starts it for each connection to the port after --doveadm-port.\n\n" + example("mailraft dovecot agent"),
+		Flags:       []cli.Flag{dovecotConfigFlag},
+		Action: func(c *cli.Context) error {
+			conn, err := net.FileConn(os.Stdin)
+			if err != nil {
+				return usageError("only Dovecot starts this command: %w", err)
+			}
+			_ = os.Setenv("PATH", "/usr/local/bin:/usr/bin:/bin") // Dovecot passes no environment
+			return dovecot.Server{Config: c.String("dovecot-config")}.ServeAgent(c.Context, conn)
+		},
+	}
+}
+
+// dovecotRecoverCommand ends the wait of a mailbox that the service leaves alone, because only its passive side has some mail.
+func dovecotRecoverCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "recover",
+		Usage:     "copy mail that only the passive server has to the active one",
+		ArgsUsage: "USER...",
+		Description: "Run it on the host of the service, for the mailboxes that \"mailraft status\" names. " +
+			"The messages return to their folders, and the passive mailbox is filled again. It deletes no mail.\n\n" +
+			example("mailraft dovecot recover anna@example.org"),
+		Flags:  []cli.Flag{dovecotConfigFlag},
+		Action: recoverMailboxes,
+	}
+}
+
+func recoverMailboxes(c *cli.Context) error {
+	if c.NArg() == 0 {
+		return usageError("name a user")
+	}
+	fmt.Fprintf(c.App.ErrWriter, "Waiting for the next round of the service %s.\n", syncService)
+	return dovecot.Server{Config: c.String("dovecot-config")}.Recover(c.Context, c.Args().Slice(), c.App.Writer)
 }
 
 // dovecotTwinsCommand removes twins from the users' folders. Twins are two deliveries of one message: the failed server had
@@ -98,71 +140,95 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--database requires --copy and --peer-copy")
 	case c.Duration("every") <= 0:
 		return usageError("--every must be more than 0")
-	case c.Bool("once"):
-		r := pair.Synchronize(c.Context)
-		return errors.Join(printRound(c, "synchronized", r), reportRound(c, r))
+	}
+	members := &syncBoundary{cli: c}
+	pair.Boundary = members
+	if c.Bool("once") {
+		r, err := pair.SynchronizeOnce(c.Context)
+		if err != nil && r.Mailboxes == 0 {
+			return err
+		}
+		return errors.Join(printRound(c, "synchronized", r), err)
 	}
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
 	pair.Patience = 30 * time.Second
-	defer pair.Wait()
-	for next := time.Tick(c.Duration("every")); ; {
-		began := time.Now()
-		r := pair.Synchronize(c.Context)
-		if c.Context.Err() != nil {
-			return nil
-		}
-		failed := listFailures(r)
-		for _, f := range failed {
-			pair.Logger.Warn("synchronization failed, will retry", "mailbox", f.Mailbox, "error", f.Error)
-		}
-		took := time.Since(began).Round(time.Millisecond)
-		pair.Logger.Info("round ended", "mailboxes", r.Mailboxes, "failures", len(failed), "took", took)
-		if err := reportRound(c, r); err != nil {
-			pair.Logger.Warn("report to the boundary failed, will retry", "error", err)
-		}
-		select {
-		case <-next:
-		case <-c.Context.Done():
-			return nil
-		}
-	}
+	return pair.Run(c.Context, c.Duration("every"))
 }
 
-// reportRound reports the result of a round for both directions, because this server does not know which copy is active.
-// It creates a new client each time, because newClient renews the certificate.
-func reportRound(c *cli.Context, r dovecot.Result) error {
-	if c.String("database") == "" {
+// syncBoundary implements dovecot.Boundary with the flags of "dovecot sync". Without --database, this server is always
+// the active one. It is safe for concurrent use.
+type syncBoundary struct {
+	cli *cli.Context
+
+	mu        sync.Mutex
+	client    *api.Client // nil after an error, so that the next request tries all members
+	createdAt time.Time
+}
+
+// Roles implements dovecot.Boundary.
+func (b *syncBoundary) Roles(ctx context.Context) (dovecot.Roles, error) {
+	if b.cli.String("database") == "" {
+		return dovecot.Roles{Activation: 1, Active: dovecot.LocalActive}, nil
+	}
+	var reply api.Roles
+	err := b.ask(ctx, "roles", func(ctx context.Context, c *api.Client, path string) error { return c.Get(ctx, path, nil, &reply) })
+	roles := dovecot.Roles{Activation: reply.Activation, Active: dovecot.ThirdActive, Switchover: reply.Switchover}
+	switch reply.Active {
+	case b.cli.String("copy"):
+		roles.Active = dovecot.LocalActive
+	case b.cli.String("peer-copy"):
+		roles.Active = dovecot.PeerActive
+	}
+	return roles, err
+}
+
+// Report implements dovecot.Boundary.
+func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
+	if b.cli.String("database") == "" {
 		return nil
 	}
-	limited := *c
-	ctx, cancel := context.WithTimeout(c.Context, 30*time.Second)
-	defer cancel()
-	limited.Context = ctx
-	client, err := newClient(&limited)
-	if err != nil {
-		return err
+	report := api.CopyReport{Copy: b.cli.String("peer-copy"), From: b.cli.String("copy")}
+	if r.IsPeerActive {
+		report.Copy, report.From = report.From, report.Copy
 	}
-	defer client.Close()
-	failed := listFailures(r)
-	report := api.CopyReport{Failed: failed[:min(len(failed), 1000)]} // limits the size of the request
-	if !r.Through.IsZero() {
+	report.RunState = api.RunState{
+		Damage:     map[dovecot.Damage]api.Damage{dovecot.SetBack: api.SetBack, dovecot.Emptied: api.Emptied}[r.Damage],
+		Filled:     r.IsFilled,
+		Prepares:   !b.cli.Bool("once"),
+		Switchover: r.Switchover,
+	}
+	if !r.Through.IsZero() && r.Damage == dovecot.Undamaged {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 	}
-	route := apiPath("databases", c.String("database"), "report")
-	for filled, source := range map[string]string{"copy": "peer-copy", "peer-copy": "copy"} {
-		report.Copy, report.From = c.String(filled), c.String(source)
-		err = cmp.Or(client.Post(ctx, route, nil, report, new(api.Change)), err)
-	}
-	return err
-}
-
-// listFailures returns the mailboxes that have failed, or one entry for a round that has failed.
-func listFailures(r dovecot.Result) (failed []api.FailedMailbox) {
 	if r.Err != nil {
 		r.Failed = []dovecot.Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
-	for _, f := range r.Failed {
-		failed = append(failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
+	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
+		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
-	return failed
+	return b.ask(ctx, "report", func(ctx context.Context, c *api.Client, path string) error {
+		return c.Post(ctx, path, nil, report, new(api.Change))
+	})
+}
+
+// ask sends a request about the database. It creates a new client each hour, because newClient renews the certificate.
+func (b *syncBoundary) ask(ctx context.Context, route string, send func(context.Context, *api.Client, string) error) (err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	if b.client == nil {
+		limited := *b.cli
+		limited.Context = ctx
+		if b.client, err = newClient(&limited); err != nil {
+			return err
+		}
+		b.createdAt = time.Now()
+	}
+	err = send(ctx, b.client, apiPath("databases", b.cli.String("database"), route))
+	if err != nil || time.Since(b.createdAt) > time.Hour {
+		b.client.Close()
+		b.client = nil
+	}
+	return err
 }

@@ -12,7 +12,7 @@ import (
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is put, remove, report, suspend-activation or resume-activation. Put adds the database unless it exists, adds or
+	// Op is put, remove, report, switchover, suspend-activation or resume-activation. Put adds the database unless it exists, adds or
 	// replaces the given copies, and leaves the others alone. It is the only way to change the settings of a database.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
@@ -32,6 +32,10 @@ type DatabaseChange struct {
 	From     string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
+	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
+
+	// ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up
+	Wait mail.Duration `cbor:"21,keyasint,omitempty"`
 }
 
 // Activate makes another copy of a database the active one. The same entry creates a resubmit request, which sends

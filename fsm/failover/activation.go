@@ -45,7 +45,7 @@ func Activate(t *tables.Tx, c command.Activate) command.Answer {
 	margin := next.Lag.Std() + safetynet.Slack(t.Params(), *next)
 	next.DataThrough = min(r.Start.Add(margin), t.Now())
 	d.Active, d.Activation = next.Name, r.Activation
-	d.Since = t.Now()
+	d.Since, d.Switchover = t.Now(), 0
 	d.Request, d.MissingFrom = r.ID, 0
 	d.Previous = c.From
 	if c.Vacate {
@@ -108,6 +108,8 @@ func checkAutomatic(t *tables.Tx, d tables.Database, c command.Activate) *mail.R
 			"no automatic activation: the boundary was restored from a backup, and its delivery was not resumed yet")
 	case d.Suspended != nil || d.Copy(c.Copy).Suspended != nil:
 		return mail.Replyf(450, "4.3.2", "automatic activation of copy %s of %s is suspended", c.Copy, d.Name)
+	case d.ReplicationOf(c.Copy).Unfilled:
+		return mail.Replyf(450, "4.3.2", "copy %s of %s is not filled yet", c.Copy, d.Name)
 	case !t.HealthOf(d, c.Copy).Healthy:
 		return mail.Replyf(450, "4.3.2", "copy %s of %s was not seen healthy", c.Copy, d.Name)
 	case t.HealthOf(d, d.Active).Healthy:

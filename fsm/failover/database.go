@@ -72,6 +72,12 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		return putDatabase(t, e, c)
 	case ops.Report:
 		return reportCopies(t, e, c)
+	case ops.Switchover:
+		e.Switchover = 0
+		if c.Wait > 0 {
+			e.Switchover = t.Now().Add(c.Wait.Std())
+		}
+		return nil
 	case ops.SuspendActivation:
 		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}

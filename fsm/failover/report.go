@@ -19,6 +19,7 @@ import (
 //     at which the run began. It is earlier if the active copy itself still lacks mail (limitDataThrough).
 //  2. Any other source is passive. Then the copy inherits what the source had when the run began.
 //  3. A run with failed mailboxes may be reported without a time. It does not change DataThrough.
+//  4. If the run finds that the copy has lost mail, DataThrough becomes unknown.
 //
 // A live copy is replicated continuously. It also counts as complete up to the time when it was last healthy.
 
@@ -41,7 +42,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		if filled == nil {
 			return unknownCopy(&e.Database, n.Name)
 		}
-		if n.DataThrough == 0 && len(c.Failed) == 0 {
+		if n.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
 			return mail.Replyf(501, "5.5.4", "report: the time up to which copy %s of %s is complete is missing", n.Name, e.Name)
 		}
 		if r := checkDataThrough(e.Name, n.Name, n.DataThrough, t.Now()); r != nil {
@@ -53,10 +54,12 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String())))
 			continue
 		}
-		if n.DataThrough != 0 {
+		if c.Run.Damage != tables.Undamaged {
+			filled.DataThrough = 0
+		} else if n.DataThrough != 0 {
 			applyReportedTime(t, e, filled, *source, n.DataThrough)
 		}
-		recordReport(t, &e.Database, n.Name, c)
+		recordReport(t, &e.Database, n, source.Name, c)
 	}
 	return nil
 }
@@ -107,11 +110,17 @@ func inheritedThrough(t *tables.Tx, d tables.Database, x, source tables.Copy, be
 // FailedMax is the number of failed mailboxes whose names are kept for a copy.
 const FailedMax = 10
 
-// recordReport stores the time of a report about a copy, and its failed mailboxes.
-func recordReport(t *tables.Tx, d *tables.Database, name string, c command.DatabaseChange) {
+// recordReport stores the time of a report about a copy, the state of the run, and its failed mailboxes.
+func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source string, c command.DatabaseChange) {
 	recordProgress(t, d) // so that the copy has a record
-	r := d.ReplicationOf(name)
-	r.Reported = t.Now()
+	r := d.ReplicationOf(reported.Name)
+	r.Reported, r.Switchover = t.Now(), c.Run.Switchover
+	isFilled := c.Run.Filled || reported.DataThrough != 0
+	r.Unfilled = c.Run.Damage == tables.Emptied || r.Unfilled && !isFilled
+	r.Partner, d.ReplicationOf(source).Partner = "", ""
+	if c.Run.Prepares {
+		r.Partner = source
+	}
 	r.Failures, r.Failed = c.Failures, nil
 	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
@@ -137,7 +146,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
-			r.Failures, r.Failed = 0, nil
+			r.Failures, r.Failed, r.Unfilled = 0, nil, false
 		}
 		records = append(records, r)
 	}

@@ -39,6 +39,10 @@ type Database struct {
 	// for the maintenance of their servers, and has not returned to. It returns to either kind if an operator asks for that.
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
+
+	// Switchover is the deadline of a planned activation that waits for a last run of the replication, or zero.
+	// The replication keeps users out of the active copy until then. An activation ends the wait.
+	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
 }
 
 // Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.

@@ -17,6 +17,41 @@ type Replication struct {
 	Failures int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
 	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first ones of these mailboxes
 	Progress []Progress      `cbor:"6,keyasint,omitempty"` // the last values of Copy.DataThrough, oldest first
+
+	// Unfilled means that the copy is new or was emptied, and that no run has filled it since. The Safety Net cannot
+	// make up for that, so the copy is not activated automatically.
+	Unfilled bool `cbor:"7,keyasint,omitempty"`
+	// Partner is the source of the last report if the reporting program prepares switchovers, and otherwise empty.
+	Partner string `cbor:"8,keyasint,omitempty"`
+	// Switchover is the value of Database.Switchover that the last report has answered.
+	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
+}
+
+// Damage says how much mail a copy lacks that it had before, or that is older than its replication.
+type Damage string
+
+// The degrees of damage.
+const (
+	Undamaged Damage = ""
+	SetBack   Damage = "set-back" // some mailboxes lack old mail
+	Emptied   Damage = "emptied"  // the copy is new, or most mailboxes are empty
+)
+
+// RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
+type RunState struct {
+	// any damage makes that time unknown, and "emptied" also stops the automatic activation of the copy
+	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
+	// the run has filled an emptied copy, except for single mailboxes; a report with a time says so too
+	Filled bool `cbor:"2,keyasint,omitempty" json:"filled,omitempty"`
+	// the reporting program prepares switchovers, so a planned activation waits for it
+	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
+	// the run has begun after the users' sessions were ended for the switchover with this deadline
+	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`
+}
+
+// ArePartners reports whether two copies are replicated by a program that prepares switchovers.
+func (d *Database) ArePartners(a, b string) bool {
+	return d.ReplicationOf(a).Partner == b || d.ReplicationOf(b).Partner == a
 }
 
 // FailedMailbox is a mailbox that could not be replicated.

@@ -25,21 +25,26 @@ const rangeFile = "/proc/sys/net/ipv4/ip_local_port_range"
 const tries = 1000
 
 // Addr returns a free address on 127.0.0.1. It is reserved until this process ends.
-func Addr() (string, error) {
+func Addr() (string, error) { return AddrOfRange(1) }
+
+// AddrOfRange is like Addr, but reserves count consecutive ports, and returns the address of the first one.
+func AddrOfRange(count int) (string, error) {
 	text, err := os.ReadFile(rangeFile)
 	if err != nil {
 		return "", fmt.Errorf("find a port: %w", err)
 	}
 	low, high := outside(string(text))
 	for range tries {
-		port := low + rand.IntN(high-low+1)
-		ok, err := reserve(port)
-		if err != nil {
-			return "", fmt.Errorf("reserve port %d: %w", port, err)
+		first, isFree := low+rand.IntN(high-low+2-count), true
+		for port := first; port < first+count && isFree; port++ {
+			ok, err := reserve(port)
+			if err != nil {
+				return "", fmt.Errorf("reserve port %d: %w", port, err)
+			}
+			isFree = ok && unused(fmt.Sprintf("127.0.0.1:%d", port))
 		}
-		addr := fmt.Sprintf("127.0.0.1:%d", port)
-		if ok && unused(addr) {
-			return addr, nil
+		if isFree {
+			return fmt.Sprintf("127.0.0.1:%d", first), nil
 		}
 	}
 	return "", fmt.Errorf("find a port: %d ports between %d and %d are in use", tries, low, high)

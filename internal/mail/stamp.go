@@ -32,9 +32,8 @@ const (
 )
 
 // TwinKeyword is the IMAP keyword for mail that mailraft itself has put into ExpungedFolder: a twin, which
-// is a second delivery of a message to the same mailbox, or a spare copy that was made before two servers
-// were synchronized. Mail with this keyword proves neither that the user has the message, nor that the user
-// has deleted it.
+// is a second delivery of a message to the same mailbox. Mail with this keyword proves neither that the
+// user has the message, nor that the user has deleted it.
 const TwinKeyword = "$MailraftTwin"
 
 // Field returns the header field with its CRLF.

@@ -77,7 +77,7 @@ func startDialTone(t *testing.T) *dialTone {
 	b := startBoundary(t, slowTakeover)
 	s := &dialTone{boundary: b, identity: filepath.Join(t.TempDir(), "identity"), sent: map[string]int{}}
 	for _, d := range []**shippedDovecot{&s.mbx1, &s.mbx2, &s.mbx3} {
-		*d = startShippedDovecot(b.ctx, t, b.Members[0].SMTP)
+		*d = startShippedDovecot(b.ctx, t, dovecotSite{relay: b.Members[0].SMTP})
 		(*d).addUsers(dialToneUsers)
 	}
 	// The slack is so short that it cannot make up for a wrong report.
@@ -156,7 +156,7 @@ func (s *dialTone) awaitMail(d *shippedDovecot) {
 	})
 }
 
-// listMail counts the messages of a server by user, folder and subject. It leaves out the spare copies of the service.
+// listMail counts the messages of a server by user, folder and subject. It leaves out the twins that the service has put away.
 func listMail(d *shippedDovecot) map[string]int {
 	counts := map[string]int{}
 	out := d.run("doveadm", "-c", d.config(), "-f", "tab", "fetch", "-A", "mailbox hdr.subject", "not", "keyword", "$MailraftTwin")

@@ -12,25 +12,26 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/emersion/go-smtp"
 
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/mail"
 )
 
 // A mailbox server dies while its replica is behind and deliveries are in flight. Users work on the second server.
 // The first one returns, and is activated again before it has all mail. At each stage, each user must have exactly
-// the mail that the record of the test expects, and no rule may have sent mail twice.
+// the mail that the record of the test expects, also in mail programs with a cache, and no rule may have sent mail twice.
 //
-// The members learn what a mailbox has by IMAP, and get no reports.
+// The members learn what a mailbox has by IMAP.
 func TestMailboxServerDiesWithIMAP(t *testing.T) {
 	t.Parallel()
 	startMailSite(t, true).failOverAndReturn()
 }
 
-// This is the same scenario for a site that gives the members no password. The service reports how far
-// the copies are complete, and the check in Sieve discards what a mailbox has.
+// This is the same scenario for a site that gives the members no password. The check in Sieve discards what a mailbox has.
 func TestMailboxServerDiesWithSieve(t *testing.T) {
 	t.Parallel()
 	startMailSite(t, false).failOverAndReturn()
@@ -40,23 +41,29 @@ func (s *mailSite) failOverAndReturn() {
 	s.fallBehind()
 	s.failOver()
 	s.audit("after the failover", s.second)
+	s.judgeByPrograms("after the failover", s.second)
 
 	s.send(30)
 	s.letUsersWork(s.second, s.users)
 	s.first.restart()
-	service := s.first.startService(s.syncCommand)
+	service := s.first.startService(s.syncCommand, true)
 	service.synchronize()
 	s.recordSynchronization(s.users)
 	s.audit("after the return", s.second)
 	s.audit("after the return", s.first)
+	s.judgeByPrograms("after the return", s.second)
 
 	s.send(60)
 	s.letUsersWork(s.second, s.users)
-	s.switchBack()
+	s.judgeByPrograms("before the planned switch", s.second)
+	s.switchBack(service)
 	s.audit("after the planned switch", s.first)
+	s.send(30)
+	s.judgeByPrograms("after the planned switch", s.first)
 
 	s.letUsersWork(s.first, s.users)
-	service.synchronize()
+	s.awaitReport("DB2", "b")
+	service.kill()
 	s.recordSynchronization(s.users)
 	s.audit("at the end", s.first)
 	s.audit("at the end", s.second)
@@ -91,7 +98,8 @@ func startMailSite(t *testing.T, asksByIMAP bool) *mailSite {
 		}
 	}
 	s.boundary = startWithOptions(t, options)
-	s.first, s.second = startShippedDovecot(s.ctx, t, s.outside.addr), startShippedDovecot(s.ctx, t, s.outside.addr)
+	site := dovecotSite{relay: s.outside.addr}
+	s.first, s.second = startShippedDovecot(s.ctx, t, site), startShippedDovecot(s.ctx, t, site)
 	s.tap = startLMTPTap(t, s.first.lmtp)
 	s.addUsers(slices.Concat(
 		slices.Repeat([]rule{onVacation}, 4), slices.Repeat([]rule{forwardsCopy}, 3), []rule{onlyForwards},
@@ -103,8 +111,10 @@ func startMailSite(t *testing.T, asksByIMAP bool) *mailSite {
 	if asksByIMAP {
 		addFirst = append(addFirst, "--imap", "imap://"+s.first.imap)
 		addSecond = append(addSecond, "--imap", "imap://"+s.second.imap)
-	} else {
-		s.syncCommand = append(s.syncCommand, s.enrollService()...)
+	}
+	s.syncCommand = append(s.syncCommand, s.enrollService()...)
+	for _, u := range []*mailUser{s.users[18], s.users[20], s.users[27]} { // the crash finds the first one synchronized
+		u.programs = newMailPrograms(t, u.address)
 	}
 	s.cli(addFirst...)
 	s.cli("database", "suspend-activation", "DB2") // a busy machine must not cause a failover
@@ -148,9 +158,10 @@ func (s *mailSite) fallBehind() {
 	s.addUsers(noRule)
 	s.send(150)
 	s.letUsersWork(s.first, s.users)
+	s.judgeByPrograms("before the failover", s.first)
 
 	// The crash cuts the last synchronization short. It has finished some users, and only the INBOX of others.
-	sync := []string{"doveadm", "-c", s.first.config(), "sync", "-f"}
+	sync := []string{"doveadm", "-c", s.first.config(), "sync", "-1", "-f"}
 	for i, u := range s.users[:20] {
 		switch {
 		case i%3 == 0:
@@ -181,8 +192,8 @@ func (s *mailSite) recordInboxSynchronization(u *mailUser) {
 			continue
 		}
 		l.handledOn[s.second] = l.habit == reads
-		// Only IMAP can tell the members that a mailbox lacks a message from before the last report.
-		l.isHalfMoved = !s.asksByIMAP && (l.habit == archives || l.habit == trashes || l.habit == deletes)
+		// A message from before the last report is not sent again.
+		l.isHalfMoved = l.habit == archives || l.habit == trashes || l.habit == deletes
 	}
 }
 
@@ -227,13 +238,44 @@ func (s *mailSite) failOver() {
 	s.awaitResubmission(want)
 }
 
-// switchBack activates the first server, as an administrator does.
-func (s *mailSite) switchBack() {
-	want := s.countDeliveries(s.first)
-	s.checkVerification("a", want)
+// switchBack activates the first server, as an administrator does. The service must bring it all that users have done.
+func (s *mailSite) switchBack(service *syncService) {
+	s.checkVerification("a", s.countDeliveries(s.first))
 	s.awaitHealthyCopy("DB2", "a")
+	session, err := s.second.logIn(s.users[0].address)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer session.Close()
+	service.letRun()
 	s.cli("database", "activate", "DB2", "--copy", "a")
-	s.awaitResubmission(want)
+	if session.Noop().Wait() == nil {
+		s.t.Error("a session on the old server has survived the planned switch")
+	}
+	s.recordSynchronization(s.users)
+	s.awaitRequests()
+	s.awaitEmptyQueue()
+}
+
+// awaitReport waits until the service has reported that a copy has all that the active one has now.
+func (b *boundary) awaitReport(database, name string) {
+	b.t.Helper()
+	now := mail.At(time.Now())
+	b.eventually("copy "+name+" is complete", func() error {
+		if c := b.readCopy(database, name); c.DataThrough < now {
+			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)
+		}
+		return nil
+	})
+}
+
+func (b *boundary) readCopy(database, name string) api.DatabaseCopy {
+	b.t.Helper()
+	var d api.One[api.Database]
+	if err := b.readJSON(&d, "database", "show", database); err != nil {
+		b.t.Fatal(err)
+	}
+	return d.Item.Copies[slices.IndexFunc(d.Item.Copies, func(c api.DatabaseCopy) bool { return c.Name == name })]
 }
 
 // deliveryCounts divides the deliveries into those that a server has, and those that it lacks.
@@ -295,10 +337,10 @@ func (s *mailSite) awaitResubmission(want deliveryCounts) {
 	}
 	s.t.Logf("copy %s lacked %d deliveries, and had %d", database.Item.Active, want.missing, want.present)
 	got := deliveryCounts{present: request.Total.Duplicates, missing: request.Total.Delivered - request.Total.Duplicates}
-	if s.asksByIMAP && got != want {
+	if s.asksByIMAP && (got.missing == 0 || got.missing > want.missing) { // it leaves out the mail from before the last report
 		s.t.Errorf("the request counts %+v, want %+v", got, want)
 	}
-	if all := want.present + want.missing; !s.asksByIMAP && request.Total.Sent >= all {
+	if all := want.present + want.missing; request.Total.Sent >= all {
 		s.t.Errorf("all %d deliveries were sent again, although the service has reported", all)
 	}
 }

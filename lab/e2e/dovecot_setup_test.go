@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/lab/page"
 )
 
 // The check in Sieve must discard a delivery only if it is repeated, and the user has the same message.
@@ -80,11 +81,6 @@ namespace mine {
 protocol imap {
   mail_plugins = $mail_plugins imap_quota
 }
-protocol pop3 {
-  plugin {
-    lazy_expunge = INBOX.Downloaded
-  }
-}
 plugin {
   quota = maildir
   quota_rule = *:storage=1G
@@ -109,13 +105,12 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 	}
 	for _, c := range []struct{ protocol, name, want string }{
 		{"doveadm", "doveadm_password", "their-secret"},
-		{"doveadm", "mail_plugins", "quota"},
+		{"doveadm", "mail_plugins", "quota lazy_expunge"},
 		{"imap", "mail_plugins", "quota imap_quota lazy_expunge"},
 		{"imap", "plugin/lazy_expunge", "INBOX.Expunged"},
-		{"pop3", "plugin/lazy_expunge", "INBOX.Downloaded"},
 		{"imap", "plugin/quota_rule2", "INBOX.Trash:storage=+100M"},
 		{"imap", "plugin/quota_rule3", "INBOX.Expunged:ignore"},
-		{"lmtp", "mail_plugins", "quota sieve"},
+		{"lmtp", "mail_plugins", "quota lazy_expunge sieve"},
 		{"lmtp", "plugin/sieve_before", d.dir + "/etc/spam.sieve"},
 		{"lmtp", "plugin/sieve_before2", d.dir + "/mailraft/mailraft.sieve"},
 		{"lmtp", "plugin/sieve_plugins", "sieve_imapsieve sieve_extprograms"},
@@ -145,6 +140,18 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	_, imap, _ := net.SplitHostPort(d.imap)
 	checkRefusal("address already in use", "--doveadm-port", imap)
 
+	_, port, _ := net.SplitHostPort(d.sync)
+	for want, settings := range map[string]string{
+		"doveadm backup":               "mail_location = mbox:~/mail\n",
+		"has a location of its own":    "namespace inbox {\n inbox = yes\n}\nnamespace old {\n prefix = Old.\n location = maildir:~/old\n}\n",
+		"settings of lazy_expunge":     "protocol pop3 {\n plugin {\n lazy_expunge = Downloaded\n }\n}\n",
+		"executable = script-login -d": "service imap {\n executable = imap theirs\n}\nservice theirs {\n executable = script-login /bin/true\n}\n",
+	} {
+		writeText(t, d.dir+"/etc/local.conf", settings, 0o644)
+		checkRefusal(want, "--doveadm-port", port)
+	}
+	writeText(t, d.dir+"/etc/local.conf", "", 0o644)
+
 	d.doveadm("mailbox", "create", "-u", pageUsers[1], "Expunged")
 	d.deliver(pageUsers[1], "Subject: keep this\r\n\r\nbody\r\n")
 	d.doveadm("move", "-u", pageUsers[1], "Expunged", "mailbox", "INBOX", "all")
@@ -154,6 +161,21 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	checkRefusal("nothing was changed", "--consent", "Expunged")
 	if files, _ := filepath.Glob(d.dir + "/mailraft/*"); len(files) > 0 {
 		t.Errorf("files are left: %q", files)
+	}
+}
+
+// Runs the command under "Convert mbox" in docs/dovecot.md.
+func TestDovecotSetupAcceptsConvertedMbox(t *testing.T) {
+	t.Parallel()
+	const namespace = "namespace inbox {\n inbox = yes\n separator = /\n}\n"
+	d := startWithSettings(t, namespace+"mail_location = mbox:~/mail\n")
+	d.deliver("ann", "Subject: from the mbox\r\n\r\nbody\r\n")
+	block := page.Read(t, "dovecot").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ").Section("Convert mbox")[0]
+	runCommand(t, "bash", "-ec", block)
+	writeText(t, d.dir+"/etc/local.conf", namespace+"mail_location = maildir:~/Maildir\n", 0o644)
+	d.mustSetUp("--doveadm-port", portOfAddress(d.sync))
+	if d.doveadm("search", "-u", "ann", "mailbox", "INBOX", "subject", "mbox") == "" {
+		t.Error("the converted mailbox lacks the message")
 	}
 }
 
@@ -172,6 +194,8 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 		t.Errorf("the secret has changed:\n%s", out)
 	}
 	flags := []string{"--peer", second.sync, "--database", "DB1", "--copy", "a", "--peer-copy", "b", "--addr", "127.0.0.1:1", "--identity", t.TempDir()}
+	flags = append(flags, "--doveadm-port", portOfAddress(first.sync))
+	before := first.readSettings()
 	retry(t, func() error { // until the second server has opened its port
 		if out, _ := first.setUp("wrong\n", flags...); !strings.Contains(out, "the secret is wrong") {
 			return fmt.Errorf("with a wrong secret: %s", out)
@@ -181,7 +205,9 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 	if out, _ := first.setUp(secret+"\nno token\n", flags...); !strings.Contains(out, "not a join token") {
 		t.Fatalf("with the right secret, the token is not read:\n%s", out)
 	}
-	first.doveadm("sync", "-u", pageUsers[0], "tcp:"+second.sync)
+	if first.readSettings() != before {
+		t.Error("a setup that has failed has changed the settings")
+	}
 }
 
 // unpreparedDovecot is a running Dovecot on which a test runs "mailraft dovecot setup".

@@ -4,9 +4,11 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -17,6 +19,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"mailraft/internal/fixedport"
 )
 
 var dovecot24Tree = flag.String("dovecot24", "", "`directory` with a Debian 13 whose Dovecot 2.4 replaces the Dovecot of this host")
@@ -34,12 +38,39 @@ type shippedDovecot struct {
 	dir     string
 	lmtp    string
 	imap    string
+	pop3    string
 	doveadm string
 	cmd     *exec.Cmd
 }
 
-// startShippedDovecot starts a Dovecot without users, and sets it up. It sends vacation replies and redirects to relay.
-func startShippedDovecot(ctx context.Context, t *testing.T, relay string) *shippedDovecot {
+// dovecotSite has the choices of an administrator.
+type dovecotSite struct {
+	relay       string // gets vacation replies and redirects
+	format      string // empty: maildir
+	hasOwnIndex bool   // the indexes are on another disk
+	settings    string // further lines of dovecot.conf
+}
+
+// freePortPair returns the address of a doveadm port. The next port is reserved for the agent.
+func freePortPair(t *testing.T) string {
+	t.Helper()
+	addr, err := fixedport.AddrOfRange(2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return addr
+}
+
+// byVersion returns the settings for the Dovecot that the test runs.
+func byVersion(for23, for24 string) string {
+	if *dovecot24Tree != "" {
+		return for24
+	}
+	return for23
+}
+
+// startShippedDovecot starts a Dovecot without users, and sets it up.
+func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("the synchronization of mailboxes requires root")
@@ -48,16 +79,19 @@ func startShippedDovecot(ctx context.Context, t *testing.T, relay string) *shipp
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &shippedDovecot{t: t, ctx: ctx, dir: dir, lmtp: freePort(t), imap: freePort(t), doveadm: freePort(t)}
+	d := &shippedDovecot{t: t, ctx: ctx, dir: dir, lmtp: freePort(t), imap: freePort(t), pop3: freePort(t), doveadm: freePortPair(t)}
 	t.Cleanup(d.cleanUp)
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	text := siteSettings + siteSettings23
-	if *dovecot24Tree != "" {
-		text = siteSettings24 + siteSettings
+	text := byVersion(siteSettings+siteSettings23, siteSettings24+siteSettings) + site.settings
+	index := ""
+	if site.hasOwnIndex {
+		index = byVersion(":INDEX=DIR/mail/.index/%u", "mail_index_path = DIR/mail/.index/%{user}")
 	}
-	fill := strings.NewReplacer("DIR", dir, "IMAP", portOfAddress(d.imap), "RELAY", relay)
+	text = strings.ReplaceAll(text, "OWNINDEX", index)
+	fill := strings.NewReplacer("DIR", dir, "IMAP", portOfAddress(d.imap), "POP3", portOfAddress(d.pop3),
+		"RELAY", cmp.Or(site.relay, "127.0.0.1:1"), "FORMAT", cmp.Or(site.format, "maildir"))
 	writeText(t, d.config(), fill.Replace(text), 0o644)
 	writeText(t, filepath.Join(dir, "users"), "", 0o644)
 	writeText(t, filepath.Join(dir, "masters"), dovecotMaster+":{PLAIN}"+dovecotPassword+"\n", 0o644)
@@ -72,6 +106,26 @@ func startShippedDovecot(ctx context.Context, t *testing.T, relay string) *shipp
 
 func (d *shippedDovecot) config() string { return filepath.Join(d.dir, "dovecot.conf") }
 
+func (d *shippedDovecot) home(user string) string { return filepath.Join(d.dir, "mail", user) }
+
+// indexDir returns the directory of a user's indexes if the site has them on another disk.
+func (d *shippedDovecot) indexDir(user string) string {
+	return filepath.Join(d.dir, "mail", ".index", user)
+}
+
+// loseFile deletes the files of a user's folders that have a subject, as a damaged disk may. It returns their number.
+func (d *shippedDovecot) loseFile(user, subject string) (count int) {
+	_ = filepath.WalkDir(filepath.Join(d.home(user), "Maildir"), func(path string, e fs.DirEntry, _ error) error {
+		text, _ := os.ReadFile(path)
+		isMail := e != nil && !strings.HasPrefix(e.Name(), "dovecot") && !strings.Contains(path, ".Expunged")
+		if isMail && regexp.MustCompile(`(?m)^Subject: `+subject+`\r?$`).Match(text) && os.Remove(path) == nil {
+			count++
+		}
+		return nil
+	})
+	return count
+}
+
 // addUsers creates users with their Sieve rules, which may be empty. It creates no mailboxes.
 func (d *shippedDovecot) addUsers(rules map[string]string) {
 	d.t.Helper()
@@ -82,7 +136,7 @@ func (d *shippedDovecot) addUsers(rules map[string]string) {
 	}
 	last := ""
 	for user, rule := range rules {
-		home := filepath.Join(d.dir, "mail", user)
+		home := d.home(user)
 		if err := os.MkdirAll(filepath.Join(home, "sieve"), 0o755); err != nil {
 			d.t.Fatal(err)
 		}
@@ -145,7 +199,7 @@ func (d *shippedDovecot) kill() {
 // it wrote its id, Dovecot waits until the file is two minutes old. restart removes such files to save this time.
 func (d *shippedDovecot) restart() {
 	d.t.Helper()
-	runCommand(d.t, "find", filepath.Join(d.dir, "mail"), "-name", "dovecot-uidlist.lock", "-empty", "-delete")
+	runCommand(d.t, "find", filepath.Join(d.dir, "mail"), "-ignore_readdir_race", "-name", "dovecot-uidlist.lock", "-empty", "-delete")
 	d.launch()
 	d.awaitPort(d.lmtp)
 }
@@ -186,9 +240,11 @@ func (d *shippedDovecot) cleanUp() {
 	os.RemoveAll(d.dir)
 }
 
-// syncService is a running "mailraft dovecot sync" that begins each round only when the test allows it.
+// syncService is a running "mailraft dovecot sync". A test can make it wait before each round.
 type syncService struct {
 	d    *shippedDovecot
+	cmd  *exec.Cmd
+	hold string // while this file exists, the service waits before each round
 	gate string // a file that exists while the service waits
 	log  string
 }
@@ -197,34 +253,57 @@ type syncService struct {
 const gatedDoveadm = `#!/bin/sh
 case "$*" in *" user *")
 	touch GATE
-	while [ -e GATE ]; do sleep 0.2; done
+	while [ -e GATE ] && [ -e HOLD ]; do sleep 0.2; done
 esac
 exec /usr/bin/doveadm "$@"
 `
 
-// startService runs the command of the service until the test ends.
-func (d *shippedDovecot) startService(command []string) *syncService {
+// startService runs the command of the service until the test ends. With isHeld, it waits before each round.
+func (d *shippedDovecot) startService(command []string, isHeld bool) *syncService {
 	d.t.Helper()
 	dir := d.t.TempDir()
-	s := &syncService{d: d, gate: filepath.Join(dir, "waiting"), log: filepath.Join(dir, "log")}
-	writeText(d.t, filepath.Join(dir, "doveadm"), strings.ReplaceAll(gatedDoveadm, "GATE", s.gate), 0o755)
+	s := &syncService{d: d, hold: filepath.Join(dir, "hold"), gate: filepath.Join(dir, "waiting"), log: filepath.Join(dir, "log")}
+	writeText(d.t, filepath.Join(dir, "doveadm"), strings.NewReplacer("GATE", s.gate, "HOLD", s.hold).Replace(gatedDoveadm), 0o755)
 	log, err := os.Create(s.log)
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	defer log.Close()
-	cmd := d.command(slices.Concat(command, []string{"--every", "1s"})...)
-	cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
+	s.cmd = d.command(slices.Concat(command, []string{"--every", "1s"})...)
+	if isHeld {
+		writeText(d.t, s.hold, "", 0o644)
+		s.cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
+	}
+	s.cmd.Stdout, s.cmd.Stderr = log, log
+	if err := s.cmd.Start(); err != nil {
 		d.t.Fatal(err)
 	}
-	d.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	s.awaitGate()
+	d.t.Cleanup(func() {
+		s.kill()
+		if text := s.readLog(); d.t.Failed() {
+			d.t.Logf("warnings of the service:\n%s", strings.Join(lastOf(warningLine.FindAllString(text, -1), 12), "\n"))
+		}
+	})
+	if isHeld {
+		s.awaitGate()
+	}
 	return s
 }
 
-// synchronize lets the service run until a round has no failure. On a busy machine, a mailbox can need several rounds.
+func lastOf(lines []string, count int) []string { return lines[max(0, len(lines)-count):] }
+
+// kill kills the service and its commands on this host.
+func (s *syncService) kill() {
+	if s.cmd.ProcessState == nil {
+		_ = s.cmd.Cancel()
+		_ = s.cmd.Wait()
+	}
+}
+
+// letRun ends the waiting before each round.
+func (s *syncService) letRun() { _ = os.Remove(s.hold) }
+
+// synchronize lets a held service run until a round has no failure. On a busy machine, a mailbox can need several rounds.
 func (s *syncService) synchronize() {
 	s.d.t.Helper()
 	for range 20 {
@@ -272,12 +351,14 @@ base_dir = DIR/run
 state_dir = DIR/run
 log_path = DIR/errors.log
 info_log_path = DIR/info.log
-protocols = imap
+protocols = imap pop3
 ssl = no
 default_internal_user = nobody
 default_internal_group = nogroup
 default_login_user = nobody
 mail_fsync = never
+pop3_no_flag_updates = yes
+auth_master_user_separator = *
 postmaster_address = postmaster@example.org
 submission_host = RELAY
 doveadm_password = between-the-servers
@@ -293,10 +374,16 @@ service imap-login {
     port = IMAP
   }
 }
+service pop3-login {
+  chroot =
+  inet_listener pop3 {
+    port = POP3
+  }
+}
 `
 
 const siteSettings23 = `
-mail_location = maildir:~/Maildir
+mail_location = FORMAT:~/MaildirOWNINDEX
 passdb {
   driver = passwd-file
   master = yes
@@ -314,8 +401,9 @@ userdb {
 
 const siteSettings24 = `dovecot_config_version = 2.4.0
 dovecot_storage_version = 2.4.0
-mail_driver = maildir
+mail_driver = FORMAT
 mail_path = ~/Maildir
+OWNINDEX
 passdb masters {
   driver = passwd-file
   master = yes

@@ -3,26 +3,27 @@
 package e2e
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
-	"net"
+	"net/textproto"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
+
+	"mailraft/lab/page"
 )
 
 // The older deliveries are on server a, and the newer ones on b. Both have created their folders independently.
 func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 	t.Parallel()
-	for _, place := range []string{"on the old server", "on the new server"} {
+	for _, place := range []string{"the old server is active", "the new server is active"} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
-			a, b := startSyncPeer(t, "", "ann"), startSyncPeer(t, "", "ann")
+			a, b := startSyncPair(t, dovecotSite{settings: publicNamespace()})
 			a.save("INBOX", 1, firstDelivery, "Message-ID: <1@example.org>\n\n8 bits: \xe4\xff\n")
 			b.save("INBOX", 1, secondDelivery, "Message-ID: <1@example.org>\n\n8 bits: \xe4\xff\n")
 			a.doveadm("", "flags", "add", "-u", "ann", `\Answered`, "all")
@@ -43,9 +44,10 @@ func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 			b.save("INBOX", 9, secondDelivery, "\ntext\n")
 
 			here, there := a, b
-			if place == "on the new server" {
+			if place == "the new server is active" {
 				here, there = b, a
 			}
+			there.markUsed()
 			for range 2 { // the second run must not take the twins in Expunged for deletions
 				here.mustSync(there)
 				want := []string{`1 INBOX \Answered`, "2 Old", "5 New", "6 INBOX", "6 INBOX", "7 INBOX", "7 INBOX", "9 INBOX"}
@@ -53,40 +55,205 @@ func TestDovecotSyncPutsTwinsAway(t *testing.T) {
 				b.expectVisible(want...)
 			}
 			if stored := strings.Count(b.doveadm("", "search", "-u", "ann", "all"), "\n"); stored < 15 {
-				t.Errorf("%d messages are stored, want all 15, and perhaps spare copies", stored)
+				t.Errorf("%d messages are stored, want at least 15", stored)
 			}
 		})
 	}
 }
 
-// Server b loses a file, and the user deletes a folder there that has a further message on a. Dovecot repeats both on
-// a, but the last copy of a message must not vanish. A deletion by the user needs no further copy.
-func TestDovecotSyncKeepsTheLastCopy(t *testing.T) {
+// Each fault hits a mailbox with filed mail, which has a copy in Expunged. Server a is active.
+func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPeer(t, "", "ann"), startSyncPeer(t, "", "ann")
-	for n := 1; n <= 4; n++ {
-		a.save("INBOX", n, firstDelivery, "\ntext\n")
+	all := []string{"1 Old", "2 INBOX", "3 INBOX"}
+	withStray := append(slices.Clone(all), "9 INBOX")
+	for name, c := range map[string]struct {
+		damage    func(a, b syncPeer)
+		isStopped bool
+		want      []string
+	}{
+		"passive loses a file":    {damage: func(_, b syncPeer) { b.loseFile("ann", "2") }, want: all},
+		"passive loses its disk":  {damage: func(_, b syncPeer) { os.RemoveAll(b.home("ann")) }, want: all},
+		"passive is changed":      {damage: func(_, b syncPeer) { b.doveadm("", "flags", "add", "-u", "ann", `\Seen`, "all") }, want: all},
+		"active loses its disk":   {damage: func(a, _ syncPeer) { os.RemoveAll(a.home("ann")) }, isStopped: true, want: all},
+		"active loses filed mail": {damage: func(a, _ syncPeer) { a.loseFile("ann", "1") }, isStopped: true, want: all},
+		"unused passive has mail": {damage: func(_, b syncPeer) { b.save("INBOX", 9, "", "\ntext\n") }, isStopped: true, want: withStray},
+		"used passive is damaged": {isStopped: true, want: withStray, damage: func(_, b syncPeer) {
+			b.markUsed()
+			b.save("INBOX", 9, "", "\ntext\n")
+			b.loseFile("ann", "2")
+		}},
+		"user deletes a folder in which the used passive has new mail": {want: withStray[1:], damage: func(a, b syncPeer) {
+			b.markUsed()
+			b.save("Old", 9, "", "\ntext\n")
+			a.imap("DELETE Old")
+		}},
+		"user deletes mail and empties Expunged": {want: all[:1], damage: func(a, _ syncPeer) {
+			a.imap("SELECT INBOX", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE 1:* +FLAGS \Deleted`, "CLOSE")
+		}},
+		"user deletes mail and then Expunged": {want: all[:2], damage: func(a, _ syncPeer) {
+			a.imap("SELECT INBOX", `STORE 2 +FLAGS \Deleted`, "CLOSE", "DELETE Expunged")
+		}},
+		"user deletes a folder and creates it again": {want: []string{"2 Old", "3 INBOX"}, damage: func(a, _ syncPeer) {
+			a.imap("DELETE Old", "CREATE Old", "SELECT INBOX", "MOVE 1 Old")
+		}},
+		"user has a percent sign in a folder": {want: []string{"1 Old", "2 Sale 50%", "3 INBOX"}, damage: func(a, b syncPeer) {
+			a.imap(`CREATE "Sale 50%"`)
+			a.mustSync(b)
+			a.imap("SELECT INBOX", `MOVE 1 "Sale 50%"`)
+		}},
+		"administrator expunges": {want: all[1:], damage: func(a, _ syncPeer) { a.doveadm("", "expunge", "-u", "ann", "mailbox", "Old", "all") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, dovecotSite{hasOwnIndex: true})
+			for n := 1; n <= 3; n++ {
+				a.save("INBOX", n, firstDelivery, "\ntext\n")
+			}
+			a.imap("CREATE Old", "SELECT INBOX", "MOVE 1 Old")
+			a.mustSync(b)
+			c.damage(a, b)
+			onA, onB := a.listVisible(), b.listVisible()
+			if c.isStopped {
+				if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
+					t.Fatalf("the mailbox is not named: %v\n%s", err, out)
+				}
+				a.expectVisible(onA...)
+				b.expectVisible(onB...)
+				service := a.startService(a.syncCommand(b), false)
+				command := page.Read(t, "dovecot").Replace("# on mbx1", "", "mailraft ", exe+" ", "anna@example.org", "--dovecot-config "+a.config()+" ann")
+				a.run(strings.Fields(command.Section("Repair a damaged mailbox")[0])...)
+				service.kill()
+			}
+			a.mustSync(b)
+			a.expectVisible(c.want...)
+			b.expectVisible(c.want...)
+		})
 	}
-	a.doveadm("", "mailbox", "create", "-u", "ann", "Old", "Expunged")
+}
+
+// The active server loses a file after the service has looked, so the synchronization removes it from the passive one.
+func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.mustSync(b)
-	runCommand(t, "sh", "-ec", `rm "$(grep -rlx 'Subject: 2' "$0"/new "$0"/cur)"`, filepath.Join(b.mailDir(), "ann", "Maildir"))
-	b.doveadm("", "force-resync", "-u", "ann", "INBOX")
-	b.doveadm("", "move", "-u", "ann", "Expunged", "mailbox", "INBOX", "subject", "3")
-	a.save("Old", 5, firstDelivery, "\ntext\n")
-	b.doveadm("", "mailbox", "delete", "-u", "ann", "Old")
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	loser := fmt.Sprintf(`case " $* " in *" sync "*) rm -f $(grep -rlx 'Subject: 1' %s/Maildir/new %[1]s/Maildir/cur);; esac`, a.home("ann"))
+	if out, err := a.sync(b, loser); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
+		t.Fatalf("the mailbox is not named: %v\n%s", err, out)
+	}
+	if kept := b.doveadm("", "fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/mail"); !strings.Contains(kept, ": 1") {
+		t.Errorf("the passive server has kept %q", kept)
+	}
+	a.startService(a.syncCommand(b), false)
+	a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
+	a.expectVisible("1 INBOX", "2 INBOX")
+}
+
+func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
+	t.Parallel()
+	quota := byVersion("mail_plugins = quota\nplugin {\n quota = maildir\n quota_rule = *:storage=100k\n}\n",
+		"mail_plugins = quota\nquota user {\n storage_size = 100k\n}\n")
+	a, b := startSyncPair(t, dovecotSite{settings: quota})
+	for n := 1; n <= 8; n++ {
+		a.save("INBOX", n, firstDelivery, "\n"+strings.Repeat("30 kB of text\n", 2000))
+		a.mustSync(b)
+		a.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "CLOSE")
+	}
 	a.mustSync(b)
 	for _, d := range []syncPeer{a, b} {
-		kept := strings.Fields(d.doveadm("", "-f", "flow", "fetch", "-u", "ann", "hdr.subject", "mailbox", "Expunged", "keyword", "$MailraftTwin"))
-		if slices.Sort(kept); !slices.Equal(kept, []string{"hdr.subject=2", "hdr.subject=5"}) {
-			t.Errorf("the spare copies are %q, want those of messages 2 and 5; the user has %q", kept, d.listVisible())
+		if kept := strings.Fields(d.doveadm("", "-f", "tab", "fetch", "-u", "ann", "hdr.subject", "all")); !slices.Equal(kept[1:], []string{"6", "7", "8"}) {
+			t.Errorf("Expunged has %q, want the last three messages", kept)
 		}
 	}
+	if count := strings.Count(b.doveadm("", "search", "-u", "ann", "mailbox", "Mailraft//Removed/mail"), "\n"); count != 3 {
+		t.Errorf("the synchronization keeps %d messages, want 3", count)
+	}
+}
+
+// Sites differ in how they name folders, and in what their user database knows.
+func TestDovecotSyncWithOtherSettings(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n separator = .\n}\n" +
+		"mail_uid = 8\nmail_gid = 8\nfirst_valid_uid = 8\nmail_home = DIR/mail/" + byVersion("%u\n", "%{user}\n")})
+	for _, d := range []syncPeer{a, b} {
+		runCommand(t, "chown", "-R", "8:8", filepath.Join(d.dir, "mail"))
+		writeText(t, filepath.Join(d.dir, "users"), "ann:{PLAIN}"+dovecotPassword+"::::::\n", 0o644)
+		d.await("Dovecot reads the users again", func() error {
+			if uid := d.doveadm("", "user", "-f", "uid", "ann"); uid != "8\n" {
+				return errNotYet
+			}
+			return nil
+		})
+	}
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.save("INBOX.Old", 2, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	a.imap("SELECT INBOX", "MOVE 1 INBOX.Old")
+	a.mustSync(b)
+	b.expectVisible("1 INBOX.Old", "2 INBOX.Old")
+	if uid := b.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "INBOX.Old", "subject", "1"); uid != "uid=524288\n" {
+		t.Errorf("the first login has not raised the folder: %s", uid)
+	}
+}
+
+// A mail program logs in to the passive server during a merge. The next use there must raise the UIDs again.
+func TestDovecotRaisesAgainAfterAMerge(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	b.imap("SELECT INBOX")
+	login := fmt.Sprintf(`case " $* " in *" sync "*) [ -e "$0.done" ] || %s/mailraft/mailraft-mailbox claim ann; : >"$0.done";; esac`, b.dir)
+	if out, err := a.sync(b, login); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	readNext := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "uidnext", "INBOX") }
+	if b.imap("SELECT INBOX"); readNext(a) == readNext(b) {
+		t.Errorf("both servers would give out %s", readNext(a))
+	}
+}
+
+// Another user's deletion in a shared folder leaves no copy, but is no damage.
+func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
+	t.Parallel()
+	shared := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n}\n", "mail_plugins = acl\nacl_driver = vfile\n") +
+		"namespace others {\n type = shared\n list = children\n separator = .\n" + byVersion(" prefix = Users.%%u.\n location = maildir:%%h/Maildir\n}\n",
+		" prefix = Users.$user.\n mail_driver = maildir\n mail_path = %{owner_home}/Maildir\n}\n")
+	a, b := startSyncPair(t, dovecotSite{settings: shared})
+	a.addUsers(map[string]string{"bob": ""})
+	b.addUsers(map[string]string{"bob": ""})
+	a.save("Team", 1, firstDelivery, "\ntext\n")
+	a.doveadm("", "acl", "set", "-u", "ann", "Team", "user=bob", "lookup", "read", "write-deleted", "expunge")
+	a.mustSync(b)
+	a.runIMAP("bob", "SELECT Users.ann.Team", `STORE 1 +FLAGS \Deleted`, "CLOSE")
+	a.mustSync(b)
+	b.expectVisible()
+}
+
+// Raising the UIDs fails. The user must be able to work, and the service must name the mailbox until it has succeeded.
+func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.mustSync(b)
+	script := filepath.Join(a.dir, "mailraft", "mailraft-mailbox")
+	text, _ := os.ReadFile(script)
+	writeText(t, script, strings.Replace(string(text), "mailbox update", "fails", 1), 0o755)
+	a.save("INBOX", 1, firstDelivery, "\ntext\n")
+	a.imap("SELECT INBOX")
+	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not raised its UIDs") {
+		t.Errorf("the mailbox is not named: %v\n%s", err, out)
+	}
+	b.expectVisible("1 INBOX")
+	writeText(t, script, string(text), 0o755)
+	a.imap("SELECT INBOX")
+	a.mustSync(b)
 }
 
 // The service is killed before its first, second, … command that changes a mailbox, and is started again.
 func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPeer(t, "", "ann"), startSyncPeer(t, "", "ann")
+	a, b := startSyncPair(t, dovecotSite{})
 	a.doveadm("", "mailbox", "create", "-u", "ann", "Old", "Expunged")
 	a.mustSync(b)
 	var want []string
@@ -96,6 +263,7 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 		b.save("INBOX", 2*step, secondDelivery, "\ntext\n")
 		a.save("Expunged", 2*step+1, firstDelivery, "\ntext\n")
 		b.save("INBOX", 2*step+1, secondDelivery, "\ntext\n")
+		b.markUsed()
 		want = append(want, fmt.Sprintf(`%d Old \Answered`, 2*step))
 		killer := fmt.Sprintf(`case " $* " in *" add "*|*" move "*|*" sync "*)
 			echo >> "$0.count"; if [ $(wc -l < "$0.count") = %d ]; then kill -9 $PPID; exit 1; fi;; esac`, step)
@@ -103,7 +271,7 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 		a.mustSync(b)
 		b.expectVisible(want...)
 		if err == nil {
-			if step < 6 {
+			if step < 5 {
 				t.Errorf("the service was not killed before command %d", step)
 			}
 			return
@@ -115,7 +283,7 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 // Mail that was sent again without a check lies next to its twin. The folder for deleted mail has a prefix here.
 func TestDovecotTwinsOnOneServer(t *testing.T) {
 	t.Parallel()
-	d := startSyncPeer(t, "INBOX.", "ann")
+	d := startSyncPeer(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n}\n"})
 	d.save("INBOX", 1, firstDelivery, "\ntext\n")
 	d.save("INBOX.Expunged", 2, firstDelivery, "\ntext\n")
 	d.save("INBOX", 3, firstDelivery, "\ntext\n")
@@ -125,19 +293,19 @@ func TestDovecotTwinsOnOneServer(t *testing.T) {
 	}
 	// The user sees message 3 twice, and deletes one.
 	d.doveadm("", "move", "-u", "ann", "INBOX.Expunged", "mailbox", "INBOX", "uid", "2")
-	runCommand(t, exe, "dovecot", "twins", "--dovecot-config", d.config())
+	d.run(exe, "dovecot", "twins", "--dovecot-config", d.config())
 	d.expectVisible("1 INBOX", "3 INBOX")
 
 	// The user wants message 2 after all.
 	time.Sleep(2100 * time.Millisecond)
 	d.doveadm("", "move", "-u", "ann", "INBOX", "mailbox", "INBOX.Expunged", "subject", "2", "keyword", "$MailraftTwin")
-	runCommand(t, exe, "dovecot", "twins", "--dovecot-config", d.config())
+	d.run(exe, "dovecot", "twins", "--dovecot-config", d.config())
 	d.expectVisible("1 INBOX", "2 INBOX $MailraftTwin", "3 INBOX")
 }
 
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPeer(t, "", "ann", "bob"), startSyncPeer(t, "", "ann", "bob")
+	a, b := startSyncPair(t, dovecotSite{})
 	expectFailure := func(script, text string) {
 		t.Helper()
 		if out, err := a.sync(b, script); err == nil || !strings.Contains(out, text) || strings.Contains(out, "\nmailbox ") {
@@ -145,98 +313,45 @@ func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 		}
 	}
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "mailbox ann: doveadm sync has not copied")
+	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "mailbox ann: doveadm sync has not made the mailboxes equal")
 	expectFailure(`case " $* " in *" user "*) exit 0;; esac`, "lists no users")
 	expectFailure(`case " $* " in *" user "*) echo ann; echo "Error: LDAP is gone" >&2; exit 0;; esac`, "LDAP is gone")
 
-	b.stop()
+	b.kill()
 	expectFailure("", "the peer does not answer")
-	b.users = []string{"ann"}
-	b.start()
+	b.restart()
+	a.addUsers(map[string]string{"bob": ""})
 	expectFailure("", "mailbox bob: ")
 	b.expectVisible("1 INBOX")
 }
 
-// The running service skips unchanged mailboxes, and gives doveadm the state of the last run. Neither may hide a change.
-func TestDovecotSyncServiceNoticesEachChange(t *testing.T) {
-	t.Parallel()
-	a, b := startSyncPeer(t, "", "ann"), startSyncPeer(t, "", "ann")
-	service := exec.Command(exe, "dovecot", "sync", "--every", "200ms", "--peer", b.dovecot.sync, "--dovecot-config", a.config(),
-		"--database", "DB1", "--copy", "a", "--peer-copy", "b", "--socket", filepath.Join(a.dir, "no-boundary"))
-	service.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := service.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = service.Process.Kill(); _ = service.Wait() }()
-	change := func(f func(), want ...string) {
-		t.Helper()
-		_ = service.Process.Signal(syscall.SIGSTOP)
-		f()
-		_ = service.Process.Signal(syscall.SIGCONT)
-		for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(300 * time.Millisecond) {
-			if slices.Equal(a.listVisible(), want) && slices.Equal(b.listVisible(), want) {
-				return
-			}
-		}
-		t.Fatalf("the servers have %q and %q, want %q", a.listVisible(), b.listVisible(), want)
-	}
-	change(func() { a.save("INBOX", 1, firstDelivery, "\ntext\n") }, "1 INBOX")
-	change(func() { // the counters of both servers stay equal
-		a.save("INBOX", 2, firstDelivery, "\ntext\n")
-		b.save("INBOX", 3, firstDelivery, "\ntext\n")
-	}, "1 INBOX", "2 INBOX", "3 INBOX")
-	all := []string{`1 INBOX \Seen`, "2 INBOX", "3 INBOX"}
-	change(func() { b.doveadm("", "flags", "add", "-u", "ann", `\Seen`, "subject", "1") }, all...)
-	change(func() { b.save("INBOX", 2, secondDelivery, "\ntext\n") }, all...)
-	change(func() { // server b gets a new disk
-		b.stop()
-		if err := os.Rename(b.mailDir(), b.mailDir()+".old"); err != nil {
-			t.Fatal(err)
-		}
-		b.start()
-	}, all...)
-}
-
 const firstDelivery, secondDelivery = "activation=1", "activation=2; repeated"
 
-// syncPeer is a Dovecot with a doveadm port and a public namespace. Its methods work on the mail of ann.
-type syncPeer struct{ *dovecot }
+// syncPeer is a server of a pair without a boundary. The server that runs a round is the active one. Its methods work on the mail of ann.
+type syncPeer struct{ *shippedDovecot }
 
-const syncPeerSettings = `
-doveadm_password = SECRET
-mail_fsync = never
-service doveadm {
-  inet_listener doveadm {
-    port = %s
-  }
+func publicNamespace() string {
+	location := byVersion("location = maildir:DIR/mail/public", "mail_driver = maildir\n mail_path = DIR/mail/public")
+	return "namespace public {\n type = public\n prefix = Public.\n " + location + "\n}\n"
 }
-namespace inbox {
-  inbox = yes
-  prefix = %s
-}
-namespace public {
-  type = public
-  prefix = Public.
-  location = maildir:%s/public
-}
-`
 
-func startSyncPeer(t *testing.T, prefix string, users ...string) syncPeer {
+func startSyncPeer(t *testing.T, site dovecotSite) syncPeer {
 	t.Helper()
-	d := newDovecot(t)
-	d.users = users
-	_, port, _ := net.SplitHostPort(d.sync)
-	writeText(t, filepath.Join(d.dir, "etc", "local.conf"), fmt.Sprintf(syncPeerSettings, port, prefix, d.mailDir()), 0o644)
-	d.start()
+	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
+	t.Cleanup(cancel)
+	d := startShippedDovecot(ctx, t, site)
+	d.addUsers(map[string]string{"ann": ""})
 	return syncPeer{d}
 }
 
-func (d syncPeer) config() string { return filepath.Join(d.dir, "dovecot.conf") }
+func startSyncPair(t *testing.T, site dovecotSite) (a, b syncPeer) {
+	return startSyncPeer(t, site), startSyncPeer(t, site)
+}
 
 func (d syncPeer) doveadm(input string, args ...string) string {
 	d.t.Helper()
 	var messages strings.Builder
-	cmd := exec.Command("doveadm", append([]string{"-c", d.config()}, args...)...)
+	cmd := d.command(append([]string{"doveadm", "-c", d.config()}, args...)...)
 	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &messages
 	out, err := cmd.Output()
 	if err != nil {
@@ -245,26 +360,59 @@ func (d syncPeer) doveadm(input string, args ...string) string {
 	return string(out)
 }
 
-// save stores a delivery of message n, which is also its subject.
+func (d syncPeer) imap(commands ...string) {
+	d.t.Helper()
+	d.runIMAP("ann", commands...)
+}
+
+// runIMAP runs IMAP commands in one session, which must all succeed.
+func (d syncPeer) runIMAP(user string, commands ...string) {
+	d.t.Helper()
+	c, err := textproto.Dial("tcp", d.shippedDovecot.imap)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	defer c.Close()
+	for _, command := range slices.Concat([]string{"LOGIN " + user + " " + dovecotPassword}, commands, []string{"LOGOUT"}) {
+		line, err := "", c.PrintfLine("x %s", command)
+		for err == nil && !strings.HasPrefix(line, "x ") {
+			line, err = c.ReadLine()
+		}
+		if !strings.HasPrefix(line, "x OK") {
+			d.t.Fatalf("%s: %s %v", command, line, err)
+		}
+	}
+}
+
+// markUsed leaves the marker of a login, but no raised UIDs, so that the UIDs of both servers collide.
+func (d syncPeer) markUsed() {
+	writeText(d.t, filepath.Join(d.home("ann"), "mailraft-used"), "0 begun\n", 0o644)
+}
+
+func (d syncPeer) syncCommand(peer syncPeer) []string {
+	return []string{exe, "dovecot", "sync", "--peer", peer.shippedDovecot.doveadm, "--dovecot-config", d.config()}
+}
+
+// save stores a delivery of message n, which is also its subject. Without a stamp, it is mail that the user has written.
 func (d syncPeer) save(folder string, n int, stamp, rest string) {
 	d.t.Helper()
 	if folder != "INBOX" {
-		_ = exec.Command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "ann", folder).Run() // it may exist
+		_ = d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "ann", folder).Run() // it may exist
 	}
-	d.doveadm(fmt.Sprintf("X-Mailraft-Id: %024d; %s\nSubject: %d\n%s", n, stamp, n, rest), "save", "-u", "ann", "-m", folder)
+	text := fmt.Sprintf("Subject: %d\n%s", n, rest)
+	if stamp != "" {
+		text = fmt.Sprintf("X-Mailraft-Id: %024d; %s\n%s", n, stamp, text)
+	}
+	d.doveadm(text, "save", "-u", "ann", "-m", folder)
 }
 
 // sync runs one round on this server. The shell script runs before each call of doveadm.
 func (d syncPeer) sync(peer syncPeer, script string) (string, error) {
 	d.t.Helper()
-	doveadm, err := exec.LookPath("doveadm")
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	cmd := exec.Command(exe, "dovecot", "sync", "--once", "--peer", peer.dovecot.sync, "--dovecot-config", d.config())
+	cmd := d.command(append(d.syncCommand(peer), "--once")...)
 	if script != "" {
 		bin := d.t.TempDir()
-		writeText(d.t, filepath.Join(bin, "doveadm"), fmt.Sprintf("#!/bin/sh\n%s\nexec %s \"$@\"\n", script, doveadm), 0o755)
+		writeText(d.t, filepath.Join(bin, "doveadm"), fmt.Sprintf("#!/bin/sh\n%s\nexec /usr/bin/doveadm \"$@\"\n", script), 0o755)
 		cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
 	}
 	out, err := cmd.CombinedOutput()

@@ -99,7 +99,7 @@ func newDovecot(t *testing.T) *dovecot {
 	if err := os.Mkdir(filepath.Join(dir, "etc"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	return &dovecot{t: t, dir: dir, addr: freePort(t), imap: freePort(t), sync: freePort(t)}
+	return &dovecot{t: t, dir: dir, addr: freePort(t), imap: freePort(t), sync: freePortPair(t)}
 }
 
 func (d *dovecot) mailDir() string { return filepath.Join(d.dir, "mail") }

@@ -31,10 +31,11 @@ const expunged = "Expunged"
 
 // mailUser is a user, and the record of what the user should have.
 type mailUser struct {
-	address string
-	rule    rule
-	letters map[int]*letter // by the number in the subject
-	lastID  string          // queue id of the latest message to this user
+	address  string
+	rule     rule
+	letters  map[int]*letter // by the number in the subject
+	programs *mailPrograms   // nil unless the user also reads mail with mbsync and mpop
+	lastID   string          // queue id of the latest message to this user
 }
 
 // letter is one message of one user.
@@ -88,7 +89,7 @@ type storedMessage struct {
 
 // work lets the user handle the messages in INBOX that pick selects, and save a message of its own with the given number.
 func (u *mailUser) work(d *shippedDovecot, ownNumber int, pick func(number int) bool) error {
-	c, err := u.logIn(d)
+	c, err := d.logIn(u.address)
 	if err != nil {
 		return err
 	}
@@ -158,7 +159,7 @@ func saveSentMail(c *imapclient.Client, text string) error {
 
 // readMailbox returns the places of all messages of the user by their numbers, including those in the folder expunged.
 func (u *mailUser) readMailbox(d *shippedDovecot) (map[int]places, error) {
-	c, err := u.logIn(d)
+	c, err := d.logIn(u.address + "*" + dovecotMaster)
 	if err != nil {
 		return nil, err
 	}
@@ -185,12 +186,13 @@ func (u *mailUser) readMailbox(d *shippedDovecot) (map[int]places, error) {
 	return found, c.Logout().Wait()
 }
 
-func (u *mailUser) logIn(d *shippedDovecot) (*imapclient.Client, error) {
+// logIn opens an IMAP session. USER*mailraft is a check by the master user, which does not count as a use of the mailbox.
+func (d *shippedDovecot) logIn(name string) (*imapclient.Client, error) {
 	c, err := imapclient.DialInsecure(d.imap, nil)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.Login(u.address, dovecotPassword).Wait(); err != nil {
+	if err := c.Login(name, dovecotPassword).Wait(); err != nil {
 		c.Close()
 		return nil, err
 	}

@@ -140,6 +140,25 @@ func (m *mailboxes) goBack() {
 	}
 }
 
+// loseDisk removes the mail, the state and our settings from the passive server, and follows the page to fill it again.
+func (m *mailboxes) loseDisk(host, copy string) {
+	m.t.Helper()
+	m.typeCommand(host, "systemctl stop dovecot mailraft-dovecot && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
+		"rm -rf /etc/dovecot/mailraft /var/lib/dovecot/* /var/lib/mailraft-dovecot /home/*/Maildir /home/*/mailraft-* && systemctl start dovecot")
+	if host == mbx1 {
+		// The name of the certificate has the name of the machine.
+		m.play("host1", strings.ReplaceAll(m.Section("A mailbox server has lost its disk")[0], "@mbx1", "@"+mbx1))
+	}
+	for line := range strings.Lines(m.Block("--doveadm-port")) {
+		if strings.HasPrefix(line, "mailraft ") {
+			m.play(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], line)
+		}
+	}
+	m.awaitComplete(copy)
+	m.awaitHealthy()
+	m.checkInbox(host)
+}
+
 // update moves the database away from the first server and back.
 func (m *mailboxes) update() {
 	m.t.Helper()

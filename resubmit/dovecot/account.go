@@ -2,9 +2,7 @@ package dovecot
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -21,70 +19,139 @@ import (
 type side int
 
 const (
-	local side = iota
+	local side = iota // the host of the service
 	peer
 )
 
+var bothSides = []side{local, peer}
+
+func (s side) other() side { return local + peer - s }
+
 // account is the mail of one user on both servers. Only one goroutine uses it at a time.
 type account struct {
-	pair *Pair
-	user string
-
-	state    string    // what "doveadm sync -s" has returned; empty: the next synchronization compares everything
-	syncedAt time.Time // the start of the last synchronization that has succeeded
-	// settled is the status of the folders after that synchronization. A comparison with it shows whether a
-	// folder has lost messages since.
-	settled folders
-	// synced is the same status, but is set only if no change has come too late for that synchronization. While
-	// the folders still have this status, the mailbox can be skipped.
-	synced folders
+	record
+	pair     *Pair
+	user     string
+	round    round     // in which the present work has begun
+	pushedAt time.Time // of the last push
 }
 
-// folders has the status of each folder by its name, for both sides.
-type folders [2]map[string]folder
+func (a *account) active() side  { return a.round.roles.Source }
+func (a *account) passive() side { return a.round.roles.Source.other() }
+
+// folders has the status of both sides.
+type folders [2]status
+
+// status has the folders of one mailbox by their names.
+type status map[string]folder
 
 type folder struct {
 	Name          string `json:"mailbox"`
 	GUID          string
-	UIDNext       json.Number
-	Messages      json.Number
-	HighestModSeq json.Number
+	UIDValidity   number
+	UIDNext       number
+	Messages      number
+	HighestModSeq number // rises with each change of the folder (RFC 7162)
+	IsExpunged    bool   // it is the folder for deleted mail, mail.ExpungedFolder
+}
+
+func (now status) byGUID() map[string]folder {
+	found := map[string]folder{}
+	for _, f := range now {
+		found[f.GUID] = f
+	}
+	return found
+}
+
+// findExpunged returns the folder for deleted mail, or the zero folder.
+func (now status) findExpunged() folder {
+	for _, f := range now {
+		if f.IsExpunged {
+			return f
+		}
+	}
+	return folder{}
+}
+
+func (now status) countMessages() (count number) {
+	for _, f := range now {
+		count += f.Messages
+	}
+	return count
+}
+
+// countGone returns a number that rises whenever a message leaves a folder. Each message has taken a UID.
+func (now status) countGone() (count number) {
+	for _, f := range now {
+		count += f.UIDNext - 1 - f.Messages
+	}
+	return count
 }
 
 // message is a message in one folder of one server.
 type message struct {
 	Folder     string `json:"mailbox"`
 	FolderGUID string `json:"mailbox-guid"`
-	UID        json.Number
+	UID        number
 	GUID       string
 	Flags      string
-	Received   unixTime `json:"date.received.unixtime"` // when it was delivered
-	Saved      unixTime `json:"date.saved.unixtime"`    // when it came into this folder, or later
-	Stamps     string   `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
+	Received   number `json:"date.received.unixtime"` // when it was delivered
+	Saved      number `json:"date.saved.unixtime"`    // when it came into this folder, or later
+	Stamps     string `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
 
 	side       side
 	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none
 	isExpunged bool       // it is in the folder for deleted mail, mail.ExpungedFolder
+	isRemoved  bool       // it is in removedFolder
 }
 
-const messageFields = "mailbox mailbox-guid uid guid flags date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
+// The fields for "doveadm fetch". The index has all of placeFields.
+const (
+	placeFields   = "mailbox mailbox-guid uid guid flags"
+	messageFields = placeFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
+)
 
-// unixTime is a time in seconds, which doveadm prints with or without quotes.
-type unixTime int64
+// place is equal for the copies of a message on both servers.
+type place struct {
+	folderGUID string
+	uid        number
+	guid       string
+}
+
+func (m message) place() place { return place{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
+
+// isInFolder reports whether the message is in one of the user's folders, and not in one that keeps deleted mail.
+func (m message) isInFolder() bool { return !m.isExpunged && !m.isRemoved }
+
+// hasFlagsOf reports whether two copies have the same flags and keywords. \Recent belongs to a session (RFC 3501 §2.3.2).
+func (m message) hasFlagsOf(o message) bool {
+	sortFlags := func(flags string) []string {
+		return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(strings.ToLower(flags), `\recent`, "")))
+	}
+	return slices.Equal(sortFlags(m.Flags), sortFlags(o.Flags))
+}
+
+// number is a counter, or a time in seconds, which doveadm prints with or without quotes.
+type number int64
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (t *unixTime) UnmarshalJSON(text []byte) error {
-	_, err := fmt.Sscan(strings.Trim(string(text), `"`), (*int64)(t))
+func (n *number) UnmarshalJSON(text []byte) error {
+	_, err := fmt.Sscan(strings.Trim(string(text), `"`), (*int64)(n))
 	return err
 }
 
 // run runs a mail command of doveadm for the user on one side.
 func (a *account) run(ctx context.Context, s side, command string, args ...string) ([]byte, error) {
 	words := append(strings.Fields(command), "-u", a.user)
-	if s == peer {
-		words = append(words, "-S", a.pair.Peer)
+	if s == peer && !a.pair.usesAgent {
+		s, words = local, append(words, "-S", a.pair.Peer)
 	}
-	return a.pair.Local.Doveadm(ctx, append(words, args...)...)
+	return a.pair.execute(ctx, s, Command{Args: append(words, args...)})
+}
+
+// runScript runs an operation of mailboxScript for the user on one side.
+func (a *account) runScript(ctx context.Context, s side, operation string) ([]byte, error) {
+	return a.pair.execute(ctx, s, Command{IsScript: true, Args: []string{operation, a.user}})
 }
 
 // readRows runs a mail command of doveadm, and parses the table that it prints.
@@ -101,21 +168,39 @@ func readRows[T any](ctx context.Context, a *account, s side, command string, ar
 
 func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 	for _, s := range a.pair.sides() {
-		rows, err := readRows[folder](ctx, a, s, "mailbox status", "guid uidnext messages highestmodseq", "*")
-		if err != nil {
+		if all[s], err = a.readStatus(ctx, s, a.pair.Patterns...); err != nil {
 			return all, err
-		}
-		all[s] = map[string]folder{}
-		for _, f := range rows {
-			all[s][f.Name] = f
 		}
 	}
 	return all, nil
 }
 
-// fetchMessages returns the messages of both sides. The arguments are the fields and the query for "doveadm fetch".
-func (a *account) fetchMessages(ctx context.Context, f folders, args ...string) (messages []message, err error) {
-	for _, s := range a.pair.sides() {
+// readStatus returns the folders that match some patterns.
+func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
+	args := append([]string{"guid uidvalidity uidnext messages highestmodseq"}, patterns...)
+	rows, err := readRows[folder](ctx, a, s, "mailbox status", args...)
+	found := status{}
+	for _, f := range rows {
+		f.IsExpunged = f.Name == a.pair.Expunged
+		found[f.Name] = f
+	}
+	return found, err
+}
+
+// How far back twins are looked for. mergeLookBack limits how long a server can have been away.
+const (
+	lookBack      = 7 * 24 * time.Hour
+	mergeLookBack = 60 * 24 * time.Hour
+)
+
+// fetchRecent returns the messages that were received within the given time.
+func (a *account) fetchRecent(ctx context.Context, f folders, sides []side, age time.Duration) (copies, error) {
+	return a.fetchMessages(ctx, f, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
+}
+
+// fetchMessages returns the messages of some sides. The arguments are the fields and the query for "doveadm fetch".
+func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, args ...string) (messages copies, err error) {
+	for _, s := range sides {
 		// A query that names no folder covers only the user's own folders, not shared or public ones.
 		rows, err := readRows[message](ctx, a, s, "fetch", args...)
 		if err != nil {
@@ -123,51 +208,53 @@ func (a *account) fetchMessages(ctx context.Context, f folders, args ...string) 
 		}
 		for _, m := range rows {
 			// A virtual folder lists a message again, with its own GUID but the name of the real folder.
-			if real, isKnown := f[s][m.Folder]; isKnown && real.GUID != m.FolderGUID {
+			if real, isKnown := f[s][m.Folder]; isKnown && real.GUID != m.FolderGUID && a.pair.hasVirtual {
 				continue
 			}
 			topmost, _, _ := strings.Cut(m.Stamps, "\n")
 			m.stamp, _ = mail.ParseStamp(topmost)
 			m.side = s
-			m.isExpunged = m.Folder == a.pair.expunged
+			m.isExpunged, m.isRemoved = m.Folder == a.pair.Expunged, m.Folder == removedFolder
 			messages = append(messages, m)
 		}
 	}
 	return messages, nil
 }
 
-// query returns the query that selects only this message.
-func (m message) query() query {
-	return query{side: m.side, folderGUID: m.FolderGUID, uids: m.UID.String()}
-}
-
-// buildQueries returns a query of doveadm for each folder that has some of the messages.
-func buildQueries(messages []message) (queries []query) {
-	for _, m := range messages {
-		i := slices.IndexFunc(queries, func(q query) bool { return q.side == m.side && q.folderGUID == m.FolderGUID })
-		if i < 0 {
-			queries = append(queries, m.query())
-		} else {
-			queries[i].uids += "," + m.UID.String()
-		}
-	}
-	return queries
+// query selects messages on one server.
+type query struct {
+	side  side
+	terms []string
 }
 
 // uidsMax limits the messages in one query, and so the length of a command.
 const uidsMax = 1000
 
-// query selects messages of one folder on one server.
-type query struct {
-	side             side
-	folderGUID, uids string
+// buildQueries returns queries that select the messages. Each is about one folder.
+func buildQueries(messages []message) (queries []query) {
+	type key struct {
+		side      side
+		kind, box string
+	}
+	uids := map[key][]string{}
+	for _, m := range messages {
+		k := key{side: m.side, kind: "mailbox-guid", box: m.FolderGUID}
+		if m.isRemoved { // doveadm does not find a hidden folder by its GUID
+			k.kind, k.box = "mailbox", removedFolder
+		}
+		uids[k] = append(uids[k], fmt.Sprint(m.UID))
+	}
+	for k, all := range uids {
+		for some := range slices.Chunk(all, uidsMax) {
+			queries = append(queries, query{side: k.side, terms: []string{k.kind, k.box, "uid", strings.Join(some, ",")}})
+		}
+	}
+	return queries
 }
 
 // after returns the query as arguments of doveadm, after another argument. That argument is never
 // read as an option, because users choose the names of folders and keywords.
-func (q query) after(argument string) []string {
-	return []string{"--", argument, "mailbox-guid", q.folderGUID, "uid", q.uids}
-}
+func (q query) after(argument string) []string { return append([]string{"--", argument}, q.terms...) }
 
 // addFlags adds flags and keywords, which are separated by spaces.
 func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
@@ -197,40 +284,4 @@ func (a *account) transfer(ctx context.Context, command string, q query, folder 
 	_, _ = a.run(ctx, q.side, "mailbox create", "--", folder) // if this fails, the command reports why
 	_, err := a.run(ctx, q.side, command, q.after(folder)...)
 	return err
-}
-
-// mergeFolders gives one GUID to each pair of folders that both servers have created under the same
-// name. "doveadm sync" then merges their mail. Dovecot does this by itself from version 2.3.20 on.
-//
-// The GUID is a new one, because Dovecot remembers those of deleted folders, and would delete the folder again.
-func (a *account) mergeFolders(ctx context.Context) error {
-	f, err := a.readFolders(ctx)
-	for _, name := range f.findConflicts() {
-		guid := make([]byte, 16)
-		rand.Read(guid)
-		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
-		for _, s := range a.pair.sides() {
-			_, failure := a.run(ctx, s, "mailbox update", "-g", fmt.Sprintf("%x", guid), "--", name)
-			err = errors.Join(err, failure)
-		}
-	}
-	return err
-}
-
-// findConflicts returns the names under which the servers have unrelated folders. A folder that the
-// other server knows by another name was renamed, which Dovecot can synchronize.
-func (f folders) findConflicts() (names []string) {
-	uses := map[string]int{}
-	for _, ofSide := range f {
-		for _, one := range ofSide {
-			uses[one.GUID]++
-		}
-	}
-	for name, ours := range f[local] {
-		if uses[ours.GUID] == 1 && uses[f[peer][name].GUID] == 1 {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
 }

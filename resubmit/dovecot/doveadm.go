@@ -2,58 +2,87 @@ package dovecot
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
-
-	"mailraft/internal/mail"
 )
 
-// Server runs doveadm, the administration tool of Dovecot. This package reads and changes mail only
-// through that tool, so it works with every mail format. The zero value is the server of this host
-// with its usual settings.
+// Server is the Dovecot of this host. The zero value has its usual settings.
 type Server struct {
-	Config string // main configuration file of the Dovecot on this host; empty: Dovecot's default
+	Config string // main configuration file; empty: Dovecot's default
+}
+
+// mailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and moves a damaged
+// mailbox aside. Dovecot also runs it before each login and delivery. Its source is in the folder files.
+const mailboxScript = "mailraft-mailbox"
+
+// Command is a call of doveadm or of our script, on either server.
+type Command struct {
+	IsScript    bool
+	Args        []string
+	DropsOutput bool
+}
+
+// Outcome is the result of a Command.
+type Outcome struct {
+	Output   []byte
+	Failure  string // the program's messages; empty if it has succeeded
+	ExitCode int
+}
+
+// Error returns the program's messages.
+func (o *Outcome) Error() string { return o.Failure }
+
+// unpack returns the output, and o itself as the error if the program has failed.
+func (o *Outcome) unpack() ([]byte, error) {
+	if o.Failure != "" {
+		return o.Output, o
+	}
+	return o.Output, nil
+}
+
+// hasExitCode reports whether an error is that of a program that has ended with this code.
+func hasExitCode(err error, code int) bool {
+	var o *Outcome
+	return errors.As(err, &o) && o.ExitCode == code
 }
 
 // Doveadm runs doveadm from PATH, and returns its standard output. An error contains doveadm's messages.
 func (s Server) Doveadm(ctx context.Context, args ...string) ([]byte, error) {
-	if s.Config != "" {
+	return s.execute(ctx, Command{Args: args}).unpack()
+}
+
+// execute runs a command on this host. The script needs s.Config.
+func (s Server) execute(ctx context.Context, c Command) *Outcome {
+	name, args := "doveadm", c.Args
+	if c.IsScript {
+		name = filepath.Join(ownDir(s.Config), mailboxScript)
+	} else if s.Config != "" {
 		args = append([]string{"-c", s.Config}, args...)
 	}
-	var messages bytes.Buffer
-	cmd := exec.CommandContext(ctx, "doveadm", args...)
+	var output, messages bytes.Buffer
+	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stderr = &messages
+	if !c.DropsOutput {
+		cmd.Stdout = &output
+	}
 	// SIGTERM lets doveadm remove its lock files. It is killed if it does not end then.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 5 * time.Second
-	out, err := cmd.Output()
-	if err == nil && strings.Contains(messages.String(), "Error: ") {
-		err = errors.New("exit status 0") // doveadm can leave out users or mail without failing
+	err := cmd.Run()
+	o := &Outcome{Output: output.Bytes(), ExitCode: cmd.ProcessState.ExitCode()}
+	if err != nil || strings.Contains(messages.String(), "Error: ") { // doveadm can leave out users or mail without failing
+		cause := cmp.Or(err, errors.New("exit status 0"))
+		o.Failure = fmt.Sprintf("%s failed (%v): %s", filepath.Base(name), cause, strings.TrimSpace(messages.String()))
 	}
-	if err != nil {
-		return out, fmt.Errorf("doveadm failed (%w): %s", err, strings.TrimSpace(messages.String()))
-	}
-	return out, nil
+	return o
 }
 
-// findExpungedFolder returns the full name of the folder in which deleted mail is kept for some days:
-// mail.ExpungedFolder with the prefix of the namespace that has INBOX.
-func (s Server) findExpungedFolder(ctx context.Context) (string, error) {
-	_, config, err := s.findInstallation(ctx)
-	if err != nil {
-		return "", err
-	}
-	all, err := readSettings(ctx, config)
-	if err != nil {
-		return "", err
-	}
-	if inbox, exists := all.findWith("namespace*/inbox", "yes"); exists {
-		return all.get("imap", inbox.sections[0]+"/prefix") + mail.ExpungedFolder, nil
-	}
-	return mail.ExpungedFolder, nil
-}
+// ownDir returns the directory of our files, beside the main configuration file.
+func ownDir(config string) string { return filepath.Join(filepath.Dir(config), "mailraft") }

@@ -1,9 +1,7 @@
 package dovecot
 
 import (
-	"bufio"
 	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 )
 
 // Plan lists the files of Dovecot's configuration that "mailraft dovecot setup" is going to change, so
@@ -69,10 +66,14 @@ func (p *Plan) CheckExpungedUnused(ctx context.Context) error {
 
 // Apply writes the files. If Dovecot does not accept them, it restores the old ones.
 func (p *Plan) Apply(ctx context.Context) error {
-	err := p.writeAndCheck(ctx)
-	if err == nil {
-		return nil
+	if err := p.writeAndCheck(ctx); err != nil {
+		return p.Undo(err)
 	}
+	return nil
+}
+
+// Undo restores the old files, because of an error. It returns that error with the result.
+func (p *Plan) Undo(err error) error {
 	var failed error
 	for _, f := range slices.Backward(p.Files) {
 		if f.exists {
@@ -133,7 +134,7 @@ func (f File) write(text string) error {
 
 // Reload lets Dovecot use the new settings. It returns false if Dovecot is not running.
 func (s *Setup) Reload(ctx context.Context) (isRunning bool, err error) {
-	dir, err := readDirectory(ctx, s.Config, "base_dir")
+	dir, err := readSetting(ctx, s.Config, "base_dir")
 	if err != nil {
 		return false, err
 	}
@@ -151,36 +152,4 @@ func checkPortFree(address, port string) error {
 		return err
 	}
 	return l.Close()
-}
-
-// ErrSecret means that the other server has another doveadm password.
-var ErrSecret = errors.New("the secret is wrong")
-
-// CheckSecret logs in to the doveadm port of another server. doveadm can do this only for a command on a mailbox.
-func CheckSecret(ctx context.Context, peer, secret string) error {
-	const timeout = 30 * time.Second
-	conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, "tcp", peer)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(timeout)) // fails only if conn is closed
-	login := base64.StdEncoding.EncodeToString([]byte("\x00doveadm\x00" + secret))
-	if _, err := fmt.Fprintf(conn, "VERSION\tdoveadm-server\t1\t0\nPLAIN\t%s\n", login); err != nil {
-		return err
-	}
-	// The server greets with "-", which asks for a login, and answers the login with "+" or "-".
-	refusals := 0
-	for lines := bufio.NewScanner(conn); lines.Scan(); {
-		switch lines.Text() {
-		case "+":
-			return nil
-		case "-":
-			refusals++
-			if refusals == 2 {
-				return ErrSecret
-			}
-		}
-	}
-	return errors.New("the port does not answer like doveadm without TLS")
 }

@@ -31,9 +31,9 @@ func readSettings(ctx context.Context, config string) (settings, error) {
 	return parseSettings(out), err
 }
 
-// readDirectory returns a setting such as base_dir. Dovecot 2.4 prints its default only on request.
-func readDirectory(ctx context.Context, config, name string) (string, error) {
-	out, err := runProgram(ctx, "doveconf", "-c", config, "-h", name)
+// readSetting returns one setting, such as base_dir. Dovecot 2.4 prints its default only on request.
+func readSetting(ctx context.Context, config, name string) (string, error) {
+	out, err := runProgram(ctx, "doveconf", "-c", config, "-hP", name)
 	return strings.TrimSpace(out), err
 }
 
@@ -94,14 +94,15 @@ func (all settings) findWith(pattern, value string) (setting, bool) {
 	return setting{}, false
 }
 
-// findUnused returns the first unused name in a series such as "quota_rule2", "quota_rule3".
+// findUnused returns the first unused names in a series such as "quota_rule2", "quota_rule3".
 // Dovecot reads such a series only up to its first gap.
-func (all settings) findUnused(series string) string {
-	for n := 2; ; n++ {
+func (all settings) findUnused(series string, count int) (names []string) {
+	for n := 2; len(names) < count; n++ {
 		if name := series + strconv.Itoa(n); all.get("lmtp", "plugin/"+name) == "" {
-			return name
+			names = append(names, name)
 		}
 	}
+	return names
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }

@@ -10,7 +10,10 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"text/template"
@@ -35,17 +38,19 @@ const includeLine = "!include_try mailraft/mailraft.conf # keep this line last; 
 // Options are the choices of the administrator. Setup remembers them for its next run.
 type Options struct {
 	LMTPPort        int    `json:"lmtp_port"`
-	DoveadmPort     int    `json:"doveadm_port,omitempty"` // 0 opens no port
-	Listen          string `json:"listen,omitempty"`       // address of both ports; empty: Dovecot's setting "listen"
+	DoveadmPort     int    `json:"doveadm_port,omitempty"` // of a server of a pair; 0 opens no port
+	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
 	KeepDeletedDays int    `json:"keep_deleted_days"`
+	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
 }
+
+const optionsFile = "options.json"
 
 // Setup adds the settings that a failover needs to the Dovecot of this host.
 type Setup struct {
 	Options
-	Version string // "2.3" or "2.4"
-	Config  string // main configuration file
-	Dir     string // directory of our files
+	layout
+	Dir string // directory of our files
 	// Secret is the doveadm password that both servers of a pair share, or "". It is the administrator's
 	// doveadm_password if HasOwnSecret is set, and cannot be changed then.
 	Secret       string
@@ -59,24 +64,18 @@ type Setup struct {
 
 // NewSetup reads the settings of Dovecot, and the options of an earlier setup.
 func (s Server) NewSetup(ctx context.Context) (*Setup, error) {
-	version, config, err := s.findInstallation(ctx)
+	l, current, err := s.readLayout(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if config, err = filepath.Abs(config); err != nil {
-		return nil, err
-	}
-	setup := &Setup{Version: version, Config: config, Dir: filepath.Join(filepath.Dir(config), "mailraft")}
+	setup := &Setup{layout: l, Dir: ownDir(l.Config), current: current}
 	setup.Options = Options{LMTPPort: 24, KeepDeletedDays: 7}
-	options, err := os.ReadFile(filepath.Join(setup.Dir, "options.json"))
+	options, err := os.ReadFile(filepath.Join(setup.Dir, optionsFile))
 	setup.isFirstRun = errors.Is(err, fs.ErrNotExist)
 	if !setup.isFirstRun {
 		if err := cmp.Or(err, json.Unmarshal(options, &setup.Options)); err != nil {
 			return nil, fmt.Errorf("read the options of the last setup in %s: %w", setup.Dir, err)
 		}
-	}
-	if setup.current, err = readSettings(ctx, config); err != nil {
-		return nil, err
 	}
 	if err := setup.readOwnSettings(ctx); err != nil {
 		return nil, fmt.Errorf("read your settings of Dovecot: %w", err)
@@ -114,16 +113,25 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 type additions struct {
 	*Setup
 	Doveadm, ProgramDir        string
-	Namespace, Folder          string // the namespace with INBOX, and the full name of the folder for deleted mail
+	Namespace                  string // the namespace with INBOX
 	EnableLMTP, SetAutoexpunge bool
 	Listeners                  []listener
 	Readers                    []reader
-	notes                      []string
+	// MailUser is the setting mail_uid. Dovecot lets a system user look only at mailboxes for which the user database names
+	// its uid, so this user needs a socket of its own. Lookup has the option of doveadm for that socket.
+	MailUser, Lookup string
+	notes            []string
+
+	// Only the servers of a pair need these.
+	Agent                        string // this program, unless the host runs the service
+	AgentPort                    int
+	Logins                       []login
+	RemovedPrefix, RemovedFolder string
 
 	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
 	LoadSieve                                  bool
 	SieveBefore, SievePlugins, SieveExtensions string
-	QuotaRules                                 []string
+	QuotaRules                                 []quotaRule
 }
 
 type listener struct {
@@ -131,27 +139,38 @@ type listener struct {
 	Port    int
 }
 
-// reader is a protocol by which users delete mail. Other protocols must not load lazy_expunge,
-// because each synchronization of a deletion would keep another copy.
+// reader is a protocol that deletes mail, and keeps it in a folder.
 type reader struct {
-	Protocol              string
-	LoadPlugin, SetFolder bool
+	Protocol   string
+	LoadPlugin bool
+	Folder     string // empty: the administrator has chosen one
 }
+
+// login is a service that runs our script after each login.
+type login struct{ Service, Executable, User string }
+
+// quotaRule exempts a folder from the quota.
+type quotaRule struct{ Name, Folder string }
 
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
-	a := &additions{Setup: s}
-	if err := errors.Join(a.findPrograms(ctx), a.addListeners(), a.addExpunged()); err != nil {
+	a := &additions{Setup: s, RemovedPrefix: removedPrefix, RemovedFolder: removedFolder}
+	if err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair()); err != nil {
 		return nil, err
 	}
 	a.addSieve()
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
-	p := &Plan{Notes: a.notes, setup: s, folder: a.Folder, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
-	p.addFile(filepath.Join(s.Dir, "options.json"), string(options)+"\n", 0o644)
+	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
+	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	p.addFile(filepath.Join(a.ProgramDir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
+	if s.DoveadmPort != 0 {
+		for _, dir := range slices.Compact([]string{s.Dir, a.ProgramDir}) {
+			p.addFile(filepath.Join(dir, mailboxScript), a.render(mailboxScript), 0o755)
+		}
+	}
 	secret := ""
 	if s.Secret != "" && !s.HasOwnSecret {
 		secret = "doveadm_password = " + strconv.Quote(s.Secret) + "\n"
@@ -163,7 +182,8 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 
 func (a *additions) render(name string) string {
 	var text strings.Builder
-	functions := template.FuncMap{"quote": strconv.Quote}
+	quoteForShell := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
+	functions := template.FuncMap{"quote": strconv.Quote, "shell": quoteForShell}
 	t := template.Must(template.New(name).Funcs(functions).ParseFS(templates, "files/"+name))
 	if err := t.Execute(&text, a); err != nil {
 		panic(err) // the embedded template is wrong
@@ -172,7 +192,7 @@ func (a *additions) render(name string) string {
 }
 
 func (a *additions) findPrograms(ctx context.Context) error {
-	dir, err := readDirectory(ctx, a.Config, "libexec_dir")
+	dir, err := readSetting(ctx, a.Config, "libexec_dir")
 	if err != nil {
 		return err
 	}
@@ -182,6 +202,25 @@ func (a *additions) findPrograms(ctx context.Context) error {
 		return fmt.Errorf("LMTP or Sieve is not installed: %w; on Debian, run: apt install dovecot-lmtpd dovecot-sieve", err)
 	}
 	a.Doveadm, err = exec.LookPath("doveadm")
+	return err
+}
+
+// addLookup adds a socket on which the system user in mail_uid can look up mailboxes. Dovecot needs its name for that.
+func (a *additions) addLookup(ctx context.Context) error {
+	a.MailUser = a.own.get("imap", "mail_uid")
+	if _, err := strconv.Atoi(a.MailUser); err == nil {
+		owner, err := user.LookupId(a.MailUser)
+		if err != nil {
+			a.addNote("mail_uid has no name, so the scripts of mailraft may be unable to look up users. "+
+				"Run \"useradd --system --uid %s vmail\", and this command again.", a.MailUser)
+			owner = &user.User{}
+		}
+		a.MailUser = owner.Username
+	}
+	dir, err := readSetting(ctx, a.Config, "base_dir")
+	if a.MailUser != "" {
+		a.Lookup = "-o auth_socket_path=" + filepath.Join(dir, "mailraft-userdb") + " "
+	}
 	return err
 }
 
@@ -197,48 +236,106 @@ func (a *additions) addListeners() error {
 			a.addNote("Your %s listener on port %d is kept. Check that it does not listen on loopback only.", l.Service, l.Port)
 			continue
 		}
-		if _, isOpen := a.current.findWith(ports, port); !isOpen {
-			if err := checkPortFree(a.Listen, port); err != nil {
-				return fmt.Errorf("%w; choose another port with --%s-port", err, l.Service)
-			}
+		if err := a.checkPort(ports, l.Port); err != nil {
+			return fmt.Errorf("%w; choose another port with --%s-port", err, l.Service)
 		}
 		a.Listeners = append(a.Listeners, l)
 	}
 	return nil
 }
 
+// checkPort returns an error if a port is in use, unless by a listener of Dovecot that matches a pattern.
+func (a *additions) checkPort(pattern string, port int) error {
+	if _, isOpen := a.current.findWith(pattern, strconv.Itoa(port)); isOpen {
+		return nil
+	}
+	return checkPortFree(a.Listen, strconv.Itoa(port))
+}
+
 // addExpunged adds the folder for deleted mail. The plugin lazy_expunge moves mail there, autoexpunge
 // removes it after some days, and it does not count for the quota.
 func (a *additions) addExpunged() error {
-	section := "namespace inbox"
-	if inbox, exists := a.own.findWith("namespace*/inbox", "yes"); exists {
-		section = inbox.sections[0]
-	}
-	a.Namespace = strings.TrimPrefix(section, "namespace ")
+	a.Namespace = strings.TrimPrefix(a.inbox, "namespace ")
 	if a.Namespace == "" {
 		return errors.New(`the namespace with INBOX has no name, so mailraft cannot add a folder to it; ` +
 			`change its first line to "namespace inbox {"`)
 	}
-	a.Folder = a.own.get("imap", section+"/prefix") + mail.ExpungedFolder
-	autoexpunge := a.own.get("imap", section+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
+	autoexpunge := a.own.get("imap", a.inbox+"/mailbox "+mail.ExpungedFolder+"/autoexpunge")
 	a.SetAutoexpunge = autoexpunge == "" || autoexpunge == "0"
 	if !a.SetAutoexpunge {
-		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Folder)
+		a.addNote("Your autoexpunge = %s for %s is kept. It should be longer than twice safety-net-hold-time.", autoexpunge, a.Expunged)
 	}
-	for _, protocol := range []string{"imap", "pop3"} {
-		folder := cmp.Or(a.own.get(protocol, "plugin/lazy_expunge"), a.own.get(protocol, "lazy_expunge_mailbox"))
-		if folder != "" && folder != a.Folder {
-			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is a personal folder.", folder, protocol)
+	// In a pair, each deletion must leave a copy, also if a delivery triggers autoexpunge. Otherwise it looks like damage.
+	protocols, exempt := []string{"imap", "pop3"}, []string{a.Expunged}
+	if a.DoveadmPort != 0 {
+		protocols, exempt = append(protocols, "lmtp", "lda", "doveadm"), append(exempt, removedFolder)
+	}
+	for _, protocol := range protocols {
+		r := reader{Protocol: protocol, LoadPlugin: !hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge"), Folder: a.Expunged}
+		get := func(name string) string {
+			return cmp.Or(a.own.get(protocol, "plugin/"+name), a.own.get(protocol, name))
 		}
-		isLoaded := hasWord(a.own.get(protocol, "mail_plugins"), "lazy_expunge")
-		a.Readers = append(a.Readers, reader{Protocol: protocol, LoadPlugin: !isLoaded, SetFolder: folder == ""})
+		own := cmp.Or(get("lazy_expunge"), get("lazy_expunge_mailbox"), a.Expunged)
+		switch {
+		case a.DoveadmPort != 0 && (own != a.Expunged || get("lazy_expunge_only_last_instance") == "yes"):
+			return fmt.Errorf("a pair needs a copy of each deleted message in %s, to tell deletions from lost files; "+
+				"remove your settings of lazy_expunge for %s", a.Expunged, protocol)
+		case protocol == "doveadm":
+			r.Folder = removedFolder
+		case own != a.Expunged:
+			a.addNote("Your lazy_expunge folder %s is kept for %s. Deleted mail stays deleted only if it is a personal folder.", own, protocol)
+			r.Folder = ""
+		}
+		a.Readers = append(a.Readers, r)
 	}
 	for _, root := range append(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]")...) {
-		// The first rule is the limit, often from the userdb, so ours needs a further name.
-		a.QuotaRules = append(a.QuotaRules, a.own.findUnused(root.name+"_rule"))
+		// The first rule is the limit, often from the userdb, so ours need further names.
+		for i, name := range a.own.findUnused(root.name+"_rule", len(exempt)) {
+			a.QuotaRules = append(a.QuotaRules, quotaRule{Name: name, Folder: exempt[i]})
+		}
 	}
 	return nil
 }
+
+// addPair adds the agent and the script for logins to a server of a pair. It refuses a server on which a pair cannot work.
+func (a *additions) addPair() (err error) {
+	switch {
+	case a.DoveadmPort == 0:
+		return nil
+	case a.format == "mbox":
+		return errors.New("a pair does not work with the mail format mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the namespace inbox, run "doveadm backup -u USER maildir:~/Maildir" for each user while no mail arrives, ` +
+			"and then make maildir:~/Maildir the mail location; see \"Convert mbox\" in docs/dovecot.md")
+	case len(a.separate) > 0:
+		return fmt.Errorf("%s has a location of its own, which a pair would not copy; move its folders into %s", a.separate[0], a.inbox)
+	}
+	script := filepath.Join(a.Dir, mailboxScript)
+	for _, service := range []string{"imap", "pop3"} {
+		executable := cmp.Or(a.own.get("", "service "+service+"/executable"), service)
+		_, ownHook, hasHook := strings.Cut(programOptions.ReplaceAllString(executable, ""), " ")
+		hookScripts := a.own.get("", "service "+ownHook+"/executable")
+		switch {
+		case !hasWord(a.own.get("", "protocols"), service) && a.own.get("", "protocols*/"+service) != "yes":
+		case !hasHook:
+			a.Logins = append(a.Logins, login{Service: service, Executable: executable, User: a.own.get("", "service "+service+"/user")})
+		case !hasWord(hookScripts, script) || !hasWord(hookScripts, "-d"):
+			return fmt.Errorf("%s has the post-login service %s, and can have only one; "+
+				"let that service begin with: executable = script-login -d %s", service, ownHook, script)
+		}
+	}
+	if a.RunsService {
+		return nil
+	}
+	a.AgentPort = a.DoveadmPort + 1
+	if err := a.checkPort("service mailraft-agent/inet_listener*/port", a.AgentPort); err != nil {
+		return fmt.Errorf("a pair also needs the port after --doveadm-port: %w", err)
+	}
+	a.Agent, err = os.Executable()
+	return err
+}
+
+// programOptions matches the options in the executable of a service. A word that remains names a post-login service.
+var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
 // addSieve adds the script that checks for duplicates before the rules of the user run.
 func (a *additions) addSieve() {
@@ -251,7 +348,7 @@ func (a *additions) addSieve() {
 	}
 	a.SieveBefore = "sieve_before"
 	if own := a.own.get("lmtp", "plugin/sieve_before"); own != "" {
-		a.SieveBefore = a.own.findUnused("sieve_before")
+		a.SieveBefore = a.own.findUnused("sieve_before", 1)[0]
 		a.addNote("Your sieve_before = %s is kept, and runs before the check for duplicates. Mail that it files can be stored twice. "+
 			"To avoid this, number your scripts from sieve_before2, and run this command again.", own)
 	}

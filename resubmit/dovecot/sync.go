@@ -7,139 +7,269 @@ import (
 	"maps"
 	"strings"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
-// This file synchronizes one mailbox between two Dovecot servers. "doveadm sync" does the copying, but
-// it can report success without having copied everything. So the mailboxes are compared afterwards.
+// This file makes the passive mailbox of one user equal to the active one. The first of these rules that applies decides:
 //
-// After a failover, each server may have its own delivery of the same message. These twins would
-// become duplicates, so one of them is first moved to the folder for deleted mail (twins.go).
+//  1. The active mailbox is damaged: stop, so that the damage does not reach the passive one.
+//  2. The passive mailbox has mail of its own, and is damaged or was never used: stop, so that this mail is not discarded.
+//  3. The passive mailbox is damaged: put it aside, and fill it again (refill.go).
+//  4. The passive mailbox has been used, as after a failover: merge the two (merge.go), and continue with rule 5.
+//  5. Copy the changes of the active mailbox, in one direction (push.go).
+//
+// Rules 1 to 4 need a list of all messages (damage.go). That is costly, so it is made only if the counters of the folders
+// show something unusual.
 
 const (
-	// lookBack is how much older than the last synchronization a twin can be. firstLookBack applies
-	// if that time is unknown, and limits how long a server can have been away.
-	lookBack      = 7 * 24 * time.Hour
-	firstLookBack = 60 * 24 * time.Hour
-
-	// maxIdle limits how long an unchanged mailbox is skipped. Subscriptions and Sieve scripts
+	// maxIdle limits how long an unchanged mailbox is skipped. Subscriptions
 	// can change without a trace in the status of the folders.
 	maxIdle = time.Hour
 
-	// syncAttempts allows for a merge of folders, and for users who change their mail meanwhile.
+	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
 	syncAttempts = 4
+
+	// refillsMax limits the refills of a mailbox that stays different, because each keeps the whole mailbox for a week.
+	refillsMax = 3
 )
 
-// synchronize returns nil if each server has all mail that the other one had before the call.
-func (a *account) synchronize(ctx context.Context) error {
-	began := time.Now()
+// stoppedError means that the service leaves a mailbox alone until an administrator recovers it.
+type stoppedError struct{ user, reason string }
+
+// Error returns the reason and the remedy.
+func (e stoppedError) Error() string {
+	remedy := mail.ShellCommand("mailraft dovecot recover", e.user)
+	return e.reason + "; the mailbox is left alone; on the host of the service, run: " + remedy
+}
+
+// synchronize sets Through if the passive server has all that the active one had when the round began. It may return
+// an error nevertheless.
+func (a *account) synchronize(ctx context.Context) (err error) {
+	if a.Passive != a.passive() {
+		a.Passive, a.Damage, a.NeedsRefill = a.passive(), Undamaged, false
+	}
+	if a.FirstActivation == 0 {
+		a.FirstActivation = a.round.roles.Activation
+	}
+	if a.isRecoveryRequested() {
+		if err := a.recoverMail(ctx); err != nil {
+			return err
+		}
+	}
+	if a.NeedsRefill && !a.round.mayRefill {
+		return errRefillPending
+	}
+	differences := 0
+	for attempt := 1; attempt <= syncAttempts; attempt++ {
+		if err = a.attempt(ctx, attempt > 1); errors.Is(err, errDiffers) {
+			differences++
+		}
+		if err == nil || err == errRefillPending || errors.As(err, new(stoppedError)) || ctx.Err() != nil {
+			break
+		}
+		a.State = ""
+	}
+	if errors.Is(err, errDiffers) && differences > 1 { // a single one may come from a user's changes during the comparison
+		if a.Refills >= refillsMax {
+			return a.stop(err.Error())
+		}
+		a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
+		return a.scheduleRefill(SetBack)
+	}
+	if err == nil && a.IsUnclaimed {
+		return a.checkClaim(ctx)
+	}
+	return err
+}
+
+// attempt applies the rules once.
+func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	f, err := a.readFolders(ctx)
 	if err != nil {
 		return err
 	}
-	if f.equal(a.synced) && began.Sub(a.syncedAt) < maxIdle {
+	active, passive := a.active(), a.passive()
+	isNewActivation := a.Activation != a.round.roles.Activation
+	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
+	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
+	isDue := a.round.began.Sub(a.pushedAt) >= maxIdle || a.round.roles.Switchover != 0
+	if isDue {
+		if err := a.deleteExpired(ctx); err != nil {
+			return err
+		}
+	}
+	if !isUnusual && maps.Equal(f[active], a.Folders[active]) {
+		if isDue {
+			return a.pushUnchanged(ctx)
+		}
+		a.Through = a.round.began
 		return nil
 	}
-	since := a.syncedAt.Add(-lookBack)
-	if a.syncedAt.IsZero() {
-		since = began.Add(-firstLookBack)
+	if f, err = a.limitDeletedMail(ctx, f); err != nil {
+		return err
 	}
-	a.synced = folders{} // the mailbox is not skipped again until verify sets this
-	for attempt := 1; ; attempt++ {
-		before, twinErr := a.putTwinsAway(ctx, f, since)
-		// A synchronization hides which server had which twin, so it waits until the twins are handled. The last
-		// attempt runs it anyway, because having the mail on both servers matters more than a duplicate.
-		err = twinErr
-		if err == nil || attempt == syncAttempts {
-			err = errors.Join(twinErr, a.runSync(ctx, f, before))
-		}
-		if err == nil {
-			err = a.verify(ctx, f, before, since)
-		}
-		if err == nil {
-			a.syncedAt = began
-			return nil
-		}
-		a.state = "" // the next attempt compares everything, instead of only the changes
-		if attempt == syncAttempts {
+	isUnusual = isUnusual || f[active].countUnexplained(a.Folders[active]) != 0 || f[active].isBehind(a.Folders[active])
+	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
+		recent, err := a.fetchRecent(ctx, f, bothSides, lookBack)
+		if err != nil {
 			return err
 		}
-		var readErr error
-		if f, readErr = a.readFolders(ctx); readErr != nil {
-			return err
+		if !hasConflict(recent) {
+			return a.push(ctx, f, recent, false)
 		}
 	}
-}
-
-// runSync runs "doveadm sync". If that fails, it merges the folders that may be the reason.
-func (a *account) runSync(ctx context.Context, f folders, recent []message) error {
-	if err := a.prepareSync(ctx, f, recent); err != nil {
-		return err
+	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countMessages() > 0 && f[active].countMessages() > 0
+	if isEmptied && !a.NeedsRefill {
+		return a.scheduleRefill(Emptied) // without a listing, so that the boundary soon learns of an empty server
 	}
-	const lockSeconds = "30" // how long doveadm waits for another synchronization of this user
-	args := []string{"-l", lockSeconds, "-s", a.state, "tcp:" + a.pair.Peer}
-	if a.state == "" {
-		// Without -f or a state, doveadm compares only the counters of a folder. They are equal if
-		// each server has got one message, and doveadm then reports success without copying it.
-		args = append([]string{"-f"}, args...)
-	}
-	state, err := a.run(ctx, local, "sync", args...)
-	if err != nil {
-		_ = a.mergeFolders(ctx) // the next attempt shows whether it has helped
-		return err
-	}
-	a.state = strings.TrimSpace(string(state))
-	return nil
-}
-
-// verify looks into both mailboxes after a synchronization, because the exit code of doveadm is no proof.
-// It also puts away the twins that the synchronization has brought together.
-func (a *account) verify(ctx context.Context, foldersBefore folders, before []message, since time.Time) error {
-	f, err := a.readFolders(ctx)
+	found, err := a.examine(ctx, f, isRetry || isPassiveChanged || a.NeedsRefill || a.isReadingDue())
 	if err != nil {
 		return err
 	}
-	after, err := a.putTwinsAway(ctx, f, since)
+	if f, err = a.resolve(ctx, f, found, isPassiveChanged); err != nil {
+		return err
+	}
+	recent, err := a.fetchRecent(ctx, f, []side{active}, lookBack)
 	if err != nil {
 		return err
 	}
-	if m, isMissing := findOneSided(before, after); isMissing {
-		return fmt.Errorf("doveadm sync has not copied UID %s of the folder %s", m.UID, m.Folder)
-	}
-	a.settled = f // prepareSync compares with it to notice folders that have lost messages
-	// Later rounds can skip these folders, unless they have a change that came too late for this synchronization.
-	_, hasNewMail := findOneSided(after, after) // mail that arrived meanwhile is on one server only
-	if f.equal(foldersBefore) || !hasNewMail && maps.Equal(f[local], f[peer]) {
-		a.synced = f
-	}
-	return nil
+	return a.push(ctx, f, recent, true)
 }
 
-// findOneSided returns one of the wanted messages that only one server has among the stored ones, or that one server
-// has more often in its folder. The folder matters, because a move leaves a copy in the folder for deleted mail.
-func findOneSided(wanted, stored []message) (message, bool) {
-	type place struct{ guid, folder string }
-	const anyFolder = ""
-	count := [2]map[place]int{{}, {}}
-	for _, m := range stored {
-		p := place{guid: m.GUID, folder: m.Folder}
-		if m.isExpunged {
-			count[m.side][p] = 1 // further copies there do not matter
-		} else {
-			count[m.side][p]++
+// resolve applies rules 1 to 4, and returns the status of the folders afterwards.
+func (a *account) resolve(ctx context.Context, f folders, found findings, isPassiveChanged bool) (folders, error) {
+	active, passive := a.active(), a.passive()
+	marker, err := a.readMarker(ctx, passive)
+	if err != nil {
+		return f, err
+	}
+	isUsed := a.NeedsMerge || marker.exists && isPassiveChanged
+	isPassiveDamaged := found.isDamaged(passive) || a.NeedsRefill
+	if isPassiveDamaged {
+		a.markDamage(SetBack)
+	}
+	switch {
+	case len(found.lost[active]) > 0:
+		return f, a.stop(fmt.Sprintf("the active server has lost %d messages that the passive one has", len(found.lost[active])))
+	case found.isSetBack[active] && f[passive].countMessages() > 0:
+		return f, a.stop("the active server has an older state than before, or has lost an index")
+	case len(found.own) > 0 && (isPassiveDamaged || !isUsed):
+		return f, a.stop(fmt.Sprintf("only the passive server has %d messages, but it is damaged or was never active", len(found.own)))
+	case isUsed && marker.block > 0 && a.countStrayUse() > strayUsesMax:
+		return f, a.stop("the mailbox is used on the passive server again and again; let only the master user mailraft log in there")
+	case isPassiveDamaged && !a.NeedsRefill:
+		return f, a.scheduleRefill(SetBack)
+	}
+	a.IsStopped = false
+	if marker.exists || isUsed || isPassiveDamaged {
+		a.NeedsMerge = isUsed && !isPassiveDamaged
+		if err := a.releasePassive(ctx); err != nil {
+			return f, err
 		}
-		count[m.side][place{guid: m.GUID, folder: anyFolder}] = 1
 	}
-	for _, m := range wanted {
-		for _, folder := range []string{m.Folder, anyFolder} {
-			p := place{guid: m.GUID, folder: folder}
-			if count[local][p] != count[peer][p] {
-				return m, true
+	switch {
+	case isPassiveDamaged:
+		err = a.putAside(ctx)
+	case isUsed:
+		err = a.merge(ctx, f)
+	default:
+		return f, nil
+	}
+	if err != nil {
+		return f, err
+	}
+	return a.readFolders(ctx)
+}
+
+// stop records that the mailbox must be left alone, and returns the error that says why.
+func (a *account) stop(reason string) error {
+	a.IsStopped, a.NeedsRefill = true, false
+	if err := a.save(); err != nil {
+		return err
+	}
+	return stoppedError{user: a.user, reason: reason}
+}
+
+// examine lists all messages of both servers, and judges them. With opensAll, it first opens each message.
+func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
+	if f[a.passive()].countMessages() == 0 && a.Folders[a.passive()] == nil { // the first copy can destroy nothing
+		a.ReadAt = a.round.began
+		return found, nil
+	}
+	if opensAll {
+		if err := a.openAllMessages(ctx); err != nil {
+			return found, err
+		}
+	}
+	all, err := a.fetchMessages(ctx, f, bothSides, messageFields, "all")
+	if err != nil {
+		return found, err
+	}
+	removed, err := a.fetchMessages(ctx, f, bothSides, messageFields, "mailbox", removedPrefix+"*")
+	if err != nil {
+		return found, err
+	}
+	if f, err = a.readFolders(ctx); err != nil {
+		return found, err
+	}
+	found = a.judge(f, append(removed, all...), a.active())
+	found.lost[a.active()] = a.leaveOutShared(ctx, f, found.lost[a.active()])
+	return found, nil
+}
+
+// leaveOutShared leaves out the lost messages of folders that the user shares with others. Dovecot keeps no copy if
+// another user deletes mail there, so such a deletion looks like damage.
+func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) copies {
+	if !a.pair.hasShared {
+		return lost
+	}
+	for name := range f[a.active()] {
+		isInFolder := func(m message) bool { return m.Folder == name }
+		if !lost.has(isInFolder) {
+			continue
+		}
+		type right struct{ Global string }
+		rights, _ := readRows[right](ctx, a, a.active(), "acl get", "--", name) // after an error, the messages count as lost
+		for _, r := range rights {
+			if r.Global == "" {
+				lost = lost.without(isInFolder)
 			}
 		}
 	}
-	return message{}, false
+	return lost
 }
 
-func (f folders) equal(o folders) bool {
-	return maps.Equal(f[local], o[local]) && maps.Equal(f[peer], o[peer])
+// isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
+func (a *account) isReadingDue() bool { return a.round.began.Sub(a.ReadAt) > 24*time.Hour }
+
+// openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
+func (a *account) openAllMessages(ctx context.Context) (err error) {
+	command := Command{Args: []string{"fetch", "-u", a.user, "hdr", "all"}, DropsOutput: true}
+	if a.pair.format == "maildir" { // it is enough that Dovecot reads the directories
+		command = Command{IsScript: true, Args: []string{"rescan", a.user}}
+	}
+	for _, s := range bothSides {
+		_, failure := a.pair.execute(ctx, s, command)
+		err = errors.Join(err, failure)
+	}
+	if err == nil {
+		a.ReadAt = a.round.began
+	}
+	return err
+}
+
+// runSync runs "doveadm sync" on one server, towards the other, and returns its state. Exit code 2 only says that
+// something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
+// compares the mailboxes in any case, because exit code 0 is no proof either.
+func (a *account) runSync(ctx context.Context, from side, flags ...string) (state string, err error) {
+	const (
+		lockSeconds    = "30" // how long doveadm waits for another synchronization of this user
+		exitIncomplete = 2
+	)
+	out, err := a.run(ctx, from, "sync", append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other()))...)
+	if hasExitCode(err, exitIncomplete) {
+		return "", nil
+	}
+	return strings.TrimSpace(string(out)), err
 }

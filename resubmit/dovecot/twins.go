@@ -2,7 +2,6 @@ package dovecot
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -210,15 +209,15 @@ func (c copies) hasSideOf(m message) bool {
 	return c.has(func(o message) bool { return o.side == m.side })
 }
 
-// putTwinsAway puts away the twins among the messages from the date since on, and returns the messages as
-// they are afterwards.
-func (a *account) putTwinsAway(ctx context.Context, f folders, since time.Time) ([]message, error) {
+// putTwinsAway puts away the twins among the messages that some sides have received within a time, and returns these
+// messages as they are afterwards.
+func (a *account) putTwinsAway(ctx context.Context, f folders, sides []side, age time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // for one message; the next synchronization continues
 		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
 	)
 	for pass := 0; ; pass++ {
-		all, err := a.fetchMessages(ctx, f, messageFields, "since", since.Format(time.DateOnly))
+		all, err := a.fetchRecent(ctx, f, sides, age)
 		if err != nil || pass == maxSteps {
 			return all, err
 		}
@@ -259,24 +258,28 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		Body    string
 	}
 	type row struct {
-		UID json.Number
+		FolderGUID string `json:"mailbox-guid"`
+		UID        number
 		content
 	}
-	contents := map[query]content{}
+	contents := [2]map[place]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
-		rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("uid hdr.from hdr.subject body")...)
+		rows, err := readRows[row](ctx, a, q.side, "fetch", q.after("mailbox-guid uid hdr.from hdr.subject body")...)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range rows {
-			q.uids = r.UID.String()
-			contents[q] = r.content
+			contents[q.side][place{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
 		}
 	}
+	findContent := func(m message) (content, bool) {
+		c, exists := contents[m.side][place{folderGUID: m.FolderGUID, uid: m.UID}]
+		return c, exists
+	}
 	for _, all := range batch {
-		first := contents[all[0].query()]
+		first, _ := findContent(all[0])
 		differs := func(m message) bool {
-			c, exists := contents[m.query()]
+			c, exists := findContent(m)
 			return !exists || c != first
 		}
 		if !all.has(differs) {
@@ -316,7 +319,7 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 	if err := a.addFlags(ctx, losers, mail.TwinKeyword); err != nil {
 		return err
 	}
-	return a.move(ctx, losers, a.pair.expunged)
+	return a.move(ctx, losers, a.pair.Expunged)
 }
 
 // findMissingFlags returns the flags and keywords of the loser that a keeper lacks, separated by spaces.

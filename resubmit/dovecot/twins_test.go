@@ -1,10 +1,8 @@
 package dovecot
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -16,9 +14,9 @@ import (
 func parseCopies(text string) (all copies) {
 	for i, one := range strings.Split(text, ",") {
 		words := strings.Fields(one)
-		m := message{Folder: words[2], UID: json.Number(strconv.Itoa(i)), isExpunged: words[2] == mail.ExpungedFolder}
+		m := message{Folder: words[2], UID: number(i), isExpunged: words[2] == mail.ExpungedFolder}
 		m.stamp = mail.Stamp{Activation: uint64(words[1][0] - '0'), Repeated: strings.HasSuffix(words[1], "r")}
-		m.Received = unixTime(100 * m.stamp.Activation)
+		m.Received = number(100 * m.stamp.Activation)
 		m.Saved = m.Received
 		for _, word := range words[3:] {
 			if _, err := fmt.Sscanf(word, "@%d", &m.Saved); err != nil {

@@ -42,6 +42,7 @@ const (
 	CopyRemove        Op = "copy-remove"
 	Report            Op = "report"
 	Activate          Op = "activate"
+	Switchover        Op = "switchover" // ask the service of a Dovecot pair to prepare a planned activation
 	SuspendActivation Op = "suspend-activation"
 	ResumeActivation  Op = "resume-activation"
 	Vacate            Op = "vacate" // activate copies on other servers, and none on this server until the databases return

@@ -1,0 +1,98 @@
+package admin
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+)
+
+// newPair returns a boundary whose healthy copies a and b are replicated by a service that prepares switchovers.
+func newPair(t *testing.T) (*admintest.Boundary, *api.Client) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	addCopy(b, tables.Copy{Name: "b"})
+	b.SetHealth("DB1", "a", true)
+	b.SetHealth("DB1", "b", true)
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{Prepares: true}})
+	return b, c
+}
+
+func rolesOf(t *testing.T, c *api.Client) api.Roles {
+	t.Helper()
+	return get[api.Roles](t, c, "/v1/databases/DB1/roles")
+}
+
+// switchWithService asks for a switchover, answers it as the service with these failures, and returns the result.
+func switchWithService(t *testing.T, c *api.Client, path string, order any, failed ...api.FailedMailbox) error {
+	result := make(chan error, 1)
+	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
+	for rolesOf(t, c).Switchover == 0 {
+		select {
+		case err := <-result:
+			t.Fatalf("the activation has not waited for the service: %v", err)
+		case <-time.After(time.Millisecond):
+		}
+	}
+	run := api.RunState{Prepares: true, Switchover: rolesOf(t, c).Switchover}
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{Failed: failed, RunState: run})
+	return <-result
+}
+
+func TestSwitchoverWaitsForALastRun(t *testing.T) {
+	_, c := newPair(t)
+	if err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := rolesOf(t, c), (api.Roles{Active: "b", Activation: 2}); got != want {
+		t.Errorf("roles %+v, want %+v", got, want)
+	}
+	if err := switchWithService(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestUsersReturnIfTheLastRunFails(t *testing.T) {
+	_, c := newPair(t)
+	err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}, api.FailedMailbox{Mailbox: "anna"})
+	if p := (*api.Problem)(nil); !errors.As(err, &p) || !p.Forceable || !strings.Contains(p.Text, "anna") {
+		t.Errorf("got %v, want a problem that names the mailbox, and can be forced", err)
+	}
+	if got, want := rolesOf(t, c), (api.Roles{Active: "a", Activation: 1}); got != want {
+		t.Errorf("roles %+v, want %+v", got, want)
+	}
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
+}
+
+func TestActivationDoesNotWaitForADeadServer(t *testing.T) {
+	b, c := newPair(t)
+	b.SetHealth("DB1", "a", false)
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
+}
+
+func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasFilled(t *testing.T) {
+	b, c := newPair(t)
+	b.SetHealth("DB1", "a", false)
+	isAllowed := func(run api.RunState) bool {
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
+		entry, _ := command.Encode(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
+		return b.Try([][]byte{entry})[0].Refused == nil
+	}
+	if !isAllowed(api.RunState{Damage: api.SetBack}) {
+		t.Error("damaged mailboxes block a failover")
+	}
+	if replicationOf(t, c).LossFrom != 0 {
+		t.Error("a copy that was set back keeps its time")
+	}
+	if isAllowed(api.RunState{Damage: api.Emptied}) || isAllowed(api.RunState{Damage: api.SetBack}) {
+		t.Error("an emptied copy can be activated before it is filled")
+	}
+	if !isAllowed(api.RunState{Damage: api.SetBack, Filled: true}) {
+		t.Error("a filled copy cannot be activated")
+	}
+}

@@ -1,0 +1,136 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// mailPrograms are two real mail programs of one user, which keep a cache: mbsync for IMAP, and mpop for POP3. They
+// trust that a UID always names the same message, and connect to whichever server is active.
+type mailPrograms struct {
+	t    *testing.T
+	user string
+	dir  string
+}
+
+func newMailPrograms(t *testing.T, user string) *mailPrograms {
+	p := &mailPrograms{t: t, user: user, dir: t.TempDir()}
+	for _, name := range []string{"pop/cur", "pop/new", "pop/tmp", "imap"} {
+		if err := os.MkdirAll(filepath.Join(p.dir, name), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return p
+}
+
+const mbsyncSettings = `IMAPStore server
+Host 127.0.0.1
+Port %s
+User %s
+Pass %s
+SSLType None
+AuthMechs LOGIN
+
+MaildirStore cache
+Path %[4]s/
+Inbox %[4]s/INBOX
+
+Channel all
+Far :server:
+Near :cache:
+Patterns %[5]s
+Create Near
+Expunge Both
+SyncState *
+`
+
+// fetch lets both programs synchronize with a server. mbsync fails if one of the folders has a new UIDVALIDITY.
+func (p *mailPrograms) fetch(d *shippedDovecot, folders ...string) {
+	p.t.Helper()
+	settings := filepath.Join(p.dir, "mbsyncrc")
+	text := fmt.Sprintf(mbsyncSettings, portOfAddress(d.imap), p.user, dovecotPassword, p.dir+"/imap", strings.Join(folders, " "))
+	writeText(p.t, settings, text, 0o600)
+	runCommand(p.t, "mbsync", "--quiet", "--config", settings, "all")
+	runCommand(p.t, "mpop", "--half-quiet", "--host=127.0.0.1", "--port="+portOfAddress(d.pop3), "--user="+p.user, "--auth=user",
+		"--passwordeval=echo "+dovecotPassword, "--keep=on", "--only-new=on", "--uidls-file="+p.dir+"/uidls", "--delivery=maildir,"+p.dir+"/pop")
+}
+
+// listFiles returns the files in a Maildir of the programs by the number in their subject.
+func (p *mailPrograms) listFiles(maildir string) map[int][]string {
+	files := map[int][]string{}
+	paths, _ := filepath.Glob(filepath.Join(p.dir, maildir, "[cn][ue][rw]", "*"))
+	for _, path := range paths {
+		text, _ := os.ReadFile(path)
+		number, _ := findNumber(string(text))
+		files[number] = append(files[number], path)
+	}
+	return files
+}
+
+// judgeByPrograms lets the users with mail programs fetch their mail. Each program must have all that the server shows. Then
+// each user deletes the latest message that mbsync already had, and exactly this one must vanish from the server.
+func (s *mailSite) judgeByPrograms(when string, d *shippedDovecot) {
+	s.t.Helper()
+	for _, u := range s.users {
+		if u.programs == nil {
+			continue
+		}
+		folders := []string{"INBOX"}
+		if u == s.users[18] { // the second server has created its own folders for the other users
+			folders = append(folders, "Sent", expunged)
+		}
+		known := u.programs.listFiles("imap/INBOX")
+		u.programs.fetch(d, folders...)
+		cached := u.programs.listFiles("imap/INBOX")
+		s.compareCaches(when, u, d, folders)
+		victim := 0
+		for number := range known {
+			if l := u.letters[number]; len(cached[number]) == 1 && l.habit == deletes && len(l.handledOn) == 0 {
+				victim = max(victim, number)
+			}
+		}
+		if victim == 0 {
+			continue
+		}
+		name, _, _ := strings.Cut(filepath.Base(cached[victim][0]), ":")
+		if err := os.Rename(cached[victim][0], filepath.Join(u.programs.dir, "imap/INBOX/cur", name+":2,T")); err != nil {
+			s.t.Fatal(err)
+		}
+		u.letters[victim].handledOn[d] = true
+		u.programs.fetch(d, folders...)
+		f := findings{}
+		if err := u.auditMailbox(d, f); err != nil || len(f[mailMissing])+len(f[mailCameBack]) > 0 {
+			s.t.Errorf("%s: mbsync has deleted another message than #%d: %v %v", when, victim, err, f)
+		}
+	}
+}
+
+func (s *mailSite) compareCaches(when string, u *mailUser, d *shippedDovecot, folders []string) {
+	s.t.Helper()
+	stored, err := u.readMailbox(d)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	fetched := u.programs.listFiles("pop")
+	for _, folder := range folders {
+		cached := u.programs.listFiles("imap/" + folder)
+		for number, l := range u.letters {
+			isElsewhere := func(place string) bool { return strings.TrimSuffix(place, readMark) != folder }
+			count := len(slices.DeleteFunc(slices.Clone(stored[number]), isElsewhere))
+			// mbsync has seen the message leave on the other server, and does not look at its UID again.
+			hasLeft := len(l.handledOn) > 0 && !l.handledOn[d] && len(cached[number]) == 0
+			if len(cached[number]) != count && !hasLeft {
+				s.t.Errorf("%s: mbsync has #%d of %s %d times in %s, and the server %d times", when, number, u.address, len(cached[number]), folder, count)
+			}
+			if folder == "INBOX" && count > 0 && len(fetched[number]) == 0 {
+				s.t.Errorf("%s: mpop has missed #%d of %s", when, number, u.address)
+			}
+		}
+	}
+}

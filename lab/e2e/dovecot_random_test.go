@@ -1,0 +1,473 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"net/smtp"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/emersion/go-imap/v2"
+	"github.com/emersion/go-imap/v2/imapclient"
+
+	"mailraft/cmd/mailraft/loopback"
+	"mailraft/internal/mail"
+)
+
+var (
+	pairSeed     = flag.Uint64("pair-seed", 1, "`number` from which TestPairUnderRandomFaults draws its faults")
+	pairEpisodes = flag.Int("pair-episodes", 7, "`number` of faults in TestPairUnderRandomFaults; 14 has each kind once")
+)
+
+// Users work on a pair of real Dovecots while the service runs, and faults hit either server. After each fault, the test does
+// only what "mailraft status" advises. Then it checks the promises of docs/dovecot.md:
+//
+//   - Each message that no user has deleted, and that an undamaged server or the Safety Net had, is in a folder on both servers.
+//   - Damage on the passive server has changed nothing on the active one.
+//   - The passive server has all that a report claims.
+//   - A UID has never named two messages, and HIGHESTMODSEQ has never fallen, unless the active server was damaged.
+func TestPairUnderRandomFaults(t *testing.T) {
+	t.Parallel()
+	for n, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			p := startRandomPair(t, format, rand.New(rand.NewPCG(*pairSeed, uint64(n))))
+			faults := p.listFaults()
+			order := rand.New(rand.NewPCG(*pairSeed, 0)).Perm(len(faults))
+			for episode := range *pairEpisodes {
+				f := faults[order[(episode+n*len(faults)/2)%len(faults)]] // a short run of both formats has all kinds
+				t.Logf("seed %d, episode %d: %s; copy %s is active", *pairSeed, episode, f.name, p.names[p.active])
+				p.work()
+				f.happen()
+				p.settle()
+				if p.audit(); t.Failed() {
+					return
+				}
+			}
+		})
+	}
+}
+
+// randomPair is a boundary with a pair of Dovecots, and the record of what its users should have.
+type randomPair struct {
+	*boundary
+	random  *rand.Rand
+	servers [2]*shippedDovecot // the service runs on the first one
+	names   [2]string
+	active  int
+	command []string
+	service *syncService
+
+	users     []string
+	letters   map[int]*randomLetter // by the number in the subject
+	seen      map[uidName]int       // the number of the message that a UID has named
+	modSeqs   map[uidName]uint64    // the highest one of each folder that users have seen
+	isDamaged [2]bool               // by server, until the test has opened all its messages
+}
+
+type randomLetter struct {
+	user       string
+	isReceived bool
+	// isOptional means that the user has deleted it, or that a fault has destroyed its only copy, and the Safety Net has none.
+	isOptional bool
+}
+
+type uidName struct {
+	user, folder string
+	validity     uint32
+	uid          imap.UID
+}
+
+func startRandomPair(t *testing.T, format string, random *rand.Rand) *randomPair {
+	params := map[string]string{"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s"}
+	p := &randomPair{
+		boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params}), random: random, names: [2]string{"a", "b"},
+		users: []string{"ann@example.org", "bob@example.org"}, letters: map[int]*randomLetter{}, seen: map[uidName]int{}, modSeqs: map[uidName]uint64{},
+	}
+	for i := range p.servers {
+		p.servers[i] = startShippedDovecot(p.ctx, t, dovecotSite{format: format, hasOwnIndex: true, settings: "mdbox_rotate_size = 1k\n"})
+		p.servers[i].addUsers(map[string]string{p.users[0]: "", p.users[1]: ""})
+	}
+	a, b := p.servers[0], p.servers[1]
+	p.cli("database", "add", "DB2", "--copy", "a=lmtp://"+a.lmtp, "--copy", "b=lmtp://"+b.lmtp)
+	p.cli("database", "suspend-activation", "DB2") // a busy machine must not cause a failover
+	p.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
+	p.command = []string{exe, "dovecot", "sync", "--dovecot-config", a.config(), "--peer", b.doveadm,
+		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", p.Members[0].Socket}
+	p.service = a.startService(p.command, false)
+	p.work()
+	p.settle()
+	return p
+}
+
+type fault struct {
+	name   string
+	happen func()
+}
+
+func (p *randomPair) listFaults() []fault {
+	faults := []fault{
+		{name: "the service is killed", happen: func() {
+			time.Sleep(time.Duration(p.random.IntN(1000)) * time.Millisecond)
+			p.service.kill()
+			p.work()
+			p.service = p.servers[0].startService(p.command, false)
+		}},
+		{name: "planned switch", happen: p.switchOver},
+		{name: "failover", happen: func() { p.failOver(func(int) {}) }},
+		{name: "two failovers without a merge", happen: func() {
+			p.service.kill()
+			p.failOver(func(int) {})
+			p.service.kill()
+			p.failOver(func(int) {})
+		}},
+		{name: "failover, and back by a planned switch", happen: func() {
+			p.failOver(func(int) {})
+			p.switchOver()
+		}},
+	}
+	for _, d := range []struct {
+		name    string
+		prepare func(server int) (damage func(server int))
+	}{
+		{"loses a file", func(int) func(int) { return p.loseFile }},
+		{"loses its volume", func(int) func(int) { return p.loseVolume }},
+		{"is set back", p.takeSnapshot},
+	} {
+		faults = append(faults,
+			fault{name: "the passive server " + d.name, happen: func() { p.damagePassive(d.prepare(1 - p.active)) }},
+			fault{name: "the active server " + d.name, happen: func() { p.damageActive(d.prepare(p.active)) }},
+			fault{name: "failover, and the old server " + d.name, happen: func() {
+				damage := d.prepare(p.active)
+				p.failOver(func(server int) { p.damage(server, damage) })
+			}})
+	}
+	return faults
+}
+
+func (p *randomPair) awaitResubmissions() {
+	p.eventually("all requests have ended", func() error {
+		if open := p.cli("resubmit", "list", "-o", "id"); open != "" {
+			return fmt.Errorf("%w: %s", errNotYet, open)
+		}
+		return nil
+	})
+}
+
+// stop kills a server, with the service if it runs there.
+func (p *randomPair) stop(server int) {
+	if server == 0 {
+		p.service.kill()
+	}
+	p.servers[server].kill()
+}
+
+func (p *randomPair) start(server int) {
+	p.servers[server].restart()
+	if p.service.cmd.ProcessState != nil {
+		p.service = p.servers[0].startService(p.command, false)
+	}
+}
+
+// failOver kills the active server, and lets users work on the other one. Then the old server returns.
+func (p *randomPair) failOver(whileDown func(server int)) {
+	old := p.active
+	p.awaitHealthyCopy("DB2", p.names[1-old])
+	p.stop(old)
+	whileDown(old)
+	p.active = 1 - old
+	p.cli("database", "activate", "DB2", "--copy", p.names[p.active], "--force")
+	p.work()
+	p.awaitResubmissions()
+	p.start(old)
+}
+
+func (p *randomPair) switchOver() {
+	p.settle()
+	p.awaitHealthyCopy("DB2", p.names[1-p.active])
+	p.awaitHealthyCopy("DB2", p.names[p.active])
+	p.work()
+	before := p.list(p.active)
+	p.active = 1 - p.active
+	p.cli("database", "activate", "DB2", "--copy", p.names[p.active])
+	if after := p.list(p.active); !slices.Equal(after, before) {
+		p.t.Errorf("before the planned switch, users had\n%v\nand now\n%v", before, after)
+	}
+	p.awaitResubmissions()
+	p.work()
+}
+
+func (p *randomPair) damagePassive(damage func(server int)) {
+	before := p.list(p.active)
+	p.stop(1 - p.active)
+	p.damage(1-p.active, damage)
+	p.start(1 - p.active)
+	if recovered := p.settle(); recovered > 0 {
+		p.t.Error("damage on the passive server has needed an administrator")
+	}
+	if after := p.list(p.active); !slices.Equal(after, before) {
+		p.t.Errorf("before the damage on the passive server, users had\n%v\nand now\n%v", before, after)
+	}
+}
+
+// damageActive damages the active server while the service runs. The Safety Net must bring what only that server had.
+func (p *randomPair) damageActive(damage func(server int)) {
+	p.servers[p.active].kill()
+	p.damage(p.active, damage)
+	p.start(p.active)
+	clear(p.seen)
+	clear(p.modSeqs)
+	p.settle()
+	for _, user := range p.users {
+		p.cli("resubmit", "add", "--recipient", user)
+	}
+	p.awaitResubmissions()
+	p.work()
+}
+
+// damage damages a server that is down, and records which mail cannot be expected any more.
+func (p *randomPair) damage(server int, damage func(server int)) {
+	survivors := p.list(1 - server)
+	for number, l := range p.letters {
+		hasCopy := slices.ContainsFunc(survivors, func(m listed) bool { return m.number == number && m.folder != expunged })
+		l.isOptional = l.isOptional || !hasCopy && !l.isReceived
+	}
+	damage(server)
+	p.isDamaged[server] = true
+}
+
+func (p *randomPair) loseFile(server int) {
+	for range 100 {
+		number := p.random.IntN(len(p.letters))
+		if l := p.letters[number]; !l.isOptional && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
+			return
+		}
+	}
+	p.t.Fatal("there is no file to lose")
+}
+
+// loseVolume deletes the mail of all users. Half of the time their indexes are on another disk, and stay.
+func (p *randomPair) loseVolume(server int) {
+	losesIndexes := p.random.IntN(2) == 0
+	for _, user := range p.users {
+		os.RemoveAll(p.servers[server].home(user))
+		if losesIndexes {
+			os.RemoveAll(p.servers[server].indexDir(user))
+		}
+	}
+}
+
+// takeSnapshot copies the disks of a server, lets users go on, and returns the function that restores the copy.
+func (p *randomPair) takeSnapshot(server int) func(int) {
+	dir := p.servers[server].dir
+	p.settle()
+	p.stop(server)
+	runCommand(p.t, "cp", "-a", dir+"/mail", dir+"/snapshot")
+	p.start(server)
+	p.work()
+	p.settle()
+	p.work()
+	return func(int) { runCommand(p.t, "sh", "-ec", `rm -rf "$0/mail"; mv "$0/snapshot" "$0/mail"`, dir) }
+}
+
+// work delivers mail to each user, who then changes some things on the active server.
+func (p *randomPair) work() {
+	for _, user := range p.users {
+		for range 2 {
+			number := len(p.letters)
+			p.letters[number] = &randomLetter{user: user, isReceived: true}
+			p.eventually("the member accepts mail", func() error {
+				return smtp.SendMail(p.Members[0].SMTP, nil, "s@sender.example", []string{user}, []byte(formatLetter(number)))
+			})
+		}
+	}
+	p.awaitEmptyQueue()
+	for _, user := range p.users {
+		var c *imapclient.Client
+		p.eventually("the user logs in", func() (err error) { // the server may be closed after a planned switch
+			c, err = p.servers[p.active].logIn(user)
+			return err
+		})
+		for range 4 {
+			if err := p.act(c, user); err != nil {
+				p.t.Fatalf("%s works: %v", user, err)
+			}
+		}
+		_ = c.Logout().Wait()
+		c.Close()
+	}
+	p.checkUIDs()
+}
+
+func formatLetter(number int) string {
+	return fmt.Sprintf("Subject: letter #%d\r\n\r\n%s", number, strings.Repeat("Each message fills a file of mdbox.\r\n", 30))
+}
+
+// act does one thing that a user may do.
+func (p *randomPair) act(c *imapclient.Client, user string) error {
+	folders := []string{"INBOX", "Work", "Sent"}
+	source, target := folders[max(p.random.IntN(5)-2, 0)], folders[p.random.IntN(3)]
+	action, pick := p.random.IntN(12), p.random.IntN(1000)
+	messages, err := readFolder(c, createFolder(c, source), false)
+	if err != nil || len(messages) == 0 || action < 3 {
+		p.letters[len(p.letters)] = &randomLetter{user: user}
+		return saveSentMail(c, formatLetter(len(p.letters)-1))
+	}
+	m := messages[pick%len(messages)]
+	uid := imap.UIDSetNum(m.uid)
+	switch {
+	case action < 5:
+		op := map[bool]imap.StoreFlagsOp{false: imap.StoreFlagsAdd, true: imap.StoreFlagsDel}[m.isRead]
+		return c.Store(uid, &imap.StoreFlags{Op: op, Silent: true, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close()
+	case action < 8 && source != target:
+		_, err = c.Move(uid, createFolder(c, target)).Wait()
+		return err
+	case action == 11 && source == "Work":
+		for _, m := range messages {
+			p.letters[m.number].isOptional = true
+		}
+		return errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
+	}
+	p.letters[m.number].isOptional = true
+	if err := deletes.apply(c, uid); err != nil || action != 10 {
+		return err
+	}
+	_, err = readFolder(c, expunged, false) // the user empties it
+	return errors.Join(err, deletes.apply(c, imap.UIDSet{{Start: 1}}))
+}
+
+// listed is a message in a folder.
+type listed struct {
+	user, folder string
+	uid          imap.UID
+	number       int
+	isRead       bool
+}
+
+// list returns the messages of a server. It opens each of them, so that Dovecot notices lost files of mdbox, for which the
+// service would need up to a day.
+func (p *randomPair) list(server int) (all []listed) {
+	p.eventually("the mailboxes can be read", func() (err error) {
+		all, err = p.tryToList(server, func(uidName, uint64) {})
+		return err
+	})
+	return all
+}
+
+// tryToList calls onFolder with each folder, its UIDVALIDITY and its HIGHESTMODSEQ.
+func (p *randomPair) tryToList(server int, onFolder func(uidName, uint64)) (all []listed, err error) {
+	for _, user := range p.users {
+		c, err := p.servers[server].logIn(user + "*" + dovecotMaster)
+		if err != nil {
+			return nil, err
+		}
+		defer c.Close()
+		folders, err := c.List("", "*", nil).Collect()
+		if err != nil {
+			return nil, err
+		}
+		slices.SortFunc(folders, func(a, b *imap.ListData) int { return strings.Compare(a.Mailbox, b.Mailbox) })
+		for _, f := range folders {
+			status, err := c.Select(f.Mailbox, &imap.SelectOptions{ReadOnly: true, CondStore: true}).Wait()
+			if err != nil {
+				return nil, err
+			}
+			onFolder(uidName{user: user, folder: f.Mailbox, validity: status.UIDValidity}, status.HighestModSeq)
+			if status.NumMessages == 0 {
+				continue
+			}
+			whole := &imap.FetchItemBodySection{Peek: true}
+			options := &imap.FetchOptions{UID: true, Flags: true, BodySection: []*imap.FetchItemBodySection{whole}}
+			fetched, err := c.Fetch(imap.SeqSet{{Start: 1}}, options).Collect()
+			if err != nil {
+				return nil, err
+			}
+			for _, m := range fetched {
+				number, isWhole := findNumber(string(m.FindBodySection(whole)))
+				if !isWhole {
+					return nil, fmt.Errorf("UID %d in %s of %s is empty", m.UID, f.Mailbox, user)
+				}
+				all = append(all, listed{user: user, folder: f.Mailbox, uid: m.UID, number: number, isRead: slices.Contains(m.Flags, imap.FlagSeen)})
+			}
+		}
+	}
+	return all, nil
+}
+
+// checkUIDs compares what the active server shows with all that users have seen before, on either server.
+func (p *randomPair) checkUIDs() {
+	var all []listed
+	folders := map[uidName]uidName{}
+	modSeqs := map[uidName]uint64{}
+	p.eventually("the mailboxes can be read", func() (err error) {
+		all, err = p.tryToList(p.active, func(f uidName, modSeq uint64) {
+			folders[uidName{user: f.user, folder: f.folder}], modSeqs[f] = f, modSeq
+		})
+		return err
+	})
+	for f, modSeq := range modSeqs {
+		if modSeq < p.modSeqs[f] {
+			p.t.Errorf("HIGHESTMODSEQ of %+v has fallen from %d to %d", f, p.modSeqs[f], modSeq)
+		}
+		p.modSeqs[f] = modSeq
+	}
+	for _, m := range all {
+		name := folders[uidName{user: m.user, folder: m.folder}]
+		name.uid = m.uid
+		if number, isKnown := p.seen[name]; isKnown && number != m.number {
+			p.t.Errorf("%+v has named #%d, and now names #%d", name, number, m.number)
+		}
+		p.seen[name] = m.number
+	}
+}
+
+// settle waits until the passive server is reported complete, and returns how many mailboxes it had to recover for that.
+func (p *randomPair) settle() (recovered int) {
+	passive := 1 - p.active
+	for _, server := range []int{0, 1} {
+		if p.isDamaged[server] {
+			p.list(server)
+			p.isDamaged[server] = false
+		}
+	}
+	p.awaitEmptyQueue()
+	now := mail.At(time.Now())
+	p.eventually("the passive server is complete", func() error {
+		c := p.readCopy("DB2", p.names[passive])
+		for _, f := range c.Replication.Failed {
+			if strings.Contains(f.Error, "mailraft dovecot recover "+f.Mailbox) {
+				// The report may be older than a recovery, and then the command refuses.
+				out, err := p.servers[0].command(exe, "dovecot", "recover", "--dovecot-config", p.servers[0].config(), f.Mailbox).CombinedOutput()
+				p.t.Logf("%s: %s: %v", f.Error, out, err)
+				recovered++
+			}
+		}
+		if c.DataThrough < now || c.Replication.Failures > 0 || c.Replication.Unfilled {
+			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)
+		}
+		return nil
+	})
+	return recovered
+}
+
+// audit checks that both servers have all mail. The last report has claimed this for the passive one.
+func (p *randomPair) audit() {
+	onActive, onPassive := p.list(p.active), p.list(1-p.active)
+	if !slices.Equal(onActive, onPassive) {
+		p.t.Errorf("the passive server is reported complete, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
+	}
+	for number, l := range p.letters {
+		isShown := slices.ContainsFunc(onActive, func(m listed) bool { return m.number == number && m.user == l.user && m.folder != expunged })
+		if !isShown && !l.isOptional {
+			p.t.Errorf("#%d is missing: %+v; users have\n%v", number, l, onActive)
+		}
+	}
+	p.checkUIDs()
+}

@@ -1,0 +1,86 @@
+package dovecot
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"testing"
+
+	"mailraft/internal/mail"
+)
+
+// parseMailbox reads the messages of a server, such as "INBOX/1=x Expunged/4=y". A message with the letter of
+// another one and a star is its twin from a later activation.
+func parseMailbox(s side, text string) (all copies) {
+	for word := range strings.FieldsSeq(text) {
+		m := message{side: s}
+		_, _ = fmt.Sscan(strings.NewReplacer("/", " ", "=", " ").Replace(word), &m.Folder, &m.UID, &m.GUID)
+		m.FolderGUID, m.isExpunged, m.isRemoved = m.Folder, m.Folder == "Expunged", m.Folder == "Removed"
+		m.stamp = mail.Stamp{ID: mail.NewID(1e12, uint64(m.GUID[0]), 0), Activation: uint64(len(m.GUID)), Repeated: len(m.GUID) > 1}
+		all = append(all, m)
+	}
+	return all
+}
+
+func TestJudgeTellsLossFromDeletion(t *testing.T) {
+	// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a copy in Expunged.
+	const synced = "INBOX/2=y Old/1=x Expunged/1=x"
+	expunged := folder{Name: "Expunged", GUID: "Expunged", UIDNext: 2, Messages: 1, IsExpunged: true}
+	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3}, "Old": {GUID: "Old", UIDNext: 2}, "Expunged": expunged}
+	for name, c := range map[string]struct {
+		active, passive string
+		deletedNext     number // UIDNext of the active server's Expunged, if it has changed
+		isStopped       bool
+		want            string // lost on the active server, lost on the passive one, own mail
+	}{
+		"new mail":                    {active: synced + " INBOX/3=z", want: "||"},
+		"deleted":                     {active: "Old/1=x Expunged/1=x Expunged/2=y", deletedNext: 3, want: "||"},
+		"moved":                       {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
+		"expunged by doveadm":         {active: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
+		"deleted and emptied":         {active: "Old/1=x", deletedNext: 3, want: "||"},
+		"emptied while stopped":       {active: "Old/1=x", deletedNext: 3, isStopped: true, want: "y||"},
+		"a raise is no deletion":      {active: "Old/1=x Expunged/1=x", deletedNext: 5 * uidBlock, want: "y||"},
+		"an old copy is no deletion":  {active: "INBOX/2=y Expunged/1=x", want: "x||"},
+		"backup got other mail":       {active: "INBOX/2=z Old/1=x Expunged/1=x", want: "y|z|"},
+		"lost during a run":           {active: "Old/1=x Expunged/1=x", passive: "Old/1=x Expunged/1=x Removed/1=y", want: "y||"},
+		"expired during a run":        {active: "INBOX/2=y", passive: "INBOX/2=y Removed/1=x", want: "||"},
+		"passive has lost":            {passive: "Old/1=x Expunged/1=x", want: "|y|"},
+		"passive has own mail":        {passive: synced + " INBOX/3=z", want: "||z"},
+		"own mail was sent again":     {active: synced + " INBOX/900=z*", passive: synced + " INBOX/3=z", want: "||"},
+		"passive has moved a message": {passive: "Old/1=x Old/2=y Expunged/1=x Removed/1=y", want: "||"},
+	} {
+		r := record{Folders: folders{was, was}, Deleted: [2]folder{expunged, expunged}, IsStopped: c.isStopped}
+		now := expunged
+		now.UIDNext = max(now.UIDNext, c.deletedNext)
+		all := append(parseMailbox(local, cmp.Or(c.active, synced)), parseMailbox(peer, cmp.Or(c.passive, synced))...)
+		f := r.judge(folders{{"Expunged": now}, was}, all, local)
+		var got []string
+		for _, list := range []copies{f.lost[local], f.lost[peer], f.own} {
+			guids := ""
+			for _, m := range list {
+				guids += m.GUID
+			}
+			got = append(got, guids)
+		}
+		if got := strings.Join(got, "|"); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
+	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
+	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
+	all := append(parseMailbox(local, "INBOX/2=y"), parseMailbox(peer, "INBOX/1=x")...)
+	r := record{Folders: folders{was, was}}
+	if f := r.judge(folders{was, backup}, all, local); f.isDamaged(local) || !f.isDamaged(peer) {
+		t.Errorf("want only the passive server damaged, got %+v", f)
+	}
+}
+
+func TestLossIsFoundWithoutARecord(t *testing.T) {
+	all := append(parseMailbox(local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(peer, "INBOX/2=y")...)
+	if f := new(record).judge(folders{}, all, local); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
+		t.Errorf("the passive server has lost %+v, want only x", f.lost[peer])
+	}
+}

@@ -1,0 +1,80 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"strings"
+
+	"mailraft/internal/mail"
+)
+
+// removedFolder keeps the mail that doveadm removes, and so all mail that a synchronization removes. Each server has its
+// own, in a namespace that only doveadm knows. Users do not see it, and it is not synchronized. No user can create a folder
+// with two slashes in a row, so none is mistaken for it.
+const (
+	removedPrefix = "Mailraft//Removed/"
+	removedFolder = removedPrefix + "mail"
+)
+
+// layout is what we need to know about the mailboxes of a Dovecot. Both servers of a pair must have the same.
+type layout struct {
+	Version  string // "2.3" or "2.4"
+	Config   string // main configuration file, as an absolute path
+	StateDir string // our directory below Dovecot's state_dir
+
+	inbox    string // section of the namespace with INBOX, such as "namespace inbox"
+	prefix   string // of that namespace
+	Expunged string // mail.ExpungedFolder with that prefix
+	format   string // such as "maildir"; empty if Dovecot detects it, or the user database sets it
+	// Patterns match all folders of that namespace in "doveadm mailbox status". "*" does not enter a namespace with a prefix.
+	Patterns []string
+
+	hasShared, hasVirtual bool     // there are such namespaces
+	separate              []string // sections of personal namespaces with a location of their own, which "doveadm sync" leaves out
+}
+
+// readLayout returns the layout, and all settings.
+func (s Server) readLayout(ctx context.Context) (l layout, all settings, err error) {
+	if l.Version, l.Config, err = s.findInstallation(ctx); err != nil {
+		return l, nil, err
+	}
+	if l.Config, err = filepath.Abs(l.Config); err != nil {
+		return l, nil, err
+	}
+	if all, err = readSettings(ctx, l.Config); err != nil {
+		return l, nil, err
+	}
+	stateDir, err := readSetting(ctx, l.Config, "state_dir")
+	l.StateDir = filepath.Join(stateDir, "mailraft")
+	l.inbox = "namespace inbox"
+	if inbox, exists := all.findWith("namespace*/inbox", "yes"); exists {
+		l.inbox = inbox.sections[0]
+	}
+	l.prefix = all.get("imap", l.inbox+"/prefix")
+	l.Expunged = l.prefix + mail.ExpungedFolder
+	l.Patterns = []string{l.prefix + "*"}
+	if l.prefix != "" {
+		l.Patterns = append(l.Patterns, "INBOX")
+	}
+	findLocation := func(section string) string {
+		return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
+	}
+	home := cmp.Or(findLocation(l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
+	l.format, _, _ = strings.Cut(home, ":")
+	for _, p := range all.find("namespace*/prefix") {
+		section := p.sections[0]
+		location := findLocation(section)
+		hasOwnLocation := location != "" && location != home || all.get("imap", section+"/mail_path") != ""
+		switch kind := all.get("imap", section+"/type"); {
+		case section == l.inbox || kind == "public" || all.get("imap", section+"/disabled") == "yes":
+		case kind == "shared":
+			l.hasShared = true
+		case strings.HasPrefix(location, "virtual"):
+			l.hasVirtual = true
+		case hasOwnLocation:
+			l.separate = append(l.separate, section)
+		}
+	}
+	return l, all, err
+}

@@ -1,0 +1,141 @@
+package dovecot
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// After a failover, both mailboxes of a user have changes that the other lacks: the old server has the last changes before
+// it failed. A merge brings them together with "doveadm sync" in both directions. It is the only step that carries
+// changes from the passive server to the active one, and it runs only if neither mailbox is damaged.
+
+// merge merges the two mailboxes, whose status is f.
+func (a *account) merge(ctx context.Context, f folders) error {
+	a.pair.Logger.Info("merging a mailbox that was used on both servers", "mailbox", a.user)
+	// A synchronization hides which server had which twin, so the twins go first.
+	before, err := a.putTwinsAway(ctx, f, bothSides, mergeLookBack)
+	if err != nil {
+		return err
+	}
+	all, err := a.fetchMessages(ctx, f, bothSides, placeFields, "all")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, all)); err != nil {
+		return err
+	}
+	_, syncErr := a.runSync(ctx, a.active(), "-f")
+	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
+	// given the raised UIDs to the active server too, and the merge may have missed its changes.
+	if m, err := a.readMarker(ctx, a.passive()); err != nil || m.exists {
+		return errors.Join(errors.New("the passive mailbox was used during the merge"), err, a.releasePassive(ctx))
+	}
+	if f, err = a.readFolders(ctx); err != nil {
+		return errors.Join(syncErr, err)
+	}
+	if conflicts := f.findConflicts(); len(conflicts) > 0 || syncErr != nil {
+		return errors.Join(errors.New("the folders could not be merged"), syncErr, a.uniteFolders(ctx, conflicts))
+	}
+	after, err := a.putTwinsAway(ctx, f, bothSides, mergeLookBack)
+	if err != nil {
+		return err
+	}
+	// The following push brings all else that the passive server lacks.
+	wanted := before.with(func(m message) bool { return m.side == a.passive() && m.isInFolder() })
+	if m, isMissing := findUncopied(wanted, after, a.active()); isMissing {
+		return fmt.Errorf("doveadm sync has not copied UID %d of the folder %s to the active server", m.UID, m.Folder)
+	}
+	return nil
+}
+
+// findUncopied returns a wanted message that the passive server still has in one of the user's folders, and the
+// active one nowhere.
+func findUncopied(wanted, stored copies, active side) (message, bool) {
+	isShown := [2]map[string]bool{{}, {}} // by GUID
+	for _, m := range stored {
+		if m.side == active || m.isInFolder() {
+			isShown[m.side][m.GUID] = true
+		}
+	}
+	for _, m := range wanted {
+		if isShown[active.other()][m.GUID] && !isShown[active][m.GUID] {
+			return m, true
+		}
+	}
+	return message{}, false
+}
+
+// leaveDeletedFolders moves new mail to INBOX if the user has deleted its folder on the other server. The merge would
+// delete it with the folder, although the user has not seen it there.
+func (a *account) leaveDeletedFolders(ctx context.Context, f folders, all copies) error {
+	isOld := a.findOld(all)
+	synced := a.Folders[local].byGUID()
+	present := [2]map[string]folder{f[local].byGUID(), f[peer].byGUID()}
+	return a.move(ctx, all.with(func(m message) bool {
+		_, wasOnBoth := synced[m.FolderGUID]
+		_, isOnBoth := present[m.side.other()][m.FolderGUID]
+		return wasOnBoth && !isOnBoth && m.isInFolder() && !isOld(m)
+	}), "INBOX")
+}
+
+// putDoubleMovesAway works around a weakness of "doveadm sync". If the user has moved or copied a message to the same folder on
+// both servers, it has a different UID on each. doveadm must renumber such a message, and sometimes leaves it twice or
+// not at all. So one copy is put away, and the merge simply copies the other one.
+func (a *account) putDoubleMovesAway(ctx context.Context, all copies) error {
+	type name struct{ guid, folder string }
+	byName := map[name]copies{}
+	for _, m := range all.with(message.isVisible) {
+		n := name{guid: m.GUID, folder: m.Folder}
+		byName[n] = append(byName[n], m)
+	}
+	var steps []step
+	for _, pair := range byName {
+		if len(pair) != 2 || pair[0].side == pair[1].side || pair[0].UID == pair[1].UID {
+			continue
+		}
+		// The lower UID goes. It may be the old place of a message that the user has moved away and back.
+		if pair[0].UID > pair[1].UID {
+			slices.Reverse(pair)
+		}
+		steps = append(steps, step{loser: pair[:1], keeper: pair[1:]})
+	}
+	return a.takeSteps(ctx, steps)
+}
+
+// uniteFolders gives one GUID to each pair of folders that both servers have created under the same name. The next
+// "doveadm sync" then merges their mail. Dovecot does this by itself from version 2.3.20 on.
+//
+// The GUID is a new one, because Dovecot remembers those of deleted folders, and would delete the folder again.
+func (a *account) uniteFolders(ctx context.Context, names []string) (err error) {
+	for _, name := range names {
+		guid := make([]byte, 16)
+		rand.Read(guid)
+		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
+		for _, s := range bothSides {
+			_, failure := a.run(ctx, s, "mailbox update", "-g", fmt.Sprintf("%x", guid), "--", name)
+			err = errors.Join(err, failure)
+		}
+	}
+	return err
+}
+
+// findConflicts returns the names under which the servers have unrelated folders. A folder that the
+// other server knows by another name was renamed, which Dovecot can synchronize.
+func (f folders) findConflicts() (names []string) {
+	uses := map[string]int{}
+	for _, ofSide := range f {
+		for _, one := range ofSide {
+			uses[one.GUID]++
+		}
+	}
+	for name, ours := range f[local] {
+		if uses[ours.GUID] == 1 && uses[f[peer][name].GUID] == 1 {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

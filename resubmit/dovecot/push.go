@@ -1,0 +1,169 @@
+package dovecot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+)
+
+// A push copies the changes of the active mailbox to the passive one, with the same UIDs, and never changes the active
+// one. "doveadm sync" can report success without having copied everything, so the mailboxes are compared afterwards.
+
+// errDiffers means that a push has not made the passive mailbox equal to the active one.
+var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
+
+// push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
+// recent messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
+func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
+	active, passive := a.active(), a.passive()
+	recent = recent.with(func(m message) bool { return m.side == active })
+	if len(findTwins(recent)) > 0 { // a message was sent again while the mailboxes were merged
+		if _, err := a.putTwinsAway(ctx, before, []side{active}, lookBack); err != nil {
+			return err
+		}
+	}
+	flags := []string{"-1", "-s", a.State}
+	if isThorough || a.State == "" {
+		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
+		flags = []string{"-1", "-f", "-s", ""}
+		if err := a.deleteStaleFolders(ctx, before); err != nil {
+			return err
+		}
+	}
+	state, err := a.runSync(ctx, active, flags...)
+	if err != nil {
+		return err
+	}
+	after, err := a.readFolders(ctx)
+	if err != nil {
+		return err
+	}
+	if after[active].countUnexplained(before[active]) > 0 || after[active].isBehind(before[active]) {
+		return errors.New("messages have vanished from the active server during the synchronization")
+	}
+	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
+	if isThorough || !hasSameShape {
+		if err := a.compareMessages(ctx, before[active], after); err != nil {
+			return err
+		}
+	}
+	mayHaveRemoved := isThorough || after[passive].countGone() != before[passive].countGone()
+	if mayHaveRemoved {
+		if err := a.limitRemovedMail(ctx); err != nil {
+			return err
+		}
+	}
+	isActiveChanged := !maps.Equal(before[active], a.Folders[active])
+	after[active] = before[active]
+	a.recordPush(after, state)
+	if a.Claimed != a.Activation && isActiveChanged {
+		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
+		if err := a.readClaim(ctx, recent.has(isDelivered)); err != nil {
+			return err
+		}
+	}
+	return a.save()
+}
+
+// pushUnchanged runs a push although no counter has changed, for the sake of subscriptions. If it changes any mail
+// nevertheless, the next round finds the passive mailbox changed, and compares everything.
+func (a *account) pushUnchanged(ctx context.Context) error {
+	if _, err := a.runSync(ctx, a.active(), "-1", "-s", a.State); err != nil {
+		return err
+	}
+	a.Through, a.pushedAt = a.round.began, time.Now()
+	return a.save()
+}
+
+func (a *account) recordPush(f folders, state string) {
+	for s, ofSide := range f {
+		// Dovecot makes the copy in Expunged first, so a surplus may belong to a deletion that the next run will see.
+		if side(s) == a.passive() || ofSide.countUnexplained(a.Folders[s]) >= 0 {
+			a.Deleted[s] = ofSide.findExpunged()
+		}
+	}
+	a.Folders, a.State, a.Activation = f, state, a.round.roles.Activation
+	a.Through, a.pushedAt = a.round.began, time.Now()
+	a.Damage, a.NeedsMerge = Undamaged, false
+}
+
+// deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A
+// push fails to replace these. Their mail goes to removedFolder.
+func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
+	current := f[a.active()].byGUID()
+	for name, old := range f[a.passive()] {
+		_, isCurrent := current[old.GUID]
+		_, isNameUsed := f[a.active()][name]
+		if isCurrent || name == "INBOX" || isNameUsed && old.UIDNext == 1 { // a push replaces a folder that was never used
+			continue
+		}
+		if err := a.confirmRoles(ctx); err != nil {
+			return err
+		}
+		if _, err := a.run(ctx, a.passive(), "mailbox delete", "--", name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hasShapeOf reports whether two servers have the same folders, with the same numbers of messages and of used UIDs.
+func (now status) hasShapeOf(other status) bool {
+	return maps.EqualFunc(now, other, func(a, b folder) bool {
+		a.HighestModSeq = b.HighestModSeq
+		return a == b
+	})
+}
+
+// compareMessages lists all messages, and returns errDiffers unless the passive server has the state that the
+// active one had at the time of the status before. after is the status after the push.
+func (a *account) compareMessages(ctx context.Context, before status, after folders) error {
+	all, err := a.fetchMessages(ctx, after, bothSides, placeFields, "all")
+	if err != nil {
+		return err
+	}
+	now, err := a.readStatus(ctx, a.active(), a.pair.Patterns...)
+	if err != nil {
+		return err
+	}
+	for _, m := range all { // later rounds would not see the changes of such a folder
+		if m.side == a.active() && now[m.Folder].GUID == "" && before[m.Folder].GUID == "" {
+			return fmt.Errorf("the folder %s is outside of the namespace with INBOX", m.Folder)
+		}
+	}
+	if difference := findDifference(before, now, after[a.passive()], all, a.active()); difference != "" {
+		return fmt.Errorf("%w: %s", errDiffers, difference)
+	}
+	return nil
+}
+
+// findDifference describes something that a push should have copied, or returns "". before and now are the status of the
+// active server before the push and after the listing. Changes between these two times need not have arrived.
+func findDifference(before, now, passive status, all copies, active side) string {
+	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
+	for guid, f := range was {
+		c, isLeft := copied[guid], is[guid].Name == f.Name
+		isEqual := c.Name == f.Name && c.UIDValidity == f.UIDValidity && c.UIDNext >= f.UIDNext && c.UIDNext <= is[guid].UIDNext
+		if isLeft && !isEqual {
+			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
+				f.Name, c.UIDValidity, c.UIDNext, f.UIDValidity, f.UIDNext)
+		}
+	}
+	stored := [2]map[place]message{{}, {}}
+	for _, m := range all {
+		stored[m.side][m.place()] = m
+	}
+	for _, m := range all {
+		other, isOnBoth := stored[m.side.other()][m.place()]
+		old, isKnown := was[m.FolderGUID]
+		isUnchanged := isKnown && old == is[m.FolderGUID]
+		isMissing := m.side == active && !isOnBoth && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
+		isStale := isUnchanged && (!isOnBoth || !m.hasFlagsOf(other))
+		if isMissing || isStale {
+			return fmt.Sprintf("UID %d of the folder %s differs", m.UID, m.Folder)
+		}
+	}
+	return ""
+}

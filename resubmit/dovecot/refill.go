@@ -1,0 +1,175 @@
+package dovecot
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"time"
+)
+
+// "doveadm sync" cannot fill the holes of a damaged mailbox, because a folder never gives out a UID below its UIDNext. So
+// the passive mailbox is put aside as a whole, and the next push copies everything. What was put aside stays for keepTime.
+//
+// If the passive mailbox has mail that the active one lacks, an administrator must first ask for its recovery. That
+// changes the mailbox that the user sees, and only a person can know that this is right.
+
+// errRefillPending means that a damaged mailbox waits until the boundary has got a report about the damage.
+var errRefillPending = errors.New("the passive mailbox is damaged, and will be filled again")
+
+// markDamage records that the passive server lacks old mail.
+func (a *account) markDamage(d Damage) {
+	a.Damage, a.Through = max(a.Damage, d), time.Time{}
+}
+
+func (a *account) scheduleRefill(d Damage) error {
+	a.markDamage(d)
+	a.NeedsRefill = true
+	if err := a.save(); err != nil {
+		return err
+	}
+	return errRefillPending
+}
+
+// putAside moves the passive mailbox away.
+func (a *account) putAside(ctx context.Context) error {
+	a.pair.Logger.Warn("putting a damaged mailbox of the passive server aside, will fill it again", "mailbox", a.user)
+	if _, err := a.runScript(ctx, a.passive(), "aside"); err != nil {
+		return err
+	}
+	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
+	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
+	return a.save()
+}
+
+// The command "dovecot recover" creates a request, and the service replaces it by an answer.
+// So only one process changes mailboxes.
+const requestSuffix, answerSuffix = ".recover", ".recovered"
+
+// Recover asks the service on this host to copy the mail that only the passive mailboxes of some users have to the active
+// ones, and to fill the passive ones again. It waits for the service, and writes a line for each user to w.
+func (s Server) Recover(ctx context.Context, users []string, w io.Writer) error {
+	l, _, err := s.readLayout(ctx)
+	if err != nil {
+		return err
+	}
+	for _, user := range users {
+		if !load[record](l.pathOf(user, ".json")).IsStopped {
+			return fmt.Errorf("no service on this host waits at a mailbox %s; use the name that \"mailraft status\" shows", user)
+		}
+	}
+	for _, user := range users {
+		_ = os.Remove(l.pathOf(user, answerSuffix)) // of an interrupted command
+		if err := os.WriteFile(l.pathOf(user, requestSuffix), nil, 0o600); err != nil {
+			return err
+		}
+	}
+	for _, user := range users {
+		path := l.pathOf(user, answerSuffix)
+		for load[*recovery](path) == nil {
+			if !sleep(ctx, time.Second/2) {
+				return errors.New("interrupted; the service will recover the mailboxes nevertheless")
+			}
+		}
+		answer := load[recovery](path)
+		_ = os.Remove(path)
+		fmt.Fprintf(w, "%s: messages copied to the active server: %d\n", user, answer.Copied)
+		if answer.Failure != "" {
+			err = errors.Join(err, fmt.Errorf("mailbox %s: %s", user, answer.Failure))
+		}
+	}
+	return err
+}
+
+// recovery is the answer to a request.
+type recovery struct {
+	Copied  int
+	Failure string
+}
+
+func (a *account) isRecoveryRequested() bool {
+	if !a.IsStopped {
+		return false
+	}
+	_, err := os.Stat(a.pair.pathOf(a.user, requestSuffix))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// recoverMail carries out a request of Recover.
+func (a *account) recoverMail(ctx context.Context) error {
+	count, err := a.copyMissing(ctx)
+	if ctx.Err() != nil {
+		return err // the next round continues
+	}
+	answer := recovery{Copied: count}
+	if err != nil {
+		answer.Failure = err.Error()
+	}
+	return errors.Join(err, store(a.pair.pathOf(a.user, answerSuffix), answer), os.Remove(a.pair.pathOf(a.user, requestSuffix)))
+}
+
+// copyMissing copies the mail that only the passive server has to the active one, and schedules a refill. It returns the
+// number of messages.
+func (a *account) copyMissing(ctx context.Context) (count int, err error) {
+	for range syncAttempts {
+		var f folders
+		var found findings
+		if f, err = a.readFolders(ctx); err == nil {
+			found, err = a.examine(ctx, f, true)
+		}
+		if err != nil {
+			continue // Dovecot may have repaired an index
+		}
+		missing := append(found.own, found.lost[a.active()]...)
+		if len(missing) == 0 {
+			// The active mailbox is the truth from now on, even if it was set back.
+			a.Folders, a.IsStopped, a.NeedsRefill, a.StrayUses = folders{}, false, true, 0
+			a.markDamage(SetBack)
+			return count, a.save()
+		}
+		byFolder := map[string]copies{}
+		for _, m := range missing {
+			byFolder[m.Folder] = append(byFolder[m.Folder], m)
+		}
+		for _, name := range slices.Sorted(maps.Keys(byFolder)) {
+			if err := a.carryOver(ctx, byFolder[name]); err != nil {
+				return count, err
+			}
+			count += len(byFolder[name])
+		}
+	}
+	return count, errors.Join(errors.New("the active server still lacks mail"), err)
+}
+
+// carryOver copies messages of one passive folder to the active server, where they get new UIDs. doveadm can only
+// synchronize whole folders, so they travel in a temporary one.
+func (a *account) carryOver(ctx context.Context, messages copies) error {
+	carrier, target := a.pair.prefix+"Recovered-"+rand.Text()[:8], messages[0].Folder
+	if messages[0].isRemoved { // their folder is not known
+		target = "INBOX"
+	}
+	if err := a.confirmRoles(ctx); err != nil {
+		return err
+	}
+	if _, err := a.runScript(ctx, a.active(), "claim"); err != nil {
+		return err
+	}
+	for _, q := range buildQueries(messages) {
+		if err := a.transfer(ctx, "copy", q, carrier); err != nil {
+			return err
+		}
+	}
+	if _, err := a.runSync(ctx, a.passive(), "-1", "-f", "-m", carrier); err != nil {
+		return err
+	}
+	if err := a.transfer(ctx, "move", query{side: a.active(), terms: []string{"mailbox", carrier, "all"}}, target); err != nil {
+		return err
+	}
+	_, err := a.run(ctx, a.active(), "mailbox delete", "-e", "--", carrier) // -e: only if it is empty
+	return err
+}

@@ -1,0 +1,229 @@
+package dovecot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"mailraft/internal/files"
+	"mailraft/internal/mail"
+)
+
+// The service follows the boundary: it copies from the server that is active to the other one, and reports how far that
+// one is complete. It asks for the roles each second, and begins a new round as soon as they change.
+
+// Boundary is the cluster of members, as the service sees it.
+type Boundary interface {
+	// Roles returns the present roles. It fails without a quorum.
+	Roles(context.Context) (Roles, error)
+	// Report tells the boundary about the passive server.
+	Report(context.Context, Result) error
+}
+
+// Roles says which server gets the mail.
+type Roles struct {
+	Activation uint64 // rises each time a copy is activated; zero: the roles are unknown
+	Active     Role
+	// Switchover is the deadline of a planned activation that waits for the service, or zero.
+	Switchover mail.Time `json:"-"`
+	// Source is the active server. If neither is active, it is the one that was active last. The service sets this.
+	Source side
+}
+
+// Role names the active server.
+type Role int
+
+// The servers that can be active.
+const (
+	LocalActive Role = iota
+	PeerActive
+	ThirdActive // a copy outside of the pair
+)
+
+func (s side) role() Role { return Role(s) }
+
+const (
+	rolesInterval = time.Second
+	// retryInterval follows a round that has failed as a whole. A server that returns may be empty, and the boundary must learn that soon.
+	retryInterval = 5 * time.Second
+	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
+	closedTime = 2 * time.Minute
+	// followTime is how long the old server stays closed after a switchover, until load balancers have followed.
+	followTime = 10 * time.Second
+)
+
+// Run synchronizes the pair until ctx ends. every is the time from the start of one round to the next.
+func (p *Pair) Run(ctx context.Context, every time.Duration) error {
+	release, err := p.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	for ctx.Err() == nil {
+		roles, err := p.readRoles(ctx)
+		if err != nil {
+			p.Logger.Warn("cannot ask the boundary which copy is active, will retry", "error", err)
+		}
+		if roles.Activation == 0 {
+			sleep(ctx, retryInterval)
+			continue
+		}
+		p.keepRoles(ctx, roles, every)
+	}
+	return nil
+}
+
+// keepRoles runs rounds until the boundary has other roles, and then ends all work.
+func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer p.running.Wait()
+	p.running.Go(func() {
+		defer cancel()
+		for sleep(ctx, rolesInterval) {
+			if now, err := p.Boundary.Roles(ctx); err == nil && !now.equal(roles) {
+				return
+			}
+		}
+	})
+	for {
+		began := time.Now()
+		r, reportErr := p.synchronize(ctx, roles)
+		if ctx.Err() != nil {
+			return
+		}
+		for _, f := range r.Failed {
+			p.Logger.Warn("synchronization failed, will retry", "mailbox", f.Mailbox, "error", f.Err)
+		}
+		pause := every - time.Since(began)
+		if err := errors.Join(r.Err, reportErr); err != nil {
+			p.Logger.Warn("round failed, will retry", "error", err)
+			pause = min(pause, retryInterval)
+		}
+		p.Logger.Info("round ended", "mailboxes", r.Mailboxes, "failures", len(r.Failed), "took", time.Since(began).Round(time.Millisecond))
+		sleep(ctx, pause)
+	}
+}
+
+// SynchronizeOnce runs one round, and reports it. The error is about the service or the boundary.
+func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
+	release, err := p.open(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	defer release()
+	roles, err := p.readRoles(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	roles.Switchover = 0 // the next round would end it
+	return p.synchronize(ctx, roles)
+}
+
+// open reads the settings, and locks the records for this process.
+func (p *Pair) open(ctx context.Context) (release func(), err error) {
+	all, err := p.readSettings(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p.usesAgent, p.secret = true, all.get("doveadm", "doveadm_password")
+	p.hasQuota = hasWord(all.get("doveadm", "mail_plugins"), "quota") || all.get("doveadm", "mail_plugins*/quota") == "yes"
+	p.options = load[Options](filepath.Join(ownDir(p.Config), optionsFile))
+	if p.options.DoveadmPort == 0 {
+		return nil, errors.New("this Dovecot has no port for the other server; run: mailraft dovecot setup --doveadm-port PORT")
+	}
+	unlock, err := files.LockDir(p.recordsDir())
+	return func() { p.disconnect(); unlock() }, err
+}
+
+// readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
+// service can go on, because it confirms the roles before each step that would harm an active server.
+func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
+	path := filepath.Join(p.recordsDir(), "roles")
+	known := load[Roles](path)
+	roles, err := p.Boundary.Roles(ctx)
+	if err != nil {
+		return known, err
+	}
+	roles.Source = side(roles.Active)
+	if roles.Active == ThirdActive {
+		roles.Source = known.Source
+	}
+	wasClosed := time.Now().Before(p.closedUntil[known.Source])
+	p.closedUntil = [2]time.Time{}
+	if wasClosed && roles.Source != known.Source {
+		p.closedUntil[known.Source] = time.Now().Add(followTime)
+	}
+	if roles.Switchover != 0 {
+		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
+	}
+	return roles, store(path, roles)
+}
+
+func (r Roles) equal(o Roles) bool {
+	return r.Activation == o.Activation && r.Switchover == o.Switchover
+}
+
+// confirmRoles returns an error unless the boundary still has the roles with which the work has begun.
+func (a *account) confirmRoles(ctx context.Context) error {
+	now, err := a.pair.Boundary.Roles(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot ask the boundary which copy is active: %w", err)
+	}
+	if now.Activation != a.round.roles.Activation {
+		return errors.New("another copy was activated")
+	}
+	return nil
+}
+
+// synchronize runs a round, and reports it. Damaged mailboxes are filled again in a second pass, after a first report. So the
+// boundary knows of the damage before a mailbox is put aside, and learns of an empty server before its long filling.
+func (p *Pair) synchronize(ctx context.Context, roles Roles) (r Result, reportErr error) {
+	current := round{roles: roles, began: time.Now()}
+	jobs, err := p.listJobs(ctx)
+	if err == nil && p.summarize(roles, nil).Damage == Emptied {
+		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied}) // the end of the round repeats it
+	}
+	err = errors.Join(err, p.prepareServers(ctx, roles))
+	if err == nil {
+		current.began = time.Now()
+		err = p.runJobs(ctx, jobs, current, (*account).synchronize)
+	}
+	if damaged := p.findJobs(errRefillPending); err == nil && len(damaged) > 0 {
+		r = p.summarize(roles, nil)
+		r.IsFilled = false
+		if reportErr = p.Boundary.Report(ctx, r); reportErr != nil {
+			return r, reportErr
+		}
+		current.mayRefill = true
+		err = p.runJobs(ctx, damaged, current, (*account).synchronize)
+	}
+	r = p.summarize(roles, err)
+	r.Switchover = roles.Switchover
+	return r, p.Boundary.Report(ctx, r)
+}
+
+// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.
+func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
+	if err := p.announceRole(ctx, local, roles); err != nil {
+		return err
+	}
+	if err := p.checkPeer(ctx); err != nil {
+		return err
+	}
+	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
+		return err
+	}
+	_, err := p.execute(ctx, roles.Source, Command{IsScript: true, Args: []string{"end-sessions"}})
+	return err
+}
+
+// sleep waits, and reports whether ctx is still valid.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
