@@ -5,6 +5,9 @@ export CGO_ENABLED ?= 0
 RACE = ./cluster/... ./store/... ./smtpd/... ./frontend/... ./deliver/... ./admin/... ./member/...
 # Tests that the race detector skips, because they repeat one thing thousands of times.
 REPEATED = TestCheckFindsEveryFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections
+# It also skips a change of addresses under a running leader. hashicorp/raft 1.7.3 then rewrites the unchanged ID of a
+# peer while updateLastAppended reads it.
+RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
@@ -87,7 +90,7 @@ test-lab:
 
 # The tag pebblegozstd keeps Pebble from compiling a C library that mailraft does not use.
 race:
-	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 20m -skip '$(REPEATED)' $(RACE)
+	CGO_ENABLED=1 go test -race -tags e2e,pebblegozstd -vet=off -timeout 20m -skip '$(REPEATED)|$(RACY_LIBRARY)' $(RACE)
 
 lint:
 	@files=$$(gofmt -l .); if [ -n "$$files" ]; then echo "not formatted:"; echo "$$files"; exit 1; fi
