@@ -46,7 +46,7 @@ func TestResubmission(t *testing.T) {
 			Jobs: 99, Room: func(deliver.Destination) int { return 99 }, Taken: func(mail.ID, deliver.Destination) bool { return false },
 			Mailboxes: map[string]int{},
 		}
-		jobs, _, err := queue.NewSchedule(m.id.ID, m.fsm, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), limits)
+		jobs, _, err := queue.NewSchedule(m.id.ID, withoutNews{m.fsm}, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), limits)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,6 +76,11 @@ func TestResubmission(t *testing.T) {
 		return r.State == tables.RequestCompleted && r.Counts.Delivered == 5
 	})
 }
+
+// withoutNews leaves the news about scheduled mail to the member's own schedule, because only one reader gets them.
+type withoutNews struct{ queue.State }
+
+func (withoutNews) TakeScheduled(mail.MemberID) map[mail.QueueKey]mail.Time { return nil }
 
 // messages returns all delivered messages by Message-ID.
 func (h *testBoundary) messages() map[string]string {
