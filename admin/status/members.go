@@ -518,7 +518,7 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.remedies = append(p.remedies, j.freeWitness(id, member)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
 		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
-	case c.Name == api.CheckCopies && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
+	case c.Name == api.CheckCopies && !p.critical && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
 		return // the member that is full has the remedy
 	default:
 		p.remedies = append(p.remedies, api.Action{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)})
