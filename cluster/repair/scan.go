@@ -214,7 +214,9 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	if !ok || m.ContentLost {
 		return nil
 	}
-	if id.Index() <= r.startIndex && slices.Contains(m.Holders, r.Self) && !r.hasVanished.Swap(true) {
+	self := r.State.Settings().Member(r.Self)
+	wasStored := id.Index() <= r.startIndex && self != nil && self.Has(m)
+	if wasStored && !r.hasVanished.Swap(true) {
 		r.scrub.recordDamage(fmt.Errorf("the content of %s was stored here, and is missing", id))
 	}
 	return &missingContent{content: c.Content, message: id, active: m.Active(), copies: len(m.Holders)}
