@@ -304,6 +304,10 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 	if _, err := recovery.Recover(c, consent(), quiet); err == nil || !strings.Contains(err.Error(), "mailraft salvage "+c.Path(datadir.DirDamaged)) {
 		t.Errorf("recover: %v", err)
 	}
+	// The member may delete content later that only the old state needs.
+	if err := os.RemoveAll(c.Path(datadir.DirContent)); err != nil {
+		t.Fatal(err)
+	}
 	old, err := recovery.OpenSalvage(c.Path(datadir.DirDamaged), quiet)
 	if err != nil {
 		t.Fatal(err)

@@ -54,9 +54,6 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 		return nil, err
 	}
 	path := filepath.Join(dir, DirContent)
-	if filepath.Base(filepath.Clean(dir)) == DirDamaged { // the content has stayed in its place
-		path = filepath.Join(dir, "..", DirContent)
-	}
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
 		return a, nil
 	}

@@ -29,11 +29,14 @@ type Healing struct {
 }
 
 const (
-	// DirDamaged has the log and the state that were put aside. "mailraft salvage" can read it like a data directory.
+	// DirDamaged has the log and the state that were put aside, and links to the content of that time.
+	// "mailraft salvage" can read it like a data directory.
 	DirDamaged = "damaged"
-	dirMoving  = "damaged.new" // becomes DirDamaged when it has both
+	dirMoving  = "damaged.new"     // becomes DirDamaged when it has all three
+	dirLinking = "damaged.content" // gets the links before anything is moved
 
 	markDamaged = "damaged" // a running member has found damage, which the next start may not read
+	markHealing = "healing" // has a Healing whose files have not moved yet, so that a failed attempt does not count
 	markHealed  = "healed"  // has the last Healing
 
 	healPause = 7 * 24 * time.Hour // a disk that damages more within this time must be replaced
@@ -98,7 +101,10 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkSetBack, "its log or its state was damaged")); err != nil {
 		return err
 	}
-	if err := id.SetMark(markHealed, string(text)); err != nil {
+	if err := linkContent(c, fs); err != nil {
+		return fmt.Errorf("keep the content for the damaged state: %w", err)
+	}
+	if err := id.SetMark(markHealing, string(text)); err != nil {
 		return err
 	}
 	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), syncDir(fs, c.Dir)); err != nil {
@@ -107,17 +113,43 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	return id.FinishHealing(c, fs)
 }
 
+// linkContent gives each file of the content a second name. The member deletes content that its new state does not
+// need, but the old state may need it if the other members lose their disks.
+func linkContent(c *config.Config, fs vfs.FS) error {
+	if err := errors.Join(fs.RemoveAll(c.Path(dirLinking)), fs.MkdirAll(c.Path(dirLinking), 0o700)); err != nil {
+		return err
+	}
+	names, err := fs.List(c.Path(DirContent))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	for _, name := range names {
+		if name == "LOCK" { // two names of one lock would keep salvage out
+			continue
+		}
+		if err := fs.Link(c.Path(DirContent, name), c.Path(dirLinking, name)); err != nil {
+			return err
+		}
+	}
+	return syncDir(fs, c.Path(dirLinking))
+}
+
 // FinishHealing moves the log and the state, if Heal has begun to. It must be called before the stores are opened.
 func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 	if _, err := fs.Stat(c.Path(dirMoving)); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	for _, name := range []string{DirState, DirLog} {
-		if err := fs.Rename(c.Path(name), c.Path(dirMoving, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if text, ok := id.Mark(markHealing); ok {
+		if err := id.SetMark(markHealed, text); err != nil {
+			return err
+		}
+	}
+	for _, move := range []struct{ from, to string }{{dirLinking, DirContent}, {DirState, DirState}, {DirLog, DirLog}} {
+		if err := fs.Rename(c.Path(move.from), c.Path(dirMoving, move.to)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("put the damaged files aside: %w", err)
 		}
 	}
-	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir), id.ClearMark(markDamaged))
+	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir), id.ClearMark(markHealing), id.ClearMark(markDamaged))
 	if err == nil {
 		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), syncDir(fs, c.Dir))
 	}
@@ -156,7 +188,7 @@ func (id *Identity) DescribeDamage() (notices []string) {
 	}
 	if damage := id.KnownDamage(); damage != nil {
 		notices = append(notices, fmt.Sprintf("could not repair its damaged log or state (%v); "+
-			"it tries again at each start; if all members are up and this stays, replace it: %s", damage, replace))
+			"it tries again at each start; if all members are up and this stays, replace it, and salvage its mail: %s", damage, replace))
 	}
 	return notices
 }
