@@ -114,20 +114,20 @@ func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
 	b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	few := b.Accept(2, "ann@client.test", 1000, "bob@example.test", admintest.OnlyM1)
-	for _, state := range []string{"without-shadow", "fewer-copies"} {
+	for _, state := range []string{"without-shadow", "few-holders"} {
 		list := get[api.List[api.Message]](t, c, "/v1/messages", "state", state).Items
-		if len(list) != 1 || list[0].ID != few || !list[0].FewerCopies {
+		if len(list) != 1 || list[0].ID != few || !list[0].FewHolders {
 			t.Errorf("%s: %+v", state, list)
 		}
 	}
 	st := get[api.Status](t, c, "/v1/status")
-	if st.Queue.NoShadow != 1 || st.Queue.FewerCopies != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
+	if st.Queue.NoShadow != 1 || st.Queue.FewHolders != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
 		t.Errorf("status: %s %q %+v", st.Health, st.Reasons, st.Queue)
 	}
 	b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: admintest.M2, Index: b.Index}}})
 	b.Must(command.KindProtect, command.Limit{Rows: 10})
 	st = get[api.Status](t, c, "/v1/status")
-	if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "without-shadow,fewer-copies").Items); n != 0 || st.Health != "healthy" {
+	if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "without-shadow,few-holders").Items); n != 0 || st.Health != "healthy" {
 		t.Errorf("repaired: %d, %s %q", n, st.Health, st.Reasons)
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // backupStallMax limits the time in which a client must accept each part of a backup. While a
-// backup is written, the disk space of expired mail is not released.
+// backup is written, the disk space of expired mail is not freed.
 const backupStallMax = time.Minute
 
 // serveBackup streams a backup of this member's state and of all mail to an administrator. Unless the request

@@ -45,9 +45,9 @@ type Proposer interface {
 type Contents interface {
 	// Open opens content. If this member lacks the content, Open reads it from another member.
 	Open(ctx context.Context, id mail.ContentID) (io.ReadSeekCloser, error)
-	// Unheld returns the messages whose content would be lost with a member, because no other
+	// Unstored returns the messages whose content would be lost with a member, because no other
 	// member has it.
-	Unheld(ctx context.Context, removed mail.MemberID) ([]api.Unheld, error)
+	Unstored(ctx context.Context, removed mail.MemberID) ([]api.Unstored, error)
 }
 
 // Repair takes content from a data directory that is out of use.

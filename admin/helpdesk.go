@@ -12,7 +12,7 @@ import (
 // requests, so that a new route or a new field of a resubmit request is refused until it is added here.
 
 // helpdeskRequests are the requests that a helpdesk may send with any values. A retry only moves the next attempt
-// forward. It takes no destination, and releases neither a message that is held nor a queue that is suspended.
+// forward. It takes no destination, and resumes neither a suspended message nor a suspended queue.
 var helpdeskRequests = []string{
 	"GET /v1/status",
 	"GET /v1/members",

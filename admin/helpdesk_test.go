@@ -90,7 +90,7 @@ func listAll(t *testing.T, b *admintest.Boundary, query ...string) []api.Message
 	return get[api.List[api.Message]](t, newClient(t, b), "/v1/messages", append(query, "detail", "true")...).Items
 }
 
-func TestRetryOfAHelpdeskReleasesNothing(t *testing.T) {
+func TestRetryOfAHelpdeskResumesNothing(t *testing.T) {
 	b := admintest.New(t)
 	_, poison, _, suspended := b.AcceptSamples()
 	fault := mail.AttemptResult{ID: poison, Fault: &mail.Fault{Count: 2, Text: "crash"}}

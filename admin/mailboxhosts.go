@@ -55,7 +55,7 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Host
 			if p.op == ops.Vacate {
 				p.vacate(d, c)
 			} else {
-				p.release(d, c)
+				p.resumeCopy(d, c)
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Name != d.Active {
 		return
 	}
-	for _, x := range failover.InOrder(p.v.Tables, d, p.now) {
+	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
 		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
 		if isAllowed && p.isReady(d, x.Name) {
 			p.activate(d, x)
@@ -106,9 +106,9 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	p.stay(d, fmt.Sprintf("stays on %s: it has no other healthy copy with all old mail; its mail waits while %[1]s is down", p.host))
 }
 
-// release allows the automatic activation of a copy again. For ops.Return, it also activates the
+// resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
 // copy if the copy was active before.
-func (p *hostPlan) release(d tables.Database, c api.Copy) {
+func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
 	}

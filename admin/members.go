@@ -172,7 +172,7 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 			"%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
 				"try again when shadow-resubmit-time-span is over", dead.Name)
 	}
-	list, err := s.Contents.Unheld(ctx, dead.ID)
+	list, err := s.Contents.Unstored(ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
 			"%v; to remove %s without checking whether other members have its content, use --now",

@@ -21,7 +21,7 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 	for n := range byte(3) {
 		id := b.Accept(n+1, "a@client.test", 100, "bob@example.test")
 		ids = append(ids, id)
-		b.OnlyCopies = append(b.OnlyCopies, api.Unheld{ID: id, Size: 100, Sender: "a@client.test", Active: true})
+		b.LastContents = append(b.LastContents, api.Unstored{ID: id, Size: 100, Sender: "a@client.test", Active: true})
 	}
 	c := newClient(t, b)
 	remove := func(o api.MemberOrder) (ch api.Change, err error) {

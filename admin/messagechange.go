@@ -26,7 +26,7 @@ import (
 //  1. The operation would have no effect on it (explainSkip). This is reported only if the message was named by ID.
 //  2. The operation would affect more recipients than were asked for (explainRefusal). This is always reported.
 //
-// A message with a Hold is not delivered until it is resumed. An administrator or a mail filter has suspended it, or
+// A message with a Suspension is not delivered until it is resumed. An administrator or a mail filter has suspended it, or
 // it is poison, which means that it has caused internal errors.
 
 // wholeMessageVerbs are the operations that affect all pending recipients of a message, including
@@ -256,19 +256,19 @@ func explainSkip(m *tables.Message, c *command.MessageChange, redirected []strin
 	switch {
 	case !m.Active():
 		return "finished at " + m.Finished.String()
-	case c.Op == ops.Suspend && m.Hold != nil:
+	case c.Op == ops.Suspend && m.Suspension != nil:
 		return "already suspended"
-	case c.Op == ops.Resume && m.Hold == nil:
+	case c.Op == ops.Resume && m.Suspension == nil:
 		return "not suspended"
-	case c.Op == ops.Retry && m.HeldBy(tables.HoldPoison):
+	case c.Op == ops.Retry && m.IsSuspended(tables.AsPoison):
 		return "set aside as poison; resume it"
-	case c.Op == ops.Retry && m.Hold != nil:
+	case c.Op == ops.Retry && m.Suspension != nil:
 		return "suspended; resume it"
 	case c.Op == ops.Retry && m.WaitsForContent():
 		return "no running member has its content"
 	case m.Request != 0 && (c.Op == ops.Bounce || c.Op == ops.Redirect):
 		return "created by a resubmit request; cancel the request, or remove the message"
-	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Hold != nil:
+	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Suspension != nil:
 		return "the members of its group are not known while it is suspended; resume or remove it"
 	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding:
 		return "the members of its group are being added; try again"

@@ -47,10 +47,10 @@ const (
 	recordedValues  = 64 * 1024 // bytes of old and new values; for the other objects only their names are recorded
 )
 
-// newRecord returns the record for the items, within the limits above. Its field Order is a random number, by which
+// newRecord returns the record for the items, within the limits above. Its field Nonce is a random number, by which
 // the state machine recognizes a repeated log entry.
 func newRecord(o api.Order, items []api.ChangeItem) command.Record {
-	r := command.Record{Order: max(rand.Uint64(), 1), By: tables.Short(o.By), Reason: tables.Short(o.Reason)}
+	r := command.Record{Nonce: max(rand.Uint64(), 1), By: tables.Short(o.By), Reason: tables.Short(o.Reason)}
 	size := 0
 	for _, i := range items {
 		switch {

@@ -100,7 +100,7 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 	}{
 		{"reports have stopped", 0, true, 5 * time.Hour, 7 * time.Hour, "it is 7h behind; in 1d16h a failover would begin to lose mail"},
 		{"a replay lag leaves less time", 24 * time.Hour, true, 2 * time.Hour, 3 * time.Hour, "it is 3h behind; in 20h a failover would begin to lose mail"},
-		{"mail was released", 0, true, time.Hour, 48 * time.Hour, "it is 2d behind; a failover may lose mail now"},
+		{"mail has expired", 0, true, time.Hour, 48 * time.Hour, "it is 2d behind; a failover may lose mail now"},
 		{"there never was a report", 0, false, 5 * time.Hour, 7 * time.Hour, "its replication has not been confirmed for 7h"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -128,7 +128,7 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 	}
 }
 
-// A copy that is asked by IMAP gets no duplicates. It can still lack mail that the Safety Net has released.
+// A copy that is asked by IMAP gets no duplicates. It can still lack mail that the Safety Net has deleted.
 func TestCopyWithIMAPIsReportedOnlyWhenItIsStale(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()

@@ -41,8 +41,8 @@ func (s *Server) mailRoutes() []route {
 			[]ops.Op{ops.Suspend, ops.Resume, ops.Retry}, s.planQueues),
 		showRoute(s, "GET /v1/safetynet", "Sum up the Safety Net, and the mail that each passive copy would get",
 			s.describeCoverage).withQuery("disk"),
-		changeRoute(s, "POST /v1/safetynet/release", "Delete the delivered mail of a client or sender before its hold time is over",
-			nil, planRelease).withQuery(api.ReleaseFilterNames...),
+		changeRoute(s, "POST /v1/safetynet/purge", "Delete the delivered mail of a client or sender before its hold time is over",
+			nil, planPurge).withQuery(api.PurgeFilterNames...),
 	}
 }
 

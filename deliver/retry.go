@@ -54,7 +54,7 @@ func domainWait(waits []time.Duration, attempts int, id mail.ID) time.Duration {
 const quickUncertainAttempts = 3
 
 // uncertainWait returns how long to wait at least if the server may have accepted a message of
-// this age. Each further attempt may give the recipient another copy. So the waits begin with 5
+// this age. Each further attempt may give the recipient a duplicate. So the waits begin with 5
 // minutes, and double up to 4 hours.
 func uncertainWait(age time.Duration) time.Duration {
 	return min(max(age, 5*time.Minute), 4*time.Hour)

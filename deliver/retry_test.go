@@ -38,7 +38,7 @@ func TestConfiguredRetryWaits(t *testing.T) {
 	}
 }
 
-// Each attempt may give the recipient another copy.
+// Each attempt may give the recipient a duplicate.
 func TestWaitAfterUncertainAttempt(t *testing.T) {
 	const accepted = mail.Time(1e12)
 	for _, c := range []struct {

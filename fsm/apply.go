@@ -73,7 +73,7 @@ func init() {
 		command.KindReport:        handler(queue.Report),
 		command.KindDiscard:       handler(queue.Discard),
 		command.KindExpire:        handler(safetynet.Expire),
-		command.KindRelease:       handler(safetynet.Release),
+		command.KindPurge:         handler(safetynet.Purge),
 		command.KindMemberAdd:     handler(addMember),
 		command.KindMemberDown:    handler(queue.MemberDown),
 		command.KindMemberUp:      handler(queue.MemberUp),

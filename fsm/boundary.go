@@ -62,7 +62,7 @@ func startTerm(t *tables.Tx, c command.TermStart) command.Answer {
 
 // beginHistory records that the present term begins at the log index begin. The random nonce lets members
 // notice later that their logs differ from there on, even if indexes and terms are equal. That happens if
-// a copy of the boundary was started separately; see tables.Term.
+// a clone of the boundary was started separately; see tables.Term.
 func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }

@@ -54,8 +54,8 @@ func init() {
 		"token":     (*script).token,
 		"queue":     (*script).queue,
 		"message":   (*script).message,
-		"release": func(s *script, a args) string {
-			return s.apply(command.KindRelease, command.Release{IDs: s.idList(a.words)})
+		"purge": func(s *script, a args) string {
+			return s.apply(command.KindPurge, command.Purge{IDs: s.idList(a.words)})
 		},
 		"mark":  (*script).mark,
 		"found": (*script).found,
@@ -115,7 +115,7 @@ func (s *script) apply(k command.Kind, body any) string {
 // by ann min-voters 3 1 reason=x order=7: the next command is an order of ann, which changes a parameter from
 // 3 to 1.
 func (s *script) by(a args) string {
-	s.order = &command.Record{Order: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
+	s.order = &command.Record{Nonce: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
 		Changes: []tables.BoundaryEvent{{Object: ops.Object(a.get("object", "parameter")), Name: a.word(1), Action: ops.Op(a.get("action", "set")), From: a.word(2), To: a.word(3)}}}
 	return ""
 }

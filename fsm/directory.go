@@ -43,7 +43,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
-	for _, r := range c.Refused { // notes about imports that were held back for an administrator's consent
+	for _, r := range c.Refused { // notes about imports that wait for an administrator's consent
 		r.At = t.Now()
 		t.PutImportRefusal(r)
 	}
@@ -102,20 +102,20 @@ type AddressConflict struct {
 }
 
 // AddressConflicts returns a conflict for each address that would belong to two objects after a command.
-// Only a group that keeps a copy may have the main address of a mailbox.
+// Only a group that keeps the mail may have the main address of a mailbox.
 func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []AddressConflict) {
 	byKey := func(kind ops.Object, address string) command.ObjectName {
 		return command.ObjectName{Kind: kind, Name: directory.Mailbox{Address: address}.Key()}
 	}
-	released := map[command.ObjectName]bool{} // objects that the command removes or replaces
+	leaving := map[command.ObjectName]bool{} // objects that the command removes or replaces
 	for _, n := range c.Remove {
-		released[byKey(n.Kind, n.Name)] = true
+		leaving[byKey(n.Kind, n.Name)] = true
 	}
 	for _, m := range c.Mailboxes {
-		released[byKey(ops.Mailbox, m.Address)] = true
+		leaving[byKey(ops.Mailbox, m.Address)] = true
 	}
 	for _, g := range c.Groups {
-		released[byKey(ops.Group, g.Address)] = true
+		leaving[byKey(ops.Group, g.Address)] = true
 	}
 	owners := map[string]command.ObjectName{} // objects of the command, by the keys of their addresses
 	// claim gives an address to an object, or records a conflict. sharesWith is the kind of object that may have the
@@ -126,16 +126,16 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 		group, isGroup := t.Group(key, 0)
 		partner := command.ObjectName{Kind: sharesWith, Name: key}
 		isMailbox = isMailbox && byKey(ops.Mailbox, mailbox.Address) != partner
-		isGroup = isGroup && (sharesWith != ops.Group || !group.KeepsCopy())
+		isGroup = isGroup && (sharesWith != ops.Group || !group.KeepsMail())
 		var reason string
 		switch {
 		case isClaimed && byKey(owner.Kind, owner.Name) == byKey(object.Kind, object.Name):
 			reason = "it is in the list twice"
 		case isClaimed && byKey(owner.Kind, owner.Name) != partner:
 			reason = fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name)
-		case isMailbox && !released[byKey(ops.Mailbox, mailbox.Address)]:
+		case isMailbox && !leaving[byKey(ops.Mailbox, mailbox.Address)]:
 			reason = key + " belongs to mailbox " + mailbox.Address
-		case isGroup && !released[byKey(ops.Group, group.Address)]:
+		case isGroup && !leaving[byKey(ops.Group, group.Address)]:
 			reason = group.Address + " is a group"
 		default:
 			owners[key] = object
@@ -152,7 +152,7 @@ func AddressConflicts(t tables.Tables, c command.Directory) (conflicts []Address
 	}
 	for _, g := range c.Groups {
 		var sharesWith ops.Object
-		if g.KeepsCopy() {
+		if g.KeepsMail() {
 			sharesWith = ops.Mailbox
 		}
 		claim(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)

@@ -75,9 +75,9 @@ func (s *script) line(m *tables.Message) string {
 	for _, f := range []struct {
 		word string
 		set  bool
-	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewerCopies}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Hold != nil && !m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
+	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewHolders}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Suspension != nil && !m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
 		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
-		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.HeldBy(tables.HoldPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
+		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
 		{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard},
 		{"recategorized", m.Recategorized}, {"of=" + s.names[m.Origin], !m.Origin.IsZero()}, {"piece-of=" + s.names[m.Parent], !m.Parent.IsZero()}} {
 		if f.set {
@@ -364,7 +364,7 @@ func (s *script) dumpSince(v *tables.View, a args) string {
 
 func (s *script) dumpHeld(v *tables.View, _ args) string {
 	out := "all since " + clock(safetynet.HeldSince(v.Tables, s.now))
-	if h, ok := safetynet.WhyHeld(v.Tables, s.now); ok {
+	if h, ok := safetynet.FindPause(v.Tables, s.now); ok {
 		out += fmt.Sprintf("; no quorum from %s to %s: nothing expires before %s, for %s", clock(h.From), clock(h.Since), clock(h.Until), strings.Join(h.Databases, ","))
 	}
 	return out

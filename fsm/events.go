@@ -25,8 +25,8 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 		events = append(events, compareMembers(t, before, t.CachedSettings)...)
 	}
 	row := tables.BoundaryEvents{Index: t.At.Index, At: t.Now(), Events: events}
-	if record != nil && record.Order != 0 && !isRecorded(t, record.Order) {
-		row.Order = record.Order
+	if record != nil && record.Nonce != 0 && !isRecorded(t, record.Nonce) {
+		row.Nonce = record.Nonce
 		row.By, row.Reason = tables.Short(record.By), tables.Short(record.Reason)
 		row.Omitted = record.Omitted
 		for _, c := range record.Changes {
@@ -42,13 +42,13 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 	}
 }
 
-// isRecorded reports whether an earlier entry had the same order, the random number of an administrator's command.
+// isRecorded reports whether an earlier entry had the same nonce, the random number of an administrator's command.
 // The proposer repeats an entry if it does not learn the result, for example because the leader has changed.
-func isRecorded(t *tables.Tx, order uint64) bool {
+func isRecorded(t *tables.Tx, nonce uint64) bool {
 	const latest = 20 // rows; a repeated entry follows at once
 	rows := 0
 	for e := range t.BoundaryEvents(0) {
-		if e.Order == order {
+		if e.Nonce == nonce {
 			return true
 		}
 		if rows++; rows == latest {

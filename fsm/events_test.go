@@ -62,7 +62,7 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	founded := uint64(len(m.log))
-	order := command.Record{Order: 1, By: "ann", Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "min-voters"}}}
+	order := command.Record{Nonce: 1, By: "ann", Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "min-voters"}}}
 	m.must(command.KindConfigure, command.Recorded{Command: command.Configure{Set: map[string]string{"min-voters": "3"}}, Record: order})
 	flap := func() {
 		m.must(command.KindMemberDown, command.MemberChange{Member: m3})
@@ -128,7 +128,7 @@ func TestEventsExpireAfterAYear(t *testing.T) {
 // A large change keeps its entry below the limit.
 func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 	c := command.ContentLost{Reason: strings.Repeat("x", command.EntrySizeMax-8000)}
-	r := command.Record{Order: 1, By: "ann"}
+	r := command.Record{Nonce: 1, By: "ann"}
 	for i := range 200 {
 		r.Changes = append(r.Changes, tables.BoundaryEvent{Object: "message", Name: fmt.Sprint(i), To: strings.Repeat("y", 100)})
 	}
@@ -146,7 +146,7 @@ func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 func TestLargestEntryHasARecord(t *testing.T) {
 	const forwardedMax = command.EntrySizeMax - 1024 // of package cluster
 	long := strings.Repeat("y", 2000)
-	r := command.Record{Order: math.MaxUint64, By: long, Reason: long, Omitted: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
+	r := command.Record{Nonce: math.MaxUint64, By: long, Reason: long, Omitted: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
 	largest := 0
 	for size := forwardedMax - 10_000; size < forwardedMax; size += 100 {
 		c := command.ContentLost{Reason: strings.Repeat("x", size)}

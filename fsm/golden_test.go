@@ -97,8 +97,8 @@ var golden = map[command.Kind]struct {
 	command.KindRollback: {"rollback", command.Rollback{From: begin, By: "op", Reason: "images"}},
 	command.KindMailCounts: {"mail-counts", command.MailCounts{Counts: []tables.MailCount{
 		{Minute: begin, Nonce: 7, Accepted: 1, Rejected: 2, Delivered: 3, Deferred: 4, Queue: 5, HasQueue: true}}}},
-	command.KindRelease: {"release", command.Release{IDs: []mail.ID{goldenID}}},
-	command.KindMark:    {"mark", command.Mark{}},
+	command.KindPurge: {"purge", command.Purge{IDs: []mail.ID{goldenID}}},
+	command.KindMark:  {"mark", command.Mark{}},
 	command.KindSalvage: {"salvage", command.Salvage{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, From: 800, End: 900,
 		Messages: []tables.Stranded{{ID: goldenID, Recipients: []int{0, 2}}}}},
 	command.KindFound: {"found", command.Found{Boundary: "b1", Name: "test", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember,
@@ -162,7 +162,7 @@ func TestGoldenEncodings(t *testing.T) {
 
 // The record of an administrator's command is next to its body, which is encoded as without a record.
 func TestGoldenRecord(t *testing.T) {
-	r := command.Record{Order: 1<<64 - 1, By: "op", Reason: "test", Omitted: 3, Changes: []tables.BoundaryEvent{
+	r := command.Record{Nonce: 1<<64 - 1, By: "op", Reason: "test", Omitted: 3, Changes: []tables.BoundaryEvent{
 		{Object: "parameter", Name: "min-voters", Action: "set", From: "3", To: "1", Kind: tables.BoundaryTakeover, Count: 7, By: "ann", Reason: "tests"}}}
 	body := command.Limit{Rows: 500}
 	encodeGolden(t, command.KindExpire, "recorded", command.Recorded{Command: body, Record: r})

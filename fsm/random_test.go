@@ -260,7 +260,7 @@ func (w *world) requests() {
 		w.do(command.KindRequestChange, command.RequestChange{Op: ops.Op(pick("suspend", "resume", "resume", "cancel", "burn")), Request: number, ByBackPressure: w.chance(2)})
 	case n < 7:
 		c := command.Configure{Set: map[string]string{"shadow-resubmit-recipients": pick("original", "resolved"), "unresponsive-primary-timeout": pick("1s", "20s")}}
-		w.do(command.KindConfigure, command.Recorded{Command: c, Record: command.Record{Order: w.rng.Uint64N(5), By: pick("ann", ""), Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "x"}}}})
+		w.do(command.KindConfigure, command.Recorded{Command: c, Record: command.Record{Nonce: w.rng.Uint64N(5), By: pick("ann", ""), Changes: []tables.BoundaryEvent{{Object: "parameter", Name: "x"}}}})
 	case n < 8:
 		w.databases()
 	case n < 9:

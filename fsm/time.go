@@ -26,7 +26,7 @@ const (
 // advanceTime sets the state machine time, which never goes back. A long pause between two entries means
 // that the cluster had no quorum, or that the time has followed a jump of the clocks. No delivery and no
 // failover was possible meanwhile. So queued mail gets more time, and delivered mail is kept for a late
-// failover; see safetynet.WhyHeld.
+// failover; see safetynet.FindPause.
 func advanceTime(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
 	t.At.Time = max(was, at)

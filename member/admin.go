@@ -128,17 +128,17 @@ func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 // contents implements admin.Contents.
 type contents struct{ m *Member }
 
-// Unheld lists the messages that would be lost if the given member were removed, because no other has their content.
-func (c contents) Unheld(ctx context.Context, but mail.MemberID) ([]api.Unheld, error) {
+// Unstored lists the messages that would be lost if the given member were removed, because no other has their content.
+func (c contents) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstored, error) {
 	ctx, cancel := c.m.WithCommitTimeout(ctx)
 	defer cancel()
-	ids, err := c.m.repair.FindUnheld(ctx, but)
+	ids, err := c.m.repair.FindUnstored(ctx, but)
 	v := c.m.fsm.View()
 	defer v.Close()
-	list := make([]api.Unheld, 0, len(ids))
+	list := make([]api.Unstored, 0, len(ids))
 	for _, id := range ids {
 		if m, ok := v.Message(id); ok {
-			list = append(list, recovery.UnheldOf(m))
+			list = append(list, recovery.UnstoredOf(m))
 		}
 	}
 	return list, err

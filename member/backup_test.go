@@ -78,7 +78,7 @@ func TestBackup(t *testing.T) {
 
 	i := h.configure()
 	r, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), recovery.RestoreOrder{Name: "second", By: "op", Reason: "fire"}, quiet)
-	if err != nil || r.Unheld != 0 || r.Counts.Active < 20 || r.Counts.Finished != 12 || r.Name != "second" || r.Boundary == r.Of.Boundary {
+	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.Finished != 12 || r.Name != "second" || r.Boundary == r.Of.Boundary {
 		t.Fatalf("%v, %+v", err, r)
 	}
 	h.start(i)
@@ -224,7 +224,7 @@ func TestBackupWithoutContent(t *testing.T) {
 	}
 	c := h.configs[h.configure()]
 	r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreOrder{}, quiet)
-	if err != nil || r.Unheld != 9 {
+	if err != nil || r.Unstored != 9 {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	if _, voters, lost := generationOf(t, c); voters != 1 || lost != 9 {

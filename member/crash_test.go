@@ -32,7 +32,7 @@ func TestMessageThatCrashesAgainIsSetAside(t *testing.T) {
 	h.until("it leads", func() bool { return h.members[0].node.Lease().Valid() })
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 	h.until("the other message arrives", func() bool { return h.arrived("was in flight, too") })
-	if m, _ := h.row(0, first); m.Hold == nil || h.arrived("crashes members") {
+	if m, _ := h.row(0, first); m.Suspension == nil || h.arrived("crashes members") {
 		t.Errorf("the message was not set aside: %+v", m)
 	}
 }

@@ -114,11 +114,11 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 
 // openDirectory locks the data directory and reads the identity in it.
 func (m *Member) openDirectory() error {
-	release, err := files.LockDir(m.cfg.Dir)
+	unlock, err := files.LockDir(m.cfg.Dir)
 	if err != nil {
 		return err
 	}
-	m.onClose(release)
+	m.onClose(unlock)
 	m.id, err = datadir.OpenIdentity(m.cfg.Dir)
 	if err != nil {
 		return err

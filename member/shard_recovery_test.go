@@ -96,8 +96,8 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(r.Unheld) != 0 {
-				t.Errorf("%d messages were marked as lost", len(r.Unheld))
+			if len(r.Unstored) != 0 {
+				t.Errorf("%d messages were marked as lost", len(r.Unstored))
 			}
 			if r.Elsewhere == 0 {
 				t.Error("the report has no mail of other members")
@@ -241,8 +241,8 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	if !r.Of.WithoutSafetyNet || r.Counts.Finished != 0 {
 		t.Errorf("the backup claims to have delivered mail: %+v", r)
 	}
-	if r.Unheld != 0 {
-		t.Errorf("the content of %d messages is missing", r.Unheld)
+	if r.Unstored != 0 {
+		t.Errorf("the content of %d messages is missing", r.Unstored)
 	}
 	h.start(i)
 	h.until("the member leads", h.members[i].node.Lease().Valid)

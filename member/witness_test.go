@@ -115,7 +115,7 @@ func TestFullWitness(t *testing.T) {
 		}
 		return fmt.Sprint(err) == reply.NoRoom.Reply().Error()
 	})
-	if !slices.ContainsFunc(host{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckCopies && !c.OK }) {
+	if !slices.ContainsFunc(host{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckHolders && !c.OK }) {
 		t.Error("m1 is ready")
 	}
 	setRejection := func(value string) {

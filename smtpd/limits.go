@@ -261,8 +261,8 @@ func (s *Server) reserveMemory(m *memory, nth, textBytes int) error {
 	return nil
 }
 
-// releaseMemory is called at the end of the transaction.
-func (s *Server) releaseMemory(m *memory) {
+// freeMemory is called at the end of the transaction.
+func (s *Server) freeMemory(m *memory) {
 	s.recipientBytes.Add(-m.bytes)
 	m.bytes = 0
 }

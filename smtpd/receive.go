@@ -126,7 +126,7 @@ func (s *session) completeFields(fields *mail.Fields) (missing []string) {
 // filterTimeMax limits the time between the end of a message and its commit. It is
 // slightly more than the 9 minutes that a filter can use at most. Clients wait for ten
 // minutes (RFC 5321 §4.5.3.2.6). If a message were accepted after the client has given
-// up, the client would send it again, and there would be two copies.
+// up, the client would send it again, and it would arrive twice.
 const filterTimeMax = 9*time.Minute + 30*time.Second
 
 func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {

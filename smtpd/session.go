@@ -227,7 +227,7 @@ func (s *session) countDetail(addr mail.Address) error {
 func (s *session) Reset() {
 	if s.tx != nil {
 		s.srv.stats.open.Add(-1)
-		s.srv.releaseMemory(&s.tx.memory)
+		s.srv.freeMemory(&s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
 	s.filter.Abort()

@@ -36,17 +36,17 @@ type Boundary struct {
 	Index uint64    // of the last log entry
 	Now   mail.Time // time of the next log entry
 
-	CAExpires   mail.Time
-	NoQuorum    bool // proposals fail
-	Member      api.MemberStatus
-	LeaderView  api.LeaderView                     // reported while Member is the leader
-	Unreachable map[mail.MemberID]mail.Duration    // by Member
-	Reported    map[mail.MemberID]api.MemberReport // all other parts of the reports
-	Checks      []api.Check
-	Hashes      []api.MemberHash
-	OnlyCopies  []api.Unheld // returned by Unheld
-	Content     map[mail.ContentID]string
-	AfterEntry  func(*tables.View) // called after each log entry, unless it is nil
+	CAExpires    mail.Time
+	NoQuorum     bool // proposals fail
+	Member       api.MemberStatus
+	LeaderView   api.LeaderView                     // reported while Member is the leader
+	Unreachable  map[mail.MemberID]mail.Duration    // by Member
+	Reported     map[mail.MemberID]api.MemberReport // all other parts of the reports
+	Checks       []api.Check
+	Hashes       []api.MemberHash
+	LastContents []api.Unstored // returned by Unstored
+	Content      map[mail.ContentID]string
+	AfterEntry   func(*tables.View) // called after each log entry, unless it is nil
 }
 
 // Start is the time when a boundary is created.
@@ -300,8 +300,8 @@ func (b *Boundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser
 	return closer{bytes.NewReader([]byte(s))}, nil
 }
 
-func (b *Boundary) Unheld(context.Context, mail.MemberID) ([]api.Unheld, error) {
-	return b.OnlyCopies, nil
+func (b *Boundary) Unstored(context.Context, mail.MemberID) ([]api.Unstored, error) {
+	return b.LastContents, nil
 }
 
 func (b *Boundary) Reports(context.Context) api.Reports {

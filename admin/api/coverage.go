@@ -54,11 +54,11 @@ type MissingMail struct {
 	Duration   mail.Duration `json:"duration"` // time that sending takes at the rate of the boundary
 }
 
-// ReleaseOrder is the body of POST /v1/safetynet/release. The filter in the query selects the messages.
-type ReleaseOrder struct {
+// PurgeOrder is the body of POST /v1/safetynet/purge. The filter in the query selects the messages.
+type PurgeOrder struct {
 	Order
 	Consent string `json:"consent,omitempty"` // name of the boundary, to accept that the mail cannot be sent again
 }
 
-// ReleaseFilterNames are the filters that select the messages to release. One of the first two is required.
-var ReleaseFilterNames = []string{"client", "sender", "newer", "older", "size"}
+// PurgeFilterNames are the filters that select the messages to purge. One of the first two is required.
+var PurgeFilterNames = []string{"client", "sender", "newer", "older", "size"}

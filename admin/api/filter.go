@@ -203,7 +203,7 @@ func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {
 		return !f.IncludesFinished()
 	}
-	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewer}
+	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewHolders}
 	// Of the states of messages, only one is finished. Most other states, such as those of recipients, fit both kinds.
 	mayBeFinished := func(s State) bool {
 		if slices.Contains(messageStates, s) {

@@ -165,9 +165,9 @@ type MemberHash struct {
 	Error  string `json:"error,omitempty"` // why there is no hash
 }
 
-// Unheld is a message whose content is lost, or would be lost with the members that are to
+// Unstored is a message whose content is lost, or would be lost with the members that are to
 // be removed.
-type Unheld struct {
+type Unstored struct {
 	ID     mail.ID `json:"id"`
 	Sender string  `json:"sender"`
 	Size   int64   `json:"size"`
@@ -175,7 +175,7 @@ type Unheld struct {
 }
 
 // Gap is an interval whose delivered mail a member has lost with its disk. The mail is missing from that member's
-// Primary Safety Net, but can still be sent again from the second copies in the Shadow Safety Nets of other members.
+// Primary Safety Net, but can still be sent again from the Shadow Safety Nets of other members.
 type Gap struct {
 	Member string        `json:"member"`
 	ID     mail.MemberID `json:"queue_database_id"` // queue database ID of the lost data directory

@@ -75,7 +75,7 @@ type LeaderView struct {
 const DiskUnknown = -1
 
 // Notice describes an unusual condition of a member, for example that it does not vote, or that a second
-// process with a copy of its data directory was refused.
+// process with a clone of its data directory was refused.
 type Notice struct {
 	Member mail.MemberID `json:"id"`
 	Name   string        `json:"member"`

@@ -30,31 +30,31 @@ type Message struct {
 	Origin       mail.ID        `json:"origin,omitzero"`        // the message that a bounce or a resubmission was made from
 	Request      string         `json:"request,omitempty"`      // the resubmit request that created the message
 	Parent       mail.ID        `json:"parent,omitzero"`        // the message to a large group that this message is a part of
-	FewerCopies  bool           `json:"fewer_copies,omitempty"` // the content may be on too few members
+	FewHolders   bool           `json:"few_holders,omitempty"`  // the content may be on too few members
 	Acknowledged bool           `json:"acknowledged,omitempty"` // the member in "shadow" knows that the message is finished
 	Detail       *MessageDetail `json:"detail,omitempty"`       // only in the reply for one message, or with detail=true
 }
 
 // MessageDetail has the parts of a message that lists leave out.
 type MessageDetail struct {
-	Content     mail.ContentID `json:"content"`
-	Checksum    string         `json:"checksum"`                 // XXH64 of the content, hexadecimal
-	Date        string         `json:"date,omitempty"`           // Date field of the header
-	Client      string         `json:"client,omitempty"`         // IP address of the SMTP client
-	User        string         `json:"user,omitempty"`           // user name with which the client authenticated
-	Helo        string         `json:"helo,omitempty"`           // argument of the client's HELO or EHLO
-	Session     string         `json:"session,omitempty"`        // ID of the SMTP session in the log
-	EnvelopeID  string         `json:"envelope_id,omitempty"`    // ENVID of the client (RFC 3461)
-	Return      string         `json:"return,omitempty"`         // RET of the client (RFC 3461): FULL or HDRS
-	EightBit    bool           `json:"eight_bit,omitempty"`      // the client announced BODY=8BITMIME
-	UTF8        bool           `json:"smtputf8,omitempty"`       // the client used SMTPUTF8
-	Poison      *tables.Hold   `json:"poison,omitempty"`         // why and since when the message is set aside as poison
-	Quarantine  string         `json:"quarantine,omitempty"`     // why a milter put the message into quarantine
-	Envelope    []string       `json:"envelope_recipients"`      // recipients as the client gave them
-	Holders     []string       `json:"holders"`                  // members that had the content when the message was accepted
-	Resubmitted []mail.ID      `json:"resubmitted_as,omitempty"` // messages that were made from this one by resubmit requests
-	Recipients  []Recipient    `json:"recipients"`
-	Events      []Event        `json:"events"`
+	Content     mail.ContentID            `json:"content"`
+	Checksum    string                    `json:"checksum"`                 // XXH64 of the content, hexadecimal
+	Date        string                    `json:"date,omitempty"`           // Date field of the header
+	Client      string                    `json:"client,omitempty"`         // IP address of the SMTP client
+	User        string                    `json:"user,omitempty"`           // user name with which the client authenticated
+	Helo        string                    `json:"helo,omitempty"`           // argument of the client's HELO or EHLO
+	Session     string                    `json:"session,omitempty"`        // ID of the SMTP session in the log
+	EnvelopeID  string                    `json:"envelope_id,omitempty"`    // ENVID of the client (RFC 3461)
+	Return      string                    `json:"return,omitempty"`         // RET of the client (RFC 3461): FULL or HDRS
+	EightBit    bool                      `json:"eight_bit,omitempty"`      // the client announced BODY=8BITMIME
+	UTF8        bool                      `json:"smtputf8,omitempty"`       // the client used SMTPUTF8
+	Poison      *tables.MessageSuspension `json:"poison,omitempty"`         // why and since when the message is set aside as poison
+	Quarantine  string                    `json:"quarantine,omitempty"`     // why a milter put the message into quarantine
+	Envelope    []string                  `json:"envelope_recipients"`      // recipients as the client gave them
+	Holders     []string                  `json:"holders"`                  // members that had the content when the message was accepted
+	Resubmitted []mail.ID                 `json:"resubmitted_as,omitempty"` // messages that were made from this one by resubmit requests
+	Recipients  []Recipient               `json:"recipients"`
+	Events      []Event                   `json:"events"`
 }
 
 // Recipient is one recipient of a message, and the state of its delivery.

@@ -37,7 +37,7 @@ var QueueAges = []time.Duration{
 
 // QueueOrder is the body of POST /v1/queues/{op}. A key is "db/NAME", "resubmit/NAME" or
 // "relay/NEXTHOP". The name of a database stands for "db/NAME", and a next hop for
-// "relay/NEXTHOP". Suspending "db/NAME" also holds back resubmissions to that database.
+// "relay/NEXTHOP". Suspending "db/NAME" also stops resubmissions to that database.
 type QueueOrder struct {
 	Order
 	Keys []mail.QueueKey `json:"keys,omitempty"`

@@ -16,7 +16,7 @@ type Replication struct {
 	// time since it was added
 	Behind mail.Duration `json:"behind"`
 	Stale  bool          `json:"stale,omitempty"` // it is so far behind that an administrator must act
-	// from this time on, the Safety Net releases mail that the copy may lack; missing if it is not known
+	// from this time on, the Safety Net deletes mail that the copy may lack; missing if it is not known
 	// which mail the copy has
 	LossFrom mail.Time       `json:"loss_from,omitzero"`
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report

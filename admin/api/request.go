@@ -113,8 +113,8 @@ type RequestGap struct {
 	End    mail.Time `json:"end"`
 	Member string    `json:"member,omitempty"` // member that lost them; empty if they expired after the hold time
 	Count  int       `json:"count,omitempty"`  // number of missing deliveries, or 0 if it is unknown
-	// an administrator has released some mail of this time, which the request might have sent
-	Released bool `json:"released,omitempty"`
+	// an administrator has purged some mail of this time, which the request might have sent
+	Purged bool `json:"purged,omitempty"`
 }
 
 // RequestWait counts deliveries that wait until a member is up.

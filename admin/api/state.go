@@ -19,9 +19,9 @@ const (
 
 // Missing protection of messages, in addition to their state.
 const (
-	StateNoShadow State = "without-shadow" // active, and no second member stands by to deliver it
-	StateFewer    State = "fewer-copies"   // active, and accepted with its content on too few members
-	StateLost     State = "content-lost"   // no member has the content
+	StateNoShadow   State = "without-shadow" // active, and no second member stands by to deliver it
+	StateFewHolders State = "few-holders"    // active, and accepted with its content on too few members
+	StateLost       State = "content-lost"   // no member has the content
 )
 
 // StateUnrouted selects messages with pending recipients for which the directory has no
@@ -50,7 +50,7 @@ const (
 var (
 	messageStates    = []State{StateReady, StateDeferred, StateSuspended, StatePoison, StateWaiting, StateExpanding, StateSafetyNet}
 	collectiveStates = []State{StateActive, StateAll}
-	protectionStates = []State{StateNoShadow, StateFewer, StateLost}
+	protectionStates = []State{StateNoShadow, StateFewHolders, StateLost}
 	recipientStates  = []State{
 		StateUnrouted, StatePending, StateDelivered, StateRelayed,
 		StateFailed, StateExpired, StateDeleted, StateUndelivered, StateRedirected, StateRejected,

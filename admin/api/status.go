@@ -58,7 +58,7 @@ type BoundaryInfo struct {
 	Protected  bool      `json:"protected"` // the parameter shadow-redundancy-enabled
 	Voters     int       `json:"voters"`
 	VotersUp   int       `json:"voters_up"`
-	Copies     int       `json:"copies"`              // disks that have a message before it is accepted, in the smallest shard
+	Holders    int       `json:"holders"`             // disks that have a message before it is accepted, in the smallest shard
 	Tolerance  int       `json:"failure_tolerance"`   // members that may fail, whichever they are, without stopping any mail
 	Lost       int       `json:"content_lost"`        // messages without content on any member
 	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA expires, and all certificates with it
@@ -80,17 +80,17 @@ type BoundaryInfo struct {
 
 // QueueTotals counts the active messages.
 type QueueTotals struct {
-	Messages    int       `json:"messages"`
-	Bytes       int64     `json:"bytes"`
-	Deferred    int       `json:"deferred"`            // messages of which no recipient is due
-	Waiting     int       `json:"waiting_for_content"` // no running member has the content
-	Poison      int       `json:"poison"`              // messages that are set aside because they caused internal errors
-	NoShadow    int       `json:"without_shadow"`      // messages without a shadow server
-	FewerCopies int       `json:"fewer_copies"`        // the content may be on too few members
-	Unrouted    int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
-	Overdue     int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
-	Oldest      mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
-	Truncated   bool      `json:"truncated,omitempty"` // there are more messages than were counted
+	Messages   int       `json:"messages"`
+	Bytes      int64     `json:"bytes"`
+	Deferred   int       `json:"deferred"`            // messages of which no recipient is due
+	Waiting    int       `json:"waiting_for_content"` // no running member has the content
+	Poison     int       `json:"poison"`              // messages that are set aside because they caused internal errors
+	NoShadow   int       `json:"without_shadow"`      // messages without a shadow server
+	FewHolders int       `json:"few_holders"`         // the content may be on too few members
+	Unrouted   int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
+	Overdue    int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
+	Oldest     mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
+	Truncated  bool      `json:"truncated,omitempty"` // there are more messages than were counted
 }
 
 // RequestsInfo sums up the resubmit requests.
@@ -104,23 +104,23 @@ type RequestsInfo struct {
 
 // SafetyNetInfo describes the delivered mail that the Safety Net keeps so that it can be sent again.
 type SafetyNetInfo struct {
-	HeldSince mail.Time      `json:"held_since,omitzero"` // all deliveries since then are kept, unless they were released
-	Held      *SafetyNetHold `json:"held,omitempty"`      // why nothing expires
-	Pins      []RequestHold  `json:"pins,omitempty"`      // requests that need deliveries older than the hold time
+	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since then are kept, unless they were purged
+	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // why nothing expires
+	Pins        []RequestPin `json:"pins,omitempty"`         // requests that need deliveries older than the hold time
 }
 
-// SafetyNetHold is the reason why no delivery expires. After a long time without a quorum,
+// ExpiryPause is the reason why no delivery expires. After a long time without a quorum,
 // everything is kept until the active copies are known to be healthy.
-type SafetyNetHold struct {
-	From    mail.Time `json:"no_quorum_from"`
-	Until   mail.Time `json:"no_quorum_until"`
-	Release mail.Time `json:"release"` // when deliveries expire again at the latest
+type ExpiryPause struct {
+	From  mail.Time `json:"no_quorum_from"`
+	Until mail.Time `json:"no_quorum_until"`
+	Ends  mail.Time `json:"ends"` // when deliveries expire again at the latest
 	// databases with an active copy that was neither healthy nor replaced since then
 	Databases []string `json:"databases"`
 }
 
-// RequestHold is a request that keeps deliveries beyond the hold time.
-type RequestHold struct {
+// RequestPin is a request that keeps deliveries beyond the hold time.
+type RequestPin struct {
 	Request string    `json:"request"`
 	From    mail.Time `json:"from"` // time of the first of these deliveries
 }
@@ -156,8 +156,8 @@ const (
 	CheckPressure  CheckName = "pressure"   // its back pressure is not high
 	CheckInService CheckName = "in-service" // it is not being drained or shut down
 	CheckVoter     CheckName = "voter"      // it has a vote
-	CheckShadow    CheckName = "shadow"     // another member can store copies of its messages
-	CheckCopies    CheckName = "copies"     // full disks do not keep the other members from storing these copies
+	CheckShadow    CheckName = "shadow"     // another member can store its messages
+	CheckHolders   CheckName = "holders"    // full disks do not keep the other members from storing them
 )
 
 // The health of a boundary, as the exit codes of the commands status and check.

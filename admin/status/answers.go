@@ -26,7 +26,7 @@ func (j *judgement) describeAnswers() api.Answers {
 		Accepted:  yes(j.describeAccepted()),
 		Delivered: yes(j.describeDelivered()),
 		Protected: yes(fmt.Sprintf("Every message is on at least %s. %d of %d members may fail.",
-			english.Plural(b.Copies, "member", ""), b.Tolerance, b.Voters)),
+			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
 	if b.Voters == 1 { // if min-voters asks for more, judgeQuorum also reports a problem
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}

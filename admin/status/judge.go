@@ -38,18 +38,18 @@ func (p *problem) health() int {
 
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
-	reports     map[mail.MemberID]api.MemberReport // of the members that have replied
-	day         dayCount                           // mail of the last 24 hours
-	peers       []tables.Peer                      // clients of the API
-	awaited     []string                           // members that a recovery has shut out, and that may still join again
-	minVoters   int                                // the parameter min-voters
-	expiration  time.Duration                      // the parameter message-expiration-timeout
-	holdTime    time.Duration                      // the parameter safety-net-hold-time
-	needsCopies bool                               // mail is refused if too few members can store it
-	filling     map[mail.MemberID]bool             // see tables.IsFilling
-	suspensions []tables.Suspension                // of queues
-	waiting     map[string]int                     // active messages by database
-	largest     []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
+	reports      map[mail.MemberID]api.MemberReport // of the members that have replied
+	day          dayCount                           // mail of the last 24 hours
+	peers        []tables.Peer                      // clients of the API
+	awaited      []string                           // members that a recovery has shut out, and that may still join again
+	minVoters    int                                // the parameter min-voters
+	expiration   time.Duration                      // the parameter message-expiration-timeout
+	holdTime     time.Duration                      // the parameter safety-net-hold-time
+	needsHolders bool                               // mail is refused if too few members can store it
+	filling      map[mail.MemberID]bool             // see tables.IsFilling
+	suspensions  []tables.Suspension                // of queues
+	waiting      map[string]int                     // active messages by database
+	largest      []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }
 
 // judgement collects the problems of a boundary.

@@ -66,11 +66,11 @@ func (j *judgement) judgeMail() {
 			j.add(p)
 		}
 	}
-	if h := j.st.SafetyNet.Held; h != nil {
+	if h := j.st.SafetyNet.ExpiryPause; h != nil {
 		j.warnAs("nothing in the Safety Net expires", fmt.Sprintf(
 			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
 				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
-			h.From, h.Until, strings.Join(h.Databases, ", "), h.Release))
+			h.From, h.Until, strings.Join(h.Databases, ", "), h.Ends))
 	}
 }
 
@@ -129,7 +129,7 @@ func (j *judgement) judgeBoundary() {
 		})
 	}
 	if !b.Protected {
-		text := "Other members store no copies of new mail, because shadow-redundancy-enabled is false."
+		text := "Other members do not store new mail, because shadow-redundancy-enabled is false."
 		j.add(problem{
 			text:     "UNPROTECTED: shadow-redundancy-enabled is false",
 			headline: text,
@@ -340,7 +340,7 @@ func (j *judgement) judgeQueue() {
 	}
 	// The shadow server of a message is the member that takes over its delivery after a failure.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
-	reportUnprotected(q.FewerCopies, api.StateFewer, "may be on too few members")
+	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
 
 	// Overdue mail is a problem of its own only if no other problem explains it.
 	explainsDelay := func(p problem) bool { return p.answers.Delivered.Value != "" || len(p.stopped) > 0 }

@@ -245,7 +245,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 			Accepted:  no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
 			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
-				b.Copies, b.Voters, anyDown)),
+				b.Holders, b.Voters, anyDown)),
 		},
 		lastResort: []api.Action{{
 			Label:   "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed",
@@ -336,7 +336,7 @@ func (j *judgement) reportVotersDown() {
 		spare = fmt.Sprintf("and %d more may fail", b.Tolerance)
 		risk = fmt.Sprintf("%d more may fail.", b.Tolerance)
 	}
-	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Copies), "member", ""), risk)
+	protection := fmt.Sprintf("New mail is on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	p := problem{
 		key:      "voters are down",
 		text:     fmt.Sprintf("%d of %d voters are up", b.VotersUp, b.Voters),
@@ -407,7 +407,7 @@ func (j *judgement) isSurplus(m *api.MemberInfo) bool {
 // contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
 const contactMax = 30 * time.Second
 
-// judgeContacts reports running members that cannot reach each other. Such a fault takes away a copy of new mail,
+// judgeContacts reports running members that cannot reach each other. Such a fault takes away a holder of new mail,
 // or hides the results of a member from this status.
 func (j *judgement) judgeContacts() {
 	for _, to := range j.st.Members {
@@ -435,8 +435,8 @@ var refusals = map[api.CheckName]string{
 	api.CheckPressure:  "its disk, its memory or its queue is nearly full",
 	api.CheckInService: "it is being drained or shut down",
 	api.CheckVoter:     "it has no vote yet",
-	api.CheckShadow:    "no other member can store copies of its messages",
-	api.CheckCopies:    "no other member has room for copies of its messages",
+	api.CheckShadow:    "no other member can store its messages",
+	api.CheckHolders:   "no other member has room for its messages",
 }
 
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
@@ -445,8 +445,8 @@ func (j *judgement) judgeAcceptance() {
 	if j.st.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
-	if j.needsCopies && countStoring(j.st.Members) < min(j.st.Boundary.Copies, j.st.Boundary.VotersUp) {
-		accepting = nil // a member with room passes its own checks, but finds no disk for the other copies
+	if j.needsHolders && countStoring(j.st.Members) < min(j.st.Boundary.Holders, j.st.Boundary.VotersUp) {
+		accepting = nil // a member with room passes its own checks, but finds no other holder
 	}
 	for _, c := range j.st.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
@@ -518,7 +518,7 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.remedies = append(p.remedies, j.freeWitness(id, member)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
 		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
-	case c.Name == api.CheckCopies && !p.critical && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
+	case c.Name == api.CheckHolders && !p.critical && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
 		return // the member that is full has the remedy
 	default:
 		p.remedies = append(p.remedies, api.Action{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)})

@@ -196,7 +196,7 @@ func writeQueue(w metric.Writer, q *queueScan) {
 			q.now.Sub(sum.oldest).Seconds(), "state", labels.state, "database", labels.database)
 	}
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
-	w.Gauge("messages_fewer_copies", "Active messages that may be on too few members.", float64(q.total.FewerCopies))
+	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
 	w.Gauge("messages_unavailable", "Active messages whose content no running member has.", float64(q.total.Waiting))
 	w.Gauge("scan_truncated", "1 if there are more active messages than were counted for these metrics.",
 		metric.Bool(q.total.Truncated), "of", "queue")
@@ -231,7 +231,7 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 }
 
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
-	w.Gauge("safetynet_held", "1 if nothing in the Safety Net expires, because there was no quorum for a long time.",
-		metric.Bool(n.Held != nil))
+	w.Gauge("safetynet_expiry_paused", "1 if nothing in the Safety Net expires, because there was no quorum for a long time.",
+		metric.Bool(n.ExpiryPause != nil))
 	w.Gauge("safetynet_pins", "Open resubmit requests that need deliveries older than the hold time.", float64(len(n.Pins)))
 }

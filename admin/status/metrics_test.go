@@ -43,7 +43,7 @@ func TestMetrics(t *testing.T) {
 		`mailraft_activation_suspended{database="DB1"} 0`,
 		`mailraft_resubmit_requests{state="running"} 1`,
 		`mailraft_resubmit_recipients{outcome="waiting"} 0`,
-		`mailraft_safetynet_held 0`,
+		`mailraft_safetynet_expiry_paused 0`,
 		`mailraft_pressure_level{resource="disk"} 0`,
 		`mailraft_pressure_limit{level="high",resource="disk"} 1.073741824e+09`,
 		`mailraft_pressure_left{resource="disk"} 3.221225472e+09`,

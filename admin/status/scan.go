@@ -218,8 +218,8 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	if m.Shadow == 0 { // no second member stands by to deliver the message
 		q.total.NoShadow++
 	}
-	if m.Risks.FewerCopies {
-		q.total.FewerCopies++
+	if m.Risks.FewHolders {
+		q.total.FewHolders++
 	}
 	if q.total.Oldest == 0 || m.Accepted < q.total.Oldest {
 		q.total.Oldest = m.Accepted

@@ -78,7 +78,7 @@ func (j *judgement) freeWitness(id mail.MemberID, name string) []api.Action {
 	if !slices.ContainsFunc(j.st.Members, mayLackMail) {
 		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", name))
 	}
-	if j.needsCopies && countStoring(j.st.Members) < j.st.Boundary.Copies {
+	if j.needsHolders && countStoring(j.st.Members) < j.st.Boundary.Holders {
 		remedies = append(remedies, api.Action{
 			Label:   "Or accept mail on a single disk, until all members are back",
 			Command: "mailraft config set reject-message-on-shadow-failure=false",
@@ -101,14 +101,14 @@ func (j *judgement) freeDisk(host string) []api.Action {
 	}}
 	if len(j.largest) > 0 {
 		remedies = append(remedies, api.Action{
-			Label:   "Or release the delivered mail of the largest sender",
-			Command: mail.ShellCommand("mailraft safetynet release --client", j.largest[0].Client.Name),
+			Label:   "Or purge the delivered mail of the largest sender",
+			Command: mail.ShellCommand("mailraft safetynet purge --client", j.largest[0].Client.Name),
 			Effect:  "Shows how much it frees, and asks for consent. The largest senders are " + describeClients(j.largest) + ".",
 		})
 	}
 	return append(remedies, api.Action{
 		Label:   "Or keep all delivered mail for a shorter time",
 		Command: "mailraft config set safety-net-hold-time=1d",
-		Effect:  "Releases older mail, usually within a minute. It cannot be sent again then.",
+		Effect:  "Deletes older mail, usually within a minute. It cannot be sent again then.",
 	})
 }

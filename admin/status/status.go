@@ -95,24 +95,24 @@ func (r *Reporter) collectStatus(ctx context.Context, v *tables.View, q *queueSc
 		}
 	}
 	judge(&st, facts{
-		peers:       slices.Collect(v.Peers()),
-		awaited:     awaited,
-		reports:     reports.ByMember,
-		minVoters:   v.Params().MinVoters,
-		expiration:  v.Params().MessageExpirationTimeout,
-		holdTime:    v.Params().SafetyNetHoldTime,
-		needsCopies: v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure,
-		filling:     filling,
-		suspensions: suspensions,
-		waiting:     q.byDatabase,
-		day:         r.day.countDay(v),
-		largest:     findLargestClients(v, reports),
+		peers:        slices.Collect(v.Peers()),
+		awaited:      awaited,
+		reports:      reports.ByMember,
+		minVoters:    v.Params().MinVoters,
+		expiration:   v.Params().MessageExpirationTimeout,
+		holdTime:     v.Params().SafetyNetHoldTime,
+		needsHolders: v.Params().ShadowRedundancyEnabled && v.Params().RejectMessageOnShadowFailure,
+		filling:      filling,
+		suspensions:  suspensions,
+		waiting:      q.byDatabase,
+		day:          r.day.countDay(v),
+		largest:      findLargestClients(v, reports),
 	})
 	r.memory.complete(&st.Answers, st.Now()) // adds since when "accepted", "delivered" and "protected" have had their values
 	return st
 }
 
-// describeDatabases describes all databases, with the copies to which a failover would send all mail again.
+// describeDatabases describes all databases, with the holders to which a failover would send all mail again.
 func (r *Reporter) describeDatabases(v *tables.View) []api.Database {
 	list := []api.Database{}
 	for d := range v.Databases() {
@@ -170,13 +170,13 @@ func (r *Reporter) describeBoundary(v *tables.View, members []api.MemberInfo, lo
 	// The boundary needs a majority of the voters, and a member that accepts and delivers mail. Each message needs one
 	// of the members that have stored it, and new mail needs enough disks with room. A drained member does not take over
 	// from the other members of its shard. If all of them are drained, the shard gets no new mail to deliver.
-	info.Copies = len(b.Voters)
+	info.Holders = len(b.Voters)
 	info.Tolerance = min(info.VotersUp-(len(b.Voters)/2+1), delivering-1)
 	for _, shard := range v.Settings().Shards() {
-		copies := v.Settings().CopiesNeeded(shard)
-		info.Copies = min(info.Copies, copies)
+		holders := v.Settings().HoldersNeeded(shard)
+		info.Holders = min(info.Holders, holders)
 		keepers := cmp.Or(inService[shard.Number()], runningVoters[shard.Number()])
-		info.Tolerance = min(info.Tolerance, copies-1, keepers-1, countStoring(members)-copies)
+		info.Tolerance = min(info.Tolerance, holders-1, keepers-1, countStoring(members)-holders)
 	}
 	info.Tolerance = max(info.Tolerance, 0)
 	_, info.CAExpires = r.CA.CAEnd(b.CA)
@@ -214,18 +214,18 @@ func summarizeRequests(v *tables.View, names view.Names, now mail.Time) api.Requ
 }
 
 // describeSafetyNet explains why the Safety Net keeps mail longer than its hold time: either expiry is
-// stopped after an outage (Held), or the search of a request has not passed this mail yet (Pins).
+// stopped after an outage (ExpiryPause), or the search of a request has not passed this mail yet (Pins).
 func describeSafetyNet(v *tables.View, requests []api.Request, now mail.Time) api.SafetyNetInfo {
 	b, _ := v.Boundary()
 	info := api.SafetyNetInfo{HeldSince: max(safetynet.HeldSince(v.Tables, now), b.Created)}
-	if h, ok := safetynet.WhyHeld(v.Tables, now); ok {
-		info.Held = &api.SafetyNetHold{From: h.From, Until: h.Since, Release: h.Until, Databases: h.Databases}
+	if h, ok := safetynet.FindPause(v.Tables, now); ok {
+		info.ExpiryPause = &api.ExpiryPause{From: h.From, Until: h.Since, Ends: h.Until, Databases: h.Databases}
 	}
 	expired := now.Add(-v.Params().SafetyNetHoldTime)
 	for _, r := range requests {
 		isSearching := !r.Scanned && r.Position != 0
 		if isSearching && r.Position < expired {
-			info.Pins = append(info.Pins, api.RequestHold{Request: r.ID, From: r.Position})
+			info.Pins = append(info.Pins, api.RequestPin{Request: r.ID, From: r.Position})
 		}
 	}
 	return info

@@ -17,7 +17,7 @@ func TestOpenRequestKeepsExpiredDeliveries(t *testing.T) {
 		t.Errorf("at first: %+v", p)
 	}
 	b.Pass(54 * time.Hour)
-	if p := currentStatus(t, b).SafetyNet.Pins; len(p) != 1 || p[0] != (api.RequestHold{Request: "1", From: admintest.Start + 1}) {
+	if p := currentStatus(t, b).SafetyNet.Pins; len(p) != 1 || p[0] != (api.RequestPin{Request: "1", From: admintest.Start + 1}) {
 		t.Errorf("two days later: %+v", p)
 	}
 }

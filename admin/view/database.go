@@ -76,7 +76,7 @@ const (
 // deliveries, because users also change their mailboxes while no mail arrives.
 //
 //  1. The copy is behind by the time since it was last known to be complete (missing.Through).
-//  2. A failover would send the mail since missing.At, which is earlier by a margin. The Safety Net begins to release
+//  2. A failover would send the mail since missing.At, which is earlier by a margin. The Safety Net begins to delete
 //     that mail one hold time later. This is LossFrom.
 //  3. The copy is stale, so that an administrator must act, when it has used up a part of that time: see staleShare.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {

@@ -24,7 +24,7 @@ func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 
 // StateOf returns the state of a message, such as api.StateReady. The first case that applies counts. A message is
 // active while it has pending recipients. After that it is in the Safety Net, which keeps it for the hold time, so that
-// it can be sent again. Message.Hold has nothing to do with that time: it stops the delivery of an active message,
+// it can be sent again. Message.Suspension has nothing to do with that time: it stops the delivery of an active message,
 // because the message is suspended, is in quarantine, or has caused internal errors (poison).
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
@@ -32,9 +32,9 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 		return api.StateSafetyNet
 	case m.WaitsForContent():
 		return api.StateWaiting
-	case m.HeldBy(tables.HoldPoison):
+	case m.IsSuspended(tables.AsPoison):
 		return api.StatePoison
-	case m.Hold != nil:
+	case m.Suspension != nil:
 		return api.StateSuspended
 	case m.Status != tables.StatusQueued:
 		return api.StateExpanding
@@ -66,7 +66,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Origin:          m.Origin,
 		Request:         RequestID(m.Request),
 		Parent:          m.Parent,
-		FewerCopies:     m.Risks.FewerCopies,
+		FewHolders:      m.Risks.FewHolders,
 		Acknowledged:    m.Status == tables.StatusAcknowledged,
 	}
 	for i := range m.Recipients {
@@ -86,10 +86,10 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		}
 	}
 	switch {
-	case m.HeldBy(tables.HoldPoison):
-		doc.Reason = "poison: " + m.Hold.Text
-	case m.HeldBy(tables.HoldFilter):
-		doc.Reason = "quarantine: " + m.Hold.Text
+	case m.IsSuspended(tables.AsPoison):
+		doc.Reason = "poison: " + m.Suspension.Text
+	case m.IsSuspended(tables.ByFilter):
+		doc.Reason = "quarantine: " + m.Suspension.Text
 	}
 	return doc
 }
@@ -114,8 +114,8 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		Recipients: []api.Recipient{},
 		Events:     Events(m, n),
 	}
-	if m.HeldBy(tables.HoldPoison) {
-		detail.Poison = m.Hold
+	if m.IsSuspended(tables.AsPoison) {
+		detail.Poison = m.Suspension
 	}
 	sentAgain := map[string]api.State{} // by address
 	for x := range v.Resubmissions(m.ID) {

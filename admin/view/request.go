@@ -140,7 +140,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		}
 	}
 	for _, g := range r.Gaps {
-		gap := api.RequestGap{Start: g.Start, End: g.End, Member: n.Name(g.Member), Count: g.Count, Released: g.Released}
+		gap := api.RequestGap{Start: g.Start, End: g.End, Member: n.Name(g.Member), Count: g.Count, Purged: g.Purged}
 		c.Gaps = append(c.Gaps, gap)
 	}
 	return c

@@ -217,8 +217,8 @@ func (s *Selection) matchState(m *tables.Message) bool {
 			return m.Active()
 		case api.StateNoShadow:
 			return m.Active() && m.Shadow == 0
-		case api.StateFewer:
-			return m.Active() && m.Risks.FewerCopies
+		case api.StateFewHolders:
+			return m.Active() && m.Risks.FewHolders
 		case api.StateLost:
 			return m.Lost()
 		case api.StateUnrouted:

@@ -111,7 +111,7 @@ func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Datab
 	// Earlier failovers and the order of the copies matter only for a failover, and take time to read.
 	if !known[d.Active].Healthy {
 		out.Automatic = v.CountFailovers(d.Name, now.Add(-automaticTime))
-		copies = failover.InOrder(v.Tables, d, now)
+		copies = failover.RankCopies(v.Tables, d, now)
 	}
 	for _, c := range copies {
 		record, judged := known[c.Name] // a copy is judged once the state has a verdict about its health

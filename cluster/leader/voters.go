@@ -163,7 +163,7 @@ func (d *Duties) canLeave(leaving tables.Member) bool {
 }
 
 // isMailSafe reports whether enough voters of each shard have all its content up to a log index. The settings
-// have the voters that remain. If a shard keeps fewer voters than new mail needs copies, an operator has consented,
+// have the voters that remain. If a shard keeps fewer voters than new mail needs holders, an operator has consented,
 // and all of them must be complete. If all members of the leaving member's shard are being drained, the shard is being
 // removed: its members leave together, when it has no more mail. Until then one of them is not drained. That may be
 // the leaving member itself if it is down, or a retired member whose messages no other member has taken over.
@@ -177,7 +177,7 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats []cluster.Hear
 		voters := slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
 			return !m.InShard(shard) || !s.Voter(m.ID) || m.Retired != 0
 		})
-		isSafe := tables.Count(voters, isComplete) >= min(s.CopiesNeeded(shard), len(voters))
+		isSafe := tables.Count(voters, isComplete) >= min(s.HoldersNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {
 			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && !m.IsEmptied() })
 		}

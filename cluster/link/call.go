@@ -136,7 +136,7 @@ func (c *clientConn) acquireSlots(ctx context.Context, n int64) error {
 
 // sendRequest queues the request and registers the call. It holds callMu meanwhile, so
 // that the answer cannot be handled before the call is registered. If it fails, it
-// releases the slots.
+// frees the slots.
 func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte, body []byte) (id uint64, err error) {
 	c.callMu.Lock()
 	defer c.callMu.Unlock()

@@ -88,7 +88,7 @@ func (p *Port) assign(c *Conn) error {
 		return c.sendRefusal(err)
 	}
 	if err := c.sendWelcome(); err != nil {
-		q.release()
+		q.free()
 		return err
 	}
 	var end time.Time // no deadline

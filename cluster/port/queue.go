@@ -51,7 +51,7 @@ func (q *queue) Accept() (net.Conn, error) {
 	}
 	select {
 	case c := <-q.ready:
-		q.release()
+		q.free()
 		return c, nil
 	case <-q.done:
 		return nil, net.ErrClosed
@@ -102,7 +102,7 @@ func (q *queue) reserve() error {
 	return nil
 }
 
-func (q *queue) release() {
+func (q *queue) free() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.reserved--

@@ -25,9 +25,9 @@ type missingContent struct {
 	content  mail.Content
 	message  mail.ID   // the first message that refers to it; zero if unknown
 	active   bool      // one of its messages is still to be delivered
-	damaged  bool      // this member had a copy, but it is damaged
+	damaged  bool      // this member had the content, but it is damaged
 	lost     bool      // its messages are marked as lost, so it does not count as missing
-	copies   int       // members that had it when its message was accepted
+	holders  int       // members that had it when its message was accepted
 	since    time.Time // when the pause before the next try began; zero if there is no pause
 	tries    int       // that have failed
 	notFound int       // consecutive tries in which all other members answered that they lack it
@@ -48,7 +48,7 @@ const (
 	unavailableMax = 100_000 // could not be fetched yet
 )
 
-// fetchDamaged has a content fetched again whose copy on this member is damaged.
+// fetchDamaged has a content fetched again that is damaged on this member.
 func (r *Repairer) fetchDamaged(id mail.ContentID) {
 	v := r.State.View()
 	c, ok := v.HasContent(id)
@@ -134,7 +134,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	id := item.content.ID
 	_, isHere := r.Content.Stat(id) // its upload may have ended meanwhile
 	if !isHere && item.damaged && item.tries > 0 {
-		// No other member could replace the damaged copy. The read error may have been temporary.
+		// No other member could replace the damaged content. The read error may have been temporary.
 		isHere = r.Content.Reconsider(id)
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
@@ -152,7 +152,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.survey.fetched(item.content.Size)
 		if item.damaged {
 			r.counts.Repaired++
-			r.Logger.Info("replaced damaged content with a copy from another member",
+			r.Logger.Info("fetched damaged content again from another member",
 				"content", id.String(), "bytes", item.content.Size)
 		}
 	}

@@ -11,13 +11,13 @@ import (
 
 func rowID(n byte) mail.ID { return mail.NewID(mail.Time(n), uint64(n), 0) }
 
-// Content of active messages is fetched first, then content with the fewest copies,
+// Content of active messages is fetched first, then content with the fewest holders,
 // then the newest. After each failure, a content waits longer, but others do not.
 func TestOrderOfFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &Repairer{missing: map[mail.ContentID]*missingContent{}}
 		lack := func(n byte, active bool, copies int) *missingContent {
-			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, copies: copies}
+			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, holders: copies}
 		}
 		r.addMissing([]*missingContent{lack(1, false, 3), lack(2, false, 2), lack(3, false, 3), lack(4, true, 3), lack(5, false, 2), lack(6, true, 3)})
 		r.addMissing([]*missingContent{lack(7, false, 3), lack(4, true, 3)})

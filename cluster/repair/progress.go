@@ -90,8 +90,8 @@ type Progress struct {
 	RemainingTime mail.Duration // estimated time until nothing is missing
 	Fetched       int64         // contents fetched from other members
 	FetchedBytes  int64
-	Damaged       int64 // copies on this member with a wrong checksum
-	Repaired      int64 // damaged copies that were replaced
+	Damaged       int64 // contents on this member with a wrong checksum
+	Repaired      int64 // damaged contents that were replaced
 }
 
 // Progress returns the progress for administrators. The survey may have counted content

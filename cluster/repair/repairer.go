@@ -4,7 +4,7 @@
 // shard, and the content for which it has stood in (tables.Member.Keeps).
 //
 // The package finds content that the member should have but does not, and fetches it from other
-// members. It regularly checks all stored content, and replaces damaged copies. If
+// members. It regularly checks all stored content, and replaces damaged contents. If
 // no member has a content, it has the messages marked as lost. It deletes content that
 // no message needs any more.
 //
@@ -156,9 +156,9 @@ func (r *Repairer) Complete() (all, active uint64) {
 // Rescan has all messages checked again, for example because the state was replaced.
 func (r *Repairer) Rescan() { r.rescan.Store(true) }
 
-// Refetch drops a damaged copy of a content, so that the content is fetched again from
+// Refetch drops a damaged content, so that it is fetched again from
 // another member. err must contain a content.Damage, otherwise nothing happens. Nothing
-// happens either if the copy has already been replaced.
+// happens either if the content has already been replaced.
 func (r *Repairer) Refetch(err error) {
 	d := new(content.Damage)
 	if !errors.As(err, &d) || !r.Content.Forget(d) {

@@ -37,7 +37,7 @@ type scan struct {
 const (
 	scanEvery    = 250 * time.Millisecond
 	restTime     = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
-	scanMax      = 20_000                 // messages checked in one view, because an open view keeps disk space from being released
+	scanMax      = 20_000                 // messages checked in one view, because an open view keeps disk space from being freed
 	throttleRows = 100                    // messages between two calls of throttle.pause
 )
 
@@ -219,11 +219,11 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 	if wasStored && !r.hasVanished.Swap(true) {
 		r.scrub.recordDamage(fmt.Errorf("the content of %s was stored here, and is missing", id))
 	}
-	return &missingContent{content: c.Content, message: id, active: m.Active(), copies: len(m.Holders)}
+	return &missingContent{content: c.Content, message: id, active: m.Active(), holders: len(m.Holders)}
 }
 
 // addMissing adds contents to the queues, and sorts the queue of finished messages:
-// fewest copies first, then newest first.
+// fewest holders first, then newest first.
 func (r *Repairer) addMissing(found []*missingContent) {
 	if len(found) == 0 {
 		return
@@ -248,7 +248,7 @@ func (r *Repairer) addMissing(found []*missingContent) {
 		}
 	}
 	slices.SortStableFunc(r.finishedQueue, func(a, b *missingContent) int {
-		return cmp.Or(cmp.Compare(a.copies, b.copies), -slices.Compare(a.message[:], b.message[:]))
+		return cmp.Or(cmp.Compare(a.holders, b.holders), -slices.Compare(a.message[:], b.message[:]))
 	})
 }
 

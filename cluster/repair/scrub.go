@@ -14,7 +14,7 @@ import (
 )
 
 // scrub slowly reads everything that is stored on this member, pass after pass. It
-// finds damage while other members still have intact copies. Damaged content is
+// finds damage while other members still have the content intact. Damaged content is
 // fetched again from another member. Damage in the log or in the state stops the
 // process, so that the next one can replace them.
 //
@@ -52,7 +52,7 @@ type savedScrub struct {
 	Last    uint32    `json:"last"`    // newest segment when the pass began; newer ones belong to the next pass
 	Bytes   int64     `json:"bytes"`
 	Done    mail.Time `json:"done"` // end of the last pass by the wall clock; zero while a pass is running
-	// FoundDamage makes the next process begin a new pass, because the content store forgets damaged copies.
+	// FoundDamage makes the next process begin a new pass, because the content store forgets damaged contents.
 	FoundDamage bool `json:"found_damage,omitempty"`
 }
 

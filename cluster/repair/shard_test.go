@@ -115,9 +115,9 @@ func TestRemovalEndangersOnlyWhatTheMemberKeeps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 5, inTwoShards).open()
 		defer stop()
-		unheld, err := r.FindUnheld(t.Context(), self)
-		if err != nil || len(unheld) != 3 {
-			t.Errorf("%d messages would be lost, want 3; error: %v", len(unheld), err)
+		unstored, err := r.FindUnstored(t.Context(), self)
+		if err != nil || len(unstored) != 3 {
+			t.Errorf("%d messages would be lost, want 3; error: %v", len(unstored), err)
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The only copy of a content may be on a disk that no member uses any more. "mailraft salvage" reads such a disk,
+// A content may be only on a disk that no member uses any more. "mailraft salvage" reads such a disk,
 // and gives this member each content that it lacks. From there the content takes the usual way: findLost reports
 // it if it was marked as lost, and the other members fetch it.
 
@@ -18,7 +18,7 @@ import (
 // not rely on the marks of lost content, because they come late, and not at all while a member is down.
 //
 // It also lists the content of other shards that no running member has. Otherwise a salvage on the wrong member
-// would find nothing, and the operator would delete the only copy.
+// would find nothing, and the operator would erase that disk.
 func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
 	v := r.State.View()
 	defer v.Close()

@@ -14,10 +14,10 @@ import (
 // refer to any more.
 //
 // A sweep looks up most of the stored content in the state, which takes ten seconds
-// for a million messages. So it runs only if messages have released content since the
+// for a million messages. So it runs only if messages have given up content since the
 // last sweep, or if the last sweep deleted something and may have left more to
 // delete. It also runs once an hour, because uploads that were never accepted are not
-// counted as released. It may take 1/16 of the time. While disk space is short, it runs
+// counted as given up. It may take 1/16 of the time. While disk space is short, it runs
 // after each check, and may take half of the time.
 func (r *Repairer) runSweeps() {
 	const (
@@ -31,7 +31,7 @@ func (r *Repairer) runSweeps() {
 	ended := time.Now()
 	var took time.Duration
 	for r.sleep(checkEvery) {
-		freed := r.State.Freed() // before the sweep, so that content released meanwhile is swept next time
+		freed := r.State.Freed() // before the sweep, so that content given up meanwhile is swept next time
 		idle := time.Since(ended)
 		pause := max(sweepEvery, sweepShare*took)
 		free := r.Content.Stats().Free        // negative if unknown

@@ -20,7 +20,7 @@ const (
 
 // buffer holds one frame. Its first headMax bytes are reserved for the header,
 // which seal writes when the payload is complete. A sealed buffer never changes,
-// so the queues of all peers share it. The last release returns it to its pool.
+// so the queues of all peers share it. The last free returns it to its pool.
 type buffer struct {
 	b     []byte
 	start int          // of the sealed frame in b
@@ -64,7 +64,7 @@ func (b *buffer) frame() []byte     { return b.b[b.start:] }
 func (b *buffer) memorySize() int64 { return int64(cap(b.b)) }
 func (b *buffer) retain()           { b.refs.Add(1) }
 
-func (b *buffer) release() {
+func (b *buffer) free() {
 	if b.refs.Add(-1) == 0 {
 		b.pool.Put(b)
 	}

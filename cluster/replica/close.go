@@ -83,7 +83,7 @@ func (u *Upload) noMajority(cause error) error {
 
 // Close ends the content. It returns the holders as soon as enough of the
 // current voters, including this member, have synced the content and confirmed its
-// size and checksum. notAfter is stored with every copy: after that time, the copy
+// size and checksum. notAfter is stored on every holder: after that time, the content
 // may be deleted if no message refers to it.
 //
 // If a voter that is needed has missed a part, Close sends it the whole content
@@ -123,7 +123,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	if b == nil {
 		b = newTinyBuffer()
 	}
-	defer b.release()
+	defer b.free()
 	if _, err := u.own.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to own disk: %w", err)
 	}
@@ -142,14 +142,14 @@ func (u *Upload) seal(notAfter mail.Time) {
 }
 
 // recordOwnCommit is called by the own disk when the commit has ended. The claim
-// is released only now, because Stat may have reported the content before it was
+// is freed only now, because Stat may have reported the content before it was
 // synced.
 // The claim is the exclusive right to write this content, and Disk.Stat is how others check whether it is stored.
 func (u *Upload) recordOwnCommit(err error) {
 	u.mu.Lock()
 	u.stored, u.ownErr = err == nil, err
 	u.mu.Unlock()
-	u.r.releaseClaim(u.id)
+	u.r.endClaim(u.id)
 	wake(u.wake)
 }
 

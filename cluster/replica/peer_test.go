@@ -192,7 +192,7 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	}
 	items := s.takeQueue(nil)
 	for i, want := range []bool{true, false, false, false} {
-		s.releaseItems(items[i : i+1])
+		s.freeItems(items[i : i+1])
 		if s.hasNoGrace(false) != want {
 			t.Errorf("%d of 4 frames written: hasNoGrace is %v", i+1, !want)
 		}

@@ -14,11 +14,11 @@ import (
 )
 
 // This file fetches ("pulls") the content of a message that this member lacks, because it missed
-// the upload or its copy is damaged. It asks one peer after the other, and stores only bytes with
+// the upload or its content is damaged. It asks one peer after the other, and stores only bytes with
 // the expected size and checksum.
 //
 // The peer answers with one frame PUT, with BEGIN, DATA and END, or with a refusal (NACK). The bytes go into a Sink,
-// which writes one content to the own disk. NotAfter is the time after which the copy may be deleted if no message
+// which writes one content to the own disk. NotAfter is the time after which the content may be deleted if no message
 // refers to it.
 
 // sharedPull is the transfer of one content, for all callers that wait for it. It
@@ -92,31 +92,31 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 		return context.Cause(ctx)
 	}
 	for {
-		released, ok := r.claimContent(want.ID)
+		ended, ok := r.claimContent(want.ID)
 		if ok {
 			break
 		}
 		select { // an upload is writing the content
-		case <-released:
+		case <-ended:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 	if c, ok := r.Disk.Stat(want.ID); ok {
-		r.releaseClaim(want.ID)
+		r.endClaim(want.ID)
 		if c.Size != want.Size || c.Sum != want.Sum {
-			return fmt.Errorf("%w: the own copy has another size or checksum", ErrExists)
+			return fmt.Errorf("%w: the own content has another size or checksum", ErrExists)
 		}
 		return nil
 	}
 	sink, err := r.fetchFromPeers(ctx, &want)
 	if err != nil {
-		r.releaseClaim(want.ID)
+		r.endClaim(want.ID)
 		return err
 	}
 	done := make(chan error, 1)
 	sink.Commit(want.NotAfter, func(err error) {
-		r.releaseClaim(want.ID)
+		r.endClaim(want.ID)
 		done <- err
 	})
 	select {

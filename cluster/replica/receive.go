@@ -19,7 +19,7 @@ import (
 //
 // A small content arrives as one frame PUT. A larger one arrives as BEGIN, DATA frames and END, and is an "open
 // upload" in between. It is written to a Sink of the own disk, under a claim: the exclusive right to write this
-// content. If the content is stored here already, there is no Sink: the bytes are ignored, and the stored copy is
+// content. If the content is stored here already, there is no Sink: the bytes are ignored, and the stored content is
 // confirmed.
 
 // Serve accepts connections from peers, receives their uploads, and answers their
@@ -268,14 +268,14 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 		return nil, false
 	}
 	if _, ok := rc.r.Disk.Stat(id); ok {
-		rc.r.releaseClaim(id)
+		rc.r.endClaim(id)
 		return nil, true
 	}
 	sink, err := rc.r.Disk.Create(id)
 	if err == nil {
 		return sink, true
 	}
-	rc.r.releaseClaim(id)
+	rc.r.endClaim(id)
 	rc.r.countEnded()
 	rc.r.log.Warn("cannot store content from a peer", "content", id, "peer", rc.from, "error", err)
 	rc.sendNack(id, nackReason(err))
@@ -315,7 +315,7 @@ func (rc *receiver) dropUpload(id mail.ContentID, sink Sink) {
 	rc.r.countEnded()
 	if sink != nil {
 		sink.Abort()
-		rc.r.releaseClaim(id)
+		rc.r.endClaim(id)
 	}
 }
 
@@ -342,7 +342,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 	rc.commits <- struct{}{}
 	sink.Commit(last.notAfter, func(err error) {
 		rc.r.countEnded()
-		rc.r.releaseClaim(c.ID)
+		rc.r.endClaim(c.ID)
 		if err != nil {
 			rc.sendNack(c.ID, nackReason(err))
 		} else {

@@ -58,7 +58,7 @@ type Config struct {
 	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second. It may be nil.
 	IsFull func() bool
 
-	// Damaged is called when the own copy turns out to be damaged while it is sent
+	// Damaged is called when the own content turns out to be damaged while it is sent
 	// to a peer.
 	Damaged func(mail.ContentID, error)
 
@@ -250,12 +250,12 @@ func (r *Replica) linkToLocked(p Peer) *link {
 // can report a content before it is synced, but not to the owner of the claim, because then no
 // commit of that content is running.
 type claim struct {
-	released chan struct{} // created by the first waiter
+	ended chan struct{} // created by the first waiter
 }
 
 // claimContent claims a content. If it is claimed already, claimContent returns
-// false and a channel that is closed when the claim is released.
-func (r *Replica) claimContent(id mail.ContentID) (released <-chan struct{}, ok bool) {
+// false and a channel that is closed when the claim ends.
+func (r *Replica) claimContent(id mail.ContentID) (ended <-chan struct{}, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := r.claims[id]
@@ -263,17 +263,17 @@ func (r *Replica) claimContent(id mail.ContentID) (released <-chan struct{}, ok 
 		r.claims[id] = &claim{}
 		return nil, true
 	}
-	if c.released == nil {
-		c.released = make(chan struct{})
+	if c.ended == nil {
+		c.ended = make(chan struct{})
 	}
-	return c.released, false
+	return c.ended, false
 }
 
-func (r *Replica) releaseClaim(id mail.ContentID) {
+func (r *Replica) endClaim(id mail.ContentID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if c := r.claims[id]; c != nil && c.released != nil {
-		close(c.released)
+	if c := r.claims[id]; c != nil && c.ended != nil {
+		close(c.ended)
 	}
 	delete(r.claims, id)
 }

@@ -86,7 +86,7 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 	}
 	src, err := u.r.Disk.Open(u.id)
 	if err != nil {
-		return fmt.Errorf("open own copy: %w", err)
+		return fmt.Errorf("open own content: %w", err)
 	}
 	defer src.Close()
 	t := &target{upload: u, peer: old.peer, link: old.link, sess: sess, wake: make(chan struct{}, 1)}
@@ -98,20 +98,20 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 		return errNotConnected
 	}
 	u.r.count.resends.Add(1)
-	if err := u.sendCopy(ctx, t, src); err != nil {
+	if err := u.sendStored(ctx, t, src); err != nil {
 		u.leaveOut(t, err)
 		return err
 	}
 	return nil
 }
 
-// sendCopy queues the frames of a stored content, as fast as the peer accepts
+// sendStored queues the frames of a stored content, as fast as the peer accepts
 // them. It returns nil early if the peer has answered or the connection was lost.
-func (u *Upload) sendCopy(ctx context.Context, t *target, src io.Reader) error {
+func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error {
 	sendControl := func(f frame) {
 		b := newControlBuffer(f)
 		t.sess.queueControl(b)
-		b.release()
+		b.free()
 	}
 	sendControl(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {
@@ -120,18 +120,18 @@ func (u *Upload) sendCopy(ctx context.Context, t *target, src io.Reader) error {
 		if n > 0 {
 			b.seal(frame{kind: kindData, id: u.id})
 			if err := u.waitAndQueue(ctx, t, b); err != nil {
-				b.release()
+				b.free()
 				return err
 			}
 		}
-		b.release()
+		b.free()
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			c := u.content
 			sendControl(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
 			return nil
 		case err != nil:
-			return fmt.Errorf("read own copy: %w", err)
+			return fmt.Errorf("read own content: %w", err)
 		}
 	}
 	return nil

@@ -55,7 +55,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 		return diskError{fmt.Errorf("%w: the stored content has another size or checksum", ErrNotFound)}
 	}
 	b := newLargeBuffer()
-	defer b.release()
+	defer b.free()
 	begun := false
 	for {
 		n, err := b.readFrom(src)

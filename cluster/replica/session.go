@@ -14,7 +14,7 @@ import (
 // session is one connection to a peer, which carries all uploads of message content to that
 // peer. Uploads put their frames into a queue, and one goroutine writes the queue, so that a slow
 // peer blocks no upload by itself. The queue is limited in total and for each upload (its share),
-// so that one large message cannot hold up the small ones. A second goroutine passes the peer's
+// so that one large message cannot delay the small ones. A second goroutine passes the peer's
 // answers to the uploads. A session ends once: a new connection is a new session.
 //
 // A target is the part of one upload that concerns this peer. An upload "leaves out" a peer by continuing without it.
@@ -100,7 +100,7 @@ func (s *session) end(err error) {
 	close(s.done)
 	s.mu.Unlock()
 	for _, it := range queue {
-		it.b.release()
+		it.b.free()
 	}
 	for _, t := range unanswered {
 		t.upload.connectionLost(t, err)
@@ -214,9 +214,9 @@ func (s *session) takeQueue(previous []item) []item {
 	return q
 }
 
-// releaseItems releases frames that were written or skipped, and wakes the targets
+// freeItems frees frames that were written or skipped, and wakes the targets
 // that wait for room.
-func (s *session) releaseItems(items []item) {
+func (s *session) freeItems(items []item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, it := range items {
@@ -224,7 +224,7 @@ func (s *session) releaseItems(items []item) {
 		if it.to != nil {
 			it.to.queued -= it.b.memorySize()
 		}
-		it.b.release()
+		it.b.free()
 	}
 	if s.bytes <= s.link.r.QueueSize/2 {
 		s.slow = false
@@ -277,20 +277,20 @@ type batchWriter struct {
 	buf []byte
 }
 
-// writeBatch writes the frames in order. It releases each item as soon as it is written, so
-// that waiting uploads get room, and releases the rest if a write fails.
+// writeBatch writes the frames in order. It frees each item as soon as it is written, so
+// that waiting uploads get room, and frees the rest if a write fails.
 func (w *batchWriter) writeBatch(batch []item) error {
 	written := 0 // number of items
 	defer func() {
 		for _, it := range batch[written:] {
-			it.b.release()
+			it.b.free()
 		}
 	}()
-	flush := func(end int) error { // writes buf, and releases the items before end
+	flush := func(end int) error { // writes buf, and frees the items before end
 		err := w.write(w.buf)
 		w.buf = w.buf[:0]
 		if err == nil {
-			w.s.releaseItems(batch[written:end])
+			w.s.freeItems(batch[written:end])
 			written = end
 		}
 		return err

@@ -102,7 +102,7 @@ func (r *Replica) createOwn(id mail.ContentID) (Sink, error) {
 	}
 	sink, err := r.Disk.Create(id)
 	if err != nil {
-		r.releaseClaim(id)
+		r.endClaim(id)
 		return nil, err
 	}
 	return sink, nil
@@ -173,11 +173,11 @@ func (u *Upload) Abort() {
 
 func (u *Upload) discard() {
 	if u.buf != nil {
-		u.buf.release()
+		u.buf.free()
 		u.buf = nil
 	}
 	u.own.Abort()
-	u.r.releaseClaim(u.id)
+	u.r.endClaim(u.id)
 	for _, t := range u.targets {
 		u.leaveOut(t, errAborted)
 	}
@@ -187,7 +187,7 @@ func (u *Upload) discard() {
 func (u *Upload) sendBuffer(ctx context.Context, timeout time.Duration) error {
 	b := u.buf
 	u.buf = nil
-	defer b.release()
+	defer b.free()
 	if _, err := u.own.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to own disk: %w", err)
 	}
@@ -230,7 +230,7 @@ func (u *Upload) joinSession(t *target) {
 // sendControl queues a short frame for every peer that still takes part.
 func (u *Upload) sendControl(f frame) {
 	b := newControlBuffer(f)
-	defer b.release()
+	defer b.free()
 	for _, t := range u.targets {
 		if u.stateOf(t) == streaming {
 			t.sess.queueControl(b)
@@ -261,7 +261,7 @@ func (u *Upload) leaveOut(t *target, reason error) {
 		t.sess.leave(t)
 		b := newControlBuffer(frame{kind: kindAbort, id: u.id})
 		t.sess.queueControl(b)
-		b.release()
+		b.free()
 	}
 }
 

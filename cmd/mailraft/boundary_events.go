@@ -36,10 +36,10 @@ func printEvents(s *session, q url.Values) error {
 	s.limitTable(q)
 	return printList(s, apiPath("events"), q, listing[api.BoundaryEvent]{
 		// The API begins with the newest event, so that a limit keeps the latest events.
-		order:  func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
-		noun:   "event",
-		header: "time\tevent\tby\treason\tfrom\tto\tdetail",
-		id:     func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
+		compare: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
+		noun:    "event",
+		header:  "time\tevent\tby\treason\tfrom\tto\tdetail",
+		id:      func(e api.BoundaryEvent) string { return fmt.Sprint(e.Index) },
 		row: func(_ mail.Time, e api.BoundaryEvent) []string {
 			short := func(text string) string { return orDash(truncateText(localizeSentence(text), 60)) }
 			return []string{

@@ -94,9 +94,9 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 	uncertainEntries := english.Plural(int(r.LastIndex-r.CertainIndex), "entry", "entries")
 	t.addRow("perhaps not committed", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
 	t.addRow("messages", fmt.Sprintf("%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active)))
-	missing := countItems(len(r.Unheld), "message")
+	missing := countItems(len(r.Unstored), "message")
 	t.addRow("content missing here", fmt.Sprintf("%s (%s), %s undelivered",
-		missing, formatSize(r.UnheldBytes), formatCount(r.UnheldCount)))
+		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount)))
 	t.Flush()
 	fmt.Fprintln(w)
 	t = newTable(w, "lost member\tvoter\taddress\tits messages\tits last report\tqueue database id\tnote")
@@ -121,12 +121,12 @@ func printRecovery(w io.Writer, r recovery.Recovery) {
 }
 
 func printMissingContent(w io.Writer, r recovery.Recovery) {
-	if len(r.Unheld) == 0 {
+	if len(r.Unstored) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\nThe content of these messages may be lost permanently (-o json lists all of them):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
-	for _, u := range r.Unheld[:min(len(r.Unheld), missingShown)] {
+	for _, u := range r.Unstored[:min(len(r.Unstored), missingShown)] {
 		state := "Safety Net"
 		if u.Active {
 			state = "undelivered"

@@ -224,13 +224,13 @@ func (b *testBoundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCl
 	return nopCloser{strings.NewReader(body + strings.Repeat("x", 1000-len(body)))}, nil
 }
 
-// Unheld reports that only m3 has the content of its first message.
-func (b *testBoundary) Unheld(_ context.Context, but mail.MemberID) (list []api.Unheld, _ error) {
+// Unstored reports that only m3 has the content of its first message.
+func (b *testBoundary) Unstored(_ context.Context, but mail.MemberID) (list []api.Unstored, _ error) {
 	v := b.f.View()
 	defer v.Close()
 	for m := range v.Messages(mail.ID{}) {
 		if but == m3 && m.Active() {
-			return []api.Unheld{{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: true}}, nil
+			return []api.Unstored{{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: true}}, nil
 		}
 	}
 	return nil, nil

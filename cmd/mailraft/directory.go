@@ -257,7 +257,7 @@ func groupKind() objectKind[api.AddressGroup] {
 		plural:   "distribution groups",
 		api:      "groups",
 		argument: "ADDRESS",
-		usage: "A group that contains its own address keeps a copy in that mailbox. The group *@DOMAIN is a catch-all. " +
+		usage: "A group that contains its own address keeps the mail in that mailbox. The group *@DOMAIN is a catch-all. " +
 			"If its only member is *@OTHER, DOMAIN is an alias domain of OTHER.",
 		example: "sales@example.org --member anna@example.org --member bob@example.org",
 		flags: []cli.Flag{

@@ -37,7 +37,7 @@ func messageCommand() *cli.Command {
 			},
 			{
 				Name:      "show",
-				Usage:     "show the envelope, recipients and copies of stored messages",
+				Usage:     "show the envelope, recipients and holders of stored messages",
 				ArgsUsage: "[ID…|-]",
 				Flags:     memberFlags(filterFlags()...),
 				Action:    askMember(anyArguments, showMessages),
@@ -78,8 +78,8 @@ func listMessages(s *session) error {
 		id:     func(m api.Message) string { return m.ID.String() },
 		row: func(now mail.Time, m api.Message) []string {
 			next := "-"
-			isHeld := m.State == api.StateSuspended || m.State == api.StatePoison
-			if m.NextAttempt != 0 && !isHeld {
+			isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
+			if m.NextAttempt != 0 && !isSuspended {
 				next = formatDue(now, m.NextAttempt)
 			}
 			recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
@@ -200,8 +200,8 @@ func printMessage(w io.Writer, m *api.Message) {
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent.String())
 	}
-	if m.FewerCopies {
-		line("Copies", "accepted with too few")
+	if m.FewHolders {
+		line("Risk", "accepted with too few holders")
 	}
 	t.Flush()
 	fmt.Fprintln(w)

@@ -38,8 +38,8 @@ type listing[T any] struct {
 	id     func(T) string                       // the line that "-o id" prints
 	fit    bool                                 // shorten the last column to the width of the terminal
 
-	// order sorts the rows of the table. It is nil if the API has the right order already.
-	order func(a, b T) int
+	// compare sorts the rows of the table. It is nil if the API has the right order already.
+	compare func(a, b T) int
 }
 
 // printList fetches a list from the API and prints it. It copies JSON unchanged.
@@ -71,8 +71,8 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 }
 
 func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
-	if l.order != nil {
-		slices.SortStableFunc(doc.Items, l.order)
+	if l.compare != nil {
+		slices.SortStableFunc(doc.Items, l.compare)
 	}
 	if len(doc.Items) > 0 {
 		var b bytes.Buffer

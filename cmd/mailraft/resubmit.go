@@ -70,7 +70,7 @@ func requestFlags() []cli.Flag {
 		stringFlag("start", "delivered at `TIME` or later, such as "+momentForms),
 		stringFlag("end", "delivered before `TIME`; default: now"),
 		stringFlag("resubmit-to", "`ADDRESS` of a mailbox that gets the mail instead of the original recipients"),
-		stringFlag("unresponsive-primary", "`NAME` of a member that is down: do not wait for it, use the copies of its shadow servers"),
+		stringFlag("unresponsive-primary", "`NAME` of a member that is down: do not wait for it, use its shadow servers"),
 		stringFlag("correlation-id", "`TEXT` that is stored with the request, such as a ticket number"),
 		stringFlag("rate", "maximum rate `N/s`; the parameter resubmit-rate limits all requests together"),
 		boolFlag("again", "also send mail that the mailbox has, for example in its folder for deleted mail"),

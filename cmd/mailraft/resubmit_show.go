@@ -12,7 +12,7 @@ import (
 
 // This file prints resubmit requests, which send delivered mail again: their progress, what they leave out and why, and the
 // plan of a dry run. Each message is normally sent by its primary, the member that delivered it. If a primary does not
-// answer, a shadow request lets the members with the other copies send its messages.
+// answer, a shadow request lets the shadow servers send its messages.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
@@ -257,8 +257,8 @@ func gapText(g api.RequestGap) string {
 	if g.Count > 0 {
 		return text + fmt.Sprintf(": no member has the content of %s", countItems(g.Count, "delivery"))
 	}
-	if g.Released {
-		return text + ": an administrator has released some mail of this time; see: mailraft boundary events --object message"
+	if g.Purged {
+		return text + ": an administrator has purged some mail of this time; see: mailraft boundary events --object message"
 	}
 	return text + ": no longer in the Safety Net"
 }

@@ -19,10 +19,10 @@ func safetynetCommand() *cli.Command {
 		boolFlag("hours", "show the deliveries of each hour"),
 	}
 	consent := consentFlag("boundary", "this mail cannot be sent again")
-	releaseFlags := append(newFilterFlags(api.ReleaseFilterNames, api.States()), consent)
+	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), consent)
 	return &cli.Command{
 		Name:  "safetynet",
-		Usage: "show or release delivered mail that can be sent again",
+		Usage: "show or purge delivered mail that can be sent again",
 		Subcommands: []*cli.Command{{
 			Name:  "summary",
 			Usage: "show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now",
@@ -32,23 +32,23 @@ func safetynetCommand() *cli.Command {
 			Flags:  memberFlags(flags...),
 			Action: askMember(noArguments, summarizeSafetyNet),
 		}, {
-			Name:  "release",
+			Name:  "purge",
 			Usage: "delete the delivered mail of a client or sender now, to free disk space",
 			Description: "Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --consent.\n" +
-				example("mailraft safetynet release --client 192.0.2.0/24 --dry-run"),
-			Flags:  memberChangeFlags(releaseFlags...),
-			Action: askMember(noArguments, releaseMail),
+				example("mailraft safetynet purge --client 192.0.2.0/24 --dry-run"),
+			Flags:  memberChangeFlags(purgeFlags...),
+			Action: askMember(noArguments, purgeMail),
 		}},
 	}
 }
 
-func releaseMail(s *session) error {
-	q, err := s.readQuery(api.ReleaseFilterNames...)
+func purgeMail(s *session) error {
+	q, err := s.readQuery(api.PurgeFilterNames...)
 	if err != nil {
 		return err
 	}
-	order := api.ReleaseOrder{Order: s.newOrder(), Consent: s.String("consent")}
-	return s.sendChange(apiPath("safetynet", "release"), q, order)
+	order := api.PurgeOrder{Order: s.newOrder(), Consent: s.String("consent")}
+	return s.sendChange(apiPath("safetynet", "purge"), q, order)
 }
 
 func summarizeSafetyNet(s *session) error {

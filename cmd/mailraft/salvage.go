@@ -23,7 +23,7 @@ func salvageCommand() *cli.Command {
 		Usage:     "send the undelivered mail of a data directory that is out of use",
 		Description: `The command shows the messages that the boundary has never received, or whose content it lacks.
 It sends them only with --consent.
-The member of DIR must not be running. DIR is not changed, and can also be a copy or an old disk image.
+The member of DIR must not be running. DIR is not changed, and can also be an image of a disk, even an old one.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
 		Flags: append(connectionFlags(), outputFlag(outputTable, outputJSON),

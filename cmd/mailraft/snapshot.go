@@ -242,9 +242,9 @@ func restoreBackup(c *cli.Context) error {
 		"boundary %s (%s) was created from the backup of %s: %s, %s undelivered; its first member is %s (queue database id %s).\n",
 		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
 		r.Member, r.MemberID)
-	if r.Unheld > 0 {
+	if r.Unstored > 0 {
 		fmt.Fprintf(c.App.Writer, "the content of %s was not in the backup; see: mailraft message list --state %s\n",
-			countItems(r.Unheld, "message"), api.StateLost)
+			countItems(r.Unstored, "message"), api.StateLost)
 	}
 	if r.Of.WithoutSafetyNet {
 		fmt.Fprintln(c.App.Writer, "all mail is in shard 1 now; mail that was delivered before the backup cannot be sent again")

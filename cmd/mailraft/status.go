@@ -125,7 +125,7 @@ func printStatus(w io.Writer, st api.Status) {
 		fmt.Fprintf(w, "        %s\n", refillText(self.Refill))
 	}
 	if self.Refill.Damaged > 0 {
-		fmt.Fprintf(w, "        found %s of content, repaired %d\n", countItems(self.Refill.Damaged, "damaged copy"), self.Refill.Repaired)
+		fmt.Fprintf(w, "        found %s, repaired %d\n", countItems(self.Refill.Damaged, "damaged content"), self.Refill.Repaired)
 	}
 	if self.Scrub.LastDamageTime != 0 {
 		fmt.Fprintf(w, "        last damage found %s ago: %s\n", formatAge(now, self.Scrub.LastDamageTime), self.Scrub.LastDamage)

@@ -541,7 +541,7 @@ func TestSlowRefusalsDelayOnlyTheClientThatFloods(t *testing.T) {
 		for i := range 200 {
 			flood(stranger, fmt.Sprint("invented", i))
 		}
-		flood(stranger, "anna") // this question waits, and must not hold up that of another client
+		flood(stranger, "anna") // this question waits, and must not delay that of another client
 		flood(mail.Client{}, "typo1", "typo2", "typo3")
 		begun := time.Now()
 		wantRcpt(t, v, "anna@asked.example", 250)

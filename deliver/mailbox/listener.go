@@ -37,7 +37,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	c := &conn{Conn: nc}
-	c.release = sync.OnceFunc(func() {
+	c.free = sync.OnceFunc(func() {
 		l.mu.Lock()
 		delete(l.open, c)
 		l.mu.Unlock()
@@ -78,7 +78,7 @@ func (l *listener) closeSilent() {
 		}
 	}
 	if silent != nil {
-		silent.Conn.Close() // its session notices that, and releases the slot
+		silent.Conn.Close() // its session notices that, and frees the slot
 	}
 }
 
@@ -89,7 +89,7 @@ type conn struct {
 	net.Conn
 	ended        atomic.Bool
 	readingSince atomic.Int64 // Unix time in nanoseconds since which a read waits; 0 if none does
-	release      func()
+	free         func()
 }
 
 func (c *conn) Read(b []byte) (int, error) {
@@ -108,6 +108,6 @@ func (c *conn) Read(b []byte) (int, error) {
 }
 
 func (c *conn) Close() error {
-	c.release()
+	c.free()
 	return c.Conn.Close()
 }

@@ -18,7 +18,7 @@ const lockFile = ".mailraft-lock"
 // not while a message is received.
 const lockWait = 30 * time.Second
 
-// lock locks a directory against other goroutines and processes. The system releases the lock
+// lock locks a directory against other goroutines and processes. The system unlocks it
 // if the process ends. It does not use a mutex, because a file system that hangs would then
 // block deliveries to other copies.
 func (s *Store) lock(dir string) (unlock func(), err error) {

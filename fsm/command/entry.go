@@ -33,7 +33,7 @@ const (
 	KindMemberDown    Kind = 9  // MemberChange: a member is down, so its messages need other members
 	KindMemberUp      Kind = 10 // MemberChange: a member is in service again
 	KindTakeover      Kind = 11 // MemberChange: reassign some messages of a member
-	KindProtect       Kind = 12 // Limit: repair some messages that lack a shadow server, an owner or copies
+	KindProtect       Kind = 12 // Limit: repair some messages that lack a shadow server, an owner or holders
 	KindExpand        Kind = 13 // Expand: expand the next part of a large group
 	KindConfigure     Kind = 14 // Configure: set parameters of the boundary
 	KindDirectory     Kind = 15 // Directory: change domains, mailboxes and groups
@@ -66,7 +66,7 @@ const (
 	KindReroute       Kind = 44 // Reroute: queued messages follow a change of the directory
 	KindRecipients    Kind = 45 // RecipientAnswers: record which recipients mailbox servers know
 	KindMailCounts    Kind = 46 // MailCounts: record how much mail a member has handled
-	KindRelease       Kind = 47 // Release: an operator deletes messages from the Safety Net
+	KindPurge         Kind = 47 // Purge: an operator deletes messages from the Safety Net
 )
 
 // KindSkippable marks kinds that a member may skip if it does not know them. Any

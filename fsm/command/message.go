@@ -11,7 +11,7 @@ import (
 // commands: members store them before.
 
 // Accept accepts a message. It is queued on its primary server, which delivers it, and
-// on its shadow server, which keeps a copy.
+// on its shadow server, which also stores it.
 type Accept struct {
 	Submission mail.Submission `cbor:"1,keyasint"`
 	// Salvages is set for a message from a data directory that is out of use. It is accepted
@@ -93,8 +93,8 @@ type ContentLost struct {
 // ContentLostMax limits the messages in one ContentLost command.
 const ContentLostMax = 1000
 
-// Limit is the body of two commands that do a piece of their work at a time, so that other entries are not held up.
-// Expire removes old delivered mail. Protect repairs queued messages that have too few copies, or lack a primary or
+// Limit is the body of two commands that do a piece of their work at a time, so that other entries are not delayed.
+// Expire removes old delivered mail. Protect repairs queued messages that have too few holders, or lack a primary or
 // shadow server.
 type Limit struct {
 	Rows int `cbor:"1,keyasint"` // messages to look at, at most

@@ -21,7 +21,7 @@ type Recorded struct {
 
 // Record describes the changes of one command, with the administrator and the reason.
 type Record struct {
-	Order   uint64                 `cbor:"1,keyasint"` // random and not zero, so that a repeated entry is recorded once
+	Nonce   uint64                 `cbor:"1,keyasint"` // random and not zero, so that a repeated entry is recorded once
 	By      string                 `cbor:"2,keyasint,omitempty"`
 	Reason  string                 `cbor:"3,keyasint,omitempty"`
 	Changes []tables.BoundaryEvent `cbor:"4,keyasint,omitempty"`

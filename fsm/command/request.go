@@ -30,7 +30,7 @@ type RequestAdd struct {
 }
 
 // Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so
-// that a large request does not hold up new mail.
+// that a large request does not delay new mail.
 type Advance struct {
 	Request uint64 `cbor:"1,keyasint"`
 	Rows    int    `cbor:"2,keyasint"` // deliveries to look at, at most
@@ -49,7 +49,7 @@ type RequestChange struct {
 	By             string `cbor:"5,keyasint,omitempty"`
 }
 
-// Release is an operator's order to delete finished messages from the Safety Net before their hold time is over.
-type Release struct {
+// Purge is an operator's order to delete finished messages from the Safety Net before their hold time is over.
+type Purge struct {
 	IDs []mail.ID `cbor:"1,keyasint"`
 }

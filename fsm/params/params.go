@@ -163,7 +163,7 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "2m",
 		Exchange:    "12h",
-		Doc:         "how long a resubmit request waits for a member that is down before it uses the copies of shadow servers",
+		Doc:         "how long a resubmit request waits for a member that is down before it uses the shadow servers",
 		Field:       func(p *Params) any { return &p.UnresponsivePrimaryTimeout },
 		limit:       between(time.Second, 7*Day),
 	},

@@ -13,7 +13,7 @@ import (
 // This file decides whether a client gets 250 for its message. Before the command, the receiving member
 // (the primary server) has stored the bytes of the message, its content, and has sent them to other
 // members (the holders). Unless the parameters allow less, the message is accepted only if it can survive
-// the failure of the primary server: enough voters have the content (CopiesNeeded), and a holder becomes the
+// the failure of the primary server: enough voters have the content (HoldersNeeded), and a holder becomes the
 // shadow server, which takes over. The checks are repeated here, because members may have changed since
 // the upload.
 //
@@ -58,7 +58,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		refusal = checkPrimary(t, s, maySubmit)
 	}
 	if refusal == nil {
-		a.lacks.FewerCopies, refusal = checkHolders(t, s)
+		a.lacks.FewHolders, refusal = checkHolders(t, s)
 	}
 	if refusal != nil {
 		return a, refusal
@@ -113,18 +113,18 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 }
 
 // checkHolders refuses a submission unless enough voters have its content. If the parameters
-// allow fewer copies, fewer is true instead.
+// allow fewer holders, fewer is true instead.
 func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Reply) {
 	settings := t.Settings()
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
-	if settings.HasCopies(settings.Member(s.Primary).Shard, holds) {
+	if settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds) {
 		return false, nil
 	}
 	if p := &settings.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return true, nil
 	}
 	voters := settings.Boundary.Voters
-	return false, reply.TooFewCopies.Reply(tables.Count(voters, holds), len(voters))
+	return false, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 }
 
 // findDrainedShadow returns a holder that is drained or being drained and can be the shadow server, or zero.
@@ -186,7 +186,7 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 	if s.Quarantine == "" {
 		return
 	}
-	m.Hold = &tables.Hold{Cause: tables.HoldFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
+	m.Suspension = &tables.MessageSuspension{Cause: tables.ByFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
 	m.Note(tables.Event{Kind: tables.EventQuarantine, At: t.Now(), Member: m.Primary, Text: s.Quarantine})
 }
 

@@ -23,15 +23,15 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if c.Text != "" {
 		reply.Text += ": " + tables.Short(c.Text)
 	}
-	// Mail to large groups is expanded over many log entries into further messages, which are held back until the
-	// expansion ends. The bounce stops the expansion, and OnRelease bounces these messages when they are released.
+	// Mail to large groups is expanded over many log entries into further messages, which wait until the
+	// expansion ends. The bounce stops the expansion, and Abort bounces these messages when they are queued.
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
 		e.PendingGroups = nil
-		e.OnRelease = &tables.OnRelease{Bounce: true, Reply: reply} // for the recipients that were expanded already
+		e.Abort = &tables.Abort{Bounce: true, Reply: reply} // for the recipients that were expanded already
 	}
-	clearHold(e.Message) // the bounce also ends a suspension or a quarantine
+	endSuspension(e.Message) // the bounce also ends a suspension or a quarantine
 	return bouncePending(t, e.Message, reply) || expanding
 }
 

@@ -26,7 +26,7 @@ import (
 // see only the member's active messages. It also waits until a partner, another member of the shard, has all content, so
 // that the partner can send this mail again after a failover. Without a partner, the drain moves all mail.
 //
-// If no member in service can store the second copy of a new message, a drained member becomes its
+// If no member in service can be the second holder of a new message, a drained member becomes its
 // shadow server (accept.go). Then the drain continues until another member has replaced it.
 
 // Drain applies the command Drain. Stopping a drain also cancels a removal that waits for its
@@ -149,7 +149,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		}
 		if msg.Primary == m.ID || msg.Shadow == m.ID {
 			named = append(named, msg.ID)
-		} else if isSecondCopy(t.Settings(), msg, m) {
+		} else if isSecondHolder(t.Settings(), msg, m) {
 			m.RemainingInPass++
 		}
 		m.DrainCursor = msg.ID[:]
@@ -205,9 +205,9 @@ func findPartners(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	return complete, ok
 }
 
-// isSecondCopy reports whether a drained member must stay although a message does not name it: a stand-in keeps the
+// isSecondHolder reports whether a drained member must stay although a message does not name it: a stand-in keeps the
 // message alone, and all members of its shard are being drained. If they left, the message would be on a single disk.
-func isSecondCopy(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
+func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
 	if msg.Shadow != 0 || m.Retired != 0 || !m.InShard(msg.Shard) || !m.Has(msg) {
 		return false
 	}

@@ -12,8 +12,8 @@ import (
 //
 //  1. BeginExpansion stores the groups that are left, and keeps their present versions.
 //  2. Each Expand adds up to command.RecipientsPerRow recipients. They form a message of
-//     their own, a piece, with the same content. It is held back.
-//  3. When no group is left, further Expands release the pieces for delivery, and finally
+//     their own, a piece, with the same content. It is not delivered yet.
+//  3. When no group is left, further Expands queue the pieces for delivery, and finally
 //     the message itself.
 //
 // The progress is part of the state, so another leader can continue at any point. An address may be in several
@@ -30,7 +30,7 @@ func BeginExpansion(t *tables.Tx, m *tables.Message, rest []directory.GroupRef) 
 }
 
 // Expand applies the command Expand: the next piece is created, or some pieces are
-// released.
+// queued.
 func Expand(t *tables.Tx, c command.Expand) command.Answer {
 	e := t.Open(c.ID)
 	if e == nil || !e.Expands() {
@@ -38,8 +38,8 @@ func Expand(t *tables.Tx, c command.Expand) command.Answer {
 	}
 	if len(e.PendingGroups) > 0 {
 		createPiece(t, e)
-	} else if releasePieces(t, e.Message) {
-		e.Status, e.OnRelease = tables.StatusQueued, nil
+	} else if queuePieces(t, e.Message) {
+		e.Status, e.Abort = tables.StatusQueued, nil
 		dropGroups(t, e.Message)
 		t.ForgetReached(e.ID)
 		finishMessage(t, e.Message) // the message itself may have no pending recipient
@@ -84,34 +84,34 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	t.Save(piece)
 }
 
-// releaseMax is how many pieces one entry releases.
-const releaseMax = 8
+// queuePiecesMax is how many pieces one entry queues.
+const queuePiecesMax = 8
 
-// releasePieces releases some pieces of a message for delivery. It returns true if none
+// queuePieces queues some pieces of a message for delivery. It returns true if none
 // are left. If an operator has deleted or bounced the message during its expansion, that
 // applies to the pieces as well.
-func releasePieces(t *tables.Tx, parent *tables.Message) bool {
+func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 	var ids []mail.ID
 	for id := range t.Pieces(parent.ID) {
-		if ids = append(ids, id); len(ids) > releaseMax {
+		if ids = append(ids, id); len(ids) > queuePiecesMax {
 			break
 		}
 	}
-	for _, id := range ids[:min(len(ids), releaseMax)] {
+	for _, id := range ids[:min(len(ids), queuePiecesMax)] {
 		if p := t.Open(id); p != nil {
 			p.Status = tables.StatusQueued
-			switch order := parent.OnRelease; {
-			case order == nil: // no operator has stepped in, so the piece is delivered
-			case order.Bounce:
-				bouncePending(t, p.Message, order.Reply)
+			switch abort := parent.Abort; {
+			case abort == nil: // no operator has stepped in, so the piece is delivered
+			case abort.Bounce:
+				bouncePending(t, p.Message, abort.Reply)
 			default:
-				deletePending(t, p.Message, order.Reply)
+				deletePending(t, p.Message, abort.Reply)
 			}
 			finishMessage(t, p.Message)
 			t.Save(p)
 		}
 	}
-	return len(ids) <= releaseMax
+	return len(ids) <= queuePiecesMax
 }
 
 // markReached records that a recipient has the message, for the rest of its expansion.
@@ -126,20 +126,20 @@ func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
 // keepGroups keeps the versions of the groups that refs name, until dropGroups. So a change
 // of a group does not affect an expansion that has begun.
 func keepGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
-	held := map[directory.GroupRef]bool{}
+	kept := map[directory.GroupRef]bool{}
 	for _, g := range m.Groups {
-		held[g] = true
+		kept[g] = true
 	}
 	for _, g := range refs {
 		p := directory.GroupRef{Address: g.Address, Version: g.Version}
-		if !g.Expanded() && !held[p] && t.RefGroup(g.Address, g.Version, 1) {
-			held[p] = true
+		if !g.Expanded() && !kept[p] && t.RefGroup(g.Address, g.Version, 1) {
+			kept[p] = true
 			m.Groups = append(m.Groups, p)
 		}
 	}
 }
 
-// dropGroups releases the versions of groups that keepGroups has kept.
+// dropGroups gives up the versions of groups that keepGroups has kept.
 func dropGroups(t *tables.Tx, m *tables.Message) {
 	for _, g := range m.Groups {
 		t.RefGroup(g.Address, g.Version, -1)

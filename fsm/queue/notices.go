@@ -116,7 +116,7 @@ func dropNotices(m *tables.Message) {
 
 // The sender's requests for notices (RFC 3461) are stored once, in Envelope.DSNParams. Each
 // recipient has the number of its entry there, so a group of a thousand members does not need
-// a thousand copies.
+// a thousand duplicates.
 
 // indexAsked returns the entry of Envelope.DSNParams for each envelope recipient that has one,
 // counted from 1. If the sender named an address twice, the first request counts.

@@ -12,7 +12,7 @@ import (
 // apply when another member takes over the mail.
 //
 // Only active messages can be changed: those that still have pending recipients, or groups to expand. A single
-// message is suspended by setting its Hold, which also serves for quarantine and for messages that crash members.
+// message is suspended by setting its Suspension, which also serves for quarantine and for messages that crash members.
 
 // destinationMax is the longest name of a destination, in bytes. The name becomes part of a
 // key.
@@ -54,13 +54,13 @@ var operations = map[ops.Op]func(*tables.Tx, *tables.Edit, command.MessageChange
 	ops.Bounce:   bounceMessage,
 	ops.Redirect: redirectMessage,
 	ops.Suspend: func(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
-		if e.Hold == nil {
-			e.Hold = &tables.Hold{Cause: tables.HoldOperator, At: t.Now(), Text: tables.Short(c.Reason)}
+		if e.Suspension == nil {
+			e.Suspension = &tables.MessageSuspension{Cause: tables.ByOperator, At: t.Now(), Text: tables.Short(c.Reason)}
 		}
 		return true
 	},
 	ops.Resume: func(_ *tables.Tx, e *tables.Edit, _ command.MessageChange) bool {
-		clearHold(e.Message)
+		endSuspension(e.Message)
 		return true
 	},
 }
@@ -122,12 +122,12 @@ func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 }
 
 // deleteMessage deletes the pending recipients of a message. If its large groups are still being expanded, the
-// expansion stops. The messages that it has created so far (pieces) are deleted later, as OnRelease orders.
+// expansion stops. The messages that it has created so far (pieces) are deleted later, as Abort orders.
 func deleteMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	reply := mail.Replyf(550, "5.7.1", "deleted%s", describeOrder(c))
 	if e.Status == tables.StatusExpanding {
-		e.PendingGroups, e.OnRelease = nil, &tables.OnRelease{Reply: reply}
-		clearHold(e.Message)
+		e.PendingGroups, e.Abort = nil, &tables.Abort{Reply: reply}
+		endSuspension(e.Message)
 	}
 	deletePending(t, e.Message, reply)
 	return true

@@ -15,7 +15,7 @@ const faultsMax = 2
 // begins the count anew. f.Count is the new total, not an increment, so a repeated report changes nothing.
 //
 // An attempt either delivers the message, or writes a notice about it to the sender. Only an active message, which
-// has pending recipients, becomes poison. That is a Hold, like a suspension by an operator or a quarantine.
+// has pending recipients, becomes poison. That suspends the message, as an operator or a quarantine does.
 func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberID) {
 	switch {
 	case f == nil:
@@ -25,19 +25,19 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 		return // finished by another report
 	}
 	m.Faults = f.Count
-	if m.Faults < faultsMax || m.HeldBy(tables.HoldPoison) {
+	if m.Faults < faultsMax || m.IsSuspended(tables.AsPoison) {
 		return
 	}
 	m.Note(tables.Event{Kind: tables.EventPoison, At: t.Now(), Member: by, Text: f.Text})
-	if m.Active() && m.Hold == nil {
-		m.Hold = &tables.Hold{Cause: tables.HoldPoison, At: t.Now(), Text: tables.Short(f.Text)}
+	if m.Active() && m.Suspension == nil {
+		m.Suspension = &tables.MessageSuspension{Cause: tables.AsPoison, At: t.Now(), Text: tables.Short(f.Text)}
 		return
 	}
-	// The message is finished or held back, so no delivery has caused the faults, but a notice to the sender.
-	// Only the notices are given up. If an operator or a filter holds the message, that reason stays.
+	// The message is finished or suspended, so no delivery has caused the faults, but a notice to the sender.
+	// Only the notices are given up. If an operator or a filter has suspended the message, that reason stays.
 	m.Faults = 0
 	dropNotices(m)
 }
 
-// clearHold lets a message be tried again, whatever has held it back.
-func clearHold(m *tables.Message) { m.Hold, m.Faults = nil, 0 }
+// endSuspension lets a message be tried again, whatever has suspended it.
+func endSuspension(m *tables.Message) { m.Suspension, m.Faults = nil, 0 }

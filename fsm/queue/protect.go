@@ -9,7 +9,7 @@ import (
 )
 
 // Protect applies the command Protect, which restores the redundancy of queued messages. A message may
-// have been accepted with too few copies of its content. After a failure it may also lack a running member
+// have been accepted with too few holders. After a failure it may also lack a running member
 // that delivers it (primary server), or a standby (shadow server).
 //
 // Each entry repairs the next few of these messages as far as possible, and after the last one Protect
@@ -50,7 +50,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 //  1. NoOwner: its primary server went down, and no running member had the content to take over. Either the
 //     primary server is back, or another member may have the content now.
 //  2. It has no shadow server. That is chosen only when it is settled which member is the primary server.
-//  3. FewerCopies: too few members had the content. Members fetch content by themselves, so this only checks
+//  3. FewHolders: too few members had the content. Members fetch content by themselves, so this only checks
 //     whether enough have it now.
 func repairMessage(t *tables.Tx, m *tables.Message) {
 	if m.Risks.NoOwner {
@@ -66,8 +66,8 @@ func repairMessage(t *tables.Tx, m *tables.Message) {
 			NoteShadow(t, m)
 		}
 	}
-	if m.Risks.FewerCopies {
-		m.Risks.FewerCopies = !t.Settings().HasCopies(m.Shard, func(id mail.MemberID) bool {
+	if m.Risks.FewHolders {
+		m.Risks.FewHolders = !t.Settings().HasEnoughHolders(m.Shard, func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)
 			return ok && mb.Has(m)
 		})

@@ -301,7 +301,7 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 	}
 	m.Status, m.Finished = tables.StatusFinished, t.Now()
 	m.Risks = tables.Risks{}
-	clearHold(m)
+	endSuspension(m)
 }
 
 // Discard applies the command Discard: the finished messages move into the Shadow Safety Net

@@ -77,7 +77,7 @@ func NoteShadow(t *tables.Tx, m *tables.Message) {
 		m.Note(tables.Event{Kind: tables.EventUnshadowed, At: t.Now(), Member: m.Primary})
 		return
 	}
-	// As in the message tracking of Exchange, one event is for sending the copy, and one for receiving it.
+	// As in the message tracking of Exchange, one event is for sending the message, and one for receiving it.
 	m.Note(tables.Event{Kind: tables.EventRedirect, At: t.Now(), Member: m.Primary})
 	m.Note(tables.Event{Kind: tables.EventShadow, At: t.Now(), Member: m.Shadow})
 }

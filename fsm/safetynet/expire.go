@@ -17,7 +17,7 @@ import (
 // recipient got an outcome. There are three exceptions:
 //
 //  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
-//     lost mail that has not been asked for yet (isHolding and HeldAfterRestore; see hold_time.go).
+//     lost mail that has not been asked for yet (isPaused and PausedByRestore; see hold_time.go).
 //  2. An open resubmit request, an order to send delivered mail again, may still need the message. Then the
 //     message is pinned: it stays until the request has nothing more to send (pinned.go).
 //  3. A message stays longer if its standby, the shadow server, has not confirmed the delivery (expireMessage).
@@ -52,7 +52,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 // its hold time. The same message may be there several times in a row. Nothing expires for a while after
 // an outage or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
-	if _, kept := t.HeldAfterRestore(t.Now()); kept || isHolding(t) {
+	if _, kept := t.PausedByRestore(t.Now()); kept || isPaused(t) {
 		return nil
 	}
 	for _, k := range t.Before(tables.TabExpiry, t.Ago(t.Params().SafetyNetHoldTime), limit) {
@@ -68,12 +68,12 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		return ok && at < now.Add(-age)
 	}
 	p := t.Params()
-	_, holding := WhyHeld(t, now)
-	_, kept := t.HeldAfterRestore(now)
-	return !holding && !kept && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
+	_, paused := FindPause(t, now)
+	_, kept := t.PausedByRestore(now)
+	return !paused && !kept && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
 		hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) ||
 		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
-		len(releasablePins(t)) > 0 ||
+		len(obsoletePins(t)) > 0 ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
 }
 

@@ -13,8 +13,8 @@ import (
 // to another copy of a mailbox database can only restore mail that is still there. This file answers three questions:
 //
 //  1. How far back does the Safety Net reach (HeldSince)? Normally one hold time.
-//  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. WhyHeld only reads
-//     whether that is so, and returns the reason as a Held. isHolding is its variant for log entries.
+//  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. FindPause only reads
+//     whether that is so, and returns the reason as a Pause. isPaused is its variant for log entries.
 //  3. Is the hold time too short for a failover to a copy (HoldWarning)?
 
 // HeldSince returns the time since which the Safety Net is complete: all mail that
@@ -23,24 +23,24 @@ func HeldSince(t tables.Tables, now mail.Time) mail.Time {
 	s := t.Settings()
 	// While expiry is paused, after an outage or after a restore from a backup, the hold time counts back from
 	// the last moment at which mail could expire.
-	if h, ok := WhyHeld(t, now); ok {
+	if h, ok := FindPause(t, now); ok {
 		now = h.From
 	}
-	if r, ok := t.HeldAfterRestore(now); ok {
+	if r, ok := t.PausedByRestore(now); ok {
 		now = min(now, r.BackupTime)
 	}
 	// HeldFrom matters after the hold time was made longer, which does not bring expired mail back.
 	return max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
 }
 
-// WhyHeld returns the reason why nothing in the Safety Net expires after an outage.
+// FindPause returns the reason why nothing in the Safety Net expires after an outage.
 // It returns false if mail expires as usual.
-func WhyHeld(t tables.Tables, now mail.Time) (h Held, ok bool) {
+func FindPause(t tables.Tables, now mail.Time) (h Pause, ok bool) {
 	s := t.Settings()
 	h.From, h.Since = s.Boundary.QuorumLost, s.Boundary.QuorumReturned
 	h.Until = h.Since.Add(s.Params.SafetyNetHoldTime)
 	if h.Since == 0 || now >= h.Until {
-		return Held{}, false
+		return Pause{}, false
 	}
 	for d := range t.Databases() {
 		// The active copy is from before the end of the outage, and has not been found healthy since.
@@ -51,24 +51,24 @@ func WhyHeld(t tables.Tables, now mail.Time) (h Held, ok bool) {
 	return h, len(h.Databases) > 0
 }
 
-// Held explains why nothing in the Safety Net expires now. During an outage
+// Pause explains why nothing in the Safety Net expires now. During an outage
 // databases may fail, and no failover is possible. So after it, all mail is held
 // until every database has an active copy that works, because a failover may need
 // mail from before the outage.
-type Held struct {
+type Pause struct {
 	From      mail.Time // last log entry before the outage
 	Since     mail.Time // first log entry after it
 	Until     mail.Time // the latest time at which this ends
 	Databases []string  // databases whose active copy was neither healthy nor replaced since the outage
 }
 
-// isHolding reports whether expiry is paused after an outage; see WhyHeld. When the pause is over, isHolding
+// isPaused reports whether expiry is paused after an outage; see FindPause. When the pause is over, isPaused
 // removes the times of the outage from the state.
-func isHolding(t *tables.Tx) bool {
+func isPaused(t *tables.Tx) bool {
 	if t.Settings().Boundary.QuorumReturned == 0 {
 		return false
 	}
-	if _, ok := WhyHeld(t.Tables, t.Now()); ok {
+	if _, ok := FindPause(t.Tables, t.Now()); ok {
 		return true
 	}
 	b, _ := t.Boundary()

@@ -62,7 +62,7 @@ func Pins(r *tables.Request) bool { return r.Open() && (!r.Scanned || len(r.Wait
 // more. It returns true if there may be more.
 func unpinMessages(t *tables.Tx, limit int) bool {
 	var ids []mail.ID
-	for _, id := range releasablePins(t.Tables) {
+	for _, id := range obsoletePins(t.Tables) {
 		keys, _ := t.NextKeys(tables.Tab(tables.TabPinned).U64(id), nil, limit-len(ids))
 		for _, k := range keys {
 			ids = append(ids, tables.LastID(k))
@@ -83,9 +83,9 @@ func unpinMessages(t *tables.Tx, limit int) bool {
 	return len(ids) >= limit
 }
 
-// releasablePins returns the requests that still pin messages although they have nothing more to send. It
+// obsoletePins returns the requests that still pin messages although they have nothing more to send. It
 // reads only the first key of each request.
-func releasablePins(t tables.Tables) (ids []uint64) {
+func obsoletePins(t tables.Tables) (ids []uint64) {
 	low := tables.Tab(tables.TabPinned)
 	for {
 		var id uint64

@@ -13,13 +13,13 @@ import (
 // spends nearly all of its time on reading. So the rows are read in the order in which they are stored,
 // and by several goroutines.
 func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
-	order := make([]int, len(found)) // positions in found, sorted by message ID
-	for i := range order {
-		order[i] = i
+	byID := make([]int, len(found)) // positions in found, sorted by message ID
+	for i := range byID {
+		byID[i] = i
 	}
-	slices.SortFunc(order, func(a, b int) int { return bytes.Compare(found[a].id[:], found[b].id[:]) })
+	slices.SortFunc(byID, func(a, b int) int { return bytes.Compare(found[a].id[:], found[b].id[:]) })
 	keys := make([][]byte, len(found))
-	for i, at := range order {
+	for i, at := range byID {
 		keys[i] = tables.Tab(tables.TabMessage).Id(found[at].id)
 	}
 	messages := make([]*tables.Message, len(found))
@@ -29,7 +29,7 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 			from := len(keys) * part / messageReaders
 			to := len(keys) * (part + 1) / messageReaders
 			for i, b := range t.GetAll(keys[from:to]) {
-				messages[order[from+i]] = t.MessageOf(keys[from+i], b)
+				messages[byID[from+i]] = t.MessageOf(keys[from+i], b)
 			}
 		})
 	}

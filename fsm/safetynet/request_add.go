@@ -17,10 +17,10 @@ import (
 // Normally the member that delivered a message sends it again, from its Primary Safety Net. Two exceptions are
 // noted from the start, so that the operator sees them:
 //
-//  1. The mail at the beginning of the requested interval may have expired, or an operator may have released
+//  1. The mail at the beginning of the requested interval may have expired, or an operator may have purged
 //     mail. Such a part is a gap (findGaps).
 //  2. A member may have been removed without handing over its mail (lostParts). Standby members then send that mail
-//     from their own copies, their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
+//     from their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
 func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
@@ -262,7 +262,7 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 }
 
 // findGaps returns the parts of a request's interval whose mail the Safety Net does not hold any more, because it has
-// expired or was released. A request without a start asks for all that has not expired, so expiry makes no gap in it.
+// expired or was purged. A request without a start asks for all that has not expired, so expiry makes no gap in it.
 func findGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
 	held := HeldSince(t, now)
 	start := max(r.Start, t.Settings().Boundary.Created)
@@ -270,5 +270,5 @@ func findGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.R
 	if r.Start != 0 && start < end {
 		gaps = append(gaps, tables.RequestGap{Start: start, End: end})
 	}
-	return append(gaps, releasedGaps(t, r, held)...)
+	return append(gaps, purgedGaps(t, r, held)...)
 }

@@ -67,9 +67,9 @@ func extend(t tables.Tables, next, r *tables.Request, unsent, now mail.Time) {
 			addGap(g)
 		}
 	}
-	// An operator may have released mail that the scan of r had passed, because r did not pin that mail any more.
+	// An operator may have purged mail that the scan of r had passed, because r did not pin that mail any more.
 	passed := tables.Request{Database: r.Database, Start: unsent, End: r.Position()}
-	for _, g := range releasedGaps(t, passed, HeldSince(t, now)) {
+	for _, g := range purgedGaps(t, passed, HeldSince(t, now)) {
 		addGap(g)
 	}
 }

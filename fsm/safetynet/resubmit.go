@@ -20,7 +20,7 @@ import (
 //
 //  1. RequestAdd or Activate stores it (request_add.go). Nothing is sent yet.
 //  2. The leader (package resubmit) proposes one Advance after the other. Each does
-//     a small piece of the work, so that new mail is not held up, and stores how
+//     a small piece of the work, so that new mail is not delayed, and stores how
 //     far it got, so that another leader can continue from there.
 //  3. Advance scans the Safety Net by delivery time (resubmit_scan.go). For each
 //     message that matches, it decides who gets it again and which member sends it
@@ -243,7 +243,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
-	e.Risks.FewerCopies = !s.HasCopies(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
+	e.Risks.FewHolders = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
 	// The event needs no text: the row has the request and the original message.
 	e.Note(tables.Event{Kind: tables.EventResubmit, At: t.Now(), Member: e.Primary})

@@ -168,7 +168,7 @@ func matches(r *tables.Request, m *tables.Message, i int) bool {
 		return false
 	case r.OwnMail && r.Recipient != tables.AddressKey(rc.Address):
 		return false
-	case r.OwnMail && m.Hold != nil: // the new message would be neither suspended nor poison
+	case r.OwnMail && m.Suspension != nil: // the new message would be neither suspended nor poison
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
 		// The request was made when another copy of the database became active, and has the number of that

@@ -12,7 +12,7 @@ import (
 //
 //  1. A request sends a message to each recipient only once.
 //  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
-//     for the mail in any case (Request.Again). With Request.OwnMail it always skips, because that message may be held.
+//     for the mail in any case (Request.Again). With Request.OwnMail it always skips, because that message may be suspended.
 //  3. A finished delivery of another request is no reason to skip, because the mailbox may have lost the message since.
 //
 // There is no separate record of this. The messages that requests have created (resubmissions) are the record, and

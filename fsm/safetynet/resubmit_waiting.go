@@ -8,7 +8,7 @@ import (
 )
 
 // A resubmit request cannot send a message again while the member that keeps it is down, or while no
-// running member has its content. That must not hold up the other mail. So such deliveries are set aside,
+// running member has its content. That must not delay the other mail. So such deliveries are set aside,
 // each with a key in TabWaiting, and the request counts them in one wait for each member. This file adds
 // deliveries to a wait, and decides when a wait is over. Then the request decides about its deliveries anew.
 //
@@ -16,7 +16,7 @@ import (
 //     parameter unresponsive-primary-timeout. After that time, a standby member sends the message instead.
 //  2. A wait for the content, the bytes of the message (ContentMissing), is over when a member has the content, or
 //     when the awaited member has been running for that time without fetching it. While the member is down, the
-//     wait has no limit, because the member may have the last copy. Nor has it while only a witness has the content.
+//     wait has no limit, because the member may be the last holder. Nor has it while only a witness has the content.
 //  3. Any wait is over if the member was removed. But a recovery shuts out members whose disks may be intact, and
 //     may have all mail of a shard. So a wait for their content lasts until a member has it, it counts as lost, or
 //     an operator gives the member up.

@@ -34,7 +34,7 @@ type Boundary struct {
 	// LastGroupVersion numbers the versions of the groups (mailing lists) in the directory.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
 	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that
-	// have too few copies, or lack a member to deliver them or a standby.
+	// have too few holders, or lack a member to deliver them or a standby.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
 	// PreviousSpan is the value of shadow-resubmit-time-span before its last change, which was at SpanChanged.
 	// LongestSpan explains the parameter, and why its old value matters.
@@ -162,10 +162,10 @@ type Restored struct {
 // for nil.
 func (r *Restored) Suspended() bool { return r != nil && r.Resumed == 0 }
 
-// HeldAfterRestore reports whether no delivered mail may expire, because the boundary was restored from a backup.
+// PausedByRestore reports whether no delivered mail may expire, because the boundary was restored from a backup.
 // Normally members keep such mail for safety-net-hold-time. After a restore they keep all of it until that time has
 // passed since delivery was resumed. So the operator can find out what the mailbox servers lack, and send it again.
-func (t Tables) HeldAfterRestore(now mail.Time) (r *Restored, ok bool) {
+func (t Tables) PausedByRestore(now mail.Time) (r *Restored, ok bool) {
 	s := t.Settings()
 	r = s.Boundary.Restored
 	return r, r != nil && (r.Suspended() || now < r.Resumed.Add(s.Params.SafetyNetHoldTime))

@@ -84,16 +84,16 @@ type BoundaryEvents struct {
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
 	Omitted int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
-	// Order is a random number that identifies the administrator's command, so that a repeated log entry is
+	// Nonce is a random number that identifies the administrator's command, so that a repeated log entry is
 	// recorded only once. It is zero if no administrator has proposed the entry.
-	Order uint64 `cbor:"6,keyasint,omitempty"`
+	Nonce uint64 `cbor:"6,keyasint,omitempty"`
 }
 
 // isFrequent reports whether the row counts against FrequentEventsMax: no administrator has caused it, and all its
 // events are of frequentKinds.
 func (e *BoundaryEvents) isFrequent() bool {
 	isRare := func(event BoundaryEvent) bool { return !slices.Contains(frequentKinds, event.Kind) }
-	return e.Order == 0 && !slices.ContainsFunc(e.Events, isRare)
+	return e.Nonce == 0 && !slices.ContainsFunc(e.Events, isRare)
 }
 
 // BoundaryEvents iterates over the events of log entries after the given index, the newest first.

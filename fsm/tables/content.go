@@ -34,9 +34,9 @@ func (t *Tx) putContent(id mail.ContentID, row contentRow) {
 	t.Put(contentKey(id), row)
 }
 
-// releaseContent removes the reference of a message to its content. With the last reference, the row is deleted, so
+// dropContent removes the reference of a message to its content. With the last reference, the row is deleted, so
 // the answer to a recent submission moves to the other table.
-func (t *Tx) releaseContent(m *Message) {
+func (t *Tx) dropContent(m *Message) {
 	id := m.Content.ID
 	var row contentRow
 	if !t.Load(contentKey(id), &row) {

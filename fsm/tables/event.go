@@ -51,7 +51,7 @@ const (
 	EventDefer         EventKind = 9  // DEFER
 	EventFail          EventKind = 10 // FAIL
 	EventDSN           EventKind = 11 // DSN: a delivery status notification was created
-	EventDiscard       EventKind = 12 // HADISCARD: the shadow server has discarded its copy
+	EventDiscard       EventKind = 12 // HADISCARD: the shadow server has discarded its shadow message
 	EventExpire        EventKind = 13 // EXPIRE
 	EventTakeover      EventKind = 14 // TAKEOVER: another member has become its owner
 	EventUnshadowed    EventKind = 15 // HAREDIRECTFAIL: no member could become its shadow server

@@ -30,7 +30,7 @@ const (
 	TabMessageID  = 'i' // index: hash of the Message-ID, id
 	tabQueueStop  = 'j' // destination: suspended ones
 	tabToken      = 'k' // hash of the secret
-	tabChild      = 'l' // index: parent, id: unreleased messages that the expansion of the parent has created
+	tabChild      = 'l' // index: parent, id: pieces that the expansion of the parent has created
 	TabMessage    = 'm' // id
 	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: resubmittable deliveries
 	TabOwner      = 'o' // index: primary server, id: active messages
@@ -40,7 +40,7 @@ const (
 	TabSubmitted  = 't' // index: time, content id
 	TabShadow     = 'u' // index: shadow server, id: shadows of active messages
 	tabSeen       = 'v' // message id, address: recipients that its expansion has reached so far
-	TabNeed       = 'w' // index: id: active messages without a shadow server, enough copies or a running owner
+	TabNeed       = 'w' // index: id: active messages without a shadow server, enough holders or a running owner
 	tabExpand     = 'x' // index: id: messages that are being expanded
 	tabDatabase   = 'y' // name in lower case
 	tabDirectory  = 'z' // part, name; see directory.go
@@ -62,7 +62,7 @@ const (
 	tabEvents       = 'J' // log index: events of the boundary
 	tabFrequent     = 'Q' // index: number, log index: events that are deleted when there are too many
 	tabStored       = 'C' // kind and name of a client: the bytes of its mail
-	tabReleased     = 'G' // database in lower case: interval from which an operator has released deliveries
+	tabPurged       = 'G' // database in lower case: interval from which an operator has purged deliveries
 	tabMailCount    = 'M' // minute, nonce: mail that a member has handled in that minute
 )
 

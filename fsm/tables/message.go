@@ -34,10 +34,10 @@ type Message struct {
 	// listed.
 	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`
 	// ContentLost is set if the content was missing on all members. Since then only Holders have it, if any.
-	ContentLost bool   `cbor:"29,keyasint,omitempty"`
-	Risks       Risks  `cbor:"18,keyasint,omitzero"`
-	Status      Status `cbor:"9,keyasint,omitempty"`
-	Hold        *Hold  `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: nothing holds it back
+	ContentLost bool               `cbor:"29,keyasint,omitempty"`
+	Risks       Risks              `cbor:"18,keyasint,omitzero"`
+	Status      Status             `cbor:"9,keyasint,omitempty"`
+	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: it is not suspended
 	// Faults counts the last attempts in a row that crashed the member, or failed because of an internal
 	// error.
 	Faults     int         `cbor:"27,keyasint,omitempty"`
@@ -56,9 +56,9 @@ type Message struct {
 	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // message whose expansion has created this one
 	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups that must still be expanded
 	Groups        []directory.GroupRef `cbor:"21,keyasint,omitempty"` // versions of groups that are kept for the expansion
-	// OnRelease is what happens to the pieces of a message in StatusExpanding. If it is nil, they are
+	// Abort is what happens to the pieces of a message in StatusExpanding. If it is nil, they are
 	// delivered.
-	OnRelease *OnRelease `cbor:"19,keyasint,omitempty"`
+	Abort *Abort `cbor:"19,keyasint,omitempty"`
 	// Expanded has the positions of expanded envelope recipients about which the sender must still be sent a
 	// DSN.
 	Expanded []int `cbor:"28,keyasint,omitempty"`
@@ -84,11 +84,11 @@ func (m *Message) Bounce() bool { return m.Envelope.ReversePath == "" }
 func (m *Message) Silent() bool { return m.Bounce() || m.Request != 0 }
 
 // Expands reports whether the expansion of large groups has work to do: it creates messages for their
-// members (pieces), and then releases these. While the message is held back, its pieces are not released,
+// members (pieces), and then queues these. While the message is suspended, its pieces are not queued,
 // so that a later deletion or bounce applies to them.
 func (m *Message) Expands() bool {
-	canRelease := m.Hold == nil || m.OnRelease != nil
-	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || canRelease)
+	mayProceed := m.Suspension == nil || m.Abort != nil
+	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || mayProceed)
 }
 
 // NeedsNotice reports whether the sender must still be sent a DSN about a success, a delay

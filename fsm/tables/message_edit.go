@@ -86,7 +86,7 @@ func (t *Tx) Drop(e *Edit) {
 	}
 	t.Delete(Tab(TabMessage).Id(e.ID))
 	t.Charge(e.Trace.Client, -e.ChargedBytes())
-	t.releaseContent(e.Message)
+	t.dropContent(e.Message)
 }
 
 func (t *Tx) deleteIndex(m *Message, k Key) {

@@ -50,7 +50,7 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		ks = append(ks, Tab(TabMessageID).U64(MessageIDHash(m.Fields.MessageID)).Id(m.ID))
 	}
-	if m.NeedsNotice() && !m.HeldBy(HoldPoison) { // the sender must be notified, unless the message crashes members
+	if m.NeedsNotice() && !m.IsSuspended(AsPoison) { // the sender must be notified, unless the message crashes members
 		ks = append(ks, Tab(TabDue).Mem(m.Primary).Queue(mail.NoticeQueue).Time(0).Id(m.ID))
 	}
 	if m.Request != 0 { // it repeats the delivered message Origin
@@ -74,12 +74,12 @@ func (m *Message) Indexes() []Key {
 
 // dueKeys returns one key for each destination that has pending recipients. The key is in TabDue, with the time of
 // the earliest next attempt. It is in tabParked instead if nothing may be attempted now: groups are being expanded,
-// the message is held back, or its primary server lacks its bytes.
+// the message is suspended, or its primary server lacks its bytes.
 //
 // A recipient that an operator has bounced only needs a notification to the sender. So it is parked only if the
-// message has repeatedly crashed members (HoldPoison).
+// message has repeatedly crashed members (AsPoison).
 func (m *Message) dueKeys() []Key {
-	parked := m.Status != StatusQueued || m.Hold != nil || m.ownerLacksContent()
+	parked := m.Status != StatusQueued || m.Suspension != nil || m.ownerLacksContent()
 	next := map[mail.QueueKey]mail.Time{}
 	var ks []Key
 	for i := range m.Recipients {
@@ -88,7 +88,7 @@ func (m *Message) dueKeys() []Key {
 			continue
 		}
 		d := r.Destination()
-		if m.HeldBy(HoldPoison) || parked && !r.BouncedByOperator {
+		if m.IsSuspended(AsPoison) || parked && !r.BouncedByOperator {
 			ks = append(ks, Tab(tabParked).Queue(d).Id(m.ID))
 			continue
 		}

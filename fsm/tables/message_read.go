@@ -136,11 +136,11 @@ func (t Tables) Discards(shadow mail.MemberID) iter.Seq[mail.ID] {
 }
 
 // Expanding iterates over the messages for which the command Expand has something to do. That command splits mail to
-// large groups into further messages, the pieces, and finally releases these for delivery.
+// large groups into further messages, the pieces, and finally queues these for delivery.
 func (t Tables) Expanding() iter.Seq[mail.ID] { return t.Ids(Tab(tabExpand)) }
 
 // Pieces iterates over the messages that the expansion of a message has created, and
-// that are not released yet.
+// that are not queued yet.
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.Ids(Tab(tabChild).Id(parent)) }
 
 // HasParked reports whether there are messages for the destination that must not be attempted now, for example
@@ -148,7 +148,7 @@ func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.Ids(Tab(tabC
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
 // NeedsProtection reports whether the command Protect has an active message to repair: one with no shadow server,
-// too few copies, or an owner that is down.
+// too few holders, or an owner that is down.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabNeed)) }
 
 // Placement is the part of a message that says which members must store its content. The field numbers are those

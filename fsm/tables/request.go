@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Request is a resubmit request: an order to send the mail again that was delivered in an interval. The
+// Request is a resubmit request: a request to send the mail again that was delivered in an interval. The
 // mail comes from the Safety Net, where members keep it after its delivery. The activation of a database
 // copy creates a request for the mail that the copy lacks, and operators create others. The row has the
 // progress, too, so that any leader can continue. Package safetynet processes requests.
@@ -32,7 +32,7 @@ type Request struct {
 	Start     mail.Time `cbor:"9,keyasint,omitempty"` // first delivery time; zero: the oldest that is held
 	End       mail.Time `cbor:"10,keyasint"`          // deliveries before this time
 	// OwnMail limits the request to the mail that the mailbox Recipient got itself. No other mailbox gets anything,
-	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it releases no held mail,
+	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it resumes no suspended mail,
 	// and other requests have priority.
 	OwnMail bool `cbor:"36,keyasint,omitempty"`
 
@@ -140,8 +140,8 @@ type RequestGap struct {
 	// member that had the mail in its Safety Net; zero: the mail has expired
 	Member mail.MemberID `cbor:"3,keyasint,omitempty" json:"member,omitzero"`
 	Count  int           `cbor:"4,keyasint,omitempty" json:"count"` // deliveries known to be missing; zero: unknown
-	// Released is set if an operator has released some mail of this time before it expired.
-	Released bool `cbor:"5,keyasint,omitempty" json:"released,omitempty"`
+	// Purged is set if an operator has purged some mail of this time before it expired.
+	Purged bool `cbor:"5,keyasint,omitempty" json:"purged,omitempty"`
 }
 
 // RequestServer counts the recipients that one member sends to.

@@ -101,25 +101,25 @@ func (r *HeldRecipient) Held() bool {
 // it would take to look up the message of each key in TabSafetyNet.
 func (t Tables) HeldRows() iter.Seq[*HeldRow] { return Rows[*HeldRow](t, Tab(TabMessage)) }
 
-// Released iterates over the intervals from which an operator has released deliveries before their hold time was over.
-// There is at most one for each database. If database is empty, Released returns those of all databases.
-func (t Tables) Released(database string) iter.Seq[RequestGap] {
+// Purged iterates over the intervals from which an operator has purged deliveries before their hold time was over.
+// There is at most one for each database. If database is empty, Purged returns those of all databases.
+func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 	if database == "" {
-		return Rows[RequestGap](t, Tab(tabReleased))
+		return Rows[RequestGap](t, Tab(tabPurged))
 	}
-	return Rows[RequestGap](t, releasedKey(database))
+	return Rows[RequestGap](t, purgedKey(database))
 }
 
-// RecordReleased extends the interval of a database to the time of a released delivery. If the old interval ended
+// RecordPurged extends the interval of a database to the time of a purged delivery. If the old interval ended
 // before held, its mail would have expired by now, and a new interval begins.
-func (t *Tx) RecordReleased(database string, at, held mail.Time) {
-	gap := RequestGap{Start: at, End: at + 1, Released: true}
+func (t *Tx) RecordPurged(database string, at, held mail.Time) {
+	gap := RequestGap{Start: at, End: at + 1, Purged: true}
 	var old RequestGap
-	if t.Load(releasedKey(database), &old) && old.End > held {
+	if t.Load(purgedKey(database), &old) && old.End > held {
 		gap.Start = min(gap.Start, old.Start)
 		gap.End = max(gap.End, old.End)
 	}
-	t.Put(releasedKey(database), gap)
+	t.Put(purgedKey(database), gap)
 }
 
-func releasedKey(database string) Key { return Tab(tabReleased).Str(strings.ToLower(database)) }
+func purgedKey(database string) Key { return Tab(tabPurged).Str(strings.ToLower(database)) }

@@ -59,7 +59,7 @@ func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Bound
 // last resort: callers prefer members that are in service.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID)
-	// If one of two voters leaves, no other member can take its shadow copies. New mail would keep it from ever leaving.
+	// If one of two voters leaves, no other member can take its shadow messages. New mail would keep it from ever leaving.
 	leavesAPair := m.Leaving && len(s.Boundary.Voters) == 2
 	isAvailable := m.InService() || isDrainedVoter && !leavesAPair
 	if m.ID == primary || !isAvailable {

@@ -80,9 +80,9 @@ func (s *Settings) Shards() (shards []Shard) {
 	return slices.Compact(shards)
 }
 
-// CopiesNeeded returns how many voters must have stored a content of a shard before its message is accepted:
+// HoldersNeeded returns how many voters must have stored a content of a shard before its message is accepted:
 // as many as a majority of the shard's voters, and at least two unless the boundary has a single voter.
-func (s *Settings) CopiesNeeded(shard Shard) int {
+func (s *Settings) HoldersNeeded(shard Shard) int {
 	size := Count(s.Boundary.Voters, func(id mail.MemberID) bool {
 		m := s.Member(id)
 		return m != nil && m.InShard(shard)
@@ -90,7 +90,7 @@ func (s *Settings) CopiesNeeded(shard Shard) int {
 	return max(size/2+1, min(2, len(s.Boundary.Voters)))
 }
 
-// HasCopies reports whether enough voters have a content of a shard. A stand-in counts like a member of the shard.
-func (s *Settings) HasCopies(shard Shard, has func(mail.MemberID) bool) bool {
-	return Count(s.Boundary.Voters, has) >= s.CopiesNeeded(shard)
+// HasEnoughHolders reports whether enough voters have a content of a shard. A stand-in counts like a member of the shard.
+func (s *Settings) HasEnoughHolders(shard Shard, has func(mail.MemberID) bool) bool {
+	return Count(s.Boundary.Voters, has) >= s.HoldersNeeded(shard)
 }

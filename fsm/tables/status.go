@@ -12,7 +12,7 @@ type Status uint8
 
 // The statuses. A message is active before StatusFinished.
 const (
-	// StatusQueued: the message can be delivered, unless Message.Hold is set. Next is
+	// StatusQueued: the message can be delivered, unless Message.Suspension is set. Next is
 	// StatusFinished.
 	StatusQueued Status = 0
 	// StatusExpanding: its large groups are being expanded. Nothing is delivered before
@@ -32,47 +32,49 @@ const (
 	StatusShadowOnly Status = 5
 )
 
-// Hold says why an active message is not delivered. It ends when an operator resumes, bounces or deletes the
-// message. It has nothing to do with the hold time, for which delivered mail is kept.
-type Hold struct {
-	Cause HoldReason `cbor:"1,keyasint" json:"-"`
-	At    mail.Time  `cbor:"2,keyasint" json:"at"`
-	Text  string     `cbor:"3,keyasint,omitempty" json:"text"`
+// MessageSuspension says why an active message is not delivered. It ends when an operator resumes, bounces or
+// deletes the message.
+type MessageSuspension struct {
+	Cause SuspensionCause `cbor:"1,keyasint" json:"-"`
+	At    mail.Time       `cbor:"2,keyasint" json:"at"`
+	Text  string          `cbor:"3,keyasint,omitempty" json:"text"`
 }
 
-// HoldReason is what holds a message back. The numbers are stored: never change them.
-type HoldReason uint8
+// SuspensionCause is what has suspended a message. The numbers are stored: never change them.
+type SuspensionCause uint8
 
-// The reasons.
+// The causes.
 const (
-	HoldOperator HoldReason = 1
-	HoldFilter   HoldReason = 2 // a filter has put the message into quarantine
-	HoldPoison   HoldReason = 3 // attempts have repeatedly crashed the member or caused internal errors; stops DSNs, too
+	ByOperator SuspensionCause = 1
+	ByFilter   SuspensionCause = 2 // a filter has put the message into quarantine
+	AsPoison   SuspensionCause = 3 // attempts have repeatedly crashed the member or caused internal errors; stops DSNs, too
 )
 
-// HeldBy reports whether the message is held back for the given reason.
-func (m *Message) HeldBy(r HoldReason) bool { return m.Hold != nil && m.Hold.Cause == r }
+// IsSuspended reports whether the message is suspended for the given cause.
+func (m *Message) IsSuspended(r SuspensionCause) bool {
+	return m.Suspension != nil && m.Suspension.Cause == r
+}
 
 // Quarantine returns why a filter has put the message into quarantine, or "" if it is
 // not in quarantine.
 func (m *Message) Quarantine() string {
-	if !m.HeldBy(HoldFilter) {
+	if !m.IsSuspended(ByFilter) {
 		return ""
 	}
-	return m.Hold.Text
+	return m.Suspension.Text
 }
 
 // Risks lists the redundancy that an active message lacks. The leader repeats the command Protect to repair that. The
 // content is the bytes of the message, and the primary server is the member that delivers it. A missing shadow server
 // is not listed here, but shown by Message.Shadow.
 type Risks struct {
-	FewerCopies bool `cbor:"1,keyasint,omitempty"` // fewer members have the content than its shard needs
-	NoOwner     bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
+	FewHolders bool `cbor:"1,keyasint,omitempty"` // fewer members have the content than its shard needs
+	NoOwner    bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
 }
 
-// OnRelease is an operator's order to bounce or delete a message whose groups are being expanded. The expansion may
-// have created further messages already (StatusPiece). The order applies to these when they are released.
-type OnRelease struct {
+// Abort is an operator's order to bounce or delete a message whose groups are being expanded. The expansion may
+// have created further messages already (StatusPiece). The order applies to these when they are queued.
+type Abort struct {
 	Bounce bool        `cbor:"1,keyasint,omitempty"` // false: they are deleted
 	Reply  *mail.Reply `cbor:"2,keyasint"`
 }

@@ -10,7 +10,7 @@ import (
 // When disk space is short, the clients that have stored most must wait first (mail.Space). The sums for this decision
 // are replicated, so that a client gains nothing by using several members, or by waiting for a restart.
 
-// Stored is the disk space that the mail of one client occupies in the queue and in the Safety Net, for one copy of
+// Stored is the disk space that the mail of one client occupies in the queue and in the Safety Net, on one disk, for
 // each message. The sum covers all shards, so with several shards a member usually stores only a part of it.
 type Stored struct {
 	Client mail.Client `cbor:"1,keyasint"`

@@ -26,7 +26,7 @@ type View struct {
 	V *state.View
 }
 
-// Close releases the view.
+// Close ends the view.
 func (v *View) Close() { v.V.Close() }
 
 // Load decodes the row with key k into v. It returns false if there is no such row.

@@ -163,7 +163,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	switch {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "invalid address")}
-	case key == parent.Address: // the group keeps a copy, if there is a mailbox with its address
+	case key == parent.Address: // the group keeps the mail, if there is a mailbox with its address
 		if r = findListed(x.lookup, a).findDestination(x.lookup); r.Kind == Failed {
 			return false
 		}

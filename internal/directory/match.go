@@ -12,7 +12,7 @@ import (
 // Several entries of the directory may fit one address. This file chooses among them, in this order:
 //
 //  1. The mailbox, alias or group with exactly this address. A group that contains its own address forwards mail
-//     and keeps a copy. Only such a group may share its address with a mailbox, and it comes first.
+//     and keeps the mail. Only such a group may share its address with a mailbox, and it comes first.
 //  2. The mailbox, alias or group of the user, if the address is user+detail.
 //  3. The group *@DOMAIN, if its only member is *@OTHER. DOMAIN is then an alias domain, and the search begins
 //     again with the same local part in OTHER. So an alias domain refuses the addresses that OTHER refuses,
@@ -175,8 +175,8 @@ func (g Group) IsCatchAll() bool {
 	return strings.HasPrefix(g.Key(), Wildcard+"@") && !isAliasDomain
 }
 
-// KeepsCopy reports whether the group contains its own address, which then stands for the mailbox with that address.
-func (g Group) KeepsCopy() bool {
+// KeepsMail reports whether the group contains its own address, which then stands for the mailbox with that address.
+func (g Group) KeepsMail() bool {
 	key := g.Key()
 	return slices.ContainsFunc(g.Members, func(member string) bool { return textKey(member) == key })
 }

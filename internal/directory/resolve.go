@@ -62,7 +62,7 @@ type Resolved struct {
 	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
 }
 
-// Key identifies a recipient within its message: recipients with the same key get one copy.
+// Key identifies a recipient within its message: recipients with the same key get the message once.
 //
 // The key of a relayed recipient keeps the case of the local part, because the other mail system may
 // distinguish it (RFC 5321 §2.4). That key also begins with ">", because after a domain has moved, a
@@ -160,7 +160,7 @@ func findDomain(l Lookup, a mail.Address) (Domain, bool) {
 // listed is true, the domain was in the directory, and Relocate does not use the default route: mail of
 // a domain that was removed by mistake must not leave the boundary.
 //
-// The copy that a forwarding keeps is not forwarded again, and a catch-all does not get the mail of a removed mailbox.
+// The mail that a forwarding keeps is not forwarded again, and a catch-all does not get the mail of a removed mailbox.
 func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
@@ -172,7 +172,7 @@ func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 		return r, false
 	case m.domain.Kind == Relay: // the next hop decides about accepted mail, even if the list has changed since
 		return m.domain.relay(a), true
-	case m.group != nil && !m.group.KeepsCopy():
+	case m.group != nil && !m.group.KeepsMail():
 		return r, false
 	}
 	r = m.findDestination(l)

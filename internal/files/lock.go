@@ -14,9 +14,9 @@ import (
 // ErrForeign means that a data directory belongs to another user.
 var ErrForeign = errors.New("the directory belongs to another user")
 
-// LockDir locks a data directory for this process until release is called, because two processes
+// LockDir locks a data directory for this process until unlock is called, because two processes
 // would destroy each other's data. It creates a missing directory.
-func LockDir(dir string) (release func(), err error) {
+func LockDir(dir string) (unlock func(), err error) {
 	if err := MakeDir(dir); err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func userName(uid int) string {
 }
 
 // LockForReading locks a data directory like LockDir, but creates no files.
-func LockForReading(dir string) (release func(), err error) {
+func LockForReading(dir string) (unlock func(), err error) {
 	f, err := os.Open(lockFile(dir))
 	if errors.Is(err, os.ErrNotExist) {
 		return func() {}, nil

@@ -10,18 +10,18 @@ import (
 
 func TestDirectoryIsLockedForOneProcess(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b")
-	release, err := LockDir(dir)
+	unlock, err := LockDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := LockDir(dir); err == nil || !strings.Contains(err.Error(), "in use by another mailraft process") {
 		t.Errorf("the second lock returned %v", err)
 	}
-	release()
-	if release, err = LockDir(dir); err != nil {
+	unlock()
+	if unlock, err = LockDir(dir); err != nil {
 		t.Fatal(err)
 	}
-	release()
+	unlock()
 }
 
 // Root would create files that the owner of the directory cannot read, and would follow the links of that owner.

@@ -125,7 +125,7 @@ type Audit struct {
 	Delivered  int      // acknowledged messages that are in a mailbox
 	Lost       []string // markers of acknowledged messages that are in no mailbox
 	Damaged    []string // markers of messages with changed content
-	Duplicates int      // additional copies of messages
+	Duplicates int      // messages that have arrived once more
 	// Explained counts the duplicates of messages that were sent more than once,
 	// because the reply was lost or temporary.
 	Explained      int

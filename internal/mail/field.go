@@ -30,7 +30,7 @@ type FieldScanner struct {
 	Unseparated bool     // the body has begun without an empty line before it
 
 	lineStart []byte    // beginning of a line whose kind is not known yet
-	fromLine  []byte    // first line "From …", which is held back until the next line shows whether a header follows
+	fromLine  []byte    // first line "From …", which is deferred until the next line shows whether a header follows
 	inLine    bool      // within a line whose kind is known
 	more      FieldPart // kind of further lines of the present field; PartNone before the first field
 	inBody    bool
@@ -57,11 +57,11 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 		return s.more, line, p[len(line):]
 	}
 	if s.fromLine != nil {
-		return s.releaseFromLine(line, p)
+		return s.flushFromLine(line, p)
 	}
 	// A new line begins. If this piece has too little of it to tell its kind, collect it in lineStart.
 	if len(s.lineStart) == 0 && (endsLine(line) || isDecided(line)) {
-		kind, part = s.beginOrHold(line)
+		kind, part = s.beginOrDefer(line)
 		return kind, part, p[len(line):]
 	}
 	n := min(len(line), lineStartMax-len(s.lineStart))
@@ -71,13 +71,13 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 		return PartNone, nil, nil
 	}
 	s.lineStart = s.lineStart[:0]
-	kind, part = s.beginOrHold(line)
+	kind, part = s.beginOrDefer(line)
 	return kind, part, p[n:]
 }
 
-// beginOrHold returns the kind of a line and the line, or PartNone if it holds the line back. A first line "From …"
+// beginOrDefer returns the kind of a line and the line, or PartNone if it defers the line. A first line "From …"
 // without the usual date may be the separator of an mbox file, or the beginning of a text without a header.
-func (s *FieldScanner) beginOrHold(line []byte) (FieldPart, []byte) {
+func (s *FieldScanner) beginOrDefer(line []byte) (FieldPart, []byte) {
 	isFirstLine := s.more == PartNone && endsLine(line) && len(line) <= lineStartMax
 	if isFirstLine && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
 		s.fromLine = bytes.Clone(line)
@@ -86,8 +86,8 @@ func (s *FieldScanner) beginOrHold(line []byte) (FieldPart, []byte) {
 	return s.beginLine(line), line
 }
 
-// releaseFromLine returns the line that was held back, as soon as the next line is known. p begins with that line.
-func (s *FieldScanner) releaseFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
+// flushFromLine returns the line that was deferred, as soon as the next line is known. p begins with that line.
+func (s *FieldScanner) flushFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
 	next := slices.Concat(s.lineStart, line[:min(len(line), lineStartMax-len(s.lineStart))])
 	switch {
 	case !endsLine(next) && !isDecided(next):

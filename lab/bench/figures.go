@@ -165,7 +165,7 @@ func killLeader(ctx context.Context, s *system, f *Figures) (k recoveryTimes, er
 	}
 	k.takeover = time.Since(at)
 	if err == nil {
-		err = none("--state", "without-shadow,fewer-copies,waiting-for-content")
+		err = none("--state", "without-shadow,few-holders,waiting-for-content")
 	}
 	k.protected = time.Since(at)
 	if err == nil {

@@ -122,7 +122,7 @@ func (r report) summary() string {
 
 const summaryText = "With three members and the load generator on %d processors, mailraft " +
 	"[delivers](docs/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB on average, %.1f times the rate of Postfix " +
-	"with one copy), hands a single message to the mailbox server in **%.0f ms**, " +
+	"with one disk), hands a single message to the mailbox server in **%.0f ms**, " +
 	"and accepts mail again **%.1f s** after its leader was killed."
 
 // bars returns all comparisons with Postfix.

@@ -111,7 +111,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 		b.eventually(m.Name+" accepts another stranger", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
 	}
 
-	const remedy = "safetynet release --client 127.0.9.0/24"
+	const remedy = "safetynet purge --client 127.0.9.0/24"
 	b.eventually("the status names the stranger", func() error {
 		_ = flood(b.Members[0], large[:900_000]) // the last large message may have left room for smaller ones
 		if out, _ := b.Ask(b.ctx, b.Members[0], "status"); !strings.Contains(out, "mailraft "+remedy) {
@@ -138,7 +138,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 	}
 	t.Logf("the space has returned after %s", time.Since(begin).Round(time.Second))
 	b.eventually("the network may send again", func() error { return flood(b.Members[0], small) })
-	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "has released some mail") {
+	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "has purged some mail") {
 		t.Errorf("a request reports no gap:\n%s", out)
 	}
 }

@@ -87,7 +87,7 @@ func TestOperateMembers(t *testing.T) {
 	g.hosts[3].copyMember(m2)
 	g.hosts[3].launch()
 	g.hosts[3].awaitRefusal()
-	g.play("Stop the copy of a member", map[string]string{"names the host of the copy": `a copy of this member at 10\.77\.3\.2 was refused`})
+	g.play("Stop a clone of a member", map[string]string{"names the host of the clone": `a clone of this member at 10\.77\.3\.2 was refused`})
 }
 
 // copyDisksInTurn returns an image of each running member. It repeats each copy until its state shows that

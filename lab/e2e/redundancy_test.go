@@ -155,7 +155,7 @@ func TestSites(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.eventually("the member that is alone at its site is not ready", func() error {
-		if err := m3.Ready(b.ctx); err == nil || !strings.Contains(err.Error(), "no other member can store copies") {
+		if err := m3.Ready(b.ctx); err == nil || !strings.Contains(err.Error(), "no other member can store its messages") {
 			return fmt.Errorf("ready: %v", err)
 		}
 		return nil
@@ -188,7 +188,7 @@ func TestSites(t *testing.T) {
 func (b *boundary) awaitIncomplete(noShadow, fewer int) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("%d messages without shadow, %d with fewer copies", noShadow, fewer), func() error {
-		got := [2]int{len(b.listMessages("--state", "without-shadow")), len(b.listMessages("--state", "fewer-copies"))}
+		got := [2]int{len(b.listMessages("--state", "without-shadow")), len(b.listMessages("--state", "few-holders"))}
 		if got != [2]int{noShadow, fewer} {
 			return fmt.Errorf("%v", got)
 		}

@@ -31,7 +31,7 @@ func play(t *testing.T, s shape.Shape, story func(*world) error) {
 	})
 }
 
-func TestStandInHasTheLastCopy(t *testing.T) {
+func TestStandInIsTheLastHolder(t *testing.T) {
 	for _, s := range []shape.Shape{shape.Pair, shape.TwoPairs} {
 		t.Run(s.String(), func(t *testing.T) { play(t, s, (*world).loseAllButTheStandIn) })
 	}

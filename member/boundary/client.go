@@ -29,11 +29,11 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make directory: %w", err)
 	}
-	release, err := lockClient(dir)
+	unlock, err := lockClient(dir)
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer unlock()
 	_, err = enroll.Join(ctx, dir, addr, token, enroll.Request{Client: name})
 	return err
 }
@@ -83,14 +83,14 @@ func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 // renewed the same certificate, the boundary would know only the later one, but the
 // files might contain the earlier one.
 func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) error {
-	release, err := lockClient(dir)
+	unlock, err := lockClient(dir)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil // another process is renewing it
 	}
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer unlock()
 	creds, err := enroll.Open(dir)
 	if err != nil || now.Before(pki.RenewAt(creds.Current().Cert.Leaf)) {
 		return err // another process has renewed it meanwhile
@@ -117,7 +117,7 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 var ClientRenewTime = 2 * time.Second
 
 // lockClient prevents other processes from changing the files in dir.
-func lockClient(dir string) (release func(), err error) {
+func lockClient(dir string) (unlock func(), err error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, fmt.Errorf("lock certificate: %w", err)

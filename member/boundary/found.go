@@ -34,11 +34,11 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	if err != nil {
 		return nil, err
 	}
-	release, err := files.LockDir(c.Dir)
+	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer unlock()
 	f, err := NewFounder(c)
 	if err != nil {
 		return nil, err

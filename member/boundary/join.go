@@ -19,11 +19,11 @@ import (
 // member at addr receives the token only after it has proved that it belongs to this
 // boundary. It never receives the private key.
 func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadir.Identity, error) {
-	release, err := files.LockDir(c.Dir)
+	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer unlock()
 	// The request may replace a member, so it must not be sent in vain.
 	if err := datadir.CheckUnused(c.Dir); err != nil {
 		return nil, err

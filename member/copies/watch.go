@@ -5,7 +5,7 @@
 // The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
 //
 // There are two checks. A probe only asks whether a server answers. A test delivers a message to the test mailbox of
-// the database, because a server can answer and still store nothing. The leader orders tests of the "suspects": the
+// the database, because a server can answer and still store nothing. The leader asks for tests of the "suspects": the
 // databases for which the results of deliveries (signs) suggest this.
 package copies
 

@@ -45,11 +45,11 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	if err := checkLayout(dir); err != nil {
 		return nil, err
 	}
-	release, err := files.LockForReading(dir)
+	unlock, err := files.LockForReading(dir)
 	if err != nil {
 		return nil, err
 	}
-	a.closers = append(a.closers, release)
+	a.closers = append(a.closers, unlock)
 	if err := a.openState(dir); err != nil {
 		return nil, err
 	}
@@ -84,11 +84,11 @@ func (a *Archive) openState(dir string) error {
 	if err := checkFormat(machine); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	log, release, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), fatal)
+	log, unlock, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), fatal)
 	if err != nil {
 		return err
 	}
-	a.closers = append(a.closers, release)
+	a.closers = append(a.closers, unlock)
 	at, _ := machine.Applied()
 	last := at
 	if log != nil {

@@ -13,17 +13,17 @@ import (
 type Offline struct {
 	*Stores
 	Identity *Identity
-	release  func()
+	unlock   func()
 }
 
 // OpenOffline locks a data directory and opens its stores, like the start of a member. It
 // does not count as a start.
 func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offline, error) {
-	release, err := files.LockDir(c.Dir)
+	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
-	o := &Offline{release: release}
+	o := &Offline{unlock: unlock}
 	o.Identity, err = ReadIdentity(c.Dir)
 	if err == nil {
 		err = o.Identity.CheckName(c)
@@ -35,7 +35,7 @@ func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offlin
 		o.Stores, err = OpenStores(c, log, fatal)
 	}
 	if err != nil {
-		release()
+		unlock()
 		return nil, err
 	}
 	return o, nil
@@ -43,6 +43,6 @@ func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offlin
 
 // Close closes the stores and unlocks the directory.
 func (o *Offline) Close() error {
-	defer o.release()
+	defer o.unlock()
 	return o.Stores.Close()
 }

@@ -13,7 +13,7 @@ import (
 // no other member takes over, and it begins the same deliveries for ever. This file notices such a loop: the
 // same message was in flight at the end of several short processes. An orderly stop leaves none in flight.
 //
-// A witness or an idle member holds up no delivery in such a loop, but the boundary cannot rely on it. So this file
+// A witness or an idle member delays no delivery in such a loop, but the boundary cannot rely on it. So this file
 // also counts short processes that did not stop in order, whatever they have delivered. That count is only reported.
 
 const (

@@ -52,7 +52,7 @@ func (s *Stores) CountDeliveries(ctx context.Context) {
 	}
 }
 
-// CompactState releases the disk space of deleted rows, once enough messages have been
+// CompactState frees the disk space of deleted rows, once enough messages have been
 // deleted to make rewriting the remaining rows worthwhile.
 func (s *Stores) CompactState(ctx context.Context) {
 	const (
@@ -68,7 +68,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 			continue
 		}
 		if err := s.State.Compact(ctx); err != nil && ctx.Err() == nil {
-			s.logger.Error("cannot compact the state, disk space is not released yet", "error", err)
+			s.logger.Error("cannot compact the state, disk space is not freed yet", "error", err)
 		}
 		compacted = freed
 	}

@@ -64,11 +64,11 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 	if err := checkLayout(dir); err != nil {
 		return 0, err
 	}
-	release, err := files.LockForReading(dir)
+	unlock, err := files.LockForReading(dir)
 	if err != nil {
 		return 0, fmt.Errorf("%w; a running member checks its content itself, see \"mailraft status\"", err)
 	}
-	defer release()
+	defer unlock()
 	v.checkIdentity()
 	wanted, applied, err := v.checkState()
 	if err != nil {

@@ -33,7 +33,7 @@ type kind int
 
 const (
 	normal kind = iota
-	// setBack means that the disk was set back to an older copy. The member receives entries,
+	// setBack means that the disk was set back to an older image. The member receives entries,
 	// but does not vote until it has caught up. See vote.go.
 	setBack
 	// waiting means that the boundary was recovered without this member. It connects to no
@@ -71,7 +71,7 @@ type member struct {
 
 // decide returns the condition that follows from what other members have said recently.
 //
-// Any peer may be a copy, or may lie. So while this member is part of a working majority, the word of one peer
+// Any peer may be a clone, or may lie. So while this member is part of a working majority, the word of one peer
 // changes nothing. Otherwise one peer is enough to stop its votes, because these votes could undo committed entries.
 // This data directory becomes unusable only if a majority of the voters denies it, and each of them has a quorum.
 func decide(self member, peers map[mail.MemberID]peer) condition {
@@ -104,7 +104,7 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 	}
 	if len(witnesses) > 0 {
 		slices.Sort(witnesses)
-		reason := "its disk was set back to an older copy, as " + strings.Join(witnesses, " and ") + " can tell"
+		reason := "its disk was set back to an older image, as " + strings.Join(witnesses, " and ") + " can tell"
 		return condition{kind: setBack, reason: reason}
 	}
 	return condition{}
@@ -349,7 +349,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	return abstains && time.Since(p.at) < greetingLife
 }
 
-// MayMove reports whether this member may record a new address in the state. A copy that was
+// MayMove reports whether this member may record a new address in the state. A clone that was
 // started elsewhere while the original restarts must not do that before the original is back.
 func (g *Greeter) MayMove() bool {
 	const returnTime = 5 * time.Minute
@@ -378,18 +378,18 @@ func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 var errUnknownPeer = errors.New("the two members have not compared their histories yet")
 
 // Accept returns an error if this member must not exchange content or requests with another
-// one. Content that a copy of a member has stored must not count as stored.
+// one. Content that a clone of a member has stored must not count as stored.
 func (g *Greeter) Accept(id mail.MemberID) error {
 	if g.State.Settings().Boundary.Boundary == "" {
 		return nil // a new member, which has nothing to compare
 	}
 	if id == g.Identity.ID {
-		return errors.New("this member has reached itself, or a copy of itself, at the address of another member")
+		return errors.New("this member has reached itself, or a clone of itself, at the address of another member")
 	}
 	if err := g.checkPeer(id); err == nil {
 		return nil
 	}
-	// The two members have not greeted each other yet, or the last answer came from a copy.
+	// The two members have not greeted each other yet, or the last answer came from a clone.
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
 	defer cancel()
 	g.greet(ctx, g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))

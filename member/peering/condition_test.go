@@ -58,7 +58,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// One peer makes random claims, like a copy, the image of a drill, a recovered member or a thief.
+// One peer makes random claims, like a clone, the image of a drill, a recovered member or a thief.
 // A member of a working majority must not believe any of them.
 func TestOnePeerCannotStopAMajority(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))

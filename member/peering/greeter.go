@@ -57,15 +57,15 @@ type Node interface {
 // each other. This file has that conversation. condition.go decides what follows from it.
 type Greeter struct {
 	Config
-	process [16]byte // random, so that others can tell this process from a copy of this member
+	process [16]byte // random, so that others can tell this process from a clone of this member
 	started time.Time
 	node    atomic.Pointer[Node] // nil until Run is called
 	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
 
 	mu         sync.Mutex
 	peers      map[mail.MemberID]peer
-	copies     map[string]refusedCopy // other processes that used the identity of a running member, by their description
-	greeted    bool                   // all voters were asked since the start of this process
+	clones     map[string]refusedClone // other processes that used the identity of a running member, by their description
+	greeted    bool                    // all voters were asked since the start of this process
 	condition  condition
 	votes      voteRule
 	wasSetBack bool            // the disk was set back when this process started, or later
@@ -104,7 +104,7 @@ func (p peer) agrees() bool { return p.denies == "" && p.refused == "" }
 
 // New returns a greeter.
 func New(c Config) *Greeter {
-	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, copies: map[string]refusedCopy{}}
+	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[string]refusedClone{}}
 	_, _ = rand.Read(g.process[:])
 	g.condition = readCondition(c.Identity)
 	g.rollback = readRollback(c.Identity)
@@ -146,10 +146,10 @@ func (g *Greeter) Accepted(c net.Conn) error {
 		return err
 	}
 	mine := g.judge(who, &theirs)
-	isCopy := false
+	isClone := false
 	if !theirs.Question {
 		if addr := g.findOther(who, &theirs); addr != "" {
-			isCopy = true
+			isClone = true
 			mine.Denied = fmt.Sprintf("%s already runs, and answers at %s", who.Name, addr)
 		}
 	}
@@ -159,8 +159,8 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	switch {
 	case theirs.Question:
 		return errQuestion
-	case isCopy: // ignore the verdict of a copy
-		return g.refuseCopy(who, c, mine.Denied)
+	case isClone: // ignore the verdict of a clone
+		return g.refuseClone(who, c, mine.Denied)
 	}
 	var back verdict
 	if err := readMessage(c, &back); err != nil {
@@ -287,7 +287,7 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	return mine
 }
 
-// findOther finds out whether the process that has connected is a copy of a running member. The real member is
+// findOther finds out whether the process that has connected is a clone of a running member. The real member is
 // the process that answers at the recorded address. If another process answers there, findOther returns that
 // address. If no process answers there, the member may have moved, and findOther returns "".
 func (g *Greeter) findOther(who pki.Identity, theirs *greeting) string {

@@ -22,33 +22,33 @@ import (
 //   - waiting: the cluster was recovered without it, and an operator must decide what becomes of it;
 //   - refused: this member does not connect to it (p.refused), or it does not connect to this member (p.denies).
 //
-// A "copy" is a second process with the identity of a member, for example from a cloned disk.
+// A "clone" is a second process with the identity of a member, for example from a cloned disk.
 
-// copyReported is for how long a refused copy of a member is reported. The copy stops at once, but
+// cloneReported is for how long a refused clone of a member is reported. The clone stops at once, but
 // an operator should find the reason.
-const copyReported = time.Hour
+const cloneReported = time.Hour
 
-// refusedCopy is a process that used the identity of a member while that member was running.
-type refusedCopy struct {
+// refusedClone is a process that used the identity of a member while that member was running.
+type refusedClone struct {
 	notice api.Notice
 	at     time.Time
 }
 
-// refuseCopy remembers that a process was refused because it uses the identity of a running
+// refuseClone remembers that a process was refused because it uses the identity of a running
 // member. It returns the error for the connection.
-func (g *Greeter) refuseCopy(who pki.Identity, c net.Conn, reason string) error {
+func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {
 		host = c.RemoteAddr().String()
 	}
-	text := "a copy of this member at " + host + " was refused: " + reason
+	text := "a clone of this member at " + host + " was refused: " + reason
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, known := g.copies[text]; !known {
-		g.Logger.Warn("a copy of a member is refused", "member", who.Name, "host", host, "reason", reason)
+	if _, known := g.clones[text]; !known {
+		g.Logger.Warn("a clone of a member is refused", "member", who.Name, "host", host, "reason", reason)
 	}
-	g.copies[text] = refusedCopy{notice: api.Notice{Member: who.Member, Name: who.Name, Text: text}, at: time.Now()}
-	return fmt.Errorf("a copy of %s is refused", who.Name)
+	g.clones[text] = refusedClone{notice: api.Notice{Member: who.Member, Name: who.Name, Text: text}, at: time.Now()}
+	return fmt.Errorf("a clone of %s is refused", who.Name)
 }
 
 // Notices returns the unusual conditions of all members that this member knows about.
@@ -82,15 +82,15 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		case isRecent && p.waits != "":
 			add(id, p.name, describe(waiting, p.waits))
 		case isRecent && p.SetBack:
-			add(id, p.name, describe(setBack, "its disk was set back to an older copy, or was damaged"))
+			add(id, p.name, describe(setBack, "its disk was set back to an older image, or was damaged"))
 		case recorded != "" && p.Address != "" && p.Address != recorded:
 			add(id, p.name, "names the address "+p.Address+", but "+recorded+" is recorded; "+
 				"if this does not change, check advertise in [cluster] of its configuration")
 		}
 	}
-	for key, c := range g.copies {
-		if time.Since(c.at) > copyReported {
-			delete(g.copies, key)
+	for key, c := range g.clones {
+		if time.Since(c.at) > cloneReported {
+			delete(g.clones, key)
 			continue
 		}
 		list = append(list, c.notice)

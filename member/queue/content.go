@@ -12,9 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Open opens the text (content) of a message for delivery. It implements deliver.Source. Several members have a
-// copy, so a bad disk need not stop the delivery: if this member's copy is missing or damaged, Open fetches the
-// content from another member first.
+// Open opens the text (content) of a message for delivery. It implements deliver.Source. Several members have the
+// content, so a bad disk need not stop the delivery. If the content is missing or damaged here, Open fetches
+// it from another member first.
 func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	r, err := q.Content.Open(id)
 	if err == nil {
@@ -49,7 +49,7 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 
 // checkedReader reads a stored content. If it finds damage, it has the content
 // fetched again from another member. The delivery fails, but the next attempt reads
-// an intact copy.
+// the intact content.
 type checkedReader struct {
 	io.ReadSeekCloser
 	refetch func(error)

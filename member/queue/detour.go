@@ -26,7 +26,7 @@ import (
 const (
 	detourInterval = 5 * time.Second // between two looks at the failing destinations
 	probeTime      = 5 * time.Second // for a connection and its greeting
-	detourMax      = 10_000          // messages in one look, because deliveries are held while they move
+	detourMax      = 10_000          // messages in one look, because deliveries are paused while they move
 
 	// A message may have recipients at two destinations that no single member reaches. So that it does not go
 	// back and forth, it moves only for an attempt that is due within detourLead, and then stays for detourStay.

@@ -22,26 +22,26 @@ const (
 
 // Deliverer is the part of package deliver that is needed to drain this member.
 type Deliverer interface {
-	// Hold(true) prevents new deliveries until Hold(false). Running ones continue.
-	Hold(on bool)
+	// Pause(true) prevents new deliveries until Pause(false). Running ones continue.
+	Pause(on bool)
 	// InFlight reports whether a message is being delivered at the moment.
 	InFlight(mail.ID) bool
 }
 
 // DrainSelf hands this member's messages over to other members: all of them while an operator drains it or
-// while it keeps restarting, and those that take a detour (detour.go). New deliveries are held meanwhile, because
+// while it keeps restarting, and those that take a detour (detour.go). New deliveries are paused meanwhile, because
 // a message must not be delivered here after another member has taken it over. DrainSelf runs until the member stops.
 //
-// The caller must have called d.Hold(true), because a HandOver of the last process may still be committed.
+// The caller must have called d.Pause(true), because a HandOver of the last process may still be committed.
 //
 // The lease proves recent contact with a majority, and so that the state is fresh. Each round does one of these:
 //
-//  1. Deliveries are held and the state is not fresh: they stay held, because a drain may have begun.
+//  1. Deliveries are paused and the state is not fresh: they stay paused, because a drain may have begun.
 //  2. The member works normally: deliveries are allowed, except while the messages of a detour are handed over.
-//  3. It is being drained or keeps restarting: deliveries are held, and all messages are offered to other members.
+//  3. It is being drained or keeps restarting: deliveries are paused, and all messages are offered to other members.
 //     If some find no taker, deliveries are allowed for finishTime, so that these messages are not stuck.
 func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
-	held := true
+	paused := true
 	for {
 		changed := q.State.Changed() // before the state is read, so that no change is missed
 		var helpers []mail.MemberID
@@ -49,20 +49,20 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 			helpers = q.findHelpers("")
 		}
 		switch self, fresh := q.ownRow(lease); {
-		case !fresh && held:
+		case !fresh && paused:
 			if !cluster.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
 		case !self.Draining && len(helpers) == 0:
-			if held && q.voidHandOvers(lease) {
-				d.Hold(false)
-				held = false
+			if paused && q.voidHandOvers(lease) {
+				d.Pause(false)
+				paused = false
 			}
 			select {
 			case detour := <-q.detours:
-				d.Hold(true)
-				held = true
+				d.Pause(true)
+				paused = true
 				_, _ = q.handOver(d, detour) // if it fails, the next look at the destination repeats it
 				continue
 			case <-changed:
@@ -73,14 +73,14 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 			}
 			continue
 		default:
-			d.Hold(true)
-			held = true
-			q.acknowledgeDiscards() // gives up the spare copies of messages that other members have delivered
+			d.Pause(true)
+			paused = true
+			q.acknowledgeDiscards() // gives up the spare content of messages that other members have delivered
 			if left, err := q.handOver(d, command.HandOver{IDs: q.listActive(), To: helpers}); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {
-				held = false
-				d.Hold(false) // no other member can take the remaining messages, so deliver them here
+				paused = false
+				d.Pause(false) // no other member can take the remaining messages, so deliver them here
 				if !cluster.Sleep(q.ctx, finishTime) {
 					return
 				}

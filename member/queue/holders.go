@@ -70,7 +70,7 @@ func (h *Holders) Min(int) int {
 	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
 		return 1
 	}
-	return s.CopiesNeeded(shardOf(s, h.self))
+	return s.HoldersNeeded(shardOf(s, h.self))
 }
 
 // Enough reports whether the state machine accepts a message that the holders have stored,
@@ -93,7 +93,7 @@ func (h *Holders) Suffice(holders []mail.MemberID) bool {
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
 	}
-	return hasCopies(s, h.self, holders) && h.Enough(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
+	return hasEnoughHolders(s, h.self, holders) && h.Enough(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
 }
 
 // Preferred reports whether the holders of a content are as good as possible: they suffice, and
@@ -109,9 +109,9 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	return h.Suffice(holders) && h.hasShadow(s, holders, atOtherSite)
 }
 
-// hasCopies reports whether the holders are as many as the shard of a member needs.
-func hasCopies(s *tables.Settings, member mail.MemberID, holders []mail.MemberID) bool {
-	return s.HasCopies(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
+// hasEnoughHolders reports whether the holders are as many as the shard of a member needs.
+func hasEnoughHolders(s *tables.Settings, member mail.MemberID, holders []mail.MemberID) bool {
+	return s.HasEnoughHolders(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
 
 // hasShadow reports whether a holder can be the shadow server of this member's

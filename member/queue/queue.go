@@ -91,7 +91,7 @@ func New(ctx context.Context, c Config) *Queue {
 	}
 }
 
-// Start starts the background work. It releases this member's spare copies of delivered messages, finds
+// Start starts the background work. It gives up this member's spare content of delivered messages, finds
 // delayed messages whose senders must be notified, and reroutes messages when the directory changes.
 func (q *Queue) Start() {
 	q.Go(q.rerouteMoved)

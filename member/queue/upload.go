@@ -169,7 +169,7 @@ func (q *Queue) uploadError(err error) error {
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
 	// Enough members have the content, but none of them can be the shadow server, which takes over if this member fails.
-	case errors.As(err, &few) && hasCopies(q.State.Settings(), q.Self, few.Holders):
+	case errors.As(err, &few) && hasEnoughHolders(q.State.Settings(), q.Self, few.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject the message for the same reason
 	case errors.Is(err, replica.ErrNoMajority):
 		return reply.NoMajority.Reply()

@@ -12,10 +12,10 @@ import (
 //
 // Reinstate returns the reasons that were recorded, or none if the directory was in use. The member must not be running.
 func Reinstate(c config.Config) (reasons []string, err error) {
-	release, err := files.LockDir(c.Dir)
+	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer unlock()
 	return datadir.Reinstate(c.Dir)
 }

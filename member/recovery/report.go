@@ -14,7 +14,7 @@ import (
 // Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
 // reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
 //
-// The boundary is the cluster. A message is "unheld" if this member should have its content, but this disk lacks it.
+// The boundary is the cluster. A message is "unstored" if this member should have its content, but this disk lacks it.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // ID
 	Name       string        `json:"name"`
@@ -40,10 +40,10 @@ type Recovery struct {
 	Active    int          `json:"active"`    // messages still to be delivered
 	Uncertain int          `json:"uncertain"` // messages accepted after CertainIndex
 
-	// Unheld lists the messages whose content is not on this disk.
-	Unheld      []api.Unheld `json:"unheld"`
-	UnheldCount int          `json:"unheld_active"` // those of Unheld that are still to be delivered
-	UnheldBytes int64        `json:"unheld_bytes"`
+	// Unstored lists the messages whose content is not on this disk.
+	Unstored      []api.Unstored `json:"unstored"`
+	UnstoredCount int            `json:"unstored_active"` // those of Unstored that are still to be delivered
+	UnstoredBytes int64          `json:"unstored_bytes"`
 
 	// Elsewhere counts the messages that this member was never meant to store, because they belong to another shard, or
 	// because it is a witness. They are not marked as lost, but wait for members of their shard.
@@ -88,7 +88,7 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		if !c.KeptBy(&p.self) {
 			r.Elsewhere++
 		} else if _, ok := contents.Stat(c.ID); !ok {
-			p.addUnheld(id)
+			p.addUnstored(id)
 		}
 	}
 	for f := range p.state.Members() {
@@ -99,23 +99,23 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	return nil
 }
 
-// addUnheld adds a message to the report whose content is not on this disk.
-func (p *recoveryPlan) addUnheld(id mail.ID) {
+// addUnstored adds a message to the report whose content is not on this disk.
+func (p *recoveryPlan) addUnstored(id mail.ID) {
 	e, ok := p.state.Message(id)
 	if !ok {
 		return
 	}
 	r := &p.report
-	r.Unheld = append(r.Unheld, UnheldOf(e))
-	r.UnheldBytes += e.Content.Size
+	r.Unstored = append(r.Unstored, UnstoredOf(e))
+	r.UnstoredBytes += e.Content.Size
 	if e.Active() {
-		r.UnheldCount++
+		r.UnstoredCount++
 	}
 }
 
-// UnheldOf describes a message whose content is missing.
-func UnheldOf(e *tables.Message) api.Unheld {
-	return api.Unheld{ID: e.ID, Sender: e.Envelope.ReversePath, Size: e.Content.Size, Active: e.Active()}
+// UnstoredOf describes a message whose content is missing.
+func UnstoredOf(e *tables.Message) api.Unstored {
+	return api.Unstored{ID: e.ID, Sender: e.Envelope.ReversePath, Size: e.Content.Size, Active: e.Active()}
 }
 
 // highestCommit returns the highest commit index that any member has reported.

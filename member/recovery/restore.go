@@ -37,7 +37,7 @@ type Restoration struct {
 	MemberID mail.MemberID `json:"queue_database_id"`
 	Of       backup.Head   `json:"backup"`
 	Counts   backup.Counts `json:"counts"`
-	Unheld   int           `json:"unheld"` // number of messages whose content is not in the backup
+	Unstored int           `json:"unstored"` // number of messages whose content is not in the backup
 }
 
 // fileRestoring exists while a restore is running. If it is still there when the next
@@ -52,11 +52,11 @@ const fileRestoring = "RESTORING"
 // The identity is written last. Until then the data directory belongs to no member,
 // and Restore can be repeated.
 func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r Restoration, err error) {
-	release, err := files.LockDir(c.Dir)
+	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return r, err
 	}
-	defer release()
+	defer unlock()
 	if err := clearForRestore(&c); err != nil {
 		return r, err
 	}
@@ -259,7 +259,7 @@ func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log
 			missing = append(missing, id)
 		}
 	}
-	r.Unheld = len(missing)
+	r.Unstored = len(missing)
 	log := newSoleMemberLog(f.First, r.Of.Time)
 	err := errors.Join(
 		log.markLost(missing, f.By, "it was not in the backup"),

@@ -88,8 +88,8 @@ func isUndelivered(m *tables.Message) bool {
 	case tables.StatusPiece:
 		return false
 	case tables.StatusExpanding:
-		// OnRelease is an operator's order to bounce or delete the message. Only a deleted one is left out.
-		return m.OnRelease == nil || m.OnRelease.Bounce
+		// Abort is an operator's order to bounce or delete the message. Only a deleted one is left out.
+		return m.Abort == nil || m.Abort.Bounce
 	}
 	return len(pendingRecipients(m)) > 0
 }
@@ -232,8 +232,8 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 		Fields:   old.Fields,
 		Overlay:  old.Overlay,
 	}
-	if old.Hold != nil { // it stays suspended
-		s.Quarantine = cmp.Or(old.Hold.Text, "suspended in the old data directory")
+	if old.Suspension != nil { // it stays suspended
+		s.Quarantine = cmp.Or(old.Suspension.Text, "suspended in the old data directory")
 	}
 	accept := command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}}
 	head, err := tables.Enc.Marshal(accept)

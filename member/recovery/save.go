@@ -98,7 +98,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	return w.Close(countMessages(v, messages))
 }
 
-// findUndelivered returns the messages that must not be released from the Safety Net. Besides the queue, these are
+// findUndelivered returns the messages that must not expire in the Safety Net. Besides the queue, these are
 // messages that a mailbox still lacks, or whose sender must still get a notice.
 // A restore keeps the same messages, see fsm.MergeShards.
 func findUndelivered(v *tables.View) iter.Seq[*tables.Message] {
@@ -122,7 +122,7 @@ func (s *Saver) isInReach(p tables.Placement) bool {
 	})
 }
 
-// saveTries is how often to try to read a content. If the first copy is damaged, the
+// saveTries is how often to try to read a content. If it is damaged here, the
 // second try fetches it from another member.
 const saveTries = 2
 

@@ -68,8 +68,8 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 	w.Counter("refill_looked_total", "Messages checked for missing content.", float64(repairer.Checked()))
 	w.Counter("refill_fetched_total", "Missing contents fetched from other members.", float64(f.Fetched))
 	w.Counter("refill_fetched_bytes_total", "Bytes of missing content fetched from other members.", float64(f.FetchedBytes))
-	w.Counter("content_damaged_total", "Damaged copies of contents found on this member.", float64(f.Damaged))
-	w.Counter("content_repaired_total", "Damaged copies replaced with a copy from another member.", float64(f.Repaired))
+	w.Counter("content_damaged_total", "Damaged contents found on this member.", float64(f.Damaged))
+	w.Counter("content_repaired_total", "Damaged contents that were fetched again from another member.", float64(f.Repaired))
 }
 
 // WriteMilterMetrics writes the decisions and the state of each mail filter.

@@ -61,14 +61,14 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		{
 			Name: api.CheckShadow,
 			OK:   canBeShadowed(settings, q.Self) || self.Witness,
-			Reason: fmt.Sprintf("no other member can store copies of its messages (shadow-message-preference is %s)",
+			Reason: fmt.Sprintf("no other member can store its messages (shadow-message-preference is %s)",
 				settings.Params.ShadowMessagePreference),
 			Command: listMembers,
 		},
 		{
-			Name:    api.CheckCopies,
+			Name:    api.CheckHolders,
 			OK:      self.Witness || !q.Replica.LacksRoom(),
-			Reason:  "the other members that could store copies of its messages are down or full",
+			Reason:  "the other members that could store its messages are down or full",
 			Command: listMembers,
 		},
 	}

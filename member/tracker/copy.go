@@ -149,14 +149,14 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 			return nil
 		}
 		missing.Before = r.Records[len(r.Records)-1].ID
-		if err := t.storeCopies(ctx, r.Records); err != nil {
+		if err := t.storeCopied(ctx, r.Records); err != nil {
 			return err
 		}
 	}
 }
 
-// storeCopies stores the copied records that this member lacks.
-func (t *Tracker) storeCopies(ctx context.Context, copies []copiedRecord) error {
+// storeCopied stores the copied records that this member lacks.
+func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error {
 	v := t.State.View()
 	p := v.Params()
 	v.Close()

@@ -98,8 +98,8 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 // keeps one that has finished.
 func mergeTracked(all []api.Message) []api.Message {
 	slices.SortStableFunc(all, func(a, b api.Message) int {
-		if order := compareIDs(b.ID, a.ID); order != 0 {
-			return order
+		if byID := compareIDs(b.ID, a.ID); byID != 0 {
+			return byID
 		}
 		return int(b.Finished - a.Finished)
 	})

@@ -94,7 +94,7 @@ func New(c Config) (*Tracker, error) {
 const (
 	followEvery = time.Second
 	flushEvery  = 40 * time.Second // with the time for a flush, a crash loses at most the rejected mail of a minute
-	trimEvery   = 10 * time.Second // often, so that space is released before a full disk causes mail to be rejected
+	trimEvery   = 10 * time.Second // often, so that space is freed before a full disk causes mail to be rejected
 	copyEvery   = 2 * time.Second
 
 	idleStoreEvery = 10 * time.Minute // for the position, while there are no new records

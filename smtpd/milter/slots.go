@@ -17,7 +17,7 @@ type slots struct {
 	max int
 
 	mu      sync.Mutex
-	held    map[*slot]struct{}
+	taken   map[*slot]struct{}
 	changed chan struct{} // closed when a slot may have become available; nil if no session waits
 }
 
@@ -41,13 +41,13 @@ var (
 )
 
 func newSlots(n int) *slots {
-	return &slots{max: n, held: map[*slot]struct{}{}}
+	return &slots{max: n, taken: map[*slot]struct{}{}}
 }
 
 func (ss *slots) used() int {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	return len(ss.held)
+	return len(ss.taken)
 }
 
 // acquire returns a new, locked slot. It returns errBusy if none becomes available
@@ -82,17 +82,17 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryIn time.Duration) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	if len(ss.held) >= ss.max {
+	if len(ss.taken) >= ss.max {
 		if revoked, retryIn = ss.longestIdle(); revoked == nil {
 			if ss.changed == nil {
 				ss.changed = make(chan struct{})
 			}
 			return nil, nil, ss.changed, retryIn
 		}
-		delete(ss.held, revoked)
+		delete(ss.taken, revoked)
 	}
 	s = &slot{of: ss, locked: true}
-	ss.held[s] = struct{}{}
+	ss.taken[s] = struct{}{}
 	return s, revoked, nil, 0
 }
 
@@ -101,7 +101,7 @@ func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryI
 // caller holds mu.
 func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 	retryIn = idleMax
-	for s := range ss.held {
+	for s := range ss.taken {
 		if s.locked {
 			continue
 		}
@@ -121,7 +121,7 @@ func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 func (s *slot) lock() bool {
 	s.of.mu.Lock()
 	defer s.of.mu.Unlock()
-	_, s.locked = s.of.held[s]
+	_, s.locked = s.of.taken[s]
 	return s.locked
 }
 
@@ -142,7 +142,7 @@ func (s *slot) unlock(inMessage bool) {
 func (s *slot) free() {
 	s.of.mu.Lock()
 	defer s.of.mu.Unlock()
-	delete(s.of.held, s)
+	delete(s.of.taken, s)
 	s.of.notify()
 }
 

@@ -206,11 +206,11 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, ErrDenied
 	}
 	e, known := findEntry(f.currentEntries(), l.Name)
-	release, err := f.awaitTurn(ctx, l)
+	endTurn, err := f.awaitTurn(ctx, l)
 	if err != nil {
 		return User{}, fmt.Errorf("wait for other logins: %w", err)
 	}
-	defer release()
+	defer endTurn()
 	if !e.hash.Matches(l.Password) || !known { // in this order, so that the hash is always computed
 		return User{}, ErrDenied
 	}
@@ -225,9 +225,9 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	return user, nil
 }
 
-// awaitTurn waits until the hash of a login can be computed. The caller must call release
+// awaitTurn waits until the hash of a login can be computed. The caller must call endTurn
 // afterwards.
-func (f *File) awaitTurn(ctx context.Context, l Login) (release func(), err error) {
+func (f *File) awaitTurn(ctx context.Context, l Login) (endTurn func(), err error) {
 	if l.Known {
 		return func() { f.hashingKnown.Release(1) }, f.hashingKnown.Acquire(ctx, 1)
 	}

@@ -12,7 +12,7 @@ import "bytes"
 type Cleaner struct {
 	policy       Bare   // tells Message whether to reject a text that had to be changed
 	bare         bool   // the text has NUL, or a bare CR or LF
-	heldCR       bool   // the last byte was a CR, which is held back until the next byte shows whether it is bare
+	pendingCR    bool   // the last byte was a CR, which is deferred until the next byte shows whether it is bare
 	unterminated bool   // the text does not end in CRLF
 	tmp          []byte // output for a part that had to be changed
 }
@@ -22,10 +22,10 @@ func (c *Cleaner) Add(p []byte) []byte {
 	if len(p) == 0 {
 		return p
 	}
-	if !c.heldCR {
+	if !c.pendingCR {
 		whole, endsInCR := bytes.CutSuffix(p, []byte("\r"))
 		if !hasBare(whole) { // the usual case, which needs no copy
-			c.heldCR = endsInCR
+			c.pendingCR = endsInCR
 			return c.noteEnd(whole)
 		}
 	}
@@ -37,8 +37,8 @@ func (c *Cleaner) Add(p []byte) []byte {
 }
 
 func (c *Cleaner) addByte(b byte) {
-	if c.heldCR {
-		c.heldCR = false
+	if c.pendingCR {
+		c.pendingCR = false
 		if b == '\n' {
 			c.tmp = append(c.tmp, '\r', '\n')
 			return
@@ -47,7 +47,7 @@ func (c *Cleaner) addByte(b byte) {
 	}
 	switch b {
 	case '\r':
-		c.heldCR = true
+		c.pendingCR = true
 	case '\n':
 		c.bare = true
 		c.tmp = append(c.tmp, '\r', '\n')
@@ -76,8 +76,8 @@ func (c *Cleaner) noteEnd(p []byte) []byte {
 // BDAT does not require it, but DATA cannot transmit a message without it.
 func (c *Cleaner) Finish() []byte {
 	c.tmp = c.tmp[:0]
-	if c.heldCR {
-		c.heldCR = false
+	if c.pendingCR {
+		c.pendingCR = false
 		c.addLoneCR()
 		c.unterminated = true
 	}

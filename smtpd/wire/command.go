@@ -71,7 +71,7 @@ func (c *Conn) readCommand() (string, error) {
 		return text, nil
 	}
 	for {
-		c.releaseLargeBuffer(false)
+		c.freeLargeBuffer(false)
 		waitingFor := idle
 		if c.inTransaction {
 			waitingFor = transaction

@@ -110,7 +110,7 @@ const (
 	lineMax   = 2048      // command line with CRLF; RFC 5321 requires 512 and more for extensions
 	bodyBuf   = 64 << 10  // buffer while a message is received
 	outMax    = 16 << 10  // buffered replies are sent if there are more bytes than this
-	outKept   = 4 << 10   // a larger buffer for replies is released after they are sent
+	outKept   = 4 << 10   // a larger buffer for replies is freed after they are sent
 	lingerMax = 256 << 10 // input that is read and dropped when the server closes a connection
 
 	lingerTime = time.Second     // for reading this input

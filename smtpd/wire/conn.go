@@ -182,7 +182,7 @@ func (c *Conn) Close() error {
 		return nil
 	}
 	_ = c.flush(closeTime) // the client may have disconnected
-	c.releaseLargeBuffer(true)
+	c.freeLargeBuffer(true)
 	c.readErr = net.ErrClosed
 	err := c.nc.Close()
 	if c.onClose != nil {

@@ -40,9 +40,9 @@ func (in *input) useLargeBuffer() {
 	in.r, in.buf = 0, *in.big
 }
 
-// releaseLargeBuffer returns to the small buffer if the unread data fits into it. If
+// freeLargeBuffer returns to the small buffer if the unread data fits into it. If
 // forget is true, it does so in any case, and unread data can be lost.
-func (in *input) releaseLargeBuffer(forget bool) {
+func (in *input) freeLargeBuffer(forget bool) {
 	fits := in.w-in.r < len(in.small)
 	if in.big == nil || !fits && !forget {
 		return

@@ -34,7 +34,7 @@ type Message struct {
 }
 
 // Begin returns the message of the present command. The owner calls it when go-smtp calls
-// Session.Data. The reply 354, which lets the client send the content, is held back until the
+// Session.Data. The reply 354, which lets the client send the content, is deferred until the
 // first call of Next. So if Session.Data fails before, its error is the reply to DATA.
 func (c *Conn) Begin() *Message {
 	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.sizeMax(), clean: Cleaner{policy: c.cfg.Bare}}
@@ -54,7 +54,7 @@ func (m *Message) Size() int64 { return m.size }
 // until the next call. The error is io.EOF only if the client has sent the complete
 // message. Any other error means that the message must not be accepted.
 func (m *Message) Next() ([]byte, error) {
-	if m.c.goAhead != nil { // the first call releases the reply 354
+	if m.c.goAhead != nil { // the first call sends the reply 354
 		m.c.out = append(m.c.out, m.c.goAhead...)
 		m.c.goAhead = nil
 	}
@@ -186,7 +186,7 @@ func (m *Message) awaitChunk() error {
 		case "NOOP":
 			c.sendReply(reply.Noop.Reply())
 		default:
-			c.sendReply(reply.ChunkOrder.Reply())
+			c.sendReply(reply.ChunkSequence.Reply())
 		}
 		if c.countCommand() {
 			c.dropReply = true

@@ -68,7 +68,7 @@ func (c *Conn) handleReplyLine(line []byte) {
 	case !c.greeted:
 		c.sendGreeting(line)
 	case code == 354:
-		// After DATA, the reply is held back until the owner reads the message. After BDAT, for which
+		// After DATA, the reply is deferred until the owner reads the message. After BDAT, for which
 		// go-smtp has got DATA, it is dropped, because the client does not wait for it.
 		c.inMessage = true
 		if c.verb == "DATA" {

@@ -84,7 +84,7 @@ func (a *appender) appendRecord(r *request) {
 		a.gather = append(a.gather, b.b...)
 	}
 	if r.header.kind == kindEnd {
-		// encodeRecord has allocated this buffer. The buffers of other records are released with their requests.
+		// encodeRecord has allocated this buffer. The buffers of other records are freed with their requests.
 		b.free()
 	}
 }
@@ -173,7 +173,7 @@ func (a *appender) writeRecords(b []byte) {
 			a.failRequest(p.request, err)
 			continue
 		}
-		a.queue.release(p.request)
+		a.queue.free(p.request)
 		a.records.Add(1)
 		a.written.Add(int64(p.request.header.length) + headerLen)
 		if p.request.done != nil {
@@ -211,7 +211,7 @@ func (a *appender) syncPending() {
 // failRequest reports that a record was not stored. The failure of a chunk is noted in its Writer,
 // which returns the error later.
 func (a *appender) failRequest(r *request, err error) {
-	a.queue.release(r)
+	a.queue.free(r)
 	if r.done == nil {
 		r.writer.failure.CompareAndSwap(nil, &err)
 		return

@@ -37,7 +37,7 @@ func (b *buffer) free() {
 
 func (b *buffer) data() []byte { return b.b[headerLen:] }
 
-// grow moves the data to a larger buffer for at least n bytes, and releases b.
+// grow moves the data to a larger buffer for at least n bytes, and frees b.
 func (b *buffer) grow(n int) *buffer {
 	larger := newBuffer(max(n, classes[b.class]+1))
 	larger.b = append(larger.b, b.data()...)

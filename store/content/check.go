@@ -14,7 +14,7 @@ import (
 )
 
 // This file searches for damaged contents, so that a member can replace them while other members still
-// have intact copies. A running member uses ReadThrough, and the check of a stopped member uses Check.
+// have the content intact. A running member uses ReadThrough, and the check of a stopped member uses Check.
 //
 // Contents are stored in large files, the segments. Only sealed segments are checked, which get no more
 // records and have an index with an entry for each content.
@@ -53,8 +53,8 @@ func (s *Store) ReadThrough(
 		if f != nil && isIntact(f, seg.segmentID, e, b) {
 			return true
 		}
-		// Damage matters only in the copy that readers get. An older copy in this segment is no longer used.
-		ok, err := s.isNewestCopy(e, seg.number, cache)
+		// Damage matters only in the instance that readers get. An older instance in this segment is no longer used.
+		ok, err := s.isNewestInstance(e, seg.number, cache)
 		if err == nil && ok {
 			err = s.readThrough(e.ID, b)
 		}

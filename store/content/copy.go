@@ -8,7 +8,7 @@ import (
 
 // copier lets a sweep delete segment files that are mostly unused: it copies the few contents that are
 // still needed to a new segment. That segment is not the one for new mail, so old contents stay
-// together, and new mail does not wait. The copies are invisible until the segment is synced and has
+// together, and new mail does not wait. The copied contents are invisible until the segment is synced and has
 // an index.
 type copier struct {
 	*Store
@@ -80,7 +80,7 @@ func (c *copier) failUnlessFull(err error) error {
 	return err
 }
 
-// seal syncs the copies and makes look-ups use them. Only then may the old segments be deleted.
+// seal syncs the copied contents and makes look-ups use them. Only then may the old segments be deleted.
 func (c *copier) seal() error {
 	if c.file == nil || len(c.entries) == 0 {
 		return c.discard()

@@ -324,7 +324,7 @@ func TestForgedRecord(t *testing.T) {
 // forget reports the current copy of content n as damaged.
 func forget(s *Store, n int) bool {
 	e, at, err := s.find(testID(n))
-	return err == nil && s.Forget(&Damage{ID: e.ID, copy: position{at.number, e.off}})
+	return err == nil && s.Forget(&Damage{ID: e.ID, instance: position{at.number, e.off}})
 }
 
 // A damaged content can be created again, and the new copy counts.

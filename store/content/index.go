@@ -50,7 +50,7 @@ type segment struct {
 }
 
 // newSegment returns the index for entries, which it sorts. If a content occurs twice, the
-// later copy counts.
+// later instance counts.
 func newSegment(segID segmentID, end int64, entries []entry) *segment {
 	sortEntries(entries)
 	kept := entries[:0]
@@ -217,7 +217,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	return seg, nil
 }
 
-// writeIndex writes and syncs an index, and releases its entries from memory. The file gets
+// writeIndex writes and syncs an index, and frees its entries from memory. The file gets
 // its final name only when it is complete. So an invalid index is damaged, and never the
 // result of a crash.
 func (s *Store) writeIndex(seg *segment) error {
@@ -239,7 +239,7 @@ func (s *Store) writeIndex(seg *segment) error {
 		err = s.syncDir(s.Dir)
 	}
 	if err != nil {
-		s.FS.Remove(unnamed) // to release the space; otherwise the next start removes it
+		s.FS.Remove(unnamed) // to free the space; otherwise the next start removes it
 		return fmt.Errorf("write index %s: %w", seg.segmentID, err)
 	}
 	seg.entries = nil

@@ -58,7 +58,7 @@ const (
 )
 
 // put adds r. If wait is set, put first waits until at most queuedMax bytes are queued. If put returns
-// an error, it has released the buffer of r.
+// an error, it has freed the buffer of r.
 func (q *queue) put(wait bool, r *request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -94,8 +94,8 @@ func (q *queue) take(spare []*request) []*request {
 	return items
 }
 
-// release releases the buffer of r after the record was written or has failed.
-func (q *queue) release(r *request) {
+// free returns the buffer of r after the record was written or has failed.
+func (q *queue) free(r *request) {
 	n := r.size()
 	r.buf.free()
 	r.buf = nil

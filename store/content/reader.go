@@ -18,15 +18,15 @@ import (
 // its bytes, so that damaged mail is never delivered. It keeps at most one record in memory.
 //
 // A small content is one record in a segment file. A large content is several records, its chunks, and an
-// end record that lists their positions (extents). The store can have several copies of a content, because a
-// sweep, which frees disk space, moves contents to new segments. A Reader reads the newest copy.
+// end record that lists their positions (extents). The store can have several instances of a content, because a
+// sweep, which frees disk space, moves contents to new segments. A Reader reads the newest instance.
 //
 // The Reader keeps its segment files open, so it continues to work if a sweep deletes them. Its
 // methods are safe for concurrent use.
 type Reader struct {
-	content mail.Content
-	copy    position // of the copy that is being read
-	pieces  []piece
+	content  mail.Content
+	instance position // of the instance that is being read
+	pieces   []piece
 
 	mu     sync.Mutex
 	files  map[uint32]vfs.File // by the number of the segment
@@ -74,10 +74,10 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 
 func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 	r := &Reader{
-		content: e.Content,
-		copy:    position{segment: at.number, offset: e.off},
-		files:   map[uint32]vfs.File{},
-		loaded:  noPiece,
+		content:  e.Content,
+		instance: position{segment: at.number, offset: e.off},
+		files:    map[uint32]vfs.File{},
+		loaded:   noPiece,
 	}
 	r.sum.Reset()
 	extents, err := s.readExtents(at, e)
@@ -95,7 +95,7 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 			segID = segmentID{number: x.segment} // opening this file returns fs.ErrNotExist
 		}
 		if r.files[x.segment] == nil {
-			f, err := s.openSegment(segID, e.ID, r.copy)
+			f, err := s.openSegment(segID, e.ID, r.instance)
 			if err != nil {
 				r.Close()
 				return nil, err
@@ -133,17 +133,17 @@ func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 		extents, err = decodeExtents(b[headerLen:], e.Size)
 	}
 	if err != nil {
-		return nil, &Damage{ID: e.ID, copy: endRecord, at: endRecord, why: err}
+		return nil, &Damage{ID: e.ID, instance: endRecord, at: endRecord, why: err}
 	}
 	return extents, nil
 }
 
-// openSegment opens a segment to read a copy of a content. A missing file is damage. Other
+// openSegment opens a segment to read an instance of a content. A missing file is damage. Other
 // errors, such as too many open files, are not.
-func (s *Store) openSegment(segID segmentID, id mail.ContentID, copy position) (vfs.File, error) {
+func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance position) (vfs.File, error) {
 	f, err := s.FS.Open(s.path(segID, segmentSuffix))
 	if errors.Is(err, fs.ErrNotExist) {
-		err = &Damage{ID: id, copy: copy, at: position{segment: segID.number}, why: err}
+		err = &Damage{ID: id, instance: instance, at: position{segment: segID.number}, why: err}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("segment %s: %w", segID, err)
@@ -151,13 +151,13 @@ func (s *Store) openSegment(segID segmentID, id mail.ContentID, copy position) (
 	return f, nil
 }
 
-// Damage is an ErrDamaged that names the damaged copy of a content, so that Store.Forget discards
-// this copy and not a newer one.
+// Damage is an ErrDamaged that names the damaged instance of a content, so that Store.Forget discards
+// this instance and not a newer one.
 type Damage struct {
-	ID   mail.ContentID
-	copy position // the last record of the copy
-	at   position // the damaged record
-	why  error
+	ID       mail.ContentID
+	instance position // the last record of the instance
+	at       position // the damaged record
+	why      error
 }
 
 // Error implements error.
@@ -205,7 +205,7 @@ func (r *Reader) loadPiece(i int) error {
 		err = errRecord
 	}
 	if err != nil {
-		return &Damage{ID: c.ID, copy: r.copy, at: p.position(), why: err}
+		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: err}
 	}
 	r.loaded = i
 	// The checksum of the whole content can be computed only while the records are read in order.
@@ -215,7 +215,7 @@ func (r *Reader) loadPiece(i int) error {
 		if r.summed == c.Size && r.sum.Sum64() != c.Sum {
 			r.loaded = noPiece
 			why := errors.New("the checksum of the complete content differs")
-			return &Damage{ID: c.ID, copy: r.copy, at: p.position(), why: why}
+			return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: why}
 		}
 	}
 	return nil

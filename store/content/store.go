@@ -59,7 +59,7 @@ type Store struct {
 	openIndex map[mail.ContentID]entry // synced contents of the open segment
 	sealed    table
 	uploads   map[mail.ContentID]*Writer  // contents that are being written, and are not synced yet
-	forgotten map[mail.ContentID]position // the newest damaged copy of a content, see Forget
+	forgotten map[mail.ContentID]position // the newest damaged instance of a content, see Forget
 	wantRoll  bool                        // the next record goes to a new segment
 }
 
@@ -317,17 +317,17 @@ func (s *Store) lookUp(id mail.ContentID, cache blockCache) (mail.Content, bool)
 	return e.Content, err == nil
 }
 
-// Forget marks a damaged copy and all older ones as invalid, so that the content can be
-// created again. It returns true if no valid copy is left and the damage is new.
+// Forget marks a damaged instance and all older ones as invalid, so that the content can be
+// created again. It returns true if no valid instance is left and the damage is new.
 //
-// A newer copy stays valid, because a slow reader may report a copy that was replaced
+// A newer instance stays valid, because a slow reader may report an instance that was replaced
 // meanwhile. The mark is only in memory. If the process ends, the damage is found again.
 func (s *Store) Forget(d *Damage) bool {
 	s.mu.Lock()
-	isNew := s.forgotten[d.ID].before(d.copy)
+	isNew := s.forgotten[d.ID].before(d.instance)
 	if isNew {
-		s.forgotten[d.ID] = d.copy
-		// The replacement goes to a new segment, so that it counts as newer than the damaged copy.
+		s.forgotten[d.ID] = d.instance
+		// The replacement goes to a new segment, so that it counts as newer than the damaged instance.
 		// The open segment may be older than one that a sweep has written.
 		s.wantRoll = s.open != segmentID{}
 	}
@@ -336,8 +336,8 @@ func (s *Store) Forget(d *Damage) bool {
 	return isNew && errors.Is(err, ErrNotFound)
 }
 
-// Reconsider reads a forgotten copy again, because some read errors are temporary. It
-// returns true if the copy is intact, and makes it valid again.
+// Reconsider reads a forgotten instance again, because some read errors are temporary. It
+// returns true if the instance is intact, and makes it valid again.
 func (s *Store) Reconsider(id mail.ContentID) bool {
 	s.mu.Lock()
 	was, ok := s.forgotten[id]

@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A sweep releases the disk space of contents that no message needs any more. Contents are stored in
+// A sweep frees the disk space of contents that no message needs any more. Contents are stored in
 // large append-only files, the segments, and only a whole segment can be deleted. So a sweep adds up
 // the needed ("live") bytes of each sealed segment, that is, each segment that gets no more records:
 //
@@ -122,7 +122,7 @@ func (sw *sweep) pinUploads() (open []entry) {
 		}
 	}
 	sortEntries(open)
-	// The marks of damaged copies (see Forget) are dropped when their segments are gone.
+	// The marks of damaged instances (see Forget) are dropped when their segments are gone.
 	if len(sw.table.segments) > 0 {
 		oldest := sw.table.segments[0].number // the open segment may be older, because copies get their own segments
 		if sw.openID != (segmentID{}) {
@@ -138,10 +138,10 @@ func (sw *sweep) pinUploads() (open []entry) {
 }
 
 // setDensity sets how much needed content a segment must have to stay as it is. Mail usually expires in the order of the
-// segments, so waiting frees them without a copy. But mail that an operator has released lies between other mail. So
+// segments, so waiting frees them without a copy. But mail that an operator has purged lies between other mail. So
 // while space is short, a segment is also copied if that frees livePercent of a full segment.
 func (sw *sweep) setDensity() {
-	const spareSegments = 4 // the copies must not fill the disk
+	const spareSegments = 4 // the copied contents must not fill the disk
 	free := sw.Stats().Free
 	isThorough := free < sw.SpaceShort && free > spareSegments*sw.SegmentSize
 	for _, use := range sw.uses { // in any order
@@ -161,14 +161,14 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 			if e.span == 0 && (use.dense || use.pinned) {
 				return true // the answer would not change what happens to a segment
 			}
-			isNewest, err := sw.isNewestCopy(e, seg.number, sw.cache)
+			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
 			if err != nil {
 				failure = err
 				return false
 			}
-			if !isNewest { // an older copy, or a damaged one
+			if !isNewest { // an older instance, or a damaged one
 				if _, _, err := sw.find(e.ID); err == nil {
-					return true // a valid copy is in another segment, so this one is not needed
+					return true // a valid instance is in another segment, so this one is not needed
 				} else if !errors.Is(err, ErrNotFound) {
 					failure = err
 					return false
@@ -181,7 +181,7 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 			if isNewest {
 				sw.markLive(e, seg.segmentID)
 			} else {
-				sw.pinSegments(e, seg.segmentID) // the only copy is damaged, but a later attempt to read it may succeed
+				sw.pinSegments(e, seg.segmentID) // the only instance is damaged, but a later attempt to read it may succeed
 			}
 			return true
 		})
@@ -361,14 +361,14 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 				continue // copied with another segment
 			}
 			if c.file != nil && c.file.end >= sw.SegmentSize {
-				if err := sw.sealCopies(c); err != nil {
+				if err := sw.sealCopied(c); err != nil {
 					return rest, err
 				}
 				c = newCopier(sw.Store)
 			}
 			d := new(Damage)
 			switch err := c.copyContent(id); {
-			case errors.Is(err, ErrNotFound): // marked as damaged meanwhile (Forget); this may be the last copy
+			case errors.Is(err, ErrNotFound): // marked as damaged meanwhile (Forget); this may be the last instance
 				isComplete = false
 			case errors.As(err, &d):
 				isComplete = false
@@ -383,13 +383,13 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 			done = append(done, use)
 		}
 	}
-	if err := sw.sealCopies(c); err != nil {
+	if err := sw.sealCopied(c); err != nil {
 		return rest, err
 	}
 	return rest, sw.removeSegments(done)
 }
 
-func (sw *sweep) sealCopies(c *copier) error {
+func (sw *sweep) sealCopied(c *copier) error {
 	if err := c.seal(); err != nil {
 		return err
 	}

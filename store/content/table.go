@@ -12,16 +12,16 @@ import (
 
 // This file finds a content by its id among all segment files. The open segment, which is being written,
 // has its index in memory. Each of the other, sealed segments has an index file. A content can have
-// several copies, because a sweep moves contents and damaged contents are stored again. The newest
-// copy counts.
+// several instances, because a sweep moves contents and damaged contents are stored again. The newest
+// instance counts.
 //
 // A segment file consists of records. A small content is one record. A large content is several records,
 // its chunks, which may lie in several segments, and an end record that lists their positions (extents).
 // An index has one entry for each content, which points to its only record or to its end record.
 //
-// A copy is not valid, and a look-up does not return it, in two cases:
+// An instance is not valid, and a look-up does not return it, in two cases:
 //
-//  1. It, or a newer copy, was found damaged. Store.Forget records that in Store.forgotten.
+//  1. It, or a newer instance, was found damaged. Store.Forget records that in Store.forgotten.
 //  2. A segment with one of its chunks was deleted, see hasAllChunks.
 
 // table is the set of sealed segments, sorted by number. It never changes, so it can be
@@ -78,7 +78,7 @@ func (t table) segment(number uint32) *segment {
 	return t.segments[i]
 }
 
-// position is the place of a record. The position of its last record identifies a copy of a content.
+// position is the place of a record. The position of its last record identifies an instance of a content.
 type position struct{ segment, offset uint32 }
 
 // before reports whether p was written before q.
@@ -93,7 +93,7 @@ type view struct {
 	open   segmentID
 	entry  entry    // the content in the open segment
 	found  bool     // whether entry is set
-	after  position // only copies after this position count; it is that of the newest damaged copy, or zero
+	after  position // only instances after this position count; it is that of the newest damaged instance, or zero
 }
 
 func (s *Store) newView(id mail.ContentID) view {
@@ -115,7 +115,7 @@ func (v view) findSegment(number uint32) (segmentID, bool) {
 	return segmentID{}, false
 }
 
-// find returns the newest valid copy of a content and its segment. It returns ErrNotFound
+// find returns the newest valid instance of a content and its segment. It returns ErrNotFound
 // if there is none. With any other error it is unknown whether there is one.
 func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 	return s.findAfter(id, 0, nil)
@@ -150,7 +150,7 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 	}
 }
 
-// findSealed searches the sealed segments of v, newest first. The segment that it returns is nil if no copy
+// findSealed searches the sealed segments of v, newest first. The segment that it returns is nil if no instance
 // counts. If the index of a segment cannot be read, it returns this segment with the error.
 func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := prefix(id)
@@ -172,7 +172,7 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 
 // hasAllChunks reports whether all segments with chunks of a content exist. A sweep can leave the end
 // of a large content behind: it copies the content and deletes a segment with old chunks, and a later
-// sweep deletes the new copy. The remains must not count as a valid copy.
+// sweep deletes the new instance. The remains must not count as a valid instance.
 func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 	extents, err := s.readExtents(at, e)
 	if err != nil {
@@ -202,7 +202,7 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 	var err error
 	yieldNewest := func(number uint32) func(entry) bool {
 		return func(e entry) bool {
-			ok, findErr := s.isNewestCopy(e, number, cache)
+			ok, findErr := s.isNewestInstance(e, number, cache)
 			if findErr != nil {
 				err = findErr
 				return false
@@ -226,8 +226,8 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 	}
 }
 
-// isNewestCopy reports whether e, found in segment number, is the copy that counts.
-func (s *Store) isNewestCopy(e entry, number uint32, cache blockCache) (bool, error) {
+// isNewestInstance reports whether e, found in segment number, is the instance that counts.
+func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool, error) {
 	_, newest, err := s.findAfter(e.ID, number-1, cache)
 	if errors.Is(err, ErrNotFound) {
 		return false, nil

@@ -84,11 +84,11 @@ type Summary struct {
 // nothing. No process may have the log open.
 func Check(path string) (summary Summary, err error) {
 	var damage []error
-	s, release, err := OpenReadOnly(path, func(err error) { damage = append(damage, err) })
+	s, unlock, err := OpenReadOnly(path, func(err error) { damage = append(damage, err) })
 	if err != nil || s == nil {
 		return summary, err
 	}
-	defer release()
+	defer unlock()
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	if err := errors.Join(err1, err2); err != nil {
@@ -104,8 +104,8 @@ func Check(path string) (summary Summary, err error) {
 }
 
 // OpenReadOnly opens the log at path without changing it. It returns nil if there is no log yet.
-// No process may have the log open. The caller must not write, and must call release.
-func OpenReadOnly(path string, fatal func(error)) (s *Store, release func(), err error) {
+// No process may have the log open. The caller must not write, and must call unlock.
+func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err error) {
 	fresh, err := checkFile(path, func(uint64, []byte) {})
 	if err != nil || fresh {
 		return nil, func() {}, err

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrMismatch means that the log is too old for the state tables, or the state tables for the log.
-// The cause is a file that was lost, or replaced by an older copy.
+// The cause is a file that was lost, or replaced by an older image.
 var ErrMismatch = errors.New("the raft log and the state do not belong together")
 
 // MatchState checks that the log belongs to a state whose last applied entry is (index,
@@ -43,7 +43,7 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	case first > index+1: // the entries in between are in neither
 		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log begins at entry %d",
 			ErrMismatch, index, first)
-	case current < term: // the log, with the vote, is an older copy
+	case current < term: // the log, with the vote, is an older image
 		return false, false, fmt.Errorf("%w: the state is from term %d, but the log only from term %d",
 			ErrMismatch, term, current)
 	case first == index+1 || first == 0: // reason 1, or the log was emptied before

@@ -62,10 +62,10 @@ type Store struct {
 	sizes    sizes
 	erasing  sync.RWMutex // each use of db holds it for reading, so that EraseDeleted can exclude them all
 
-	mu       sync.Mutex
-	broken   error  // the first failed write; nothing is written after it
-	voteTerm uint64 // set by Raft; written together with the candidate
-	voteHeld bool   // voteTerm is only in memory so far, and waits for its candidate; see vote.go
+	mu          sync.Mutex
+	broken      error  // the first failed write; nothing is written after it
+	voteTerm    uint64 // set by Raft; written together with the candidate
+	votePending bool   // voteTerm is only in memory so far, and waits for its candidate; see vote.go
 }
 
 // Open checks and opens the log at o.Path. It creates a missing one.
@@ -186,7 +186,7 @@ func (s *Store) EntriesToKeep(stateSize, sizeMax int64) (entries uint64, over bo
 }
 
 // Size returns the size of the file in bytes. Pages that DeleteRange frees are used again.
-// The next start releases them if most of the file is free.
+// The next start frees them if most of the file is free.
 func (s *Store) Size() int64 {
 	fi, err := os.Stat(s.path)
 	if err != nil {

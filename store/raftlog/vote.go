@@ -28,7 +28,7 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	if bytes.Equal(key, keyVoteTerm) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.voteTerm, s.voteHeld = val, true
+		s.voteTerm, s.votePending = val, true
 		return nil
 	}
 	return s.Set(key, seal(key, binary.BigEndian.AppendUint64(nil, val)))
@@ -40,11 +40,11 @@ func (s *Store) Set(key, val []byte) error {
 		return s.runWrite("write to the raft store", func() error { return s.db.Set(key, val) })
 	}
 	s.mu.Lock()
-	term, held := s.voteTerm, s.voteHeld
-	s.voteHeld = false
+	term, pending := s.voteTerm, s.votePending
+	s.votePending = false
 	s.mu.Unlock()
 	return s.runWrite("write the vote", func() error {
-		if !held {
+		if !pending {
 			return errNoTerm
 		}
 		vote := append(binary.BigEndian.AppendUint64(nil, term), val...)

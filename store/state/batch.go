@@ -32,7 +32,7 @@ func (b *Batch) Delete(key []byte) { b.checkError(b.b.Delete(key, nil)) }
 // Other rows refer to further rows, so the caller must read such rows before it deletes them.
 func (b *Batch) DeleteRange(lower, upper []byte) { b.checkError(b.b.DeleteRange(lower, upper, nil)) }
 
-// Commit makes all changes visible at once, and releases the batch. They are durable
+// Commit makes all changes visible at once, and frees the batch. They are durable
 // after the next Sync. Batches become durable in the order of their commits.
 func (b *Batch) Commit() {
 	defer handleWritePanic(b.fatal)
@@ -42,7 +42,7 @@ func (b *Batch) Commit() {
 	_ = b.b.Close()
 }
 
-// Discard releases the batch without its changes.
+// Discard frees the batch without its changes.
 func (b *Batch) Discard() { _ = b.b.Close() }
 
 func (b *Batch) checkError(err error) {

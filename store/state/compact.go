@@ -22,7 +22,7 @@ func (d *DB) LiveSize() (n int64) {
 // compactPiece is the size of the tables that one compaction of Compact rewrites.
 const compactPiece = 64 << 20
 
-// Compact releases the disk space of deleted rows by rewriting the tables. Pebble does
+// Compact frees the disk space of deleted rows by rewriting the tables. Pebble does
 // this only when further rows are written, so after the last large deletion it may never
 // happen.
 //

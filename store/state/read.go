@@ -111,7 +111,7 @@ func useAndClose(it *pebble.Iterator, f func(*pebble.Iterator) error) (err error
 
 // View shows the tables as they were when it was opened, so that several reads are consistent while
 // further log entries are applied. Until the view is closed, the disk space of rows that were deleted
-// since then is not released.
+// since then is not freed.
 type View struct {
 	reader
 	snap *pebble.Snapshot
@@ -123,5 +123,5 @@ func (d *DB) View() *View {
 	return &View{reader: reader{src: s, fatal: d.fatal}, snap: s}
 }
 
-// Close releases the view.
+// Close frees the view.
 func (v *View) Close() { _ = v.snap.Close() }

@@ -109,7 +109,7 @@ func (s *Store) deleteSpan(keys span) error {
 	return err
 }
 
-// Size returns the bytes that the store needs on disk, including deleted records whose space is not released yet.
+// Size returns the bytes that the store needs on disk, including deleted records whose space is not freed yet.
 func (s *Store) Size() (bytes int64, err error) {
 	err = s.use(func(db *pebble.DB) error {
 		bytes = int64(db.Metrics().DiskSpaceUsage())

@@ -52,7 +52,7 @@ type File struct {
 	objects  map[objectName]object
 }
 
-// objectName names a mailbox or group. A mailbox that forwards mail and keeps a copy is both.
+// objectName names a mailbox or group. A mailbox that forwards mail and also keeps it is both.
 type objectName struct {
 	kind    ops.Object
 	address string // in lower case

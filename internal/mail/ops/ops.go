@@ -28,7 +28,7 @@ const (
 	Delete   Op = "delete" // the name of Remove in log entries about messages
 	Bounce   Op = "bounce"
 	Redirect Op = "redirect"
-	Release  Op = "release"
+	Purge    Op = "release"
 	Forget   Op = "forget"
 	Cancel   Op = "cancel"
 	GiveUp   Op = "give-up"

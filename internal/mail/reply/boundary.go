@@ -50,8 +50,8 @@ var (
 var (
 	NoRoom = define(Entry{
 		Code: 452, Enhanced: "4.3.1", At: Data,
-		Text: "no other member has room for a copy of the message; try again later",
-		When: "the members that could store the second copy are down or full, and at least one is full",
+		Text: "no other member has room for the message; try again later",
+		When: "the members that could be the second holder are down or full, and at least one is full",
 	})
 	DiskFull = define(Entry{
 		Code: 452, Enhanced: "4.3.1", At: Data, Limit: "space-min",
@@ -97,7 +97,7 @@ var (
 		Text: "no other member could store the shadow message; try again",
 		When: "`reject-message-on-shadow-failure` is set, and no member that can be the shadow server has stored the content within `commit-timeout`",
 	})
-	TooFewCopies = define(Entry{
+	TooFewHolders = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
 		Text: "message stored on only %d of %d members; try again",
 		When: "too few voters had the content when the log entry was applied",

@@ -40,7 +40,7 @@ var (
 		Text: "Malformed BDAT, closing connection",
 		When: "the size is invalid, so the beginning of the next command cannot be found",
 	})
-	ChunkOrder = define(Entry{
+	ChunkSequence = define(Entry{
 		Code: 503, Enhanced: "5.5.1", At: Chunk,
 		Text: "Only BDAT or RSET in the middle of a message",
 		When: "another command came between two chunks",

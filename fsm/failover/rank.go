@@ -8,10 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// InOrder returns the copies of a mailbox database in the order in which they should be activated. The
+// RankCopies returns the copies of a mailbox database in the order in which they should be activated. The
 // automatic failover uses it, and so does an operator's order to move all databases away from one mailbox server,
 // so that both choose alike.
-func InOrder(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
+func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
 	for _, c := range d.Copies {
 		through[c.Name] = MissingSince(t, d, c.Name, 0, now).Through

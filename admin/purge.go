@@ -18,10 +18,10 @@ import (
 )
 
 // After a flood of mail, an administrator must be able to free the disks without giving up the Safety Net of all other
-// mail. Released mail cannot be sent again after a failover, so the change needs consent.
+// mail. Purged mail cannot be sent again after a failover, so the change needs consent.
 
-// planRelease plans to delete the selected messages from the Safety Net.
-func planRelease(r *http.Request, v *tables.View, order api.ReleaseOrder) (p plan, err error) {
+// planPurge plans to delete the selected messages from the Safety Net.
+func planPurge(r *http.Request, v *tables.View, order api.PurgeOrder) (p plan, err error) {
 	filter, err := api.ParseFilter(r.URL.Query())
 	if err != nil {
 		return p, err
@@ -39,7 +39,7 @@ func planRelease(r *http.Request, v *tables.View, order api.ReleaseOrder) (p pla
 	var kept []api.ChangeItem
 	var bytes int64
 	for m := range selection.Messages() {
-		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: ops.Release}
+		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: ops.Purge}
 		if reason, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept {
 			skipItem(&item, reason)
 			kept = append(kept, item)
@@ -52,7 +52,7 @@ func planRelease(r *http.Request, v *tables.View, order api.ReleaseOrder) (p pla
 	done := 0
 	for _, some := range v.Batches(ids, idsPerEntry) {
 		done += len(some)
-		p.steps = append(p.steps, step{kind: command.KindRelease, body: command.Release{IDs: some}, done: done})
+		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: some}, done: done})
 	}
 	p.add(kept...)
 	if len(ids) == 0 {

@@ -8,12 +8,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A flood of mail can fill the disks long before its hold time is over, so an operator can release messages from the
-// Safety Net. The state keeps only the interval of the released deliveries for each database. A later resubmit request
+// A flood of mail can fill the disks long before its hold time is over, so an operator can purge messages from the
+// Safety Net. The state keeps only the interval of the purged deliveries for each database. A later resubmit request
 // that overlaps this interval reports a gap, because it cannot know whether it would have sent these messages.
 
-// Release applies Release. It skips the messages for which WhyKept has a reason.
-func Release(t *tables.Tx, c command.Release) (a command.Answer) {
+// Purge applies Purge. It skips the messages for which WhyKept has a reason.
+func Purge(t *tables.Tx, c command.Purge) (a command.Answer) {
 	requests := slices.Collect(t.OpenRequests())
 	held := HeldSince(t.Tables, t.Now())
 	for _, id := range c.IDs {
@@ -26,7 +26,7 @@ func Release(t *tables.Tx, c command.Release) (a command.Answer) {
 		}
 		for i := range e.Recipients {
 			if r := &e.Recipients[i]; r.Held() {
-				t.RecordReleased(r.Database, r.Done, held)
+				t.RecordPurged(r.Database, r.Done, held)
 			}
 		}
 		t.Drop(e)
@@ -35,7 +35,7 @@ func Release(t *tables.Tx, c command.Release) (a command.Answer) {
 	return a
 }
 
-// WhyKept returns why a message must not be released, or false if it may be. requests are the open resubmit requests.
+// WhyKept returns why a message must not be purged, or false if it may be. requests are the open resubmit requests.
 func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
 	isMissing := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.Held() }
 	switch {
@@ -56,10 +56,10 @@ func WhyKept(t tables.Tables, m *tables.Message, requests []tables.Request) (rea
 	return "", false
 }
 
-// releasedGaps returns the parts of a request's interval from which an operator has released mail. It leaves out
+// purgedGaps returns the parts of a request's interval from which an operator has purged mail. It leaves out
 // the time before held, whose mail has expired anyway.
-func releasedGaps(t tables.Tables, r tables.Request, held mail.Time) (gaps []tables.RequestGap) {
-	for g := range t.Released(r.Database) {
+func purgedGaps(t tables.Tables, r tables.Request, held mail.Time) (gaps []tables.RequestGap) {
+	for g := range t.Purged(r.Database) {
 		g.Start = max(g.Start, r.Start, held)
 		g.End = min(g.End, r.End)
 		if g.Start < g.End {

@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestReleaseNeedsConsentAndLeavesOtherMail(t *testing.T) {
+func TestPurgeNeedsConsentAndLeavesOtherMail(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	delivered := mail.Outcome{Result: mail.Delivered, Copy: "a", Activation: 1}
@@ -24,23 +24,23 @@ func TestReleaseNeedsConsentAndLeavesOtherMail(t *testing.T) {
 		_, ok := v.Message(id)
 		return ok
 	}
-	const path = "/v1/safetynet/release"
+	const path = "/v1/safetynet/purge"
 	bomber := query("sender", "bomber@client.test")
 
-	if err := c.Post(t.Context(), path, query("older", "1s"), api.ReleaseOrder{Consent: "test"}, nil); err == nil {
-		t.Error("mail was released without a client or sender")
+	if err := c.Post(t.Context(), path, query("older", "1s"), api.PurgeOrder{Consent: "test"}, nil); err == nil {
+		t.Error("mail was purged without a client or sender")
 	}
-	if err := c.Post(t.Context(), path, bomber, api.ReleaseOrder{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
+	if err := c.Post(t.Context(), path, bomber, api.PurgeOrder{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
 		t.Errorf("without consent: %v", err)
 	}
-	preview := post[api.Change](t, c, path, bomber, api.ReleaseOrder{Order: api.Order{DryRun: true}})
+	preview := post[api.Change](t, c, path, bomber, api.PurgeOrder{Order: api.Order{DryRun: true}})
 	if preview.Count != 1 || len(preview.Items) != 2 {
 		t.Errorf("the preview is %+v", preview)
 	}
 	if !exists(flood) {
-		t.Fatal("mail was released without consent")
+		t.Fatal("mail was purged without consent")
 	}
-	post[api.Change](t, c, path, bomber, api.ReleaseOrder{Consent: "test"})
+	post[api.Change](t, c, path, bomber, api.PurgeOrder{Consent: "test"})
 	for id, want := range map[mail.ID]bool{flood: false, queued: true, other: true} {
 		if exists(id) != want {
 			t.Errorf("message %s exists: %t, want %t", id, !want, want)
