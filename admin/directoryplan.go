@@ -123,12 +123,16 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 // warnWithoutRoute warns if accepted domains are added, but mail to other domains has no route.
 // Bounces could not be delivered.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
-	_, exists := d.v.Domain(directory.DefaultRoute)
-	isDefault := func(x api.Domain) bool { return x.Key() == directory.DefaultRoute }
+	route, exists := fsm.DomainsAfter(d.v.Tables, d.domains)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
-	if !exists && slices.ContainsFunc(domains, isAccepted) && !slices.ContainsFunc(domains, isDefault) {
+	switch {
+	case d.v.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
+	case !exists:
 		d.plan.warnf("there is no route to other domains, so their senders get no bounces; " +
 			"add one: mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
+	case isAccepted(route):
+		d.plan.warnf("only senders with a mailbox here get bounces; " +
+			"to reach the others, run: mailraft config set notice-next-hop=smtp://127.0.0.1:25")
 	}
 }
 

@@ -69,6 +69,9 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 }
 
 func (c *verifyCheck) askServer(server string, d api.Domain) error {
+	if d.Name == directory.DefaultRoute { // it does not inherit Verify from its database
+		return nil
+	}
 	if c.recipients == nil || c.cannotAsk != nil {
 		return c.cannotAsk
 	}

@@ -43,6 +43,9 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	}
 	was := t.Params()
 	rememberOldParams(t, was, p)
+	if was.NoticeNextHop != p.NoticeNextHop {
+		t.DirectoryChanged = true // so that queued notices follow
+	}
 	for _, name := range names {
 		if c.Set[name] == "" { // back to the default
 			t.DeleteParam(name)

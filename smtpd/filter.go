@@ -50,7 +50,7 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 		Size:   opts.Size,
 		User:   s.client.userName(),
 		Method: s.client.method,
-		Omit:   omittedFields(&tx.env),
+		Omit:   omittedFields(tx.isSubmitted()),
 	})
 }
 

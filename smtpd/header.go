@@ -91,12 +91,12 @@ func (h *header) overlay(added string) *mail.Overlay {
 //   - Return-Path is written by the server that makes the final delivery (RFC 5321 §4.4).
 //   - StampField and ResubmitField are written by mailraft to identify a message. With them,
 //     a sender could make a message pass for another one.
-//   - Bcc, Resent-Bcc and Content-Length are removed only from mail of our own clients, which
-//     are those that may relay. Many mail programs rely on the server to hide the blind
+//   - Bcc, Resent-Bcc and Content-Length are removed only from mail that our own clients
+//     submit. Many mail programs rely on the server to hide the blind
 //     recipients. Mail from outside keeps these fields, because they may be signed.
-func omittedFields(env *mail.Envelope) []string {
+func omittedFields(isSubmitted bool) []string {
 	names := []string{"Return-Path", mail.StampField, mail.ResubmitField}
-	if env.Relay {
+	if isSubmitted {
 		names = append(names, "Bcc", "Resent-Bcc", "Content-Length")
 	}
 	return names
@@ -112,7 +112,10 @@ func (h *header) endField() {
 	switch h.name {
 	case "received":
 		h.hops++
-		if h.isMember != nil && h.isMember(receivedBy(string(h.text))) {
+		// Postfix and Dovecot on the host of a member write its name too, but no queue ID of ours.
+		words := strings.Fields(string(h.text))
+		_, notOurs := mail.ParseID(findClause(words, "id"))
+		if notOurs == nil && h.isMember != nil && h.isMember(findClause(words, "by")) {
 			h.ownHops++
 		}
 	case "message-id":
@@ -127,12 +130,10 @@ func (h *header) endField() {
 	h.name = ""
 }
 
-// receivedBy returns the host that wrote a Received field, or "" if the field does not
-// name it.
-func receivedBy(value string) string {
-	words := strings.Fields(value)
+// findClause returns the word after a keyword of a Received field, or "" if there is none.
+func findClause(words []string, keyword string) string {
 	for i, w := range words[:max(len(words)-1, 0)] {
-		if strings.EqualFold(w, "by") {
+		if strings.EqualFold(w, keyword) {
 			return strings.TrimRight(words[i+1], ";")
 		}
 	}

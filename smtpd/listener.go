@@ -150,6 +150,10 @@ func (s *Server) wireConfig(port Listener) wire.Config {
 			return ok && containsAddr(port.ProxyFrom, a)
 		}
 	}
+	cfg.MayForward = func(addr net.Addr) bool {
+		a, _ := ipAddress(addr)
+		return containsAddr(port.RelayNetworks, a)
+	}
 	cfg.Admit = func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) }
 	cfg.Identify = func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) }
 	return cfg

@@ -109,7 +109,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 // completeFields fills in the Date and Message-ID that one of our own clients has left out (RFC 6409
 // §8.2, §8.3), because other servers reject mail without them. It returns the fields to add to the header.
 func (s *session) completeFields(fields *mail.Fields) (missing []string) {
-	if !s.tx.env.Relay {
+	if !s.tx.isSubmitted() {
 		return nil
 	}
 	if fields.Date == "" {
@@ -168,7 +168,7 @@ type inspector struct {
 }
 
 func (s *session) newInspector(next io.Writer) *inspector {
-	head := header{isMember: s.srv.cfg.Own, scan: mail.FieldScanner{Omit: omittedFields(&s.tx.env)}}
+	head := header{isMember: s.srv.cfg.Own, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
 	return &inspector{header: head, next: next, limits: &s.srv.cfg.Limits}
 }
 

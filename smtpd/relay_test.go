@@ -9,6 +9,7 @@ import (
 
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 )
 
@@ -206,6 +207,43 @@ func TestRelayNetworks(t *testing.T) {
 		p.want("250")
 		if got := q.take(); len(got) != 1 || !got[0].Envelope.Relay || got[0].Trace.Protocol != "ESMTP" {
 			t.Errorf("%+v", got)
+		}
+	}
+}
+
+// Only a relay network can name the client and the queue ID that it has seen, and only for one message.
+func TestXForward(t *testing.T) {
+	q := &queue{}
+	_, addrs := serve(t, testConfig(q), Listener{}, Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	for _, c := range []struct {
+		name, addr, commands string
+		replies              []string
+		want                 mail.Forwarded
+	}{
+		{"stranger", addrs[0], "XFORWARD ADDR=192.0.2.9 IDENT=4C1B\r\n", []string{"500"}, mail.Forwarded{}},
+		{"relay network", addrs[1], "XFORWARD ADDR=IPV6:2001:DB8::9\r\nXFORWARD IDENT=4C1B\r\n",
+			[]string{reply.Forwarded.Reply().String(), "250"}, mail.Forwarded{Address: "IPv6:2001:db8::9", ID: "4C1B"}},
+		{"unavailable", addrs[1], "XFORWARD ADDR=[UNAVAILABLE] IDENT=[UNAVAILABLE]\r\n", []string{"250"}, mail.Forwarded{}},
+		{"reset", addrs[1], "XFORWARD IDENT=4C1B\r\nRSET\r\n", []string{"250", "250"}, mail.Forwarded{}},
+	} {
+		p := dial(t, c.addr)
+		p.send(hello + c.commands)
+		p.want("250")
+		p.want(c.replies...)
+		for range 2 {
+			p.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
+			p.want("250", "250", "354")
+			p.cmd("Bcc: d@example.org\r\n\r\nx\r\n.", "250")
+		}
+		got := q.take()
+		if got[0].Trace.Forwarded != c.want {
+			t.Errorf("%s: forwarded %+v, want %+v", c.name, got[0].Trace.Forwarded, c.want)
+		}
+		if c.want.ID != "" && got[0].Overlay != nil {
+			t.Errorf("%s: the header of forwarded mail was changed: %+v", c.name, got[0].Overlay)
+		}
+		if got[1].Trace.Forwarded != (mail.Forwarded{}) {
+			t.Errorf("%s: the next message has %+v", c.name, got[1].Trace.Forwarded)
 		}
 	}
 }

@@ -25,7 +25,7 @@ import (
 //	C: text      the client sends text and CRLF
 //	R: text      the client sends raw text with the escapes of Go
 //	Z: n         the client sends n bytes
-//	H: n         the client sends n Received fields
+//	H: n [id]    the client sends n Received fields
 //	A: text      the client sends text in base64 and CRLF; \0 is NUL
 //	S: text      the next reply line begins with text; "closed" means that the connection ends
 //	S* code      the next reply has the code and any number of lines
@@ -143,8 +143,9 @@ func (s *script) step(line string) error {
 		s.p.send(strings.Repeat("z", n))
 		return err
 	case "H:":
-		n, err := strconv.Atoi(arg)
-		s.p.send(strings.Repeat("Received: from a\r\n\tby b; date\r\n", n))
+		count, id, _ := strings.Cut(arg, " ")
+		n, err := strconv.Atoi(count)
+		s.p.send(strings.Repeat("Received: from a\r\n\tby b id "+id+"; date\r\n", n))
 		return err
 	case "S:":
 		return s.expectLine(arg)

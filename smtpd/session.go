@@ -29,12 +29,17 @@ type session struct {
 // transaction has the data of the MAIL and RCPT commands.
 type transaction struct {
 	env       mail.Envelope
-	charged   mail.Client     // for the disk space and the questions that the transaction needs
+	charged   mail.Client // for the disk space and the questions that the transaction needs
+	forwarded mail.Forwarded
 	accepted  map[string]bool // recipients
 	details   map[string]int  // number of accepted details for each user, see countDetail
 	rcptCount int             // RCPT commands, including rejected ones
 	memory
 }
+
+// isSubmitted reports whether the mail comes from one of our own clients, which are those that may relay, and not from a
+// server in front of us that passes on the mail of others.
+func (tx *transaction) isSubmitted() bool { return tx.env.Relay && tx.forwarded == mail.Forwarded{} }
 
 // rcptFactorMax limits the RCPT commands of a transaction, as a multiple of the recipient
 // limit. Recipients above that limit are rejected one by one. A client that still does
@@ -74,7 +79,7 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	if err := s.srv.checkMaySend(s.client, opts.Size); err != nil {
 		return nil, err
 	}
-	tx := &transaction{accepted: map[string]bool{}}
+	tx := &transaction{accepted: map[string]bool{}, forwarded: s.conn.Forwarded}
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
@@ -230,6 +235,7 @@ func (s *session) Reset() {
 		s.srv.freeMemory(&s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
+	s.conn.Forwarded = mail.Forwarded{}
 	s.filter.Abort()
 }
 
@@ -249,14 +255,15 @@ func (s *session) newTrace() mail.Trace {
 		utf8:     s.tx.env.UTF8,
 	}
 	return mail.Trace{
-		Helo:     mail.CleanText(s.helo(), heloMax),
-		Name:     s.name.peek(),
-		Address:  s.client.address,
-		By:       s.srv.cfg.Hostname,
-		Protocol: used.name(),
-		Session:  s.client.session,
-		User:     s.client.userName(),
-		Client:   s.tx.charged,
+		Helo:      mail.CleanText(s.helo(), heloMax),
+		Name:      s.name.peek(),
+		Address:   s.client.address,
+		By:        s.srv.cfg.Hostname,
+		Protocol:  used.name(),
+		Session:   s.client.session,
+		User:      s.client.userName(),
+		Client:    s.tx.charged,
+		Forwarded: s.tx.forwarded,
 	}
 }
 

@@ -31,7 +31,7 @@ var FilterHelp = map[string]string{
 	"user":         "`NAME` with which the sender authenticated; * matches any text",
 	"client":       "`IP` address of the client; in the queue and the Safety Net also a network or user that \"status\" names",
 	"subject":      "whole `WORDS` that are all in the subject",
-	"words":        "`WORDS` that all occur in the sender, a recipient or the subject",
+	"words":        "`WORDS` that all occur in the sender, a recipient, the subject or the queue ID of a Postfix in front",
 	"database":     "`NAME` of a mailbox database",
 	"queue":        "`NAME` of the recipient's queue, as \"queue list\" shows it, or of a next hop, such as smtp://host:25",
 	"state":        "`STATE` of the message or a recipient, or several with commas",

@@ -30,7 +30,8 @@ type topic struct {
 var topics = []topic{
 	{Title: "Safety Net and failover", names: []string{holdTime, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
 		"failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
-	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule"}},
+	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule",
+		"notice-next-hop"}},
 	{Title: "Mail on several members", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
 		"reject-message-on-shadow-failure", "shadow-heartbeat-frequency", "shadow-resubmit-time-span", "commit-timeout", "min-voters"}},
 	{Title: "Records and alerts"}, // the last topic has all other parameters, also those of a member with a newer version

@@ -16,7 +16,7 @@ type patterns struct {
 	address, sender, recipient, user, reason *regexp.Regexp
 
 	addressWords map[string]*regexp.Regexp // by the word, which may also be a Message-ID
-	parts        []string                  // in lower case; each must occur in an address or in the subject
+	parts        []string                  // in lower case; each must occur in an address, the subject or the forwarded ID
 	subjectWords []string
 	subjectParts []string // those of the parts that must occur in the subject
 }
@@ -59,7 +59,7 @@ func (p *patterns) matchTexts(m *tables.Message) bool {
 	case p.sender != nil && !p.sender.MatchString(m.Envelope.ReversePath),
 		p.user != nil && (m.Trace.User == "" || !p.user.MatchString(m.Trace.User)),
 		p.address != nil && !slices.ContainsFunc(addressesOf(m), p.address.MatchString),
-		len(p.parts) > 0 && !p.HasParts([]byte(m.Fields.Subject+" "+strings.Join(addressesOf(m), " "))):
+		len(p.parts) > 0 && !p.HasParts([]byte(m.Fields.Subject+" "+m.Trace.Forwarded.ID+" "+strings.Join(addressesOf(m), " "))):
 		return false
 	}
 	for word, pattern := range p.addressWords {

@@ -185,9 +185,10 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 
 // Match reports whether a message is selected.
 func (s *Selection) Match(m *tables.Message) bool {
+	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
 	case !s.matchTexts(m),
-		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, strings.TrimPrefix(m.Trace.Address, "IPv6:")),
+		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
 		!s.isTracking && !s.isWithin(m.Accepted, s.Newer, s.Older),
 		m.Content.Size < s.SizeMin,

@@ -184,6 +184,7 @@ func printMessage(w io.Writer, m *api.Message) {
 		from += ", authenticated as " + detail.User
 	}
 	line("Accepted", fmt.Sprintf("%s from %s", formatTime(m.Accepted), from))
+	line("Earlier id", detail.ForwardedID)
 	line("Finished", formatTime(m.Finished))
 	line("Primary", m.Primary)
 	line("Shadow", orDash(m.Shadow))

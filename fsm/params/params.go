@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -52,6 +53,7 @@ type Params struct {
 	RequestRetention             time.Duration
 	RetrySchedule                string        // see Schedule
 	AlertAddress                 string        // empty: none
+	NoticeNextHop                string        // empty: the directory decides
 	TrackingHoldTime             time.Duration // zero: no records
 	TrackingSubjects             bool
 }
@@ -262,6 +264,13 @@ var Parameters = []Parameter{
 		limit:       limit{text: "a mail address, or nothing", check: isAddress},
 	},
 	{
+		Name:        "notice-next-hop",
+		SinceFormat: 1,
+		Doc:         "server that gets all bounces, other notices and alerts, whatever their recipient",
+		Field:       func(p *Params) any { return &p.NoticeNextHop },
+		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or nothing", check: isNextHop},
+	},
+	{
 		Name:         "tracking-hold-time",
 		SinceFormat:  1,
 		Default:      "30d",
@@ -418,6 +427,14 @@ func isAddress(v any) error {
 		err = mail.ErrAddress
 	}
 	return err
+}
+
+func isNextHop(v any) error {
+	if v == "" {
+		return nil
+	}
+	route, _ := directory.SingleHop(v.(string)).Domain(directory.DefaultRoute)
+	return route.Validate()
 }
 
 var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, check: func(any) error { return nil }}

@@ -153,9 +153,13 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	NoteShadow(t, e.Message)
 	ReopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
-	relay := s.Envelope.Relay || !origin.IsZero() // our own DSNs may go to any address
+	var lookup directory.Lookup = t.Tables
+	relay := s.Envelope.Relay
+	if !origin.IsZero() { // our own DSNs may go to any address
+		lookup, relay = t.NoticeDirectory(), true
+	}
 	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.
-	resolved, rest := directory.Resolve(t.Tables, s.Envelope.Recipients, relay, command.RecipientsPerRow)
+	resolved, rest := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
 	oweExpansions(e.Message, rest) // the sender may have asked to be told that a group was expanded
 	if len(rest) > 0 {
@@ -168,10 +172,17 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 
 // describeClient returns where a message came from, for its history.
 func describeClient(t mail.Trace) string {
-	if t.User == "" {
-		return t.Address
+	text := t.Address
+	if t.User != "" {
+		text += ", authenticated as " + t.User
 	}
-	return t.Address + ", authenticated as " + t.User
+	if t.Forwarded.Address != "" {
+		text += ", which got it from " + t.Forwarded.Address
+	}
+	if t.Forwarded.ID != "" {
+		text += ", earlier id " + t.Forwarded.ID
+	}
+	return text
 }
 
 // filterEventsMax is the number of filter results that the history of a message keeps.

@@ -65,7 +65,12 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		return to, false
 	}
 	// An address whose own domain was in the directory must not fall back to the default route.
-	now, ok := directory.Relocate(t, to.Address, to.Database != "" || to.HasDomainRoute)
+	var lookup directory.Lookup = t
+	listed := to.Database != "" || to.HasDomainRoute
+	if isNotice := !m.Origin.IsZero(); isNotice && t.Params().NoticeNextHop != "" {
+		lookup, listed = t.NoticeDirectory(), false
+	}
+	now, ok := directory.Relocate(lookup, to.Address, listed)
 	renamed := ok && to.Address != now.Address && tables.AddressKey(to.Address) != tables.AddressKey(now.Address)
 	sameRoute := !to.Unrouted && tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
 	switch {

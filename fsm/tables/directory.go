@@ -26,11 +26,11 @@ const (
 func directoryKey(part byte) Key { return Tab(tabDirectory).Byte(part) }
 
 // Domain implements directory.Lookup. Verify means that members ask the mailbox server whether a recipient exists.
-// A domain with mailboxes here inherits this setting from its database.
+// A domain with mailboxes here inherits this setting from its database, unless it is the default route.
 func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 	read := func() (d directory.Domain, ok bool) {
 		d, ok = t.StoredDomain(name)
-		if ok && d.Kind == directory.Accepted && !d.Verify {
+		if ok && d.Kind == directory.Accepted && !d.Verify && name != directory.DefaultRoute {
 			db, _ := t.Database(d.Database)
 			d.Verify = db.Verify
 		}
@@ -40,6 +40,14 @@ func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 		return read()
 	}
 	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Domains, name, read)
+}
+
+// NoticeDirectory returns the directory for the notices and alerts that members write.
+func (t Tables) NoticeDirectory() directory.Lookup {
+	if hop := t.Params().NoticeNextHop; hop != "" {
+		return directory.SingleHop(hop)
+	}
+	return t
 }
 
 // StoredDomain returns a domain with its own settings, without those of its database.

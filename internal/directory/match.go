@@ -30,7 +30,7 @@ const aliasDomainsMax = 8
 type match struct {
 	address   mail.Address // after alias domains
 	domain    Domain
-	hasDomain bool // the directory lists the domain
+	hasDomain bool // the directory lists the domain, or the default route leads to a database
 	mailbox   *Mailbox
 	group     *Group
 	detail    string // what the address has more than the mailbox or group, with its delimiter
@@ -65,6 +65,14 @@ func findMatch(l Lookup, a mail.Address) match {
 func findListed(l Lookup, a mail.Address) match {
 	m := match{address: a}
 	m.domain, m.hasDomain = findDomain(l, a)
+	if !m.hasDomain {
+		// A default route to a database stands for each domain that is not listed.
+		if route, _ := l.Domain(DefaultRoute); route.Kind == Accepted {
+			route.Name = a.Domain
+			m.domain, m.hasDomain = route, true
+		}
+		return m
+	}
 	if !m.domain.HasAddresses() {
 		return m
 	}

@@ -56,7 +56,8 @@ func (k *DomainKind) UnmarshalText(b []byte) error {
 
 // DefaultRoute is the name of the domain that applies to all domains that are not in the
 // directory. It is for clients that may relay, and for members of groups. Other clients cannot
-// use it, because the boundary would be an open relay.
+// use it, because the boundary would be an open relay. It leads to a next hop, or to a database if another
+// mail server in front of the boundary knows the domains and recipients.
 const DefaultRoute = "*"
 
 // Domain is a domain for which the boundary accepts mail, or the default route.
@@ -111,8 +112,8 @@ func (d Domain) Key() string { return DomainKey(d.Name) }
 // exists.
 func (d Domain) Validate() error {
 	switch {
-	case d.Name == DefaultRoute && d.Kind != Relay:
-		return errors.New("kind: the default route is a relay")
+	case d.Name == DefaultRoute && d.Kind == Accepted && (!d.AnyMailbox || d.Verify):
+		return errors.New("any_mailbox: the default route to a database needs it, and verifies no recipients")
 	case d.Name != DefaultRoute && !isValidDomain(d.Name):
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
 	case d.HasList && (d.Kind != Relay || d.Name == DefaultRoute):

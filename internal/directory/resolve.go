@@ -15,7 +15,7 @@ import (
 //  1. An accepted domain has its mailboxes and groups here. See match.go.
 //  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system. If the domain
 //     has a list, match.go applies to it as well.
-//  3. Any other domain uses the default route, which is the relay domain named "*", if there is one.
+//  3. Any other domain uses the default route, which is the domain named "*", if there is one.
 //
 // A domain or an address is "listed" if the directory has an entry for it.
 
@@ -28,6 +28,20 @@ type Lookup interface {
 
 // CurrentVersion asks Lookup.Group for the current version of a group.
 const CurrentVersion = 0
+
+// SingleHop is a Lookup without addresses, in which all mail goes to one next hop.
+type SingleHop string
+
+// Domain implements Lookup.
+func (h SingleHop) Domain(key string) (Domain, bool) {
+	return Domain{Name: DefaultRoute, Kind: Relay, NextHop: string(h)}, key == DefaultRoute
+}
+
+// Mailbox implements Lookup.
+func (SingleHop) Mailbox(string) (Mailbox, bool) { return Mailbox{}, false }
+
+// Group implements Lookup.
+func (SingleHop) Group(string, uint64) (Group, bool) { return Group{}, false }
 
 // Kind is the kind of destination of a recipient.
 type Kind uint8

@@ -363,3 +363,27 @@ func TestFindUnlisted(t *testing.T) {
 		}
 	}
 }
+
+func TestDefaultRouteToDatabase(t *testing.T) {
+	l := newTables()
+	l.domain(Domain{Name: DefaultRoute, Kind: Accepted, AnyMailbox: true, Database: "DB1"})
+	a := mail.Address{Local: "Anna+Shop", Domain: "New.example"}
+	if err := Verify(l, a, true); err != nil {
+		t.Errorf("a client that may relay gets: %v", err)
+	}
+	if Verify(l, a, false) == nil {
+		t.Error("a stranger is accepted at RCPT")
+	}
+	if got, _ := Resolve(l, []string{a.String()}, false, 1); got[0].Kind != Failed {
+		t.Errorf("the mail of a stranger goes to: %s", text(got[0]))
+	}
+	if got, _ := Resolve(l, []string{a.String()}, true, 1); text(got[0]) != "Anna+Shop@New.example > anna+Shop@new.example mailbox DB1" {
+		t.Errorf("the mail goes to: %s", text(got[0]))
+	}
+	if database, _ := FindDatabase(l, "anna@new.example"); database != "DB1" {
+		t.Errorf("a resubmission would go to %q", database)
+	}
+	if user := FindUserOfDetail(l, a); user != "anna@new.example" {
+		t.Errorf("the detail is counted for %q", user)
+	}
+}

@@ -53,6 +53,14 @@ type Trace struct {
 	User string `cbor:"7,keyasint,omitempty"`
 	// Client is charged for the disk space of the message. It is zero for our own notices.
 	Client Client `cbor:"8,keyasint,omitzero"`
+
+	Forwarded Forwarded `cbor:"9,keyasint,omitzero"`
+}
+
+// Forwarded is what a mail server in a relay network has told about a message by XFORWARD. It gives no rights.
+type Forwarded struct {
+	Address string `cbor:"1,keyasint,omitempty"` // of that server's client, like Trace.Address
+	ID      string `cbor:"2,keyasint,omitempty"` // queue ID on that server
 }
 
 // Fields are the header fields that commands and logs show, as found in the content. Each is cut

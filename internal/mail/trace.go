@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"cmp"
 	"strings"
 	"time"
 )
@@ -26,6 +27,9 @@ func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	b.WriteString(";\r\n\t" + at.Std().Format(time.RFC1123Z) + "\r\n")
 	return []byte(b.String())
 }
+
+// ClientAddress returns the client that searches find and show: the one that a server in front has seen, if there is one.
+func (t Trace) ClientAddress() string { return cmp.Or(t.Forwarded.Address, t.Address) }
 
 // cleanWord removes characters with a meaning in a Received field, so that a client cannot add a
 // line, a comment or a clause with its HELO. If nothing is left, it returns fallback.

@@ -28,7 +28,7 @@ var importTable = []struct {
 	{pkg: "store/state", not: []string{raft}, why: "the state does not depend on the log"},
 	{pkg: "store/content", not: []string{raft}, why: "content is replicated outside of the log"},
 	{pkg: "fsm", not: []string{"net", boltdb, bbolt, goSMTP}, only: []string{"fsm", "store", "internal/directory", "internal/mail"}, why: "deterministic, so it uses no network"},
-	{pkg: "fsm/params", only: []string{"internal/mail"}, why: "names, limits and defaults, which do not depend on the tables"},
+	{pkg: "fsm/params", only: []string{"internal/directory", "internal/mail"}, why: "names, limits and defaults, which do not depend on the tables"},
 	{pkg: "fsm/tables", only: []string{"fsm/params", "internal/directory", "store/state", "internal/mail"}, why: "rows and indexes without rules"},
 	{pkg: "fsm/command", only: []string{"fsm/params", "fsm/tables", "internal/directory", "internal/mail"}, why: "formats of log entries without behaviour"},
 	{pkg: "fsm/coverage", only: []string{"fsm/tables", "internal/mail"}, why: "sums of one member, which nothing in the state may depend on"},

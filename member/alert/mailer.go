@@ -38,7 +38,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	v := m.State.View()
 	// The address may be outside of the own domains. Recipients with the same destination share one attempt.
 	const mayRelay = true
-	resolved, _ := directory.Resolve(v, []string{to}, mayRelay, membersMax)
+	resolved, _ := directory.Resolve(v.NoticeDirectory(), []string{to}, mayRelay, membersMax)
 	jobs := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error

@@ -117,7 +117,7 @@ func termsOf(m *tables.Message) []string {
 		}
 		terms = append(terms, termOutcome+r.State.String())
 	}
-	terms = append(terms, termClient+m.Trace.Address)
+	terms = append(terms, termClient+m.Trace.ClientAddress())
 	if m.Trace.User != "" {
 		terms = append(terms, termUser+strings.ToLower(m.Trace.User))
 	}

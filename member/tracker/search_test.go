@@ -21,6 +21,11 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 		b.accept("johanna@example.org", "ABC社の請求書を送ります"),
 		b.accept("bmeier@lieferant.test", "Invoice"),
 	}
+	b.apply(func(t *tables.Tx) {
+		e := t.Open(ids[2])
+		e.Trace.Forwarded = mail.Forwarded{Address: "203.0.113.5", ID: "4C1B2DE52D"}
+		t.Save(e)
+	})
 	const anna, johanna, meier = "anna@example.org delivered", "johanna@example.org delivered", "bmeier@lieferant.test delivered"
 	check := func(when string) {
 		for _, c := range []struct {
@@ -31,6 +36,8 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 			{api.Filter{Words: "anna@example.org"}, []string{anna}},
 			{api.Filter{Words: "<anna@example.org>"}, []string{anna}},
 			{api.Filter{Words: "meier lieferant"}, []string{meier}},
+			{api.Filter{Words: "4C1B2DE52D"}, []string{meier}},
+			{api.Filter{Client: "203.0.113.5"}, []string{meier}},
 			{api.Filter{Words: "@liefer*"}, []string{meier}},
 			{api.Filter{Words: "anna@example.org rechnung märz"}, []string{anna}},
 			{api.Filter{Words: "anna@example.org @example.net"}, []string{anna}},

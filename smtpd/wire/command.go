@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"errors"
+	"net/netip"
 	"os"
 	"strconv"
 	"strings"
@@ -138,9 +139,13 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	}
 	if !known {
 		c.setCommand(verbOther, text)
-		if verb == proxyVerb { // the session would give a stranger the rights of the proxy's address
+		switch {
+		case verb == proxyVerb: // the session would give a stranger the rights of the proxy's address
 			c.hangUp(reply.ProxyUnlisted.Reply())
-		} else {
+		case verb == "XFORWARD" && c.mayForward():
+			c.readForwarded(arg)
+			c.sendReply(reply.Forwarded.Reply())
+		default:
 			c.sendReply(reply.CommandUnknown.Reply())
 		}
 		return false, nil
@@ -174,6 +179,29 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	}
 	c.passToLibrary(c.text)
 	return true, nil
+}
+
+func (c *Conn) mayForward() bool { return c.cfg.MayForward != nil && c.cfg.MayForward(c.remote) }
+
+// forwardedIDMax is the number of bytes that are kept of the queue ID of another server.
+const forwardedIDMax = 64
+
+// readForwarded stores the attributes of an XFORWARD command (XFORWARD_README of Postfix). It ignores those that are
+// invalid or unknown, because they are only for searches.
+func (c *Conn) readForwarded(arg string) {
+	for attribute := range strings.FieldsSeq(arg) {
+		name, value, _ := strings.Cut(attribute, "=")
+		addr, notIP := netip.ParseAddr(strings.TrimPrefix(strings.ToLower(value), "ipv6:"))
+		switch {
+		case strings.EqualFold(name, "ADDR") && notIP == nil:
+			c.Forwarded.Address = addr.WithZone("").String()
+			if addr.Is6() {
+				c.Forwarded.Address = "IPv6:" + c.Forwarded.Address
+			}
+		case strings.EqualFold(name, "IDENT") && value != "[UNAVAILABLE]":
+			c.Forwarded.ID = mail.CleanText(value, forwardedIDMax)
+		}
+	}
 }
 
 func splitVerb(text string) (verb, arg string) {

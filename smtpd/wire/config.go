@@ -77,6 +77,9 @@ type Config struct {
 	// ProxyFailed is called if a PROXY header is missing or invalid.
 	ProxyFailed func(from net.Addr, err error)
 
+	// MayForward reports whether a client may use XFORWARD. See Conn.Forwarded.
+	MayForward func(net.Addr) bool
+
 	// HandshakeFailed is called after each failed TLS handshake, and before Closed. It is
 	// not called if the server has closed the connection. Nor is it called for health
 	// checks, which connect to a port with implicit TLS and send nothing.

@@ -25,6 +25,8 @@ type Conn struct {
 	// Place is the right to be one of a limited number of open connections. Config.Admit sets
 	// it. It is nil if the number is not limited.
 	Place *limit.Place
+	// Forwarded has the attributes of XFORWARD. The owner clears it after each transaction.
+	Forwarded mail.Forwarded
 
 	cfg      *Config
 	raw      net.Conn // the network

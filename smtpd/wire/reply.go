@@ -159,6 +159,9 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 	if c.tls != nil && len(c.cfg.Mechanisms) > 0 {
 		list = append(list, "AUTH "+strings.Join(c.cfg.Mechanisms, " "))
 	}
+	if c.mayForward() {
+		list = append(list, "XFORWARD ADDR IDENT")
+	}
 	for _, k := range offered {
 		word, _, _ := strings.Cut(k, " ")
 		hidden := slices.ContainsFunc(c.cfg.Hide, func(h string) bool { return strings.EqualFold(h, word) })

@@ -65,6 +65,11 @@ var (
 		Text: "Command not recognized",
 		When: "there is no such command",
 	})
+	Forwarded = define(Entry{
+		Code: 250, Enhanced: "2.0.0", At: Any,
+		Text: "Attributes noted",
+		When: "a client in `relay-networks` has sent XFORWARD",
+	})
 	EHLORequired = define(Entry{
 		Code: 503, Enhanced: "5.5.1", At: Any,
 		Text: "Send EHLO first",
