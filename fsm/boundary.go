@@ -23,6 +23,9 @@ func createBoundary(t *tables.Tx, c command.Found) command.Answer {
 	if c.Boundary == "" || c.First.ID == 0 {
 		return command.Refuse(501, "5.5.4", "the identity or the first member of the boundary is missing")
 	}
+	if a := checkTexts(c.First); a.Refused != nil {
+		return a
+	}
 	if a := setParameters(t, command.Configure{Set: c.Set}); a.Refused != nil {
 		return a
 	}

@@ -93,6 +93,9 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 	if c.Member.ID == 0 || c.Member.Name == "" {
 		return command.Refuse(501, "5.5.4", "a member needs an id and a name")
 	}
+	if a := checkTexts(c.Member); a.Refused != nil {
+		return a
+	}
 	k, ok := t.Token(c.Token)
 	old, known := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
@@ -167,6 +170,18 @@ func updateNewMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k table
 	m.Key, m.NewSecret = c.Member.Key, c.Member.NewSecret
 	m.SMTP, m.Host, m.Site = c.Member.SMTP, c.Member.Host, c.Member.Site
 	t.PutMember(m)
+	return command.Answer{}
+}
+
+// checkTexts refuses a member whose own texts could deceive an operator who reads the list of members after a theft.
+func checkTexts(m tables.Member) command.Answer {
+	if !mail.IsSafeName(m.Name + m.Site) {
+		return command.Refuse(501, "5.5.4", "the name and the site of a member can have only letters, digits, dot, - and _")
+	}
+	isUnsafe := func(r rune) bool { return r == ' ' || mail.IsControl(r) }
+	if strings.ContainsFunc(m.Addr+m.SMTP+m.Host, isUnsafe) {
+		return command.Refuse(501, "5.5.4", "the addresses and the hostname of a member cannot have spaces or control characters")
+	}
 	return command.Answer{}
 }
 

@@ -33,6 +33,9 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 	}
 	m.Addr = addr
 	m.SMTP, m.Host, m.Site = settings.SMTP, settings.Host, settings.Site
+	if a := checkTexts(m); a.Refused != nil {
+		return a
+	}
 	t.PutMember(m)
 	return command.Answer{Count: 1}
 }

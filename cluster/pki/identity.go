@@ -71,7 +71,7 @@ func isValidBoundary(s string) bool {
 	if s == "" || len(s) > boundaryMax || s[0] == '.' || s[0] == '-' {
 		return false
 	}
-	return strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
+	return mail.IsSafeName(s)
 }
 
 // isValidName allows printable text that can be one segment of the path of a URI.

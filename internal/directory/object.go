@@ -233,11 +233,8 @@ func checkName(field, s string) error {
 	if s == "" || len(s) > nameMax {
 		return fmt.Errorf("%s: a name of 1 to %d characters is needed", field, nameMax)
 	}
-	for _, c := range []byte(s) {
-		isAlphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
-		if !isAlphanumeric && c != '-' && c != '_' && c != '.' {
-			return fmt.Errorf("%s: %q has characters other than letters, digits, dot, - and _", field, s)
-		}
+	if !mail.IsSafeName(s) {
+		return fmt.Errorf("%s: %q has characters other than letters, digits, dot, - and _", field, s)
 	}
 	return nil
 }

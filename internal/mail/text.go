@@ -104,3 +104,9 @@ func DecodeXtext(s string) (text string, valid bool) {
 	}
 	return b.String(), valid
 }
+
+// IsSafeName reports whether a text has only ASCII letters, digits, ".", "-" and "_". Such a name cannot forge a line
+// of a list, or imitate another name with the letters of another script.
+func IsSafeName(s string) bool {
+	return strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
+}

@@ -193,12 +193,15 @@ func (c *Config) Check() error {
 }
 
 // Warnings returns problems that do not prevent the member from running.
-func (c *Config) Warnings() []string {
+func (c *Config) Warnings() (list []string) {
 	if name := cmp.Or(c.Deliver.Hello, c.Hostname); !strings.Contains(name, ".") {
-		return []string{fmt.Sprintf("other servers refuse mail from a host that calls itself %q, without a domain; "+
-			"set hostname or deliver.hello to a full name such as mx1.example.org", name)}
+		list = append(list, fmt.Sprintf("other servers refuse mail from a host that calls itself %q, without a domain; "+
+			"set hostname or deliver.hello to a full name such as mx1.example.org", name))
 	}
-	return nil
+	if _, err := os.Stat(c.SMTP.Auth.Dovecot); c.SMTP.Auth.Dovecot != "" && err != nil {
+		list = append(list, fmt.Sprintf("smtp.auth.dovecot: users cannot log in: %v; check the path, and start Dovecot", err))
+	}
+	return list
 }
 
 // Complete sets defaults and checks all values. Its error names the first invalid
@@ -207,8 +210,11 @@ func (c *Config) Complete() error {
 	if c.Name == "" && c.Cluster.Listen == "" {
 		return ErrNoMember
 	}
-	if c.Name == "" || strings.ContainsAny(c.Name, " /\\\"@\r\n\t") {
-		return fmt.Errorf("name: %q: want a single word", c.Name)
+	if c.Name == "" || !mail.IsSafeName(c.Name) {
+		return fmt.Errorf("name: %q: want a single word of letters, digits, dot, - and _", c.Name)
+	}
+	if !mail.IsSafeName(c.Site) {
+		return fmt.Errorf("site: %q: want a single word of letters, digits, dot, - and _", c.Site)
 	}
 	if !filepath.IsAbs(c.Dir) {
 		return fmt.Errorf("dir: %q is not an absolute path", c.Dir)
