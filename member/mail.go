@@ -78,6 +78,7 @@ func (m *Member) openMail() error {
 		ASCII:         m.cfg.SMTP.ASCII(),
 		Queue:         m.queue,
 		Directory:     queue.Directory{Queue: m.queue, Verifier: m.verifier},
+		IsOwnAddress:  m.queue.IsOwnAddress,
 		UserOfDetail:  m.queue.FindUserOfDetail,
 		Gate:          m.queue,
 		SizeMax:       func() int64 { return m.fsm.Settings().Params.MessageSizeMax },

@@ -165,17 +165,27 @@ func (s *Server) waitFor(d time.Duration) {
 }
 
 // maySendAs reports whether the user may use address as the reverse-path. Allowed are the
-// user's name, with domain appended if the name contains no domain, and the entries of
-// u.Senders: an address, "@domain" or "*". Case does not matter.
+// user's address, and the entries of u.Senders: an address, "@domain" or "*". Case does not matter.
 func maySendAs(u *users.User, address, domain string) bool {
-	own := u.Name
-	if !strings.Contains(own, "@") {
-		own += "@" + domain
-	}
+	own := addressOf(u, domain)
 	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
 	at := strings.LastIndexByte(address, '@') // a quoted local part may contain another "@"
 	return isSame(own) || slices.ContainsFunc(u.Senders, func(s string) bool {
 		isSameDomain := strings.HasPrefix(s, "@") && at >= 0 && strings.EqualFold(s, address[at:])
 		return s == "*" || isSame(s) || isSameDomain
 	})
+}
+
+// isOwnAddress reports whether the directory knows the sender as another address of the user.
+func (s *Server) isOwnAddress(u *users.User, sender mail.Address) bool {
+	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
+	return err == nil && s.cfg.IsOwnAddress != nil && s.cfg.IsOwnAddress(own, sender)
+}
+
+// addressOf returns the name of a user, with domain appended if the name contains none.
+func addressOf(u *users.User, domain string) string {
+	if strings.Contains(u.Name, "@") {
+		return u.Name
+	}
+	return u.Name + "@" + domain
 }

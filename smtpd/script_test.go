@@ -233,6 +233,8 @@ func (s *script) setting(arg string) (err error) {
 		number(&l.Recipients)
 	case "count-details":
 		s.cfg.UserOfDetail = func(a mail.Address) string { return strings.Split(a.Local, "+")[0] }
+	case "alias":
+		s.cfg.IsOwnAddress = func(user, sender mail.Address) bool { return user.Local == "anna" && sender.Local == value }
 	case "sessions-max":
 		number(&l.Sessions)
 	case "sessions-per-client":

@@ -71,6 +71,9 @@ type Config struct {
 	// detail, and otherwise "". If it is nil, details are not limited.
 	UserOfDetail func(mail.Address) string
 
+	// IsOwnAddress reports whether a sender is another address of a user, such as an alias. It may be nil.
+	IsOwnAddress func(user, sender mail.Address) bool
+
 	Resolver Resolver // finds the names of clients; nil if they are not looked up
 	SpoolDir string   // has large messages while milters check them; default os.TempDir()
 

@@ -143,7 +143,7 @@ func (s *Server) parseSender(cl *client, command, from string, utf8 bool) (strin
 	}
 	path := addr.String()
 	isRestricted := cl.user != nil && cl.listener.SenderCheck
-	if isRestricted && !maySendAs(cl.user, path, s.cfg.DefaultDomain) {
+	if isRestricted && !maySendAs(cl.user, path, s.cfg.DefaultDomain) && !s.isOwnAddress(cl.user, addr) {
 		return "", reply.SenderDenied.Reply()
 	}
 	return path, nil

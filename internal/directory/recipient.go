@@ -51,3 +51,26 @@ func FindUserOfDetail(l Lookup, a mail.Address) string {
 	}
 	return Key(user)
 }
+
+// IsOwnAddress reports whether a is an address of the user: the user's mailbox or one of its aliases, also with a detail
+// or in an alias domain. An import stores each alias as a group, so an imported group with a single member is an alias
+// too. Any other group belongs to none of its members, and a mailbox that forwards its mail stays with its own user.
+func IsOwnAddress(l Lookup, user, a mail.Address) bool {
+	own := Key(user)
+	for range aliasDomainsMax {
+		m := findMatch(l, a)
+		switch g := m.group; {
+		case m.mailbox != nil:
+			return m.mailbox.Key() == own
+		case g == nil:
+			withoutDetail, _ := m.domain.cutDetail(m.address)
+			return Key(withoutDetail) == own
+		case g.Key() == own:
+			return true
+		case len(g.Sources) == 0 || len(g.Members) > 1 || g.IsCatchAll():
+			return false
+		}
+		a, _ = mail.ParseAddress(m.group.Members[0]) // Validate has checked the address
+	}
+	return false
+}

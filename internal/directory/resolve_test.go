@@ -387,3 +387,36 @@ func TestDefaultRouteToDatabase(t *testing.T) {
 		t.Errorf("the detail is counted for %q", user)
 	}
 }
+
+func TestIsOwnAddress(t *testing.T) {
+	l := example()
+	imported := func(address string, members ...string) {
+		l.groups[address] = []Group{{Address: address, Version: 1, Members: members, Sources: []string{"virtual"}}}
+	}
+	imported("info@corp.example", "anna@corp.example")
+	imported("hello@corp.example", "info@corp.example")
+	imported("team@corp.example", "anna@corp.example", "bob@corp.example")
+	imported("bob@corp.example", "anna@corp.example")
+	imported("*@corp.example", "anna@corp.example")
+	imported("circle@corp.example", "circle@corp.example")
+	imported("c.smith@any.example", "carl@any.example")
+	l.group("board@corp.example", "anna@corp.example")
+	for user, senders := range map[string]map[string]bool{
+		"Anna@corp.example": {
+			"anna+shop@corp.example": true, "Sales@corp.example": true, "sales+x@corp.example": true, "a.lee@any.example": true,
+			"info@corp.example": true, "hello@corp.example": true,
+			"team@corp.example": false, "board@corp.example": false, "bob@corp.example": false, "bob+x@corp.example": false,
+			"unknown@corp.example": false, "circle@corp.example": false, "anna@any.example": false, "anna@far.example": false,
+		},
+		"carl@any.example": {"carl+x@any.example": true, "c.smith@any.example": true, "carla@any.example": false},
+		"two@corp.example": {"two+x@corp.example": true, "two+own@corp.example": false},
+	} {
+		for sender, want := range senders {
+			u, _ := mail.ParseAddress(user)
+			a, _ := mail.ParseAddress(sender)
+			if got := IsOwnAddress(l, u, a); got != want {
+				t.Errorf("%s as %s: %t, want %t", user, sender, got, want)
+			}
+		}
+	}
+}

@@ -188,6 +188,13 @@ func (q *Queue) FindUserOfDetail(rcpt mail.Address) string {
 	return directory.FindUserOfDetail(v, rcpt)
 }
 
+// IsOwnAddress is directory.IsOwnAddress with the present state.
+func (q *Queue) IsOwnAddress(user, sender mail.Address) bool {
+	v := q.State.View()
+	defer v.Close()
+	return directory.IsOwnAddress(v, user, sender)
+}
+
 // Report implements deliver.Reporter. The state machine can refuse single reports,
 // for example because the content of a bounce is on too few members. This is no
 // error: the recipient stays pending, and the next delivery attempt creates a new

@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"sync"
@@ -158,5 +159,5 @@ func (c *Config) Check() error {
 			return fmt.Errorf("smtp listener %s: %w", l.Listen, err)
 		}
 	}
-	return checkUsers(p.Users)
+	return cmp.Or(checkUsers(p.Users), c.Auth.checkSocket())
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -46,6 +47,17 @@ func checkUsers(u smtpd.Users) error {
 		if err := f.Check(); err != nil {
 			return fmt.Errorf("smtp.auth.users: %w", err)
 		}
+	}
+	return nil
+}
+
+// checkSocket returns an error if no login can ever reach Dovecot at the configured address. The socket may be missing,
+// because a stopped Dovecot must not prevent a reload.
+func (a Auth) checkSocket() error {
+	info, err := os.Stat(a.Dovecot)
+	isOtherFile := err == nil && info.Mode().Type() != os.ModeSocket
+	if a.Dovecot != "" && (!filepath.IsAbs(a.Dovecot) || isOtherFile) {
+		return fmt.Errorf("smtp.auth.dovecot: %q: want the absolute path of a Unix socket, such as /run/dovecot/auth-client", a.Dovecot)
 	}
 	return nil
 }

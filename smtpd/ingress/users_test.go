@@ -112,3 +112,15 @@ func TestRelayClients(t *testing.T) {
 		t.Errorf("log:\n%s", &log)
 	}
 }
+
+func TestCheckRefusesAnAddressOfDovecotThatCannotWork(t *testing.T) {
+	dir := t.TempDir()
+	for address, isValid := range map[string]bool{
+		dir + "/not-started": true, dir: false, "127.0.0.1:12345": false, "inet:mbx1:12345": false, "private/auth": false,
+	} {
+		cfg := Config{Auth: Auth{Dovecot: address}}
+		if err := cfg.Check(); (err == nil) != isValid {
+			t.Errorf("%s: %v", address, err)
+		}
+	}
+}
