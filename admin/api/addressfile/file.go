@@ -131,6 +131,7 @@ func (f *File) Line(kind ops.Object, address string) int {
 var (
 	ldifLine  = regexp.MustCompile(`(?im)^dn(:: |: *[a-z]+=)`)
 	aliasLine = regexp.MustCompile(`^("[^"]+"|[^\s:@]+) *:`)
+	aliasRow  = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`) // of an SQL export
 )
 
 // IsLDIF reports whether a file is an export of an LDAP directory. Such a file is never imported, because each
@@ -149,7 +150,7 @@ func Detect(name string, content []byte) string {
 		return CSV
 	case strings.Contains(base, "recipient"), strings.Contains(base, "virtual_mailbox"), strings.Contains(base, "vmailbox"):
 		return Recipients
-	case strings.Contains(base, "virtual"):
+	case strings.Contains(base, "virtual"), aliasRow.Match(content):
 		return Virtual
 	case strings.Contains(base, "aliases"):
 		return Aliases
@@ -227,6 +228,9 @@ func (r *reader) addTargets(line int, address string, targets []string) {
 		r.addMailbox(line, address, "", nil)
 	}
 	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })
+	if len(targets) > 0 && !isMailbox && !hasOthers {
+		r.warn(line, "%s leads only to itself, and is left out", address)
+	}
 	if hasOthers && r.isNew(ops.Group, address, object{line: line, values: targets}) {
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
 	}

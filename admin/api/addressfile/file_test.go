@@ -50,12 +50,21 @@ line 4: regular expressions are not possible; to leave out such entries, use --s
 `},
 		{"postfix virtual", Options{Format: Virtual, Domain: "x.test", Skip: true}, "x.test anything\ninfo@x.test ann@x.test, bob\n  cy@y.test\nann@x.test ANN@x.test\n@x.test ann@x.test\nbob@x.test bob@x.test cy@y.test\n",
 			"4 ann@x.test\n6 bob@x.test\n2 info@x.test -> ann@x.test,bob@x.test,cy@y.test\n5 *@x.test -> ann@x.test\n" +
-				"6 bob@x.test -> bob@x.test,cy@y.test\n"},
+				"6 bob@x.test -> bob@x.test,cy@y.test\nwarning line 1: x.test is taken for a domain, and is left out\n"},
+		{"rows of SQL", Options{Format: Virtual},
+			"all@x.test|ann@x.test\nann@x.test\tann@x.test\nAll@x.test,bob@x.test\nann@x.test|cy@y.test\n@y.test|@x.test\na|b@x.test ann@x.test\n",
+			"2 ann@x.test\n1 all@x.test -> ann@x.test,bob@x.test\n2 ann@x.test -> ann@x.test,cy@y.test\n5 *@y.test -> *@x.test\n" +
+				"6 a|b@x.test -> ann@x.test\n" +
+				"warning line 3: lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first\n"},
+		{"rows of SQL without a target", Options{Format: Virtual}, "a@x.test|\nb@x.test ,\n@x.test|@x.test\n",
+			"line 1: a@x.test has no value\nline 2: b@x.test has no value\nwarning line 3: *@x.test leads only to itself, and is left out\n"},
+		{"users in SQL", Options{Format: Recipients}, "ann@x.test|x.test/ann/\n", "1 ann@x.test\n"},
 		{"alias domain", Options{Format: Virtual}, "@old.test @x.test\nann@y.test @x.test\n",
 			"1 *@old.test -> *@x.test\n2 ann@y.test -> ann@x.test\n"},
 		{"postfix transport", Options{Format: Recipients, Domain: "x.test", Skip: true}, "ann OK\ny.test smtp:[mx]\n",
 			"1 ann@x.test\nskipped line 2: y.test has a route, not a mailbox; add each domain with --next-hop or --database\n"},
-		{"users with a dot in postfix virtual", Options{Format: Virtual, Domain: "x.test"}, "x.test anything\njohn.smith js@x.test\n", "2 john.smith@x.test -> js@x.test\n"},
+		{"users with a dot in postfix virtual", Options{Format: Virtual, Domain: "x.test"}, "x.test anything\njohn.smith js@x.test\n",
+			"2 john.smith@x.test -> js@x.test\nwarning line 1: x.test is taken for a domain, and is left out\n"},
 		{"aliases", Options{Format: Aliases, Domain: "x.test", Skip: true}, `postmaster: root
 "big team" : ann,
 	"john doe"@y.test
@@ -126,6 +135,9 @@ func TestDetect(t *testing.T) {
 		{"vmailbox", "", Recipients},
 		{"/etc/postfix/virtual", "", Virtual},
 		{"/etc/aliases", "", Aliases},
+		{"aliases.txt", "info@x.test|ann@x.test\n", Virtual},
+		{"-", "info@x.test\tann@x.test\n", Virtual},
+		{"-", "ann@x.test|x.test/ann/\n", Recipients},
 		{"users.csv", "", CSV},
 		{"-", "# c\nroot: ann\n", Aliases},
 		{"-", "ann@x.test\nbob@x.test\n", Recipients},

@@ -2,6 +2,7 @@ package addressfile
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"mailraft/internal/directory"
@@ -47,8 +48,9 @@ func (r *reader) readLines(content []byte) []logicalLine {
 	return lines
 }
 
-// readTable calls add for each entry of a Postfix table.
-func (r *reader) readTable(content []byte, add func(line int, key, value string)) {
+// readTable calls add for each entry of a Postfix table. Besides white space, one of the separators can end a key, as in
+// the rows of an SQL export.
+func (r *reader) readTable(content []byte, separators string, add func(line int, key, value string)) {
 	for _, l := range r.readLines(content) {
 		isRegexp := l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ")
 		if isRegexp {
@@ -56,8 +58,9 @@ func (r *reader) readTable(content []byte, add func(line int, key, value string)
 			continue
 		}
 		key, value := l.text, ""
-		if i := strings.IndexAny(l.text, " \t"); i > 0 && l.text[0] != '"' {
-			key, value = l.text[:i], strings.TrimSpace(l.text[i:])
+		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0) // a local part may contain "|"
+		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
+			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
 		}
 		add(l.number, key, value)
 	}
@@ -69,7 +72,7 @@ var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|v
 // readRecipients reads a table whose keys are valid addresses. Its values have no meaning, but a value that looks like a
 // route shows that the file is a transport table.
 func (r *reader) readRecipients(content []byte) {
-	r.readTable(content, func(line int, key, value string) {
+	r.readTable(content, "|", func(line int, key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
@@ -89,17 +92,22 @@ func (r *reader) readRecipients(content []byte) {
 
 // readVirtual reads virtual(5). A key that is only a domain declares this domain, and is ignored. A user such as
 // john.smith looks like a domain, but has an address in its value. The key @DOMAIN becomes the group *@DOMAIN. The
-// value @DOMAIN stands for the same user in that domain.
+// value @DOMAIN stands for the same user in that domain. A key gets the targets of all its lines, because an SQL export
+// has one row for each target.
 func (r *reader) readVirtual(content []byte) {
-	r.readTable(content, func(line int, key, value string) {
+	var records []*record
+	byAddress := map[string]*record{}
+	hasJoined := false
+	r.readTable(content, "|,", func(line int, key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		switch {
 		case strings.HasPrefix(key, "@"):
 			key = directory.Wildcard + key
 		case looksLikeDomain && !strings.Contains(value, "@"):
+			r.warn(line, "%s is taken for a domain, and is left out", key)
 			return
 		}
-		if value == "" {
+		if len(splitTargets(value)) == 0 {
 			r.fail(line, "%s has no value", key)
 			return
 		}
@@ -107,17 +115,31 @@ func (r *reader) readVirtual(content []byte) {
 			user, _, _ := strings.Cut(key, "@")
 			value = user + value
 		}
-		if address, ok := r.parseAddress(line, key); ok {
-			r.addTargets(line, address, r.parseTargets(line, key, value))
+		address, ok := r.parseAddress(line, key)
+		if !ok {
+			return
 		}
+		x := byAddress[strings.ToLower(address)]
+		if x == nil {
+			x = &record{line: line, addresses: []string{address}}
+			byAddress[strings.ToLower(address)] = x
+			records = append(records, x)
+		} else if !hasJoined {
+			hasJoined = true
+			r.warn(line, "lines with the same address are joined, as rows of SQL are; in a text file, Postfix uses only the first")
+		}
+		x.targets = append(x.targets, r.parseTargets(line, key, value)...)
 	})
+	for _, x := range records {
+		r.addTargets(x.line, x.addresses[0], slices.Compact(x.targets))
+	}
 }
 
 // readAliases reads aliases(5).
 func (r *reader) readAliases(content []byte) {
 	for _, l := range r.readLines(content) {
 		name, value, ok := cutName(l.text)
-		if !ok || strings.TrimSpace(value) == "" {
+		if !ok || len(splitTargets(value)) == 0 {
 			r.fail(l.number, "%q is not an alias: want NAME: ADDRESS, ADDRESS", l.text)
 			continue
 		}
