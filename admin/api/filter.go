@@ -91,6 +91,10 @@ type Filter struct {
 // wordsMax limits the words of a search, because each address needs memory for each day of the tracking index.
 const wordsMax = 50
 
+// wildcardsMax limits the "*" in these words, and in any other pattern for addresses, because a pattern is compared
+// with each address of each record.
+const wildcardsMax = 8
+
 // ParseFilter reads a filter from query parameters, and ignores those that are not in
 // FilterNames.
 func ParseFilter(q url.Values) (Filter, error) {
@@ -137,8 +141,8 @@ func (f *Filter) setField(name, text string) (err error) {
 		}
 	case "words":
 		f.Words = text
-		if len(strings.Fields(text)) > wordsMax {
-			err = BadRequestf("a search can have at most %d words", wordsMax)
+		if len(strings.Fields(text)) > wordsMax || strings.Count(text, "*") > wildcardsMax {
+			err = BadRequestf("a search can have at most %d words, and %d times *", wordsMax, wildcardsMax)
 		}
 	case "client":
 		f.Client = text
@@ -245,6 +249,8 @@ func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) 
 // matter, nor do quotes around the local part.
 func CompileAddress(s string) (*regexp.Regexp, error) {
 	switch {
+	case strings.Count(s, "*") > wildcardsMax:
+		return nil, errors.New("the pattern has too many *")
 	case s == "<>":
 		return regexp.Compile("^$")
 	case strings.HasPrefix(s, "@"):

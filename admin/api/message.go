@@ -41,7 +41,7 @@ type MessageDetail struct {
 	Checksum    string                    `json:"checksum"`                 // XXH64 of the content, hexadecimal
 	Date        string                    `json:"date,omitempty"`           // Date field of the header
 	Client      string                    `json:"client,omitempty"`         // IP address of the SMTP client
-	ForwardedID string                    `json:"forwarded_id,omitempty"`   // queue ID on the server in front, which also names the client (XFORWARD)
+	ForwardedID string                    `json:"forwarded_id,omitempty"`   // queue ID on the mail server in front (XFORWARD)
 	User        string                    `json:"user,omitempty"`           // user name with which the client authenticated
 	Helo        string                    `json:"helo,omitempty"`           // argument of the client's HELO or EHLO
 	Session     string                    `json:"session,omitempty"`        // ID of the SMTP session in the log

@@ -448,6 +448,20 @@ func TestPageSaysThatMoreMessagesWait(t *testing.T) {
 	}
 }
 
+func TestALinkCannotOpenTheEventStream(t *testing.T) {
+	c := startConsole(t)
+	link, _ := http.NewRequest(http.MethodGet, c.base+"/live?page="+strings.TrimPrefix(c.base, c.host)+"/messages", nil)
+	link.Header.Set("Accept", "text/html,*/*")
+	r, err := c.browser.Do(link)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	if r.StatusCode != http.StatusNotAcceptable {
+		t.Errorf("the reply is %s", r.Status)
+	}
+}
+
 func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
 	c := startConsole(t)
 	_, page := c.get(c.base + "/")

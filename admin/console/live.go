@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 )
 
@@ -26,6 +27,10 @@ const liveEvery = time.Second
 // share. Pages without regions use this, because loading a page can be expensive: each search asks all members and is
 // logged.
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
+	if strings.Contains(r.Header.Get("Accept"), "text/html") { // a link on another site could repeat a search for ever
+		refuse(w, http.StatusNotAcceptable, "This address is only for the script of the console.")
+		return
+	}
 	load := loadNothing
 	request := r
 	if text := r.URL.Query().Get("page"); text != "" {

@@ -2,6 +2,7 @@ package view
 
 import (
 	"net/url"
+	"strings"
 	"testing"
 
 	"mailraft/admin/api"
@@ -53,6 +54,14 @@ func TestSelectionIgnoresQuotesOfAddresses(t *testing.T) {
 		p, _ := compilePatterns(filter)
 		if got := (&Selection{Filter: filter, patterns: p}).MatchRecipient(&tables.Recipient{Address: c.address}); got != c.want {
 			t.Errorf("%s selects %s: %t, want %t", c.filter, c.address, got, c.want)
+		}
+	}
+}
+
+func TestAFilterHasFewWildcards(t *testing.T) {
+	for _, q := range []url.Values{{"words": {strings.Repeat("*a@x.test ", 9)}}, {"sender": {strings.Repeat("*a", 9)}}} {
+		if _, err := api.ParseFilter(q); err == nil {
+			t.Errorf("%v is accepted", q)
 		}
 	}
 }

@@ -24,6 +24,7 @@ const (
 	searchTime     = 10 * time.Second       // after this time, a search begins no further page
 	sourceTime     = 500 * time.Millisecond // how long a member reads each of its sources for one page
 	searchTimeout  = 3 * time.Second        // how long a search waits for a page of another member
+	searchesMax    = 2                      // that a member runs at once for its clients, so that searches cannot delay mail
 	pageRecordsMax = 500
 	foundBytesMax  = 32 << 20 // of JSON; the result is in memory, and a client with the role reader can choose any limit
 )
@@ -32,6 +33,12 @@ const (
 // has rejected, and a new member may still copy records. It returns the newest matches without holes, except for the
 // records of the members in Unreachable. It sets More if q.Limit, foundBytesMax or searchTime has ended the search.
 func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
+	select {
+	case t.searches <- struct{}{}:
+		defer func() { <-t.searches }()
+	case <-ctx.Done():
+		return found, ctx.Err()
+	}
 	peers, limit, began := maps.Clone(t.Peers()), q.Limit, time.Now()
 	q.Limit = min(limit, pageRecordsMax)
 	for size := 0; ; q.Before = found.Next {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/cluster/link"
@@ -149,5 +150,22 @@ func TestPagesLeaveOutNothingOfOneMillisecond(t *testing.T) {
 	}
 	if len(seen) != want {
 		t.Errorf("found %d different messages, expected %d", len(seen), want)
+	}
+}
+
+func TestASearchWaitsWhileTooManyAreRunning(t *testing.T) {
+	tr := newBoundary(t).newTracker(1)
+	for range searchesMax {
+		tr.searches <- struct{}{}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	if _, err := tr.SearchAll(ctx, api.Filter{Limit: 1}); err == nil {
+		t.Error("one more search has run")
+	}
+	<-tr.searches
+	searchAll(t, tr, 1)
+	if running := len(tr.searches); running != searchesMax-1 {
+		t.Errorf("%d searches count as running after one has ended", running)
 	}
 }

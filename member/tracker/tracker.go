@@ -52,6 +52,7 @@ type Tracker struct {
 	rejected rejections
 
 	sourceTime, searchTime time.Duration // limits of a search; tests change them
+	searches               chan struct{} // has a value for each running SearchAll
 
 	following sync.Mutex       // held by Follow
 	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
@@ -81,6 +82,7 @@ type gap struct {
 // New returns a tracker that continues where the last process has stopped.
 func New(c Config) (*Tracker, error) {
 	t := &Tracker{Config: c, rejected: rejections{self: c.Self}, sourceTime: sourceTime, searchTime: searchTime}
+	t.searches = make(chan struct{}, searchesMax)
 	b, err := c.Store.Position()
 	if err = errors.Join(err, t.resumeRejections()); err != nil || b == nil {
 		return t, err
