@@ -40,7 +40,7 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 // recentRequests remembers requests for at most repeatPause.
 type recentRequests struct {
 	mu     sync.Mutex
-	since  time.Time
+	since  time.Time // hashes was last emptied at this time
 	hashes map[[sha256.Size]byte]bool
 }
 

@@ -18,9 +18,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// activateCopy carries out a failover by hand: it makes another copy of a mailbox database the one that gets
-// the mail. The new copy may lack recent mail, so an activation also creates a resubmit request, which sends
-// that mail again from the Safety Net, the store of delivered messages.
+// activateCopy carries out a failover by hand: it activates another copy of a database. The new copy may lack recent
+// mail, so an activation also creates a resubmit request, which sends that mail again from the Safety Net.
 func (s *Server) activateCopy(r *http.Request, order api.ActivateOrder) (api.Activation, error) {
 	v, as, err := s.openCurrentView(r.Context())
 	if err != nil {

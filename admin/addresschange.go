@@ -28,7 +28,7 @@ type addressChange struct {
 	key    string                   // main address, by which the object is stored
 	before []string                 // keys of its present addresses
 	after  []string                 // keys of its addresses after the change
-	size   int                      // number of objects that it counts for in a log entry
+	size   int                      // it counts for this many objects in a log entry
 	write  func(*command.Directory) // adds the change to a log entry
 }
 

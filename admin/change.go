@@ -18,7 +18,7 @@ type plan struct {
 	items        []api.ChangeItem // what the administrator sees: one item for each object
 	steps        []step           // what the state machine gets
 	warnings     []string
-	needsConsent bool
+	needsConsent bool // the change would lose mail, so it is refused without the administrator's consent
 	isForced     bool // activations do not wait for a last run of the replication
 }
 

@@ -12,12 +12,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file answers the requests that show and set up mailbox databases. A database is a group of mailboxes
-// that is stored in one or more copies, usually on different mailbox servers. Only the active copy gets mail.
-//
-// To activate a copy means to make it the active one. This happens automatically if the active copy fails, unless
-// an administrator has suspended activation. The mail that the new copy may lack is then sent again from the Safety
-// Net, which keeps delivered mail. Copy.DataThrough is the time up to which a copy has all mail, or 0 if unknown.
+// This file answers the requests that show and set up mailbox databases. An administrator can also suspend activation,
+// which keeps the leader from replacing a failed copy.
 
 func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
 	d, ok := v.Database(r.PathValue("name"))
@@ -43,21 +39,27 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	if !exists && order.Op != ops.Add {
 		return p, api.NotFoundf("there is no database %q", order.Name)
 	}
-	put := command.DatabaseChange{Name: order.Name, Verify: order.Verify, TestMailbox: order.TestMailbox}
 	switch order.Op {
+	case ops.Add, ops.Set:
+		return s.planPut(r, v, old, order)
+	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
+		if len(order.Copies) == 0 {
+			return p, api.BadRequestf("%s needs at least one copy", order.Op)
+		}
+		return s.planPut(r, v, old, order)
 	case ops.Remove:
 		p.removeDatabase(old)
 		return p, nil
 	case ops.SuspendActivation, ops.ResumeActivation:
 		return planActivationStop(old, order)
-	case ops.Add, ops.Set:
-	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
-		if len(order.Copies) == 0 {
-			return p, api.BadRequestf("%s needs at least one copy", order.Op)
-		}
-	default:
-		return p, api.BadRequestf("there is no operation %q for databases", order.Op)
 	}
+	return p, api.BadRequestf("there is no operation %q for databases", order.Op)
+}
+
+// planPut plans the orders that change the settings or the copies of a database. old is zero for a new database.
+// An "add" may be repeated, but is refused if it would change something.
+func (s *Server) planPut(r *http.Request, v *tables.View, old tables.Database, order api.DatabaseOrder) (p plan, err error) {
+	put := command.DatabaseChange{Name: order.Name, Verify: order.Verify, TestMailbox: order.TestMailbox}
 	isAdd := order.Op == ops.Add || order.Op == ops.CopyAdd
 	for _, c := range order.Copies {
 		switch isKnown := old.Copy(c.Name) != nil; {
@@ -78,7 +80,7 @@ func (s *Server) planDatabase(r *http.Request, v *tables.View, order api.Databas
 	p.warnings = append(p.warnings, check.warnings...)
 	for _, item := range p.items {
 		switch {
-		case order.Op == ops.Add && exists && isChange(item):
+		case order.Op == ops.Add && old.Name != "" && isChange(item):
 			return p, api.Problemf(http.StatusConflict, "there is already a database %s, with other settings", old.Name)
 		case order.Op == ops.CopyAdd && item.Action == ops.Set:
 			return p, api.Problemf(http.StatusConflict, "copy %s has other settings; change it with copy set", item.Name)
@@ -106,7 +108,9 @@ func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseCh
 		return err
 	}
 	first := len(p.items)
-	if !exists || put.Verify != nil || put.TestMailbox != nil || len(put.Copies)+len(put.RemoveCopies) == 0 {
+	namesSettings := put.Verify != nil || put.TestMailbox != nil
+	namesCopies := len(put.Copies)+len(put.RemoveCopies) > 0
+	if !exists || namesSettings || !namesCopies {
 		p.add(putItem(api.ChangeItem{Kind: ops.Database, Name: next.Name, From: formatSettings(old), To: formatSettings(next)}, exists))
 	}
 	for _, name := range put.RemoveCopies {

@@ -75,7 +75,7 @@ type directoryPlan struct {
 	needsForce  []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
-	database string // for new mailboxes; if it is empty, they get the database of their domain
+	database string // new mailboxes get it; if it is empty, they get the database of their domain
 	source   string // name of the list, if it is imported again and again
 	imported int    // number of addresses that earlier imports of the source have added
 }

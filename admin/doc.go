@@ -1,5 +1,5 @@
-// Package admin serves the HTTP API, with which people and programs see and change a boundary: the group of
-// members that replicate mail to each other with Raft. The command line and the console are its clients.
+// Package admin serves the HTTP API, with which people and programs see and change a boundary. The command line and the
+// console are its clients.
 //
 // Any member can answer. It answers a request for information from the state that it has applied, and
 // names the log index of that state. For a change, it makes a plan from the current state, and sends the

@@ -16,7 +16,7 @@ import (
 // eventFilter selects events of the boundary. These events are its audit trail: what administrators have
 // changed, and what happened by itself, such as a failover. Empty fields select all events.
 type eventFilter struct {
-	after      uint64    // log index
+	after      uint64    // only events after this log index are selected
 	start, end mail.Time // end is excluded
 	kinds      []api.BoundaryEventKind
 	by         string   // name of an administrator

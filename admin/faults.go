@@ -17,8 +17,8 @@ type Faults struct {
 	// Find describes all current faults. It first tries to open the listeners that are closed.
 	Find   func() []string
 	Logger hclog.Logger
-	mu     sync.Mutex // held while Find runs
-	last   atomic.Pointer[[]string]
+	mu     sync.Mutex               // held while Find runs
+	last   atomic.Pointer[[]string] // Find has last returned these faults
 }
 
 // checkEvery is short, so that a closed listener opens soon after its file was corrected.

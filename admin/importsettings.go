@@ -21,10 +21,10 @@ import (
 
 // surplus has what the boundary has and a document lacks.
 type surplus struct {
-	parameters []string // those that differ from their default
+	parameters []string // these differ from their default
 	databases  []tables.Database
 	copies     map[string][]string // by the name of a database, as the document spells it
-	objects    []api.ObjectName    // of the directory
+	objects    []api.ObjectName    // these are objects of the directory
 }
 
 // findSurplus returns what an import must remove. Without Prune that is nothing, and each object gets a warning instead.

@@ -27,7 +27,7 @@ type Listeners struct {
 }
 
 type listener struct {
-	name   string // for administrators
+	name   string // administrators see it in faults
 	listen func() (net.Listener, error)
 	server *http.Server
 	isOpen bool

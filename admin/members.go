@@ -21,10 +21,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file answers the requests about the members, the processes that replicate mail to each other: it lists,
-// drains and removes them, moves the leadership, and creates the tokens with which new hosts join. To drain a
-// member means to hand its messages over to other members, so that it can stop without delaying mail. A change
-// that would lose mail, or stop the acceptance of mail, is refused unless the administrator insists.
+// This file answers the requests about the members: it lists, drains and removes them, moves the leadership, and
+// creates the tokens with which new hosts join. To drain a member means to hand its messages over to other members, so
+// that it can stop without delaying mail. A change that would lose mail, or stop the acceptance of mail, is refused
+// unless the administrator insists.
 
 func (s *Server) listMembers(r *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[api.MemberInfo], error) {
 	return slices.Values(status.Members(v, s.Host.Reports(r.Context()))), nil

@@ -107,8 +107,8 @@ func (s *Server) planValues(
 	return p, nil
 }
 
-// warnRefusals names the members that will accept no mail with the next parameters. Each message needs a
-// shadow server, a second member that stores it, and the parameters may allow no member for that.
+// warnRefusals names the members that will accept no mail with the next parameters. Each message needs a shadow server,
+// and the parameters may allow no member for that.
 func warnRefusals(current *tables.Settings, next params.Params) (warnings []string) {
 	needsShadow := next.ShadowRedundancyEnabled && next.RejectMessageOnShadowFailure
 	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // this preference allows every member

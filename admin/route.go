@@ -24,8 +24,8 @@ type route struct {
 	ops     []ops.Op // values of {op} in the path
 	summary string
 	query   []string // names of query parameters
-	order   any      // an empty request body; nil if there is none
-	reply   any      // an empty reply; nil if it is not JSON
+	order   any      // it shows the type of the request body; nil if there is none
+	reply   any      // it shows the type of the reply; nil if that is not JSON
 	media   string   // media type of a reply that is not JSON
 	handler http.HandlerFunc
 }

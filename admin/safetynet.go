@@ -13,10 +13,9 @@ import (
 // growthTime is the time over which the growth of the Safety Net is measured.
 const growthTime = time.Hour
 
-// measureDisk tells an administrator how much disk space the Safety Net needs now, and will need if mail keeps
-// arriving at the present rate. The Safety Net keeps delivered mail for the hold time, so that it can be sent
-// again. measureDisk adds the result to the item of each database. It reads all messages, because the running
-// sums of fsm/coverage do not know which deliveries share their content.
+// measureDisk tells an administrator how much disk space the Safety Net needs now, and will need if mail keeps arriving
+// at the present rate. measureDisk adds the result to the item of each database. It reads all messages, because the
+// running sums of fsm/coverage do not know which deliveries share their content.
 func measureDisk(ctx context.Context, v *tables.View, items []api.Coverage, now mail.Time) error {
 	usages := map[string]*api.DiskUsage{} // by the name of the database in lower case
 	for i := range items {

@@ -18,8 +18,7 @@ import (
 // a failover. It compares the deliveries that the Safety Net remembers with the messages that each mailbox of
 // a copy contains. It changes nothing.
 //
-// The Safety Net keeps delivered mail for a limited time. A copy is one of the servers that store the mailboxes of
-// a database. Messages are recognized by their queue id, which each delivery writes into the header.
+// Messages are recognized by their queue id, which each delivery writes into the header.
 
 // InventoryFunc lists the messages of a mailbox in a copy, and returns a folder of each message by queue id. It
 // includes all messages that were accepted at since or later. It returns an error unless it has read all folders.

@@ -38,7 +38,7 @@ type timekeeper struct {
 
 // reading is the clock of a member, as sent with a lease request.
 type reading struct {
-	wall   mail.Time
+	wall   mail.Time     // the member's wall clock showed this time
 	at     time.Duration // boot time when it arrived
 	jumped bool          // see jumpDetector
 }

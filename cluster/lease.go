@@ -38,7 +38,7 @@ type Lease struct {
 	applied func() uint64
 
 	mu      sync.Mutex
-	until   time.Duration // in boot time
+	until   time.Duration // the lease ends at this boot time
 	run     uint64        // increased when the lease becomes valid after a gap
 	waiting []grant       // grants whose index is not applied yet, oldest first
 }

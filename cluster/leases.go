@@ -53,7 +53,7 @@ type memberLeases struct {
 	heard     bool          // heartbeat is set
 	since     time.Duration // when the member was first seen in this term, or last seen down
 	leased    bool          // it got a lease in this term
-	granted   time.Duration // when it got the last one
+	granted   time.Duration // the member got its last lease at this boot time
 	until     time.Duration // when all leases of this term have ended
 	blocked   bool          // it gets no leases
 	blocks    int           // how often it was blocked; see recordHeartbeat

@@ -44,7 +44,7 @@ type opinion struct {
 // shunning names a leader that has used up the patience of this member, and must not win its role back at once.
 type shunning struct {
 	leader mail.MemberID
-	until  time.Duration // in boot time
+	until  time.Duration // it ends at this boot time
 }
 
 // judgeLeaders judges each leader that this member follows, until the node stops.

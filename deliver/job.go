@@ -16,7 +16,7 @@ import (
 type Job struct {
 	ID          mail.ID
 	Content     mail.Content
-	ReversePath string // empty: the null reverse-path
+	ReversePath string // empty means the null reverse-path
 	EightBit    bool
 	UTF8        bool
 	EnvelopeID  string      // ENVID (RFC 3461 §4.4); may be empty
@@ -29,7 +29,7 @@ type Job struct {
 	Retry       []time.Duration // waits between attempts, see retryWait; nil: the default
 	Destination Destination
 	Recipients  []Recipient
-	RowSize     int // recipients of the message, due or not; a report rewrites them all
+	RowSize     int // the message has this many recipients, due or not; a report rewrites them all
 	Notices     []PendingNotice
 	Bounce      bool     // the message has the null reverse-path, as notices do, so no notice is sent about it
 	Quiet       bool     // the message is a resubmission (see Request), so no notice is sent about it
@@ -45,13 +45,13 @@ type Job struct {
 	Again     bool      // the operator wants the message stored even if the mailbox has it
 }
 
-// Destination is where a job is delivered, as resolved when the job fell due. It is another mail system, or
-// one of our mailbox databases. A database has copies on several servers, and mail goes to the active copy.
+// Destination is where a job is delivered, as resolved when the job fell due. It is another mail system, or the active
+// copy of one of our databases.
 type Destination struct {
 	Key        mail.QueueKey // the queue in which the job waits
 	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
 	Database   string        // mailbox database; empty for other mail systems
-	Copy       string        // name of the server at Addr among those that have a copy of the database
+	Copy       string        // the copy at Addr has this name
 	Activation uint64        // changes each time a copy of the database is made the active one
 	IMAP       string        // where that copy can be asked which messages it has; empty: nowhere
 	Yields     bool          // the queue is one for resubmissions, so it gets fewer connections than new mail
@@ -62,11 +62,11 @@ func (to Destination) IsDomain() bool { return strings.HasPrefix(to.Addr, direct
 
 // Recipient is a recipient that is due.
 type Recipient struct {
-	Index    int            // in the message
+	Index    int            // it has this position among the recipients of the message
 	Address  string         // where to deliver
-	Original string         // as given in the envelope
+	Original string         // the client has named this address in the envelope
 	Detail   string         // "+detail" of user+detail@domain, if Address is the mailbox of user
-	Attempts int            // before this one
+	Attempts int            // it was tried this often before
 	Doubt    mail.Doubt     // why the server's refusal in the last attempt was not believed; unrelated to InDoubt
 	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)
 	After    []int          // indexes of the recipients that were redirected to this one; their deliveries end first
@@ -93,8 +93,8 @@ type PendingNotice struct {
 	Event    mail.Notify // success, delay, or groupExpanded, for which Index is that in the envelope
 	Relayed  bool        // success: another mail system has the message, and will not notify the sender
 	Reply    mail.Reply  // last reply for the recipient; zero: none
-	Remote   string      // server of that reply
-	LastTime mail.Time   // of the last attempt; 0: unknown
+	Remote   string      // this server has sent Reply
+	LastTime mail.Time   // the last attempt was at this time; zero means unknown
 }
 
 // groupExpanded is the Event of the notice that a group was replaced by its members.

@@ -24,8 +24,8 @@ type Queue interface {
 
 // Limits say which jobs the Deliverer can start now. The functions are fast.
 type Limits struct {
-	Jobs  int                             // in all
-	Room  func(Destination) int           // jobs for a destination, or Resting
+	Jobs  int                             // this many jobs may start in all
+	Room  func(Destination) int           // it returns how many jobs a destination can take, or Resting
 	Taken func(mail.ID, Destination) bool // reports whether a job must be left out
 
 	// Recheck means that destinations that were Resting may have room again.

@@ -25,7 +25,7 @@ const (
 // pending is a report that is not applied yet.
 type pending struct {
 	flight *flight // the delivery that it is about
-	final  []int   // recipients that it finishes, see Job.indices
+	final  []int   // the report finishes the recipients with these positions
 	report mail.AttemptResult
 }
 

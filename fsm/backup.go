@@ -12,9 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A backup lets an operator start anew after all members of a boundary (the cluster) were lost. It
-// contains the replicated rows. A restore reads them into the empty state of one new member, and the
-// command Refound then turns that state into a new boundary, to which the old members have no access.
+// A backup lets an operator start anew after all members of a boundary were lost. It contains the replicated rows. A
+// restore reads them into the empty state of one new member, and the command Refound then turns that state into a new
+// boundary, to which the old members have no access.
 
 // WriteBackup writes the state in the format of a snapshot. It leaves out the private keys of the CA, so
 // that a backup cannot be used to issue certificates. A restored boundary gets a new CA.

@@ -11,9 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The boundary is the Raft group of all members. This file creates it, and copies what only Raft and the
-// leader know into the replicated state: who leads, who votes, and how much each member has stored.
-// Commands about messages need these facts, and may read nothing but the state.
+// This file creates the boundary, and copies what only Raft and the leader know into the replicated state: who leads, who votes,
+// and how much each member has stored. Commands about messages need these facts, and may read nothing but the state.
 
 // createBoundary applies Found, the first command in the log of a boundary.
 func createBoundary(t *tables.Tx, c command.Found) command.Answer {
@@ -70,9 +69,8 @@ func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick: it records what members have reported about their log, and about their content, the
-// bytes of messages, which they fetch separately. The numbers only grow. A report about an entry that does not exist
-// yet is ignored.
+// recordProgress applies Tick: it records what members have reported about their log, and about their content, which
+// they fetch separately. The numbers only grow. A report about an entry that does not exist yet is ignored.
 func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
 	recordClocks(t, c.Clocks)
 	for _, r := range c.Complete {

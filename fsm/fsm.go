@@ -56,8 +56,8 @@ func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	return f
 }
 
-// Coverage returns statistics of the delivered mail that is kept to be sent again (the Safety Net). Unless the state
-// was empty when New was called, they are incomplete until Sums.Count has run.
+// Coverage returns statistics of the Safety Net. Unless the state was empty when New was called, they are incomplete
+// until Sums.Count has run.
 func (f *FSM) Coverage() *coverage.Sums { return f.coverage }
 
 // View opens a view of the present state. The caller must close it.
@@ -216,8 +216,8 @@ func (f *FSM) setPosition(at tables.Applied) {
 // Sync makes everything that was applied durable.
 func (f *FSM) Sync() { f.db.Sync() }
 
-// Freed returns how many contents, the stored bytes that messages refer to, have lost their last message since the
-// process started. If the number has changed, the content store may have something to delete.
+// Freed returns how many contents have lost their last message since the process started. If the number has changed,
+// the content store may have something to delete.
 func (f *FSM) Freed() int64 { return f.freed.Load() }
 
 // ownPrefix begins the keys of the rows that are local to this member.

@@ -20,8 +20,8 @@ type StateHash struct {
 type hashes struct {
 	mu  sync.Mutex
 	at  map[uint64]*StateHash // by log index of the Mark
-	seq []uint64              // the log indexes, oldest first
-	wg  sync.WaitGroup        // running computations
+	seq []uint64              // it lists the keys of at, oldest first
+	wg  sync.WaitGroup        // it waits for the running computations
 }
 
 // hashesKept is how many hashes are remembered.

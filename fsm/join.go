@@ -244,8 +244,8 @@ func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 	return lost
 }
 
-// inheritLostName makes a new member the successor of the lost members with its name. The status then
-// shows under this name that the delivered mail which they kept (their Primary Safety Net) is missing.
+// inheritLostName makes a new member the successor of the lost members with its name. The status then shows under this
+// name that their Primary Safety Net is missing.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID

@@ -58,9 +58,8 @@ func setParameters(t *tables.Tx, c command.Configure) command.Answer {
 	return command.Answer{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkParams refuses a hold time, for which delivered mail is kept, that is shorter than the replay lag of a copy of
-// a mailbox database. Such a copy is kept behind on purpose, and the mail that it lacks could expire before a
-// failover to it.
+// checkParams refuses a hold time that is shorter than the replay lag of a copy of a mailbox database. Such a copy is
+// kept behind on purpose, and the mail that it lacks could expire before a failover to it.
 func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
@@ -73,9 +72,8 @@ func checkParams(t *tables.Tx, p params.Params) *mail.Reply {
 	return nil
 }
 
-// checkPreference refuses a shadow-message-preference with which no member could have a shadow server, the
-// second member that stores each message. A boundary with a single member accepts every value, because the
-// sites of future members are not known yet.
+// checkPreference refuses a shadow-message-preference with which no member could have a shadow server. A boundary with
+// a single member accepts every value, because the sites of future members are not known yet.
 func checkPreference(t *tables.Tx, preference string) *mail.Reply {
 	sites := map[string]int{}
 	members := 0

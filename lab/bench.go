@@ -13,6 +13,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// The command "bench" has one subcommand for each kind of measurement. This file turns their flags into plans, which
+// package bench runs.
+
 // Flags that several benchmarks have. See runPlan.
 var (
 	exeFlag = &cli.StringSliceFlag{Name: "exe", Usage: "`PATH` of the mailraft binary to measure; default: compiled from the source tree"}

@@ -17,6 +17,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// The command "gaps" measures for how long clients cannot send mail during planned work, such as a drain, a reload or a
+// restart. A gap is the time between two accepted messages.
+
 func gapsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "gaps",

@@ -17,6 +17,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// The command "powercut" checks that accepted mail survives when members lose their power. This file has its flags and
+// output, and package powercut does the work.
+
 func powercutCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "powercut",

@@ -19,6 +19,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// The command "torture" injects random faults into real members under load, and checks that no accepted mail is lost. This
+// file has its flags and output, and package torture does the work.
+
 func tortureCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "torture",

@@ -46,7 +46,7 @@ type Member struct {
 	started time.Time
 	ready   chan struct{} // see Ready
 
-	unanswered sync.Map // by mail.MemberID: the silence of a member that has not sent its report
+	unanswered sync.Map // it has the silence of each member that has not sent its report, by mail.MemberID
 
 	port        *port.Port
 	peers       *boundary.Peers

@@ -8,10 +8,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox database has copies on several servers, and mail goes to the active copy. The Manager
-// runs on the Raft leader and activates another copy when the active one is dead. This file declares
-// what the Manager reads from the replicated state and what it proposes, so that it needs to know
-// neither Raft nor the tables.
+// The Manager runs on the Raft leader and activates another copy when the active one is dead. This file declares what the Manager
+// reads from the replicated state and what it proposes, so that it needs to know neither Raft nor the tables.
 
 // State is the part of the replicated state that a Manager needs, at one moment.
 type State struct {
@@ -28,7 +26,7 @@ type Database struct {
 	Name       string
 	Active     string    // name of the active copy
 	Activation uint64    // number of the current activation
-	Since      mail.Time // of the current activation
+	Since      mail.Time // the active copy was activated at this time
 	Automatic  int       // automatic activations in the hour before State.Now
 	Suspended  bool      // no copy is activated automatically
 	Copies     []Copy    // the first one that is healthy is activated if the active one is dead
@@ -46,8 +44,8 @@ type Copy struct {
 	StoresNothing bool // the copy answers, but does not store a test message
 }
 
-// Boundary is the cluster of members as a Manager sees it during one Raft term. Both
-// proposals are refused when the term is over, so a former leader can do no harm.
+// Boundary is the boundary as a Manager sees it during one Raft term. Both proposals are refused when the term is over,
+// so a former leader can do no harm.
 type Boundary interface {
 	State() State
 	// Declare records verdicts in the replicated state.

@@ -23,10 +23,9 @@ const (
 	refusedPause    = 5 * time.Second // before a refused activation is proposed again
 )
 
-// Manager decides about the failover of mailbox databases. A database has copies on several
-// servers, and mail goes to the active copy. All members probe the copies and send their findings,
-// the votes, to the Manager of the leader. It records in the replicated state which copies a
-// majority finds healthy or dead (the verdicts), and activates another copy if the active one is dead.
+// Manager decides about the failover of mailbox databases. All members probe the copies and send their findings, the
+// votes, to the Manager of the leader. It records in the replicated state which copies a majority finds healthy or dead
+// (the verdicts), and activates another copy if the active one is dead.
 //
 // The votes on a copy can add up to three results (countVotes). It is dead if a majority has found it failing
 // for the time failover-after, healthy if a majority finds it working now, and steady if it has been working for

@@ -13,10 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox database has copies on several servers. To notice a dead one, every member probes all
-// copies and reports its findings to the leader, which decides about a failover by majority. This
-// file is the member's part. It also says for how long each result has lasted, because a copy counts
-// as dead only after it has failed without interruption for the time failover-after.
+// To notice a dead copy of a database, every member probes all copies and reports its findings to the leader, which
+// decides about a failover by majority. This file is the member's part. It also says for how long each result has
+// lasted, because a copy counts as dead only after it has failed without interruption for the time failover-after.
 //
 // A probe only connects, so it misses a server that answers but stores no mail. For that case, a finding
 // also has signs, which tell whether the copy has stored or refused this member's latest deliveries, and the
@@ -97,8 +96,8 @@ type prober struct {
 	stop     context.CancelFunc
 	known    bool // there is a result
 	healthy  bool
-	since    time.Time // start of this state
-	lastTime time.Time // of a result
+	since    time.Time // healthy has had its value since this time
+	lastTime time.Time // the last probe has ended at this time
 	text     string
 }
 

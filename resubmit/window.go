@@ -24,7 +24,7 @@ const (
 // longer than the quickest one of the last minutes, and grows a little after any
 // other. The speed of the mailbox server does not matter.
 type window struct {
-	size int
+	size int // this many recipients may be in flight
 
 	// The quickest piece of the current period and of the one before, so that the
 	// window adapts if all pieces become slower for good.

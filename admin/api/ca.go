@@ -10,7 +10,7 @@ import (
 // identified by its pin, which is a fingerprint.
 type CAInfo struct {
 	AsOf
-	Pin      string             `json:"pin"`                // of the CA that signs certificates
+	Pin      string             `json:"pin"`                // it identifies the CA that signs certificates
 	Expires  mail.Time          `json:"expires"`            // when the CA expires
 	Rotation *tables.CARotation `json:"rotation,omitempty"` // missing if no rotation is in progress
 	Members  []CAMember         `json:"members"`

@@ -36,7 +36,7 @@ type ChangeItem struct {
 	// add, set, remove, retry, suspend, resume, and other operations; "skip" and "none"
 	// change nothing
 	Action ops.Op `json:"action"`
-	From   string `json:"from,omitempty"`   // value before the change
-	To     string `json:"to,omitempty"`     // value after the change
+	From   string `json:"from,omitempty"`   // the object had this value before the change
+	To     string `json:"to,omitempty"`     // the object has this value after the change
 	Reason string `json:"reason,omitempty"` // why the item is skipped
 }

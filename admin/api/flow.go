@@ -59,7 +59,7 @@ const RatesUnknown = -1
 // for a long time, which is an hour or a day if there is little mail. Each list has one value for each step.
 // A negative value means that the step is unknown. A rate times the step is the number of messages in the step.
 type Rates struct {
-	Start     mail.Time     `json:"start"` // of the first step
+	Start     mail.Time     `json:"start"` // the first step begins at this time
 	Step      mail.Duration `json:"step"`
 	Accepted  []float64     `json:"accepted"`  // messages per second
 	Delivered []float64     `json:"delivered"` // recipients per second

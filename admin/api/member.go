@@ -5,8 +5,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the documents about members, the processes that replicate mail to each other, and the orders
-// with which administrators drain and remove members, move the leadership, and let new hosts join.
+// This file has the documents about members, and the orders with which administrators drain and remove members, move
+// the leadership, and let new hosts join.
 
 // MemberState shows whether a member can serve now.
 type MemberState string

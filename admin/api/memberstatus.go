@@ -178,7 +178,7 @@ type Milter struct {
 // UnusableDestination is a next hop or database that accepts no mail: it is unreachable, lacks the
 // required TLS or password, or defers every message.
 type UnusableDestination struct {
-	Name  string        `json:"name"`            // for people
+	Name  string        `json:"name"`            // people know the destination by this name
 	Queue mail.QueueKey `json:"queue,omitempty"` // missing for the domains whose MX records cannot be found
 	Since mail.Time     `json:"since"`           // time of the first of the failures in a row
 	Error string        `json:"error"`

@@ -7,9 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Status is the reply of GET /v1/status: everything that administrators and monitoring need in order to judge
-// the boundary, which is the group of members that replicate mail to each other. It begins with the verdict, and
-// continues with the facts that the verdict was derived from.
+// Status is the reply of GET /v1/status: everything that administrators and monitoring need in order to judge the
+// boundary. It begins with the verdict, and continues with the facts that the verdict was derived from.
 type Status struct {
 	AsOf
 	Health      string        `json:"health"`             // healthy, degraded, critical
@@ -102,7 +101,7 @@ type RequestsInfo struct {
 	Items  []Request      `json:"items"` // the first open requests
 }
 
-// SafetyNetInfo describes the delivered mail that the Safety Net keeps so that it can be sent again.
+// SafetyNetInfo says how far back the Safety Net reaches, and why.
 type SafetyNetInfo struct {
 	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since then are kept, unless they were purged
 	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // why nothing expires

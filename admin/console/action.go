@@ -22,10 +22,10 @@ type action struct {
 	Fields      []field
 	Picture     *bars
 	Steps       []string // what happens, in the order of time
-	Note        string   // a warning
+	Note        string   // the dialog shows it as a warning
 	Danger      bool     // the change cannot be undone, or stops mail
 	Consent     string   // name of the boundary, if the administrator must type it to accept a loss
-	Example     string   // of a reason
+	Example     string   // the dialog suggests this reason
 	Command     string   // the same change on the command line, without the reason
 	Button      string
 
@@ -85,7 +85,7 @@ func (c *Console) actions() map[string]planner {
 type dialog struct {
 	*action
 	moment
-	Path   string // of the form
+	Path   string // the form is posted to this path
 	Reason string
 }
 

@@ -23,16 +23,16 @@ import (
 type chart struct {
 	Title      string
 	Class      string // selects the colour in the style sheet
-	Unit       string // follows Now
+	Unit       string // it is shown after Now
 	Values     string // separated by spaces; "-" if a minute is unknown
 	Start      int    // minute of the day, in the zone of all other times, which may not be that of the browser
 	From       *timeText
-	Now        string // the last known value, or the sum of all
-	isSum      bool
+	Now        string   // the last known value, or the sum of all
+	isSum      bool     // Now is the sum of all values
 	Label      string   // for people who do not see the picture
 	Line, Area string   // SVG paths
 	Faults     []string // SVG paths of vertical lines
-	Last       int      // x of the last minute
+	Last       int      // the last minute has this x
 }
 
 // drawCharts draws messages per second. For a quiet hour, it draws the messages of each minute, and names their sum.
@@ -122,7 +122,6 @@ func drawChart(m moment, r api.Rates, faults []fault, c chart, values []float64,
 }
 
 // netPicture shows the deliveries to one database that the Safety Net holds, and what each passive copy may lack.
-// The Safety Net keeps delivered mail, so that a copy can get the mail that it lacks when it is activated.
 type netPicture struct {
 	api.Coverage
 	Active string // name of the active copy
@@ -133,7 +132,7 @@ type netPicture struct {
 // lane is a strip below the bars that shows which part of the held mail a copy may lack.
 type lane struct {
 	api.MissingMail
-	Dead       bool
+	Dead       bool   // the copy does not answer
 	Has, Lacks string // widths in percent
 }
 
@@ -191,7 +190,7 @@ type bars struct {
 	Height int
 	Bars   []bar
 	Days   []barLabel // below the bars
-	TextY  int        // of the days
+	TextY  int        // the labels of the days have this y
 }
 
 // bar is one hour. The part that a copy may lack is hatched.

@@ -34,9 +34,9 @@ type Config struct {
 	Announce func(address string)
 }
 
-// Console serves the web pages with which an administrator watches and controls one boundary (a cluster of
-// members). It has no state of the boundary itself. For each page it reads the status from a member, lets the
-// loader of the page read what else it needs, and renders a template.
+// Console serves the web pages with which an administrator watches and controls one boundary. It has no state of the
+// boundary itself. For each page it reads the status from a member, lets the loader of the page read what else it
+// needs, and renders a template.
 type Console struct {
 	Config
 	access    access
@@ -140,7 +140,7 @@ type moment struct {
 	Stopped   bool        // the member has no leader, so its state is old
 	MayChange bool        // the certificate of the administrator allows changes, and there is a leader
 	MayRetry  bool        // like MayChange, for retrying mail and sending it again, which a helpdesk may do as well
-	Token     string      // for forms, see access
+	Token     string      // forms must send it back; see access
 }
 
 // post is a button that makes a harmless change at once.

@@ -10,10 +10,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// databasesPage helps an administrator to decide on a failover. A mailbox database has copies on several servers,
-// and only its active copy gets mail. The page shows the health of each copy, and how much delivered mail would
-// be sent to it again if it were activated now.
-// That mail comes from the Safety Net, which keeps delivered mail. api.Coverage sums it up for each database.
+// databasesPage helps an administrator to decide on a failover. The page shows the health of each copy, and how much
+// delivered mail would be sent to it again if it were activated now. api.Coverage sums that mail up for each database.
 type databasesPage struct {
 	moment
 	Databases []databaseLine
@@ -22,7 +20,7 @@ type databasesPage struct {
 // databaseLine is a mailbox database with its copies.
 type databaseLine struct {
 	api.Database
-	Since  *timeText // the last activation
+	Since  *timeText // the active copy was activated at this time
 	Copies []copyLine
 	Events []eventLine
 }
@@ -35,7 +33,7 @@ type copyLine struct {
 	Warnings   []string  // about its replication
 	Lane       *lane     // the mail that it may lack; nil if it is active, or if that is not known
 	Begin      *timeText // since when it may lack mail
-	Link       string    // to the dialog that activates it
+	Link       string    // it opens the dialog that activates the copy
 }
 
 // historyShown is how many events of a database the page shows.

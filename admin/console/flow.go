@@ -13,7 +13,7 @@ import (
 // accept mail are rows on the left, the queue is in the middle, and the destinations are rows on the right.
 // A ribbon connects each row with the queue, and is wider if more mail flows. This file computes the SVG paths.
 type flowPicture struct {
-	Rows              int // of the longer side; it determines the height
+	Rows              int // the longer side has this many rows, which determine the height
 	In, Out           []flowRow
 	InLinks, OutLinks links
 }
@@ -23,7 +23,7 @@ type flowRow struct {
 	Mark       string // symbol for its state, see marks; empty if all is well
 	Name, Text string
 	Why        string  // reason why a destination is slow or down
-	Share      float64 // of all mail on this side
+	Share      float64 // the row has this part of all mail on its side
 	state      api.FlowState
 	rate       float64
 }

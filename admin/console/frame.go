@@ -17,11 +17,11 @@ type frame struct {
 	Live        string // address of the event stream that keeps this page up to date
 
 	Boundary, Member string    // names
-	Version          string    // of the member
-	Running          int       // open resubmit requests
-	Seen             *timeText // time of the status
+	Version          string    // the member runs this version
+	Running          int       // this many resubmit requests are open
+	Seen             *timeText // the status is from this time
 	LastContact      *timeText // last contact of the member with a majority; nil while it has contact
-	Zone             string    // of all times, such as "CET"
+	Zone             string    // all times are shown in this zone, such as "CET"
 	User             string    // login name from the proxy
 	Connected        bool      // a member has replied
 }

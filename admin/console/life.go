@@ -16,9 +16,9 @@ import (
 // happen next.
 type lifeStep struct {
 	Time        *timeText
-	Mark        string // see marks
+	Mark        string // it names a symbol in marks
 	Title, Text string
-	Reply       string // of another server
+	Reply       string // another server has answered this
 	Later       bool   // it has not happened yet
 }
 

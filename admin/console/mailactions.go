@@ -14,10 +14,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file plans the dialogs that change what happens to mail: those for queues, for single messages, and for
-// resubmit requests, which send delivered mail again from the Safety Net. Each planner returns the texts of its
-// dialog and the API call that makes the change. action.go runs the dialogs.
-// An action that is marked harmless needs no reason, so a button can run it without a dialog.
+// This file plans the dialogs that change what happens to mail: those for queues, for single messages, and for resubmit
+// requests. Each planner returns the texts of its dialog and the API call that makes the change. action.go runs the
+// dialogs. An action that is marked harmless needs no reason, so a button can run it without a dialog.
 
 // planQueue suspends, resumes or retries a queue.
 func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {

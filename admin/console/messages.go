@@ -27,7 +27,7 @@ type messagesPage struct {
 	Only          string // the group of waiting messages that is shown, if they were selected in the queues
 	Results       []resultFilter
 	Messages      []messageLine
-	Older         string    // link to the next messages
+	Older         string    // this link leads to the next messages
 	First         string    // how many of the waiting messages are shown, if there are more
 	Since         *timeText // when the records begin
 	Newer, Before *timeText // the period that the query names
@@ -50,7 +50,7 @@ type messageLine struct {
 	Link       string
 	Title      string // the subject, or what is known instead
 	To         string // the first recipient
-	Others     int    // further recipients
+	Others     int    // the message has this many further recipients
 }
 
 // results are the choices of the filter by result. Each selects a state of recipients.

@@ -262,7 +262,7 @@ func dailyBytes(m moment, coverage []api.Coverage) (sum int64) {
 	return sum
 }
 
-// voters shows how many members may fail. Voters are the members that count for the majority that mail needs.
+// voters shows how many members may fail.
 type voters struct {
 	Pips          []string // a dot for each voter, as a class of the style sheet: on, off, or free if it has yet to join
 	Up, All, Need int

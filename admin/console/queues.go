@@ -35,7 +35,7 @@ type queuesPage struct {
 	Groupings []grouping
 	Grouping  grouping    // the chosen grouping
 	Queues    []queueLine // if the messages are grouped by destination
-	Groups    []groupLine // otherwise
+	Groups    []groupLine // they are shown for all other groupings
 }
 
 // queueLine is the queue of one destination.
@@ -46,7 +46,7 @@ type queueLine struct {
 	OldestAge              *timeText
 	Next                   string  // when the next attempt is
 	Share                  float64 // its length, relative to the longest queue
-	Link                   string  // to its messages
+	Link                   string  // it leads to the messages of the queue
 	Retry, Suspend, Resume string  // paths of these changes
 }
 
@@ -55,7 +55,7 @@ type groupLine struct {
 	api.QueueGroup
 	OldestAge *timeText
 	Share     float64 // its size, relative to the largest group
-	Link      string  // to its messages
+	Link      string  // it leads to the messages of the group
 }
 
 // queuesEvery is how often the page is updated. A member counts all waiting messages for it.

@@ -14,9 +14,9 @@ import (
 // singleDisk explains why the mail of a boundary with one member is not protected.
 const singleDisk = "Accepted mail is on a single disk, because the boundary has one member."
 
-// describeAnswers returns the answers to the three questions of the status (is mail accepted, delivered,
-// protected?) that hold if nothing is wrong. Each problem that is found later may replace them with worse answers.
-// Voters are the members that count for a majority (quorum). Tolerance is how many more of them may fail.
+// describeAnswers returns the answers to the three questions of the status (is mail accepted, delivered, protected?)
+// that hold if nothing is wrong. Each problem that is found later may replace them with worse answers. Tolerance is how
+// many more voters may fail.
 func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}

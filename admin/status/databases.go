@@ -16,9 +16,8 @@ import (
 // waitingIsDelivered is the effect of a remedy that lets a destination get mail again.
 const waitingIsDelivered = "The waiting mail is delivered at once."
 
-// judgeDatabases reports the problems of mailbox databases. A database has copies on several mailbox servers,
-// and only its active copy gets mail. If the active copy dies, mail waits until the leader or an administrator
-// activates another copy (a failover). So everything that prevents a failover is a problem, too.
+// judgeDatabases reports the problems of mailbox databases. If the active copy dies, mail waits until the leader or an
+// administrator activates another copy (a failover). So everything that prevents a failover is a problem, too.
 //
 // A copy is dead if a majority of the members finds that it does not answer or stores nothing. The state of a
 // database is DatabaseDead if its active copy is dead but another copy is not, and DatabaseLost if all are dead.

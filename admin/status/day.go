@@ -19,7 +19,7 @@ type dayCount struct {
 // status every second.
 type dayCounter struct {
 	mu    sync.Mutex
-	end   mail.Time // guarded by mu
+	end   mail.Time // guarded by mu; the counted day ends at this time
 	count dayCount  // guarded by mu
 }
 

@@ -72,8 +72,8 @@ func addOutflows(a, b api.Outflow) api.Outflow {
 
 // judgeOutflow returns the state of a destination, and the reason or a remark. The first of these that applies counts:
 // an administrator has suspended it, there is no leader, the members report trouble with it, or it is a mailbox
-// database whose active copy (the server that gets its mail) is dead. Otherwise it is up, or "again" if its queue has
-// delivered mail that a resubmit request sends again. The remark then names that request or a recent failover.
+// database whose active copy is dead. Otherwise it is up, or "again" if its queue has delivered mail that a resubmit
+// request sends again. The remark then names that request or a recent failover.
 func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
 	switch {
 	case v.Settings().IsSuspended(f.Queue):

@@ -38,7 +38,7 @@ func (p *problem) health() int {
 
 // facts are parts of the state and of the reports that the status document does not contain.
 type facts struct {
-	reports      map[mail.MemberID]api.MemberReport // of the members that have replied
+	reports      map[mail.MemberID]api.MemberReport // it lacks the members that have not replied
 	day          dayCount                           // mail of the last 24 hours
 	peers        []tables.Peer                      // clients of the API
 	awaited      []string                           // members that a recovery has shut out, and that may still join again
@@ -46,16 +46,16 @@ type facts struct {
 	expiration   time.Duration                      // the parameter message-expiration-timeout
 	holdTime     time.Duration                      // the parameter safety-net-hold-time
 	needsHolders bool                               // mail is refused if too few members can store it
-	filling      map[mail.MemberID]bool             // see tables.IsFilling
-	suspensions  []tables.Suspension                // of queues
-	waiting      map[string]int                     // active messages by database
+	filling      map[mail.MemberID]bool             // these new members still fetch the delivered mail of their shard
+	suspensions  []tables.Suspension                // operators have suspended these queues
+	waiting      map[string]int                     // it counts the active messages of each database
 	largest      []tables.Stored                    // SMTP clients by the size of their mail; nil unless disk space is short
 }
 
 // judgement collects the problems of a boundary.
 type judgement struct {
 	facts
-	st       *api.Status
+	st       *api.Status // the status has the other facts, and gets the verdict
 	shards   []api.Shard
 	now      mail.Time
 	problems []problem

@@ -87,10 +87,12 @@ func (j *judgement) judgeQuorum() {
 	lacksQuorum := b.VotersUp < majority || j.st.Member.Leader == 0
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
 	setBack := countSetBack(j.st.Members, j.reports) // they vote only after a leader was elected without them
+	reached := b.Voters - len(unreached)
+	cannotElect := lacksQuorum && len(unreached) > 0 && reached-setBack < majority
 	switch {
 	case lacksQuorum && j.othersHaveQuorum():
 		j.reportLeftOut()
-	case b.Voters-len(unreached) < majority, lacksQuorum && len(unreached) > 0 && b.Voters-len(unreached)-setBack < majority:
+	case reached < majority || cannotElect:
 		j.reportMajorityLost(unreached, majority+setBack)
 	case lacksQuorum:
 		j.reportNoLeader()
@@ -272,7 +274,7 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 	j.add(p)
 }
 
-// countSetBack counts the voters that do not vote until they have caught up with a leader.
+// countSetBack counts the voters that were restored from an old image, and do not vote until they have caught up.
 func countSetBack(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
 	return tables.Count(members, func(m api.MemberInfo) bool { return m.Role != api.RoleNonVoter && reports[m.ID].SetBack })
 }

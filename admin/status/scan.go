@@ -44,8 +44,8 @@ type scans struct {
 
 	mu     sync.Mutex
 	result *queueScan    // guarded by mu
-	end    time.Time     // of the last scan; guarded by mu
-	took   time.Duration // by the last scan; guarded by mu
+	end    time.Time     // guarded by mu; the last scan ended at this time
+	took   time.Duration // guarded by mu; the last scan took this long
 }
 
 // recentQueue returns a scan of the queue that may be as old as monitorPace allows.
@@ -106,7 +106,7 @@ type queueScan struct {
 	total      api.QueueTotals
 	lost       int                       // messages whose content no member has
 	sums       map[queueLabels]*queueSum // for the metrics
-	byDatabase map[string]int            // messages by database
+	byDatabase map[string]int            // it counts the messages of each database
 	overdue    map[string]int            // messages whose delivery should have been attempted long ago, by database
 	waiting    map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
 }

@@ -24,9 +24,9 @@ type Host interface {
 	Ready() []api.Check
 }
 
-// Reporter builds the status document, from which administrators and monitoring learn how the boundary
-// (the cluster of members) is. This file collects the facts from the replicated state and from the reports
-// of the members. judge.go then decides what the facts mean for mail.
+// Reporter builds the status document, from which administrators and monitoring learn the health of the boundary. This
+// file collects the facts from the replicated state and from the reports of the members. judge.go then decides what the
+// facts mean for mail.
 type Reporter struct {
 	State interface {
 		View() *tables.View

@@ -18,8 +18,7 @@ const suspicionMin = 30 * time.Second
 
 const faultStoresNothing = "answers, but stores nothing"
 
-// judgeSuspicion reports an active copy (the server that gets the mail of a database) that defers all mail, but has
-// not been declared dead. The evidence has three grades:
+// judgeSuspicion reports an active copy that defers all mail, but has not been declared dead. The evidence has three grades:
 //
 //  1. It has refused the test message. It is about to count as dead, so a failover can follow by itself.
 //  2. It has deferred the mail of several mailboxes. An administrator must act.

@@ -15,8 +15,8 @@ import (
 // Lists and changes both use it, so that a change affects the messages that a list with the same filter shows.
 // The state can have millions of delivered messages, so a Selection reads the smallest index that fits the filter.
 //
-// A message is active while it has pending recipients. Then it is finished, and is kept in the Safety Net, so that a
-// resubmit request can send it again. A message is selected if all of these hold:
+// A message is active while it has pending recipients. Then it is finished, and is in the Safety Net. A message is
+// selected if it meets all these conditions:
 //
 //  1. It meets the conditions for the whole message, such as sender and size.
 //  2. It has one of the wanted states. Without states it must be active, unless Filter.IncludesFinished.
@@ -148,8 +148,8 @@ func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tab
 	}
 }
 
-// activeByID returns the unfinished messages in the order of their IDs. Their index has a sorted part for each
-// member that delivers messages, so activeByID merges these parts.
+// activeByID returns the unfinished messages in the order of their IDs. Their index has a sorted part for each primary
+// server, so activeByID merges these parts.
 func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		type head struct {

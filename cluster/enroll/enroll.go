@@ -1,5 +1,5 @@
-// Package enroll gets a host its certificate for a boundary, which is one cluster of members, and
-// stores it on disk. Members and clients of the API join with a token from an operator.
+// Package enroll gets a host its certificate for a boundary, and stores it on disk. Members and clients of the API join
+// with a token from an operator.
 //
 // The token contains the pin of the boundary's CA, which is the hash of its key. The new host
 // verifies the other side by the pin before it sends the token. The host's key never leaves the

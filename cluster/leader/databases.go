@@ -13,16 +13,15 @@ import (
 	"mailraft/resubmit"
 )
 
-// Term connects package resubmit to the cluster for one term of the leader. Package resubmit decides
-// which copy of a mailbox database gets the mail, and sends mail again after a failover, but knows
-// nothing about Raft. Term implements its interfaces Boundary and Requests: it reads the replicated
-// state, and proposes the decisions as log entries.
+// Term connects package resubmit to the cluster for one term of the leader. Package resubmit decides which copy is
+// active, and sends mail again after a failover, but knows nothing about Raft. Term implements its interfaces Boundary
+// and Requests: it reads the replicated state, and proposes the decisions as log entries.
 type Term struct {
 	node   *cluster.Node
 	state  State
 	member string // name of the leader, recorded with its changes
 	term   uint64
-	began  time.Duration // boot time
+	began  time.Duration // the term began at this time since the boot of the host
 }
 
 // NewTerm returns the Term of a leader. In a later term its commands are refused.
@@ -94,7 +93,6 @@ func findJudges(s *tables.Settings, beats []cluster.Heartbeat, termBegan, now ti
 const automaticTime = time.Hour
 
 // databaseOf returns what package resubmit needs to know about a database.
-// A database is a set of mailboxes, and each mailbox server that has it is a copy. The active copy gets the mail.
 func databaseOf(v *tables.View, d tables.Database, now mail.Time) resubmit.Database {
 	out := resubmit.Database{
 		Name:       d.Name,
@@ -145,7 +143,7 @@ func (t *Term) Declare(ctx context.Context, verdicts []resubmit.Verdict) error {
 	return err
 }
 
-// Activate implements resubmit.Boundary. It makes another copy the one that gets the mail.
+// Activate implements resubmit.Boundary.
 func (t *Term) Activate(ctx context.Context, a resubmit.Activation) error {
 	_, err := t.propose(ctx, command.KindActivate, command.Activate{
 		Database:   a.Database,

@@ -64,8 +64,8 @@ func (d *Duties) endRetired(ctx context.Context, term uint64) error {
 // A member gets passes in two cases:
 //
 //  1. It is being drained. If it goes down meanwhile, the passes wait until its takeover is done.
-//  2. It is retired, and its takeover has reached the last phase (PhaseHolders), in which other members replace it
-//     for the delivered mail that is still kept.
+//  2. It is retired, and its takeover has reached the last phase (PhaseHolders), in which other members replace it in
+//     the Safety Net.
 func (d *Duties) emptyMembers(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0

@@ -60,8 +60,8 @@ func (d *Duties) declareDown(ctx context.Context, term uint64) error {
 // also completes takeovers that an earlier leader began.
 //
 // A takeover has phases. In PhasePrimaries, the messages that the member had to deliver get another owner. In
-// PhaseShadows, the messages for which it was the stand-in (shadow server) get another stand-in. The last phase,
-// PhaseHolders, is only for members that were removed or replaced (retired), and emptyMembers does it.
+// PhaseShadows, the messages for which it was the shadow server get another one. The last phase, PhaseHolders, is only
+// for members that were removed or replaced (retired), and emptyMembers does it.
 func (d *Duties) takeOver(ctx context.Context, term uint64) error {
 	for _, m := range d.members() {
 		hasMessagesLeft := m.Phase == tables.PhasePrimaries || m.Phase == tables.PhaseShadows

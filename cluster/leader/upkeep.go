@@ -95,9 +95,8 @@ func (d *Duties) judgeClocks() command.Clocks {
 	return command.ClocksUnknown
 }
 
-// protect finds members for messages that lack a primary server that is up (the member that
-// delivers the message), a shadow server (the member that takes over if the primary fails), or
-// enough holders. If no member can be chosen now, the next call tries again.
+// protect finds members for messages that lack a primary server that is up, a shadow server, or enough holders. If no
+// member can be chosen now, the next call tries again.
 //
 // While one member of a shard of two is down, no call can help, and the list may have a whole backlog of mail. So
 // protect pauses after its work, and takes at most a fifth of the time in which members apply entries.

@@ -41,7 +41,7 @@ type Client struct {
 type peer struct {
 	conn    *clientConn   // nil if not connected
 	dialled chan struct{} // closed when the dial has ended; nil if there is none
-	err     error         // of the last connection
+	err     error         // the last connection has ended with this error
 	pausing bool          // calls fail with err, without a dial
 	pause   time.Duration // length of the last pause; it doubles with each failure
 }

@@ -40,9 +40,8 @@ var (
 	ErrRequest = errors.New("invalid certificate request or key")
 )
 
-// CA is the certificate authority of one boundary, which is one cluster of members. The boundary
-// has its own CA, so that it can admit hosts and renew their certificates without outside help.
-// Any member must be able to sign, so the key is in the replicated state, encrypted by Seal.
+// CA is the certificate authority of one boundary. The boundary has its own CA, so that it can admit hosts and renew their
+// certificates without outside help. Any member must be able to sign, so the key is in the replicated state, encrypted by Seal.
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey

@@ -1,6 +1,5 @@
-// Package pki is the certificate authority (CA) of a boundary, which is one cluster of members.
-// Members and API clients prove who they are with its certificates, which contain
-// an Identity. The package also creates the tokens with which new hosts get a certificate.
+// Package pki is the certificate authority (CA) of a boundary. Members and API clients prove who they are with its
+// certificates, which contain an Identity. The package also creates the tokens with which new hosts get a certificate.
 //
 // Keys are ECDSA P-256. Ed25519 would be simpler, but clients of the API also use curl,
 // browsers and other libraries, and some of them do not support it.

@@ -12,10 +12,9 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// This file decides who may connect to the cluster port, and whom a host trusts when it dials.
-// A peer needs a certificate from the CA of this boundary (the cluster), with a role that allows
-// the protocol. Host names are not checked, so that a member can move to another address. That is
-// why the standard verification of package tls is replaced by verifyPeer.
+// This file decides who may connect to the cluster port, and whom a host trusts when it dials. A peer needs a
+// certificate from the CA of this boundary, with a role that allows the protocol. Host names are not checked, so that a
+// member can move to another address. That is why the standard verification of package tls is replaced by verifyPeer.
 
 // roles lists, for each protocol, the roles that a client certificate may have. Join is not
 // listed, because it needs no certificate.

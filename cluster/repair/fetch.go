@@ -10,10 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file fetches content (the bytes of messages) that this member lacks from other members, so
-// that each member can take over any message of its shard. Content of undelivered messages comes first and at
-// full speed. Content of delivered messages is fetched at a limited rate, so that new mail does
-// not suffer. A fetch that fails is repeated after a growing pause.
+// This file fetches content that this member lacks from other members, so that each member can take over any message of
+// its shard. Content of undelivered messages comes first and at full speed. Content of delivered messages is fetched at
+// a limited rate, so that new mail does not suffer. A fetch that fails is repeated after a growing pause.
 //
 // Each missing content is in Repairer.missing and, unless it is being fetched, in one of two queues: activeQueue if a
 // message with it is still to be delivered, otherwise finishedQueue. A content is "unavailable" after its first try

@@ -16,8 +16,8 @@ func rowID(n byte) mail.ID { return mail.NewID(mail.Time(n), uint64(n), 0) }
 func TestOrderOfFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &Repairer{missing: map[mail.ContentID]*missingContent{}}
-		lack := func(n byte, active bool, copies int) *missingContent {
-			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, holders: copies}
+		lack := func(n byte, active bool, holders int) *missingContent {
+			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, holders: holders}
 		}
 		r.addMissing([]*missingContent{lack(1, false, 3), lack(2, false, 2), lack(3, false, 3), lack(4, true, 3), lack(5, false, 2), lack(6, true, 3)})
 		r.addMissing([]*missingContent{lack(7, false, 3), lack(4, true, 3)})

@@ -41,7 +41,7 @@ func (l *rateLimiter) wait(ctx context.Context, n int64) bool {
 // work it pauses for twice as long. It must be used by one goroutine only.
 type throttle struct {
 	ctx   context.Context // ends all pauses
-	begun time.Time       // end of the last pause
+	begun time.Time       // the last pause ended at this time
 }
 
 func newThrottle(ctx context.Context) *throttle { return &throttle{ctx: ctx, begun: time.Now()} }

@@ -10,13 +10,13 @@ import (
 // long a new or returning member needs to catch up. The scan that finds content to fetch cannot
 // give this number, because it pauses when a few thousand contents are queued.
 type survey struct {
-	round    int // number of this survey; older ones that still run are ignored
-	done     bool
+	round    int   // number of this survey; older ones that still run are ignored
+	done     bool  // the survey has looked at all messages
 	exact    bool  // the scan is complete, so the queues contain all missing content
-	contents int64 // still missing
+	contents int64 // this many are still missing
 	bytes    int64
 	began    time.Time
-	got      int64 // bytes fetched since began
+	got      int64 // this many bytes were fetched since began
 }
 
 // fetched records that a content of the given size is no longer missing.
@@ -83,7 +83,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 // Progress describes how far a member is with fetching missing content. Counts of work
 // begin with the start of the member.
 type Progress struct {
-	Missing       int64 // contents
+	Missing       int64 // it counts contents
 	MissingBytes  int64
 	Unavailable   int64         // those of Missing whose fetch has failed, because of the peers or of the own disk
 	Counting      bool          // more may be missing than was counted yet

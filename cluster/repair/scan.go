@@ -11,10 +11,9 @@ import (
 	"mailraft/store/content"
 )
 
-// This file finds the content (the bytes of messages) that this member lacks, by comparing the
-// messages in the state with the disk. Missing content is queued for fetching. The scan also yields the
-// log index up to which nothing is missing. The leader relies on that index before it gives this
-// member messages or a vote, so the index must never pass a message that was not checked.
+// This file finds the content that this member lacks, by comparing the messages in the state with the disk. Missing content is
+// queued for fetching. The scan also yields the log index up to which nothing is missing. The leader relies on that index before
+// it gives this member messages or a vote, so the index must never pass a message that was not checked.
 //
 // There are two such indexes: completeTo for all messages, and activeCompleteTo for the active ones, which are still
 // to be delivered. The ID of a message contains the log index at which it was accepted.

@@ -11,11 +11,9 @@ import (
 // delivered. After a start it runs before the scan of all messages, which can take long, because
 // this member cannot take over or deliver a message without its content.
 //
-// The state lists active messages by their primary server, the member that delivers them. The
-// scan takes several steps, and must not miss a message that moves in between from a server not
-// yet checked to a server already checked. Messages move away from servers that are down, so
-// those servers are checked first. If another server goes down or hands over its messages, the
-// scan starts again.
+// The state lists active messages by their primary server. The scan takes several steps, and must not miss a message that moves
+// in between from a server not yet checked to a server already checked. Messages move away from servers that are down, so those
+// servers are checked first. If another server goes down or hands over its messages, the scan starts again.
 type activeScan struct {
 	done    bool
 	servers []serverState   // when the scan started

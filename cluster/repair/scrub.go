@@ -18,9 +18,8 @@ import (
 // fetched again from another member. Damage in the log or in the state stops the
 // process, so that the next one can replace them.
 //
-// A pass reads the content (the bytes of messages, in numbered files called segments), then the Raft log, then the
-// rows of the replicated state. Then it has the scan look for content that is missing. Only the position in the
-// segments is saved for a restart.
+// A pass reads the content (in numbered files called segments), then the Raft log, then the rows of the replicated state. Then it
+// has the scan look for content that is missing. Only the position in the segments is saved for a restart.
 type scrub struct {
 	r       *Repairer
 	limiter rateLimiter

@@ -9,9 +9,8 @@ import (
 	"mailraft/store/content"
 )
 
-// runSweeps frees disk space. When a message is removed from the state, its content (its bytes)
-// stays on the disk. A sweep deletes content that no message refers to, and that no command can
-// refer to any more.
+// runSweeps frees disk space. When a message is removed from the state, its content stays on the disk. A sweep deletes
+// content that no message refers to, and that no command can refer to any more.
 //
 // A sweep looks up most of the stored content in the state, which takes ten seconds
 // for a million messages. So it runs only if messages have given up content since the

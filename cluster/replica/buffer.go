@@ -23,7 +23,7 @@ const (
 // so the queues of all peers share it. The last free returns it to its pool.
 type buffer struct {
 	b     []byte
-	start int          // of the sealed frame in b
+	start int          // the sealed frame begins at this offset in b
 	refs  atomic.Int32 // 1 for the creator, and 1 for each retain
 	pool  *sync.Pool
 }

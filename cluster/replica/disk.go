@@ -7,8 +7,8 @@ import (
 	"mailraft/store/content"
 )
 
-// Disk is where this member stores content, the bytes of messages. It is an interface so that tests
-// can use a disk that is slow, full or failing. OnStore returns the real one.
+// Disk is where this member stores content. It is an interface so that tests can use a disk that is slow, full or
+// failing. OnStore returns the real one.
 type Disk interface {
 	Create(mail.ContentID) (Sink, error) // ErrExists, ErrFull
 	Open(mail.ContentID) (Reader, error) // ErrNotFound

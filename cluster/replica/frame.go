@@ -10,10 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the wire format in which members send each other content, the bytes of messages.
-// A small content is one PUT. A larger one is BEGIN, DATA frames and END, so that it can be sent
-// while it still arrives, and many contents can share a connection. The receiver answers with ACK
-// or NACK. PULL asks a peer to send a content. "sum" is the checksum of the content, and
+// This file is the wire format in which members send each other content. A small content is one PUT. A larger one is
+// BEGIN, DATA frames and END, so that it can be sent while it still arrives, and many contents can share a connection.
+// The receiver answers with ACK or NACK. PULL asks a peer to send a content. "sum" is the checksum of the content, and
 // "not-after" the time after which a content may be deleted if no message refers to it.
 
 // Kinds of frames. A frame has four bytes for the length of the rest, one byte for

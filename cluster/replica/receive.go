@@ -12,10 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the receiving side of uploads: it stores the content (the bytes) of messages that
-// other members are accepting. The sender acknowledges a message to its SMTP client on the strength
-// of our ACK. So an ACK is sent only when the whole content is synced and its size and checksum
-// match. Anything else is answered with a NACK, or dropped when the connection ends.
+// This file is the receiving side of uploads: it stores the content of messages that other members are accepting. The sender
+// acknowledges a message to its SMTP client on the strength of our ACK. So an ACK is sent only when the whole content is synced
+// and its size and checksum match. Anything else is answered with a NACK, or dropped when the connection ends.
 //
 // A small content arrives as one frame PUT. A larger one arrives as BEGIN, DATA frames and END, and is an "open
 // upload" in between. It is written to a Sink of the own disk, under a claim: the exclusive right to write this
@@ -128,7 +127,7 @@ type receiver struct {
 	busySince atomic.Int64  // Unix time in ns when the current frame arrived; 0 between frames
 
 	mu      sync.Mutex
-	answers []byte // not written yet
+	answers []byte // these bytes are not written to the peer yet
 	ended   bool
 	queued  chan struct{} // signalled when there are answers
 }
@@ -136,7 +135,7 @@ type receiver struct {
 // openUpload is an upload of which the end was not received yet.
 type openUpload struct {
 	sink     Sink // nil if the content exists here already
-	lastData int  // dataFrames when it last received data
+	lastData int  // receiver.dataFrames had this value at the last data of the upload
 }
 
 func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID) error {

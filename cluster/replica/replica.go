@@ -23,9 +23,8 @@ type Peer struct {
 	Rank  Rank
 }
 
-// Config configures a Replica. Sizes and times that are zero get the default
-// that is given in their comment. A holder is a member that has synced a content
-// (the bytes of a message) to its disk.
+// Config configures a Replica. Sizes and times that are zero get the default that is given in their comment. A holder
+// is a member that has synced a content to its disk.
 type Config struct {
 	Self   mail.MemberID
 	Disk   Disk

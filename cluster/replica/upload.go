@@ -11,10 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Upload stores the content (the bytes) of one new message on enough members. It writes to the
-// own disk and sends to the peers of its shard while the SMTP client is still sending, so that
-// little is left to wait for at the end. A peer that is slow or away is left out, and fetches
-// the content later.
+// Upload stores the content of one new message on enough members. It writes to the own disk and sends to the peers of
+// its shard while the SMTP client is still sending, so that little is left to wait for at the end. A peer that is slow
+// or away is left out, and fetches the content later.
 //
 // Write, Close and Abort are for one goroutine. Holders may be called by any.
 //

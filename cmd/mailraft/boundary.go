@@ -12,8 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryCommand manages who belongs to the boundary, which is the cluster of members that replicate one mail queue.
-// Its subcommands add and remove members, and give remote command lines access.
+// boundaryCommand manages who belongs to the boundary. Its subcommands add and remove members, and give remote command
+// lines access.
 func boundaryCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "boundary",

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryEventsCommand lists the history of the boundary (the cluster of members), so that an administrator can find
-// out afterwards what failed, and who changed what.
+// boundaryEventsCommand lists the history of the boundary, so that an administrator can find out afterwards what
+// failed, and who changed what.
 func boundaryEventsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "events",

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryInitCommand is the first command of an installation. It creates a boundary (a cluster of members) in an empty
-// data directory. With systemd, it also starts the member and prints how the other hosts join.
+// boundaryInitCommand is the first command of an installation. It creates a boundary in an empty data directory. With
+// systemd, it also starts the member and prints how the other hosts join.
 func boundaryInitCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "init",

@@ -15,8 +15,8 @@ import (
 // readToken.
 const joinDescription = "HOST:PORT is the cluster port of any member. You are asked for the token, or it is read from standard input."
 
-// boundaryJoinCommand adds this host to an existing boundary (a cluster of members). The host needs an empty data
-// directory, and proves its right to join with a token from "boundary token".
+// boundaryJoinCommand adds this host to an existing boundary. The host needs an empty data directory, and proves its
+// right to join with a token from "boundary token".
 func boundaryJoinCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "join",

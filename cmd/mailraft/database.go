@@ -14,9 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// databaseCommand tells the boundary where mail is delivered. A database is a set of mailboxes, and each of its copies is
-// a mailbox server that has them. Mail goes to the active copy. If that fails, another copy is activated and gets the
-// mail that it lacks.
+// databaseCommand tells the boundary where mail is delivered. Its subcommands manage the databases and their copies.
 func databaseCommand() *cli.Command {
 	copies := listFlag("copy",
 		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")

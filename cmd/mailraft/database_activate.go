@@ -8,9 +8,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// activateCopy is the command "database activate", a failover by hand. It makes another copy of a database, which is
-// another mailbox server, the one that gets the mail. The boundary then sends that copy the delivered mail that it may lack.
-// With --away-from and --back-to, it moves all databases of one server, for example for maintenance.
+// activateCopy is the command "database activate", a failover by hand. It activates another copy of a database. The
+// boundary then sends that copy the delivered mail that it may lack. With --away-from and --back-to, it moves all
+// databases of one server, for example for maintenance.
 func activateCopy(s *session) error {
 	away, back := s.String("away-from"), s.String("back-to")
 	switch {

@@ -9,9 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// activationCommands are the subcommands of "database" for failover. A database has copies on several mailbox servers, and
-// only the active copy gets mail. These commands change the active copy, record how complete the other copies are (so that
-// a failover sends less mail again), and show afterwards why a failover sent what it did.
+// activationCommands are the subcommands of "database" for failover. They change the active copy, record how complete
+// the other copies are (so that a failover sends less mail again), and show afterwards why a failover sent what it did.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")

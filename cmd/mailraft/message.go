@@ -166,8 +166,7 @@ func showMessages(s *session) error {
 	return err
 }
 
-// printMessage prints the envelope, the recipients and the events of a message. The primary is the member that delivers
-// the message, and the shadow is the member that takes over if the primary fails.
+// printMessage prints the envelope, the recipients and the events of a message.
 func printMessage(w io.Writer, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "")

@@ -10,9 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prints resubmit requests, which send delivered mail again: their progress, what they leave out and why, and the
-// plan of a dry run. Each message is normally sent by its primary, the member that delivered it. If a primary does not
-// answer, a shadow request lets the shadow servers send its messages.
+// This file prints resubmit requests: their progress, what they leave out and why, and the plan of a dry run. Each
+// message is normally sent by its primary, the member that delivered it. If a primary does not answer, a shadow request
+// lets the shadow servers send its messages.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// safetynetCommand shows the Safety Net: delivered mail that the members keep for the hold time, so that they can send it
-// again after a mailbox server has failed. It answers how much a failover would send, and how much disk space the mail needs.
+// safetynetCommand shows the Safety Net, and purges mail from it. It answers how much a failover would send, and how
+// much disk space the mail needs.
 func safetynetCommand() *cli.Command {
 	flags := []cli.Flag{
 		boolFlag("disk", "show the disk space on each member; this reads all messages"),

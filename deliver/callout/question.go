@@ -23,7 +23,7 @@ type question struct {
 	done chan struct{} // closed when the fields below are set
 
 	result result     // what we believe; unclear if reply is a refusal that could not be confirmed
-	reply  mail.Reply // of the server; zero if it has not replied to RCPT
+	reply  mail.Reply // the server has sent it; zero means that it has not replied to RCPT
 	at     time.Time
 	// isConfirmed means that the server has refused the recipient twice, for any reason, and accepted another one in between.
 	isConfirmed bool

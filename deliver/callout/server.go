@@ -39,7 +39,7 @@ type server struct {
 	unclear     time.Time           // first of the present series of unclear answers; zero: there is no such series
 	lastUnclear time.Time           // latest answer of that series
 	problem     string              // reason of the last unclear answer
-	faults      map[string]fault    // by domain
+	faults      map[string]fault    // the key is the domain
 	accepted    map[string]accepted // the last recipient that the server has accepted, by domain
 }
 

@@ -85,8 +85,8 @@ type Verifier struct {
 
 	mu        sync.Mutex
 	questions map[string]*question    // the last one for each address, spelled as the server was asked
-	servers   map[string]*server      // by address
-	unshared  map[string]Verification // by directory.RecipientKey
+	servers   map[string]*server      // the key is the address of the server
+	unshared  map[string]Verification // these answers wait for Share; the key is directory.RecipientKey
 }
 
 // New returns a Verifier. ctx ends when the member stops.

@@ -19,7 +19,7 @@ import (
 // bounce). Write turns it into a message of three parts: a text for people, a status for programs,
 // and the original or its header, by which the sender recognizes the message.
 type Notice struct {
-	Host       string // of the member that writes it
+	Host       string // the member that writes the notice has this host name
 	To         string // reverse-path of the original message
 	ID         mail.ID
 	EnvelopeID string // ENVID; may be empty
@@ -42,7 +42,7 @@ type Recipient struct {
 	Remote      string     // server that has sent the reply; empty: this member
 	LastAttempt mail.Time
 	Tried       bool // the reply is the result of a delivery, and not of looking up the address
-	Index       int  // in the original message
+	Index       int  // it has this position among the recipients of the original message
 }
 
 // Action is the result that a notice reports for a recipient (RFC 3464 §2.3.3).

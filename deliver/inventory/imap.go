@@ -153,7 +153,7 @@ type scan struct {
 	client   *imapclient.Client
 	since    time.Time
 	watchdog *time.Timer
-	nextUID  map[string]imap.UID // of each folder when it was read
+	nextUID  map[string]imap.UID // each folder had this UIDNEXT when it was read
 }
 
 // readMailbox reads all personal folders. The user may move a message meanwhile to a folder that was read already.

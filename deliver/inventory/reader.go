@@ -21,9 +21,9 @@ type Reader struct {
 	Login LoginFunc
 
 	mu       sync.Mutex
-	failures map[string]failure // by address
+	failures map[string]failure // the key is the address of the server
 	cache    map[cacheKey]*cacheEntry
-	cached   int                   // messages in all entries
+	cached   int                   // the cache has this many messages
 	details  map[cacheKey]*details // by address and user
 }
 
@@ -143,9 +143,9 @@ func (r *Reader) Failure(addr string) error {
 	return nil
 }
 
-// cacheKey names the inventory that the messages of one resubmit request share. Such a request is the order
-// to send delivered mail again. activation changes with each failover or restore of the mailbox database.
-// A new request or activation reads the mailbox anew, because the mailbox may have lost mail since.
+// cacheKey names the inventory that the messages of one resubmit request share. The activation changes with each
+// failover or restore of the mailbox database. A new request or activation reads the mailbox anew, because the mailbox
+// may have lost mail since.
 type cacheKey struct {
 	addr, mailbox       string
 	activation, request uint64

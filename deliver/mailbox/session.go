@@ -34,7 +34,7 @@ type session struct {
 }
 
 type recipient struct {
-	key  string // with which go-smtp identifies the recipient
+	key  string // go-smtp identifies the recipient by this text
 	addr mail.Address
 }
 

@@ -23,7 +23,7 @@ const clockSlop = time.Hour
 // search looks for a message in a mailbox. It reads each file at most once, so that further scans
 // are fast.
 type search struct {
-	id    mail.ID         // zero: scan finds nothing
+	id    mail.ID         // the search is for this message; with zero it finds nothing
 	other map[string]bool // names, without flags, of files that were read and are other messages
 }
 

@@ -13,8 +13,8 @@ import (
 
 // Options configure a Store.
 type Options struct {
-	Dir  string // of the copy
-	Host string // for file names
+	Dir  string // the copy is in this directory
+	Host string // it becomes a part of file names
 	// Create allows creating Dir if it is missing. Do not set it if a file system is mounted there,
 	// because an empty directory would take the place of a mount that is missing for now.
 	Create bool
@@ -48,7 +48,7 @@ type Message struct {
 
 // Receipt describes a delivery.
 type Receipt struct {
-	Dir       string // of the mailbox
+	Dir       string // the mailbox is in this directory
 	Duplicate bool   // the mailbox already had the message, so nothing was added
 }
 

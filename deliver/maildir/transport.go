@@ -18,7 +18,7 @@ const Scheme = "maildir"
 // addresses such as "maildir:/srv/mail". It answers for each recipient as an LMTP server would.
 // It implements deliver.Transport and deliver.Prober.
 type Transport struct {
-	Host   string                 // see Options
+	Host   string                 // it becomes a part of file names
 	Create func(path string) bool // reports whether a missing directory may be created; nil: never
 
 	mu        sync.Mutex

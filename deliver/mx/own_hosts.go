@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// OwnHosts prevents mail loops. If the MX records of a domain lead to our own cluster (the
-// boundary), mail that we send there would come back again and again. OwnHosts recognises such
-// hosts by the name of a member or by an address of this machine.
+// OwnHosts prevents mail loops. If the MX records of a domain lead to our own boundary, mail that we send there would
+// come back again and again. OwnHosts recognises such hosts by the name of a member or by an address of this machine.
 type OwnHosts struct {
 	IsOwnName func(host string) bool
 

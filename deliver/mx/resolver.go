@@ -35,8 +35,8 @@ const (
 type Resolver struct {
 	Servers []string // host:port of recursive resolvers, queried one after the other
 	File    string   // file in the format of resolv.conf(5) with the resolvers, if Servers is empty
-	// Self reports whether a host name or an address belongs to our own cluster (the boundary), so that
-	// mail sent there would come back. If Self is nil, no host does.
+	// Self reports whether a host name or an address belongs to our own boundary, so that mail sent there would come
+	// back. If Self is nil, no host does.
 	Self func(name string, addr netip.Addr) bool
 
 	mu           sync.Mutex

@@ -37,14 +37,14 @@ type delivery struct {
 	utf8     bool                      // the message or an address needs SMTPUTF8
 	answers  []deliver.RecipientResult // for each recipient; Reply.Code is 0 until there is an answer
 	denied   bool                      // Attempt.Final has denied the final step, so nothing more may be sent
-	servers  int                       // that have begun a transaction
-	peer     netip.Addr                // of the last server that has accepted a connection
+	servers  int                       // this many servers have begun a transaction
+	peer     netip.Addr                // the last connection was accepted at this address
 
 	// What the server can take:
-	limits      *recipientLimits
-	groupLimits *recipientLimits
-	stepwise    bool // a group of commands has failed, so this delivery sends one command at a time
-	groupMax    int  // recipients for further transactions, after the server has refused more; 0: it has refused none
+	limits      *recipientLimits // it knows how many recipients each server takes in a transaction
+	groupLimits *recipientLimits // it knows the servers that must get one command at a time
+	stepwise    bool             // a group of commands has failed, so this delivery sends one command at a time
+	groupMax    int              // recipients for further transactions, after the server has refused more; 0: it has refused none
 
 	// Of the present transaction:
 	reused    bool  // the session has had other transactions before

@@ -20,8 +20,8 @@ type hosts struct {
 
 type host struct {
 	open     int        // connections in use
-	failures int        // in a row
-	reply    mail.Reply // of the last failure
+	failures int        // it counts the failures in a row
+	reply    mail.Reply // the last failure had this reply
 	limit    int        // lower limit of connections after the host has refused one; 0: none
 	until    time.Time  // end of the lower limit, or of the wait after a failure
 }

@@ -32,7 +32,7 @@ type session struct {
 	opened       time.Time
 	encrypted    bool
 	tls          string // protection of the connection, see mail.Outcome.TLS
-	transactions int    // begun so far
+	transactions int    // this many have begun so far
 	refusals     int    // of recipients that Ask has named
 
 	// Set while the session is idle:

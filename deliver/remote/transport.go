@@ -26,10 +26,10 @@ type Transport struct {
 	Host        string       // name in EHLO and LHLO
 	TLS         *tls.Config  // root and client certificates; nil: the roots of the system
 	Source      []netip.Addr // local addresses of connections: at most one IPv4 and one IPv6
-	MessagesMax int          // messages on one connection; 0: 100
+	MessagesMax int          // one connection carries at most this many messages; zero means 100
 	MX          *mx.Resolver // nil: mail cannot be delivered by MX records
 	MXPort      string       // port of the hosts in MX records; empty: 25
-	HostMax     int          // connections to one of these hosts; 0: 20
+	HostMax     int          // each of these hosts gets at most this many connections; zero means 20
 
 	// Dial opens a connection. If it is nil, connections are opened from Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -44,7 +44,7 @@ type Transport struct {
 	idle        map[target][]*session // the one used last is at the end
 	closed      bool
 	hosts       hosts
-	limits      recipientLimits // in a transaction
+	limits      recipientLimits // it knows how many recipients each server takes in a transaction
 	groupLimits recipientLimits // has noPipelining for the servers that must get one command at a time
 }
 

@@ -12,10 +12,10 @@ import (
 // be answered with it.
 type Answer struct {
 	Refused *mail.Reply   `cbor:"1,keyasint,omitempty"` // why the command changed nothing; nil if it was applied
-	ID      mail.ID       `cbor:"2,keyasint,omitempty"` // Accept: the queue id
-	Index   uint64        `cbor:"3,keyasint,omitempty"` // of the entry
+	ID      mail.ID       `cbor:"2,keyasint,omitempty"` // Accept has given the message this queue id
+	Index   uint64        `cbor:"3,keyasint,omitempty"` // the entry has this log index
 	Items   []*mail.Reply `cbor:"4,keyasint,omitempty"` // Report: one for each message, nil if its report was applied
-	Count   int           `cbor:"5,keyasint,omitempty"` // rows changed
+	Count   int           `cbor:"5,keyasint,omitempty"` // the command has changed this many rows
 
 	// More asks the proposer to repeat the command, because it has done only a piece of its work. Takeover,
 	// Expire, Expand, Protect and Advance set it.

@@ -7,16 +7,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// These are the commands about the boundary, the Raft group of all members, as a whole: its creation, its
-// time and parameters, and its recovery after a disaster. Package fsm applies them.
+// These are the commands about the boundary as a whole: its creation, its time and parameters, and its recovery after a
+// disaster. Package fsm applies them.
 
 // Found creates the boundary. It is the first command of its log.
 type Found struct {
-	Boundary string        `cbor:"1,keyasint"` // random identity
+	Boundary string        `cbor:"1,keyasint"` // a random text that identifies the boundary
 	Name     string        `cbor:"2,keyasint"`
 	CA       []byte        `cbor:"3,keyasint"` // certificate, DER
 	CAKey    []byte        `cbor:"4,keyasint"` // sealed by package pki
-	First    tables.Member `cbor:"5,keyasint"`
+	First    tables.Member `cbor:"5,keyasint"` // this member founds the boundary
 	// Set are the initial parameters that differ from the defaults.
 	Set map[string]string `cbor:"6,keyasint,omitempty"`
 }
@@ -29,8 +29,8 @@ type TermStart struct {
 	Nonce  uint64        `cbor:"3,keyasint,omitempty"` // random; see tables.Term
 }
 
-// Tick advances the time of the state machine, and records which content each member has. The bytes of
-// messages are not in the log, so Raft does not know which members could take over a message.
+// Tick advances the time of the state machine, and records which content each member has. Content is not in the log, so
+// Raft does not know which members could take over a message.
 type Tick struct {
 	Complete []Complete `cbor:"1,keyasint,omitempty"`
 	Clocks   Clocks     `cbor:"2,keyasint,omitempty"`
@@ -76,7 +76,7 @@ type UseFormat struct {
 // Rollback reports that a majority of the members continued with older disks, so that mail may be
 // missing. Without From, an operator confirms the report.
 type Rollback struct {
-	From   mail.Time `cbor:"1,keyasint,omitempty"` // time of the newest disk
+	From   mail.Time `cbor:"1,keyasint,omitempty"` // the newest of the old disks is from this time
 	By     string    `cbor:"2,keyasint,omitempty"`
 	Reason string    `cbor:"3,keyasint,omitempty"`
 }
@@ -97,7 +97,7 @@ type Mark struct{}
 // only voter. The command is never proposed: an operator writes it into the log of the
 // stopped survivor, after a configuration with that member alone.
 type Recover struct {
-	Generation   uint64        `cbor:"1,keyasint"` // the new one
+	Generation   uint64        `cbor:"1,keyasint"` // the boundary continues with this generation
 	Survivor     mail.MemberID `cbor:"2,keyasint"`
 	CertainIndex uint64        `cbor:"3,keyasint"` // entries up to this index were known to be committed
 	By           string        `cbor:"4,keyasint,omitempty"`
@@ -121,12 +121,12 @@ func IsRecover(l *raft.Log) bool {
 // command is written into the log of that member, before its first start and after a
 // configuration with that member alone.
 type Refound struct {
-	Boundary string        `cbor:"1,keyasint"`           // new random identity
+	Boundary string        `cbor:"1,keyasint"`           // a random text that identifies the new boundary
 	Name     string        `cbor:"2,keyasint,omitempty"` // empty: keep the name
 	CA       []byte        `cbor:"3,keyasint"`           // certificate, DER
 	CAKey    []byte        `cbor:"4,keyasint"`           // sealed by package pki
-	First    tables.Member `cbor:"5,keyasint"`
-	Index    uint64        `cbor:"6,keyasint"` // last entry in the backup
+	First    tables.Member `cbor:"5,keyasint"`           // this member founds the new boundary
+	Index    uint64        `cbor:"6,keyasint"`           // the backup ends with this log entry
 	By       string        `cbor:"7,keyasint,omitempty"`
 	Reason   string        `cbor:"8,keyasint,omitempty"`
 	Nonce    uint64        `cbor:"9,keyasint,omitempty"` // random; see tables.Term

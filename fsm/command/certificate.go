@@ -46,9 +46,9 @@ type MemberCert struct {
 type PeerChange struct {
 	Op             ops.Op   `cbor:"1,keyasint"` // join, renew, remove
 	Name           string   `cbor:"2,keyasint"`
-	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: of the new certificate
-	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew: of the certificate that the client presented
-	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash
+	Serial         string   `cbor:"3,keyasint,omitempty"` // for join and renew, the new certificate has this number
+	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // for renew, the client has presented this certificate
+	Token          [32]byte `cbor:"6,keyasint,omitempty"` // for join, the client's token has this hash
 	By             string   `cbor:"7,keyasint,omitempty"`
 	Reason         string   `cbor:"8,keyasint,omitempty"`
 	SigningCA      string   `cbor:"10,keyasint,omitempty"` // join: pin of the CA that signed the certificate

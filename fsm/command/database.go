@@ -6,9 +6,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A mailbox database is a group of mailboxes that is stored on one or more mailbox servers, its copies.
-// Only the active copy gets mail. These commands manage the copies, and switch to another one. Package
-// failover applies them.
+// These commands manage the databases and their copies, and activate another copy. Package failover applies them.
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
@@ -17,8 +15,8 @@ type DatabaseChange struct {
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
-	By     string        `cbor:"4,keyasint,omitempty"` // suspend-activation
-	Reason string        `cbor:"5,keyasint,omitempty"` // suspend-activation
+	By     string        `cbor:"4,keyasint,omitempty"` // By and Reason are kept by suspend-activation
+	Reason string        `cbor:"5,keyasint,omitempty"`
 
 	// These fields are for ops.Put. A setting that is nil stays as it is.
 	Verify       *bool    `cbor:"6,keyasint,omitempty"`

@@ -19,8 +19,7 @@ type Kind uint8
 
 // The kinds, with the struct that each one has as its body.
 //
-// The boundary is the cluster. The content of a message is its bytes, its owner is the member that delivers it, and its
-// shadow server is the standby. Delivered mail is kept for the hold time, so that a resubmit request can send it again.
+// The owner of a message is its present primary server.
 const (
 	KindTermStart     Kind = 1  // TermStart: a leader begins its term
 	KindTick          Kind = 2  // Tick: time passes, and members report how much content they have

@@ -11,10 +11,11 @@ import (
 // TokenAdd creates an invitation to join. The state contains only the hash of the
 // token.
 type TokenAdd struct {
-	Hash  [32]byte    `cbor:"1,keyasint"`
-	Role  tables.Role `cbor:"2,keyasint"`
-	Until mail.Time   `cbor:"3,keyasint"`
-	Uses  int         `cbor:"4,keyasint"`
+	Hash [32]byte    `cbor:"1,keyasint"`
+	Role tables.Role `cbor:"2,keyasint"`
+	// The token is valid until Until, and for Uses hosts.
+	Until mail.Time `cbor:"3,keyasint"`
+	Uses  int       `cbor:"4,keyasint"`
 	// Replace is the name of a member that has lost its disk and joins again.
 	Replace string `cbor:"5,keyasint,omitempty"`
 	By      string `cbor:"6,keyasint,omitempty"` // operator who has created it
@@ -29,20 +30,20 @@ type TokenAdd struct {
 // MemberUp.
 type MemberAdd struct {
 	Member tables.Member `cbor:"1,keyasint"`
-	Token  [32]byte      `cbor:"2,keyasint"` // hash
+	Token  [32]byte      `cbor:"2,keyasint"` // the member's token has this hash
 }
 
 // MemberChange is the body of MemberDown, MemberUp and Takeover. Takeover gives some messages of a failed
 // or drained member to other members.
 type MemberChange struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
-	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover: messages to look at, at most
+	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover looks at no more than this many messages
 	// Addr is the cluster address, for MemberUp. If it is empty, SMTP, Host and Site are ignored, too.
 	Addr string `cbor:"3,keyasint,omitempty"`
-	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp: address for SMTP clients
-	Host string `cbor:"5,keyasint,omitempty"` // MemberUp: host name in mail
-	Site string `cbor:"6,keyasint,omitempty"` // MemberUp
-	Term uint64 `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that decided it
+	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp sets the address for SMTP clients
+	Host string `cbor:"5,keyasint,omitempty"` // MemberUp sets the host name in mail
+	Site string `cbor:"6,keyasint,omitempty"` // MemberUp sets it
+	Term uint64 `cbor:"7,keyasint,omitempty"` // for MemberDown, the leader of this term has decided it
 }
 
 // MemberSet changes the cluster address of a member, which is then also changed in
@@ -59,7 +60,7 @@ type MemberSet struct {
 // Drain starts or stops draining a member.
 type Drain struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
-	Stop   bool          `cbor:"2,keyasint,omitempty"`
+	Stop   bool          `cbor:"2,keyasint,omitempty"` // the drain ends, and the member is in service again
 	By     string        `cbor:"3,keyasint,omitempty"`
 	Reason string        `cbor:"4,keyasint,omitempty"`
 }

@@ -6,9 +6,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands follow a message from its acceptance to the outcomes of its deliveries, and let operators
-// change queued mail. Package queue applies them. The bytes of a message, its content, are not in the
-// commands: members store them before.
+// These commands follow a message from its acceptance to the outcomes of its deliveries, and let operators change
+// queued mail. Package queue applies them. Content is not in the commands: members store it before.
 
 // Accept accepts a message. It is queued on its primary server, which delivers it, and
 // on its shadow server, which also stores it.
@@ -37,7 +36,7 @@ type Salvage struct {
 	Term     tables.Term       `cbor:"1,keyasint"`
 	From     uint64            `cbor:"2,keyasint"`
 	End      uint64            `cbor:"3,keyasint"`
-	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // by index
+	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // they are sorted by log index
 }
 
 // Withdraw makes sure that a submission is never accepted later, because the client
@@ -97,12 +96,12 @@ const ContentLostMax = 1000
 // Expire removes old delivered mail. Protect repairs queued messages that have too few holders, or lack a primary or
 // shadow server.
 type Limit struct {
-	Rows int `cbor:"1,keyasint"` // messages to look at, at most
+	Rows int `cbor:"1,keyasint"` // the command looks at no more than this many messages
 }
 
 // QueueChange suspends or resumes delivery to one destination, or to all.
 type QueueChange struct {
-	Key     mail.QueueKey `cbor:"1,keyasint"` // or mail.EveryQueue
+	Key     mail.QueueKey `cbor:"1,keyasint"` // mail.EveryQueue stands for all destinations
 	Suspend bool          `cbor:"2,keyasint,omitempty"`
 	Reason  string        `cbor:"3,keyasint,omitempty"`
 	By      string        `cbor:"4,keyasint,omitempty"`

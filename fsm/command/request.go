@@ -17,7 +17,7 @@ type RequestAdd struct {
 	Sender         string    `cbor:"3,keyasint,omitempty"`
 	MessageID      string    `cbor:"4,keyasint,omitempty"`
 	Start          mail.Time `cbor:"5,keyasint,omitempty"`  // delivery time; zero: the oldest in the Safety Net
-	End            mail.Time `cbor:"6,keyasint,omitempty"`  // zero: now
+	End            mail.Time `cbor:"6,keyasint,omitempty"`  // the request selects deliveries before this time; zero means now
 	ResubmitTo     string    `cbor:"7,keyasint,omitempty"`  // mailbox that gets the mail instead of its recipients
 	Unresponsive   string    `cbor:"8,keyasint,omitempty"`  // name of a member not to wait for
 	Correlation    string    `cbor:"9,keyasint,omitempty"`  // free text by which the operator finds the request
@@ -33,7 +33,7 @@ type RequestAdd struct {
 // that a large request does not delay new mail.
 type Advance struct {
 	Request uint64 `cbor:"1,keyasint"`
-	Rows    int    `cbor:"2,keyasint"` // deliveries to look at, at most
+	Rows    int    `cbor:"2,keyasint"` // the command looks at no more than this many deliveries
 	// Silent lists the members that do not answer the leader. The state has a dead member as up for half a minute.
 	Silent []mail.MemberID `cbor:"3,keyasint,omitempty"`
 }

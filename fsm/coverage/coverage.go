@@ -1,6 +1,5 @@
-// Package coverage sums up the deliveries in the Safety Net, the delivered mail that members keep, by
-// database and time. So a member can tell an operator at any moment how much mail a failover would send
-// again, without reading all of it.
+// Package coverage sums up the deliveries in the Safety Net by database and time. So a member can tell an operator at
+// any moment how much mail a failover would send again, without reading all of it.
 //
 // Each member has its own sums in memory. Count reads the deliveries once, after the start of the
 // member or after it has installed a snapshot. From then on, the sums follow the log entries. They
@@ -18,7 +17,7 @@ import (
 // Sums has the sums of all databases.
 type Sums struct {
 	mu        sync.Mutex
-	complete  bool               // guarded by mu
+	complete  bool               // guarded by mu; the sums include the deliveries from before the start
 	databases map[string]*series // guarded by mu; by the beginning of their keys in TabSafetyNet
 	counted   uint64             // guarded by mu; index of the last log entry that Count has read
 	count     *count             // guarded by mu; nil if Count is not running
@@ -41,10 +40,10 @@ type Hour struct {
 
 // change is a delivery that was added (1) or removed (-1) by a log entry.
 type change struct {
-	index    uint64
+	index    uint64 // the log entry with this index has made the change
 	database string
-	at       mail.Time
-	n        int
+	at       mail.Time // the message was delivered at this time
+	n        int       // it is 1 or -1
 	size     int64
 }
 

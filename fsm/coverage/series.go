@@ -12,7 +12,7 @@ import (
 // about spanMax deliveries.
 type series struct {
 	spans []span    // in the order of their times
-	last  mail.Time // of the latest delivery
+	last  mail.Time // the latest delivery was at this time
 	total Sum
 }
 
@@ -20,7 +20,7 @@ type series struct {
 // after it.
 type span struct {
 	begin mail.Time
-	n     int
+	n     int // it counts deliveries
 	bytes int64
 }
 

@@ -11,12 +11,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A mailbox database has copies on several mailbox servers, and only the active copy gets mail. The other
-// copies are replicated with a delay, so a copy that becomes active lacks the latest mail. This file works
-// out since when it may lack mail, and creates a resubmit request that sends this mail again from the
-// Safety Net, where members keep delivered mail. Both happen in the entry that activates the copy, so no
-// crash can separate them. In doubt the request begins earlier, because a duplicate is better than a lost
-// message.
+// Passive copies are replicated with a delay, so a copy that becomes active lacks the latest mail. This file works out
+// since when it may lack mail, and creates a resubmit request that sends this mail again from the Safety Net. Both
+// happen in the entry that activates the copy, so no crash can separate them. In doubt the request begins earlier,
+// because a duplicate is better than a lost message.
 //
 // The request begins at DataThrough, the time up to which the copy is known to have all mail, less two margins: the
 // lag, by which the copy is kept behind on purpose, and the slack, a safety margin for the replication.

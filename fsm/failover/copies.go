@@ -13,13 +13,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file applies an operator's changes to the copies of a mailbox database, which are the mailbox
-// servers that store it. The delicate property is DataThrough, the time up to which a copy has all mail.
-// After a failover, older mail is not sent to the copy again, so a time that is too late would lose mail.
-// Therefore a given time is lowered to what is known for certain. Zero means that the time is unknown.
+// This file applies an operator's changes to the copies of a mailbox database. A DataThrough that the operator gives is lowered
+// to what is known for certain, because a time that is too late would lose mail; see the invariant of tables.Copy.DataThrough.
 //
-// Only the active copy gets mail from us. The others are passive, and are filled by replication. When a copy becomes
-// active, a resubmit request sends it the delivered mail that it lacks.
+// All copies but the active one are called passive, and are filled by replication.
 
 // addCopy adds a copy to a database. The first copy that a database ever has becomes the active one.
 func addCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {

@@ -26,13 +26,8 @@ const (
 	OriginalRecipients = "original"
 )
 
-// Params are the parameters of the boundary, the cluster of all members. Unlike the configuration file of
-// a member, they are part of the replicated state, because the result of a log entry depends on them and
-// must be the same everywhere. Parameters describes each.
-//
-// Many names come from Microsoft Exchange Server. The primary server is the member that delivers a message, and the
-// shadow server is its standby. The Safety Net is the delivered mail that members keep, and a resubmit request sends
-// it again. A mailbox database has copies on several mailbox servers, of which the active one gets the mail.
+// Params are the parameters of the boundary. Unlike the configuration file of a member, they are part of the replicated
+// state, because the result of a log entry depends on them and must be the same everywhere. Parameters describes each.
 type Params struct {
 	SafetyNetHoldTime            time.Duration
 	MessageExpirationTimeout     time.Duration
@@ -52,9 +47,9 @@ type Params struct {
 	ResubmitRate                 int
 	RequestRetention             time.Duration
 	RetrySchedule                string        // see Schedule
-	AlertAddress                 string        // empty: none
-	NoticeNextHop                string        // empty: the directory decides
-	TrackingHoldTime             time.Duration // zero: no records
+	AlertAddress                 string        // empty means that no alerts are mailed
+	NoticeNextHop                string        // empty means that the directory routes notices
+	TrackingHoldTime             time.Duration // zero means that nothing is recorded
 	TrackingSubjects             bool
 }
 

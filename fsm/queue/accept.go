@@ -10,12 +10,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file decides whether a client gets 250 for its message. Before the command, the receiving member
-// (the primary server) has stored the bytes of the message, its content, and has sent them to other
-// members (the holders). Unless the parameters allow less, the message is accepted only if it can survive
-// the failure of the primary server: enough voters have the content (HoldersNeeded), and a holder becomes the
-// shadow server, which takes over. The checks are repeated here, because members may have changed since
-// the upload.
+// This file decides whether a client gets 250 for its message. Before the command, the receiving member (the primary server) has
+// stored the content, and has sent it to other members (the holders). Unless the parameters allow less, the message is accepted
+// only if it can survive the failure of the primary server: enough voters have the content (HoldersNeeded), and a holder becomes
+// the shadow server. The checks are repeated here, because members may have changed since the upload.
 //
 // A submission is the description of such an uploaded message. A member is drained to move all its mail to other
 // members, before maintenance or its removal. A DSN is a notification to a sender, and is accepted in the same way.

@@ -8,10 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// bounceMessage returns a queued message to its sender, because an operator has ordered that. The state
-// machine cannot write the delivery status notification (DSN) itself. So it only marks the pending
-// recipients, which puts them into the queue "fail". There the member that delivers the message gives them
-// up and sends the DSN. A delivery that has already begun may still succeed.
+// bounceMessage returns a queued message to its sender, because an operator has ordered that. The state machine cannot write the
+// delivery status notification (DSN) itself. So it only marks the pending recipients, which puts them into the queue "fail".
+// There the primary server gives them up and sends the DSN. A delivery that has already begun may still succeed.
 //
 // The sender reads the reply in the DSN, so the reply has neither the name nor the reason of the operator.
 // bounceMessage returns false if there was nothing to bounce.

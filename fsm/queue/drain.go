@@ -15,9 +15,9 @@ import (
 //
 //   - The member itself proposes HandOver for its active (not yet finished) messages, for which it is the primary
 //     server. Only the member knows which of them it is delivering at the moment.
-//   - The leader proposes Takeover for the rest: messages for which the member is the standby (shadow server),
-//     and delivered messages that the member keeps (its Safety Net). This happens in passes over all messages, a
-//     piece at a time. Messages that cannot be moved yet are tried again in the next pass.
+//   - The leader proposes Takeover for the rest: messages for which the member is the shadow server, and delivered
+//     messages that the member keeps (its Safety Net). This happens in passes over all messages, a piece at a time.
+//     Messages that cannot be moved yet are tried again in the next pass.
 //
 // The drain ends after a pass that finds no message with the member. After the removal of a
 // failed member, the same passes find other members for its Safety Net.
@@ -52,8 +52,8 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// BeginDrain starts to drain a member, unless it is being drained already. If the member is Leaving, a drain for
-// maintenance begins again, and moves all mail. The caller saves the member.
+// BeginDrain starts to drain a member, unless it is being drained already. The caller saves the member. MaintenanceIndex
+// marks a drain for maintenance. If the member is Leaving, which means that it is to be removed, such a drain begins again.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
 	if !m.Draining || m.Leaving && m.MaintenanceIndex != 0 {
 		m.Draining = true
@@ -137,7 +137,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	var after mail.ID
 	copy(after[:], m.DrainCursor)
 	looked, moved := 0, 0
-	last := true
+	isPassOver := true
 	var named []mail.ID // messages that name the member
 	messages := t.Messages(after)
 	if m.MaintenanceIndex != 0 {
@@ -155,7 +155,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		m.DrainCursor = msg.ID[:]
 		t.RecipientsRead += len(msg.Recipients)
 		if looked++; looked == tables.LimitRows(rows) || t.IsSpent() {
-			last = false
+			isPassOver = false
 			break
 		}
 	}
@@ -169,10 +169,10 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		}
 		t.Save(e)
 	}
-	if last {
+	if isPassOver {
 		endPass(t, m)
 	}
-	return command.Answer{Count: moved, More: !last}
+	return command.Answer{Count: moved, More: !isPassOver}
 }
 
 // activeMessages iterates by ID over the next active messages whose primary or shadow server is a member.

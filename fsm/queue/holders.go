@@ -5,21 +5,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A finished message is kept for a while, so that it can be sent again if a mailbox server loses it. It
-// has up to two holders for that: the member that delivered it (msg.Primary) has it in its Primary Safety
-// Net, and the standby (msg.Shadow) in its Shadow Safety Net. This file replaces a holder that is drained
-// or removed, so that the message keeps two holders if possible. A member is drained to move its mail to other
-// members in an orderly way. A removed member is called retired.
+// A finished message is kept for a while, so that it can be sent again if a mailbox server loses it. It has up to two
+// holders for that: the primary server has it in its Primary Safety Net, and the shadow server in its Shadow Safety
+// Net. This file replaces a holder that is drained or removed, so that the message keeps two holders if possible. A
+// member is drained to move its mail to other members in an orderly way. A removed member is called retired.
 //
-// The status of the message says how far the standby, or shadow server, is:
+// The status of the message says how far the shadow server is:
 //
 //   - StatusFinished: it has not confirmed the end of the delivery yet (with the command Discard), or there is none.
 //   - StatusAcknowledged: it has confirmed that.
 //   - StatusShadowOnly: it never did, and the message has expired on the primary server.
 
-// replaceHolder finds new holders for a finished message of the member m. A new holder must have the content, the
-// bytes of the message. If no member qualifies now but one may do so later, the message stays with m for the time
-// being. If there is no such member either, the other holder keeps the message alone.
+// replaceHolder finds new holders for a finished message of the member m. A new holder must have the content. If no
+// member qualifies now but one may do so later, the message stays with m for the time being. If there is no such member
+// either, the other holder keeps the message alone.
 func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	// If only the Shadow Safety Net has the message, the shadow server must stay, and the primary server needs
 	// no content.
@@ -59,8 +58,8 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		return
 	}
 	if m.Retired != 0 && msg.LostWith == 0 {
-		// m has left without handing the message over. LostWith makes a later resubmission count as sent by a
-		// standby in place of m, although the message has a new primary server.
+		// m has left without handing the message over. LostWith makes a later resubmission count as sent by a shadow
+		// server in place of m, although the message has a new primary server.
 		msg.LostWith = m.ID
 	}
 	msg.Primary = primary

@@ -7,9 +7,9 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// ContentLost applies the command ContentLost: it marks messages whose bytes (content) no member has any more.
-// Each member reports up to which log entry it has the content of all messages. A content that cannot be fetched
-// would stop that progress for ever, so members skip the marked messages.
+// ContentLost applies the command ContentLost: it marks messages whose content no member has any more. Each member
+// reports up to which log entry it has the content of all messages. A content that cannot be fetched would stop that
+// progress for ever, so members skip the marked messages.
 //
 // The messages stay queued, and are delivered if a member finds the content. That member then sends the same command
 // with FoundOn set. The mark stays even so, and only the members in Holders count as having the content.

@@ -15,7 +15,7 @@ import (
 //
 //  1. The log entry that makes the notice necessary marks it as pending, or owed. Recipient.PendingNotices has the
 //     notices about a recipient, and Message.Expanded has those about groups.
-//  2. The member that delivers the message writes the notice, and includes it in the command Report.
+//  2. The primary server writes the notice, and includes it in the command Report.
 //  3. Report accepts the notice as a new message and removes the mark, both in one entry.
 //
 // Silent messages cause no notices. They have no sender, or they repeat mail that was delivered before.

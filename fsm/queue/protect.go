@@ -8,9 +8,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Protect applies the command Protect, which restores the redundancy of queued messages. A message may
-// have been accepted with too few holders. After a failure it may also lack a running member
-// that delivers it (primary server), or a standby (shadow server).
+// Protect applies the command Protect, which restores the redundancy of queued messages. A message may have been
+// accepted with too few holders. After a failure it may also lack a running primary server, or a shadow server.
 //
 // Each entry repairs the next few of these messages as far as possible, and after the last one Protect
 // begins again. The progress is in the boundary's row, so another leader can continue.

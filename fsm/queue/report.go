@@ -16,11 +16,9 @@ import (
 // only if the message has reached the mailbox server that is in use now, and a failure counts only
 // together with the notification (DSN) to the sender, if one is necessary.
 //
-// The primary server, or owner, is the member that must deliver a message now. A mailbox database has copies on
-// several mailbox servers, of which one is active. Each switch to another copy increases its activation number.
-// Delivered mail stays in the Safety Net for the hold time, so that a resubmit request can send it again. The message
-// that does so is a resubmission, and has the number of the request in Message.Request. Resubmissions and DSNs are
-// Silent: they cause no DSN themselves.
+// The owner of a message is its present primary server. Each activation of a copy increases the activation number of
+// its database. A resubmission is a message that a resubmit request has created, and has the number of the request in
+// Message.Request. Resubmissions and DSNs are Silent: they cause no DSN themselves.
 
 // Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each
 // message. It is nil if the report was applied. Otherwise it is the reason why failures could not be
@@ -287,9 +285,8 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 	}
 }
 
-// finishMessage ends the delivery of a message if none of its recipients is pending. The message stays in
-// the Primary Safety Net, from which it can be sent again. When the row is saved, a new index key asks the
-// shadow server, the standby for this message, to confirm the end with Discard.
+// finishMessage ends the delivery of a message if none of its recipients is pending. The message stays in the Primary Safety Net,
+// from which it can be sent again. When the row is saved, a new index key asks the shadow server to confirm the end with Discard.
 func finishMessage(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return

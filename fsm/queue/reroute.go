@@ -10,9 +10,9 @@ import (
 )
 
 // Queued mail follows the directory, which says where the mail for each address goes. If a mailbox moves to another
-// database, or a domain gets another next hop, the pending recipients get the new destination. The member that
-// delivers the messages looks for such changes before each attempt and after each change of the directory, and
-// proposes Reroute. If the directory has no destination any more, the recipient is Unrouted, and waits.
+// database, or a domain gets another next hop, the pending recipients get the new destination. The primary server looks
+// for such changes before each attempt and after each change of the directory, and proposes Reroute. If the directory
+// has no destination any more, the recipient is Unrouted, and waits.
 //
 // An attempt may be in progress meanwhile. Its outcome names the queue in which it began: a
 // delivery counts, and is recorded with the database that has the message. A failure does not

@@ -6,10 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Each message has a primary server, the member that delivers it, and a shadow server, a second member
-// that has its content and takes over if the primary server fails. This file chooses the shadow server. By
-// default it prefers another site, so that the loss of one site does not hit both. All members must choose
-// alike, so the random ID of the content stands in for a random number.
+// This file chooses the shadow server of a message among the members that have its content. By default it prefers
+// another site, so that the loss of one site does not hit both. All members must choose alike, so the random ID of the
+// content stands in for a random number.
 
 // ChooseShadow returns the shadow server for a message of the primary server: one of the members
 // in service that CanShadow allows and that qualify, or zero if there is none. The spread

@@ -9,18 +9,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The Safety Net is the delivered mail that members keep, so that it can be sent again if a mailbox server
-// loses it. This file removes mail from it when its hold time is over. The leader proposes that as a
-// command, so that all members remove the same messages at the same point of the log.
+// This file removes mail from the Safety Net when its hold time is over. The leader proposes that as a command, so that
+// all members remove the same messages at the same point of the log.
 //
 // A message is removed when the hold time (the parameter safety-net-hold-time) has passed since its last
 // recipient got an outcome. There are three exceptions:
 //
 //  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
 //     lost mail that has not been asked for yet (isPaused and PausedByRestore; see hold_time.go).
-//  2. An open resubmit request, an order to send delivered mail again, may still need the message. Then the
-//     message is pinned: it stays until the request has nothing more to send (pinned.go).
-//  3. A message stays longer if its standby, the shadow server, has not confirmed the delivery (expireMessage).
+//  2. An open resubmit request may still need the message. Then the message is pinned: it stays until the request has
+//     nothing more to send (pinned.go).
+//  3. A message stays longer if its shadow server has not confirmed the delivery (expireMessage).
 
 // Expire applies Expire: it removes mail from the Safety Net after its hold time,
 // the oldest first, and at most c.Rows messages. The hold time begins with the

@@ -9,8 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Members keep delivered mail for the hold time (safety-net-hold-time), and this mail is the Safety Net. A failover
-// to another copy of a mailbox database can only restore mail that is still there. This file answers three questions:
+// A failover can only restore mail that is still in the Safety Net. This file answers three questions:
 //
 //  1. How far back does the Safety Net reach (HeldSince)? Normally one hold time.
 //  2. Is expiry paused? It is for a while after an outage, a long time without a quorum. FindPause only reads

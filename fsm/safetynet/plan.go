@@ -17,12 +17,12 @@ import (
 // Advance does for a real request (see decider), but only counts them. It assumes that no time passes and that no
 // member comes up. Its requests are not stored, so they have no numbers.
 //
-// Mail that a standby member would send in place of an unavailable member is counted separately, in one shadow
-// request for each unavailable member.
+// Mail that a shadow server would send in place of an unavailable member is counted separately, in one shadow request
+// for each unavailable member.
 type Plan struct {
 	Request tables.Request   // with its counts, gaps, and the members that would serve it or be waited for
-	Shadows []tables.Request // its parts that standby members would send in place of an unavailable member
-	Rate    int              // messages per second, at most
+	Shadows []tables.Request // shadow servers would send these parts in place of an unavailable member
+	Rate    int              // the request would send at most this many messages per second
 }
 
 // Messages returns how many messages would be created.
@@ -119,7 +119,7 @@ func (p *Plan) add(d *decider, c choice) {
 	switch {
 	case len(c.matched) == 0: // the request asks for no delivery of this message
 		return
-	case c.source.waitFor != 0: // the message cannot be sent before that member is available
+	case c.source.waits():
 		countSkipped(r, c)
 		countWaiting(r, c, d.now)
 		return
@@ -157,7 +157,7 @@ func countPlanned(r *tables.Request, c choice, n int) {
 	if n > 0 {
 		r.Counts.Messages++
 		r.Counts.Sent += n
-		r.CountServed(c.source.server, n)
+		r.CountServed(c.source.member, n)
 		r.Counts.Bytes += c.message.Content.Size
 	}
 }

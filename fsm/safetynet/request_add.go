@@ -19,8 +19,8 @@ import (
 //
 //  1. The mail at the beginning of the requested interval may have expired, or an operator may have purged
 //     mail. Such a part is a gap (findGaps).
-//  2. A member may have been removed without handing over its mail (lostParts). Standby members then send that mail
-//     from their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
+//  2. A member may have been removed without handing over its mail (lostParts). Shadow servers then send that mail from
+//     their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
 
 // RequestAdd applies RequestAdd. Answer.Text is the number of the request.
 func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
@@ -244,7 +244,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 // lostPart is a part of a request's interval for which the Primary Safety Net was
 // lost.
 type lostPart struct {
-	member     mail.MemberID // that had it
+	member     mail.MemberID // this member had the Safety Net
 	start, end mail.Time
 }
 

@@ -8,8 +8,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file has the life cycle of a resubmit request, an order to send delivered mail again. A request scans the
-// delivered mail, and creates a new message for each message that it finds.
+// This file has the life cycle of a resubmit request. A request scans the delivered mail, and creates a new message for
+// each message that it finds.
 //
 //  1. It is running during the scan. After the scan it is waiting, if some mail can only be sent by a member that is
 //     not available.
@@ -17,7 +17,7 @@ import (
 //  3. It ends by itself when all its messages have an outcome. Its last state tells the operator whether there are
 //     gaps (mail that was no longer there to be sent) or failed deliveries.
 //
-// A request may have Children, its shadow requests. They count what standby members send in place of an unavailable
+// A request may have Children, its shadow requests. They count what shadow servers send in place of an unavailable
 // member. They cannot be changed separately, but follow their Parent.
 
 // RequestChange applies RequestChange. A cancelled request creates no more
@@ -40,15 +40,15 @@ func RequestChange(t *tables.Tx, c command.RequestChange) command.Answer {
 		return command.Refuse(550, "5.5.0", "request %d is %s", r.ID, r.State)
 	}
 	isSuspended := r.State == tables.RequestSuspended
+	operatorOverrides := r.ByBackPressure && !c.ByBackPressure // an operator's order replaces that of back pressure
+	mayResume := r.ByBackPressure || !c.ByBackPressure         // back pressure does not resume what an operator has suspended
 	switch {
 	case c.Op == ops.Cancel:
 		endRequest(t, r, tables.RequestCancelled, c.Reason, c.By)
-	case c.Op == ops.Suspend && (!isSuspended || r.ByBackPressure && !c.ByBackPressure):
-		// An operator's order replaces that of back pressure, not the reverse.
+	case c.Op == ops.Suspend && (!isSuspended || operatorOverrides):
 		setState(t, r, tables.RequestSuspended, c.Reason, c.By)
 		r.ByBackPressure = c.ByBackPressure
-	case c.Op == ops.Resume && isSuspended && (r.ByBackPressure || !c.ByBackPressure):
-		// Back pressure does not resume what an operator has suspended.
+	case c.Op == ops.Resume && isSuspended && mayResume:
 		r.ByBackPressure = false
 		setState(t, r, tables.RequestRunning, "", "")
 	default: // the request is in that state already, or back pressure may not change it

@@ -21,8 +21,8 @@ import (
 //  3. the delivery is in a known gap.
 //
 // A gap is a part of the interval whose mail cannot be sent. In a known gap (Count > 0), the request has found the
-// deliveries, but no member had the bytes of the messages; a later request may have more luck. In any other gap, the
-// mail is gone for good. The gaps of a request's Children, which count what standby members send, count as well.
+// deliveries, but no member had their content; a later request may have more luck. In any other gap, the mail is gone
+// for good. The gaps of a request's Children, which count what shadow servers send, count as well.
 
 // TakeOverRequests ends the unfinished requests of earlier activations of the
 // database, and extends next to cover their unsent mail. The caller then adds next,

@@ -10,11 +10,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request sends mail again that was delivered before, for example
-// because the database copy that received it was lost. The mail comes from the
-// Safety Net: for two days after its delivery, unless configured otherwise, each
-// message is held by the member that delivered it (in its Primary Safety Net) and
-// by the message's standby, the shadow server (in its Shadow Safety Net).
+// A resubmit request sends mail again that was delivered before, for example because the database copy that received it was lost.
+// The mail comes from the Primary Safety Net of its primary server, or from the Shadow Safety Net of its shadow server.
 //
 // This is what happens to a request, from beginning to end:
 //
@@ -183,7 +180,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	switch {
 	case len(c.matched) == 0: // the request asks for no delivery of this message
 		return
-	case c.source.waitFor != 0: // the message cannot be sent before that member is available
+	case c.source.waits():
 		addWaiting(t, r, c)
 		return
 	}
@@ -233,8 +230,8 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Recipients = c.recipients
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// The new message needs a member that delivers it, a standby, and the list of the members that have its content.
-	e.Primary = c.source.server
+	// The new message needs a primary server, a shadow server and holders.
+	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.Has(old) })
 	s := t.Settings()

@@ -15,8 +15,8 @@ import (
 //
 //  1. c.matched lists all deliveries that the request asks for. Each of them is either skipped or selected.
 //  2. For the skipped ones, the choice only has a number for each reason (countSkipped).
-//  3. c.selected lists the rest, which are to be sent again. If no member has the bytes of the message any more
-//     (c.source.lost), they are counted as lost instead (countLost).
+//  3. c.selected lists the rest, which are to be sent again. If no member has the content any more (contentLost), they
+//     are counted as lost instead (countLost).
 //
 // Counts.Matched, which the operator sees, is the sum of the skipped and the selected deliveries. Deliveries that
 // must wait for a member are added to it only when the wait is over, so the callers also use countSkipped alone.
@@ -32,7 +32,7 @@ func count(r *tables.Request, c choice) {
 			r.First = at
 		}
 		r.Last = max(r.Last, at)
-		if c.source.lost && slices.Contains(c.selected, i) {
+		if c.source.state == contentLost && slices.Contains(c.selected, i) {
 			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the message
 		}
 	}

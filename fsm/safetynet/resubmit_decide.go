@@ -11,14 +11,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A decider decides about the deliveries that a resubmit request, an order to send delivered mail again, has found.
-// For each message it takes three steps:
+// A decider decides about the deliveries that a resubmit request has found. For each message it takes three steps:
 //
 //  1. It finds the deliveries that the request asks for. These are matched.
 //  2. It chooses the source, the member that sends the message again. Normally that is the primary server, which
 //     delivered the message and keeps it in its Primary Safety Net. If that member is not available, the message's
-//     standby (shadow server) or another member sends it on its behalf, from a Shadow Safety Net. The member must
-//     have the content, the bytes of the message. If none qualifies now, the deliveries wait or are lost.
+//     shadow server or another member sends it on its behalf, from a Shadow Safety Net. The member must have the
+//     content. If none qualifies now, the deliveries wait or are lost.
 //  3. It skips the matched deliveries that need not or cannot be repeated. The rest are selected.
 //
 // A decider only reads. The command Advance carries its choices out, and Plan only counts them, so a dry run always
@@ -126,7 +125,7 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 	switch {
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
-	case c.source.waitFor != 0 && d.resolveAgain:
+	case c.source.waits() && d.resolveAgain:
 		// It is not known yet whether a Shadow Safety Net will send this message,
 		// and the recipients depend on that. So they are chosen when the wait is
 		// over.
@@ -139,28 +138,35 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 	}
 
 	if !c.sends() { // all were skipped: there is nothing to wait for, and no gap
-		c.source.waitFor, c.source.lost = 0, false
+		c.source.state = nothingToSend
 	}
-	if c.source.lost {
+	if c.source.state == contentLost {
 		c.recipients, c.groups = nil, nil
 	}
 	return c
 }
 
-// source says which member sends a message again. One of server, waitFor and lost
-// is set, unless all deliveries are skipped.
+// source says which member sends a message again, or why none can.
 type source struct {
-	server  mail.MemberID // becomes the primary server of the new message
-	waitFor mail.MemberID // no other member can send it before this one is available
-	lost    bool          // no member has the content
-
+	state  sourceState
+	member mail.MemberID // it becomes the primary server of the new message, or is waited for
 	// onBehalf is the member that should send the message from its Primary Safety Net, but cannot. It is set if a
-	// Shadow Safety Net is to send the message instead, or if the message is lost.
+	// Shadow Safety Net is to send the message instead, or if the content is lost.
 	onBehalf mail.MemberID
-	// needsContent is set with waitFor if the wait is for the content, and not for
-	// the Primary Safety Net.
-	needsContent bool
 }
+
+type sourceState int
+
+const (
+	nothingToSend   sourceState = iota // no delivery has matched, or all were skipped
+	ready                              // the member sends the message
+	waitsForPrimary                    // the member is the primary server, and has not been down for long
+	waitsForContent                    // no running member has the content, but the member may bring it
+	contentLost                        // no member has the content
+)
+
+// waits reports whether the message cannot be sent before s.member is available.
+func (s source) waits() bool { return s.state == waitsForPrimary || s.state == waitsForContent }
 
 // chooseSource returns the member that sends a message again. That is the primary
 // server, from its Primary Safety Net. A Shadow Safety Net takes its place if the
@@ -179,12 +185,12 @@ func (d *decider) chooseSource(m *tables.Message) source {
 		return d.shadowSource(m)
 	case primary.Draining: // it may be off for maintenance, and another member takes its part without a wait
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
-		return source{waitFor: primary.ID}
+		return source{state: waitsForPrimary, member: primary.ID}
 	case !primary.Up:
 		return d.shadowSource(m)
 	}
 	if id := d.findServer(m, m.Primary, m.Shadow); id != 0 {
-		return source{server: id}
+		return source{state: ready, member: id}
 	}
 	return d.missingContent(m, 0)
 }
@@ -193,7 +199,7 @@ func (d *decider) chooseSource(m *tables.Message) source {
 func (d *decider) shadowSource(m *tables.Message) source {
 	onBehalf := cmp.Or(m.LostWith, m.Primary)
 	if id := d.findServer(m, m.Shadow, m.Primary); id != 0 {
-		return source{server: id, onBehalf: onBehalf}
+		return source{state: ready, member: id, onBehalf: onBehalf}
 	}
 	return d.missingContent(m, onBehalf)
 }
@@ -262,9 +268,9 @@ func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) sour
 		waitFor = up
 	}
 	if waitFor != 0 {
-		return source{waitFor: waitFor, needsContent: true, onBehalf: onBehalf}
+		return source{state: waitsForContent, member: waitFor, onBehalf: onBehalf}
 	}
-	return source{lost: true, onBehalf: cmp.Or(onBehalf, m.Primary)}
+	return source{state: contentLost, onBehalf: cmp.Or(onBehalf, m.Primary)}
 }
 
 // selectSameRecipients sends the message to its previous recipients. It skips

@@ -31,40 +31,40 @@ func TestChooseSource(t *testing.T) {
 		{
 			"primary server is up",
 			func(*tables.Message, *tables.Request, *tables.Member, *tables.Member, *tables.Member) {},
-			source{server: m1},
+			source{state: ready, member: m1},
 		},
 		{
 			"primary server went down just now",
 			func(_ *tables.Message, _ *tables.Request, primary, _, _ *tables.Member) {
 				primary.Up, primary.Since = false, justNow
 			},
-			source{waitFor: m1},
+			source{state: waitsForPrimary, member: m1},
 		},
 		{
 			"primary server is down for longer than the timeout",
 			func(_ *tables.Message, _ *tables.Request, primary, _, _ *tables.Member) {
 				primary.Up, primary.Since = false, longAgo
 			},
-			source{server: m2, onBehalf: m1},
+			source{state: ready, member: m2, onBehalf: m1},
 		},
 		{
 			"an operator calls the primary server unresponsive",
 			func(_ *tables.Message, r *tables.Request, _, _, _ *tables.Member) {
 				r.Unresponsive = []mail.MemberID{m1}
 			},
-			source{server: m2, onBehalf: m1},
+			source{state: ready, member: m2, onBehalf: m1},
 		},
 		{
 			"primary server was removed with its Safety Net",
 			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) { m.Primary, m.LostWith = m3, m1 },
-			source{server: m2, onBehalf: m1},
+			source{state: ready, member: m2, onBehalf: m1},
 		},
 		{
 			"primary server lacks the content",
 			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) {
 				m.Holders = []mail.MemberID{m2, m3}
 			},
-			source{server: m2},
+			source{state: ready, member: m2},
 		},
 		{
 			"the only member with the content is down",
@@ -72,19 +72,19 @@ func TestChooseSource(t *testing.T) {
 				m.Holders = []mail.MemberID{m3}
 				other.Up = false
 			},
-			source{waitFor: m3, needsContent: true},
+			source{state: waitsForContent, member: m3},
 		},
 		{
 			"no member has the content, but one may still fetch it",
 			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) { m.Holders = nil },
-			source{waitFor: m1, needsContent: true},
+			source{state: waitsForContent, member: m1},
 		},
 		{
 			"the content is lost",
 			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) {
 				m.Holders, m.ContentLost = nil, true
 			},
-			source{lost: true, onBehalf: m1},
+			source{state: contentLost, onBehalf: m1},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

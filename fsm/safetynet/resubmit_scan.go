@@ -8,9 +8,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The scan finds the deliveries that a resubmit request must send again. It goes through the index of the
-// Safety Net, the delivered mail that members keep: one database after the other, each in order of
-// delivery time. A request with a Message-ID goes through the index of Message-IDs instead.
+// The scan finds the deliveries that a resubmit request must send again. It goes through the index of the Safety Net:
+// one database after the other, each in order of delivery time. A request with a Message-ID goes through the index of
+// Message-IDs instead.
 //
 // One log entry scans only a little. Request.Cursor is the last key that the scan has passed, and it moves
 // in the entry that creates the new messages, so a crash neither skips nor repeats a delivery.

@@ -8,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file keeps resubmit requests, which send delivered mail again, from causing duplicates. The rules are:
+// This file keeps resubmit requests from causing duplicates. The rules are:
 //
 //  1. A request sends a message to each recipient only once.
 //  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
@@ -90,7 +90,7 @@ func (d *decider) wasSentKey(c *choice, addressKey string) bool {
 // resubmitted. So one index lookup finds the next message that was, and answers for
 // all before it.
 type resubmittedIDs struct {
-	last mail.ID // asked for last
+	last mail.ID // the scan has last asked for this message
 	next mail.ID // the first resubmitted message at or after last, when it was looked up
 }
 

@@ -12,11 +12,11 @@ import (
 // each with a key in TabWaiting, and the request counts them in one wait for each member. This file adds
 // deliveries to a wait, and decides when a wait is over. Then the request decides about its deliveries anew.
 //
-//  1. A wait for the member that keeps the message is over when the member is up, or has been down for the
-//     parameter unresponsive-primary-timeout. After that time, a standby member sends the message instead.
-//  2. A wait for the content, the bytes of the message (ContentMissing), is over when a member has the content, or
-//     when the awaited member has been running for that time without fetching it. While the member is down, the
-//     wait has no limit, because the member may be the last holder. Nor has it while only a witness has the content.
+//  1. A wait for the member that keeps the message is over when the member is up, or has been down for the parameter
+//     unresponsive-primary-timeout. After that time, another member sends the message instead.
+//  2. A wait for the content (ContentMissing) is over when a member has the content, or when the awaited member has
+//     been running for that time without fetching it. While the member is down, the wait has no limit, because the
+//     member may be the last holder. Nor has it while only a witness has the content.
 //  3. Any wait is over if the member was removed. But a recovery shuts out members whose disks may be intact, and
 //     may have all mail of a shard. So a wait for their content lasts until a member has it, it counts as lost, or
 //     an operator gives the member up.
@@ -90,7 +90,7 @@ func findOldDisk(t tables.Tables, m *tables.Message) mail.MemberID {
 	return 0
 }
 
-// addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.waitFor.
+// addWaiting lets the deliveries that a choice would send again (c.selected) wait for the member c.source.member.
 // The deliveries that the choice skips need not wait, and are counted now.
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
@@ -103,15 +103,16 @@ func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 // countWaiting adds the selected deliveries to Waiting, and returns the entry that
 // counts them.
 func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait {
+	contentMissing := c.source.state == waitsForContent
 	i := slices.IndexFunc(r.Waiting, func(w tables.RequestWait) bool {
-		return w.Member == c.source.waitFor && w.ContentMissing == c.source.needsContent
+		return w.Member == c.source.member && w.ContentMissing == contentMissing
 	})
 	if i < 0 {
 		i = len(r.Waiting)
 		r.Waiting = append(r.Waiting, tables.RequestWait{
-			Member:         c.source.waitFor,
+			Member:         c.source.member,
 			Since:          now,
-			ContentMissing: c.source.needsContent,
+			ContentMissing: contentMissing,
 		})
 	}
 	r.Waiting[i].Count += len(c.selected)

@@ -6,10 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is the row about the boundary, the Raft group of all members, as a whole. It has the facts of
-// which there is only one: the identity and the certificate authority (CA), the leader and the voters,
-// some counters, and what is still known about the last outage or disaster. Commands read them from here,
-// because the result of a command may depend on nothing but the state.
+// Boundary is the row about the boundary as a whole. It has the facts of which there is only one: the identity and the
+// certificate authority (CA), the leader and the voters, some counters, and what is still known about the last outage
+// or disaster. Commands read them from here, because the result of a command may depend on nothing but the state.
 //
 // There are three kinds of disaster, each with a field of its own:
 //
@@ -17,7 +16,7 @@ import (
 //   - Restored: all members were lost, and a new boundary was made from a backup.
 //   - Rollback: a majority continued with older disks, such as snapshots of virtual machines.
 type Boundary struct {
-	Boundary   string    `cbor:"1,keyasint"` // random identity
+	Boundary   string    `cbor:"1,keyasint"` // a random text that identifies the boundary; empty means that it is not founded yet
 	Name       string    `cbor:"2,keyasint"`
 	Generation uint64    `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
 	CA         []byte    `cbor:"4,keyasint"`
@@ -28,19 +27,19 @@ type Boundary struct {
 	Term        uint64          `cbor:"8,keyasint,omitempty"`
 	Leader      mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
 	Voters      []mail.MemberID `cbor:"10,keyasint,omitempty"`
-	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"`
+	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"` // these members get the log, but do not vote yet
 	Config      []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
 	ConfigIndex uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
 	// LastGroupVersion numbers the versions of the groups (mailing lists) in the directory.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
-	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that
-	// have too few holders, or lack a member to deliver them or a standby.
+	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that have too
+	// few holders, or lack a primary or shadow server.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
 	// PreviousSpan is the value of shadow-resubmit-time-span before its last change, which was at SpanChanged.
 	// LongestSpan explains the parameter, and why its old value matters.
 	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
 	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
-	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // number of the last request to send delivered mail again
+	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // the newest resubmit request has this number
 	// QuorumReturned is when the quorum returned after an outage. From then on, no delivered mail expires
 	// until the mailbox databases are healthy again.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
@@ -50,8 +49,8 @@ type Boundary struct {
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 	// FollowJumpAt is when the common time may follow clocks that have jumped ahead. It is zero without a jump.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
-	// HeldFrom is set when the hold time, for which delivered mail is kept, is made longer. Mail that was delivered
-	// before HeldFrom may have expired under the shorter time.
+	// HeldFrom is set when the hold time is made longer. Mail that was delivered before HeldFrom may have expired under
+	// the shorter time.
 	HeldFrom mail.Time   `cbor:"24,keyasint,omitempty"`
 	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // how this generation began; nil in the first
 	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // unfinished exchange of the CA; nil: none
@@ -70,7 +69,7 @@ type Boundary struct {
 // Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates
 // until a rotation is finished that has begun after the removal of the member.
 type Theft struct {
-	Member string `cbor:"1,keyasint"` // name
+	Member string `cbor:"1,keyasint"` // the stolen member had this name
 	// KnownPin identifies the new CA of a rotation that was under way. The thief has the key of this CA too.
 	KnownPin string `cbor:"2,keyasint,omitempty"`
 }
@@ -128,10 +127,10 @@ func (t Tables) LongestSpan() time.Duration {
 type Recovery struct {
 	Generation uint64    `cbor:"1,keyasint" json:"generation"`
 	At         mail.Time `cbor:"2,keyasint" json:"at"`
-	Index      uint64    `cbor:"3,keyasint" json:"index"`
+	Index      uint64    `cbor:"3,keyasint" json:"index"` // the recovery has this log index
 	// Entries after this one may have been only in the log of the survivor.
 	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"`
-	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"`
+	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"` // the boundary has continued from the disk of this member
 	By           string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
 	Reason       string        `cbor:"7,keyasint,omitempty" json:"reason,omitempty"`
 	Config       []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration before the recovery

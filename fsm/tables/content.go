@@ -9,8 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The bytes of a message, its content, are not in the state. Each member keeps them in its content store,
-// under the ID that the upload got. The two tables here have this ID as their key.
+// Content is not in the state. Each member keeps it in its content store, under the ID that the upload got. The two
+// tables here have this ID as their key.
 //
 // The table of contents counts the messages of each content. From this count, members know which contents they may
 // delete. A row there also proves that the upload (submission) was accepted, so a repeated Accept creates no second
@@ -21,6 +21,9 @@ const SubmissionLife = time.Hour
 
 // contentRow counts the messages that have a content. The content ID is in the key.
 type contentRow struct {
+	// Refs counts the messages with this content.
+	//
+	// Invariant: the row exists while a message refers to the content. Members delete a content that has no row.
 	Refs    int          `cbor:"1,keyasint"`
 	Content mail.Content `cbor:"2,keyasint"`
 	First   mail.ID      `cbor:"3,keyasint"` // the message as which the submission was accepted
@@ -86,7 +89,8 @@ func (t Tables) ContentRows(from mail.ContentID) iter.Seq[contentRow] {
 // Submitted is the answer to a submission. It is final: when the submission is
 // repeated, the answer is the same.
 type Submitted struct {
-	At      mail.Time   `cbor:"1,keyasint"`
+	At mail.Time `cbor:"1,keyasint"`
+	// ID is set if the submission was accepted, and Refused otherwise.
 	ID      mail.ID     `cbor:"2,keyasint,omitempty"`
 	Refused *mail.Reply `cbor:"3,keyasint,omitempty"`
 }

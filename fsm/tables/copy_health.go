@@ -13,9 +13,9 @@ type CopyRecord struct {
 	Copy        string    `cbor:"1,keyasint" json:"copy"`
 	Addr        string    `cbor:"2,keyasint" json:"address"`
 	Healthy     bool      `cbor:"3,keyasint,omitempty" json:"healthy"`
-	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // last change of Healthy
+	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // Healthy has last changed at this time
 	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // last time it was found healthy; zero: never
-	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`
+	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // it has the last error of a probe
 	// DataThrough is set for a live copy, which is replicated continuously: it has all mail delivered before
 	// this time. The active copy must have been healthy, too.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`

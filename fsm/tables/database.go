@@ -8,24 +8,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Database is a mailbox database: a group of mailboxes that is stored on one or more mailbox servers, its
-// copies. All members must deliver to the same copy, the active one, so this choice is in the state.
-// Making a copy the active one is an activation. An operator orders it, or the Active Manager, the part of
-// the leader that fails over automatically. Activations are numbered, so that a late report about a
-// delivery to an earlier copy is recognized.
+// Database is a mailbox database. All members must deliver to the same copy, the active one, so this choice is in the
+// state. An operator orders an activation, or the Active Manager, the part of the leader that fails over automatically.
+// Activations are numbered, so that a late report about a delivery to an earlier copy is recognized.
 //
 // The other copies are replicated with a delay. So each activation except the first creates a resubmit request,
 // which sends the recently delivered mail again to the new active copy.
 type Database struct {
-	Name       string    `cbor:"1,keyasint"`
-	Active     string    `cbor:"2,keyasint,omitempty"` // name of the active copy
-	Activation uint64    `cbor:"3,keyasint"`           // number of the present activation, from 1
+	Name   string `cbor:"1,keyasint"`
+	Active string `cbor:"2,keyasint,omitempty"` // name of the active copy
+	// Activation is the number of the present activation, from 1.
+	//
+	// Invariant: the number never decreases or repeats, even if the database is removed and added again. A delivery that is
+	// reported with another number does not count, because the active copy may lack that message.
+	Activation uint64    `cbor:"3,keyasint"`
 	Copies     []Copy    `cbor:"4,keyasint"`
 	Since      mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
 	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
 	Request    uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
-	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing
-	// delivery.
+	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing delivery.
+	//
+	// Invariant: no copy that is filled from the active one counts as complete beyond this time.
 	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
 	// Verify makes members ask the mailbox server whether a recipient exists, for all domains of the database.
 	Verify bool `cbor:"9,keyasint,omitempty"`
@@ -49,12 +52,15 @@ type Database struct {
 // Slack is a safety margin. When the copy is activated, it is sent all mail since DataThrough less Lag and Slack.
 type Copy struct {
 	Name       string        `cbor:"1,keyasint" json:"name"`
-	Addr       string        `cbor:"2,keyasint" json:"address"` // lmtp://, smtp://, maildir:
+	Addr       string        `cbor:"2,keyasint" json:"address"` // it begins with lmtp://, lmtps://, smtp:// or maildir:
 	Site       string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
 	Lag        mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
-	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"`
-	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"` // 0: that of the parameter
-	// The copy has all mail delivered before this time; 0: unknown.
+	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // a failover prefers low numbers; zero comes last
+	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means that the parameter replication-slack applies
+	// DataThrough is the time before which the copy has all delivered mail. Zero means unknown.
+	//
+	// Invariant: a report never makes it later than its source was complete when the run began. A failover does not send
+	// mail from before DataThrough - Lag - Slack, so a late value loses mail. It may move back, after a restore.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitempty"`
 	Live        bool      `cbor:"8,keyasint,omitempty" json:"live,omitempty"`      // it is complete whenever it is healthy
 	Suspended   *Stop     `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate it

@@ -7,10 +7,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The delivery queues are the index TabDue. Its keys are sorted by the member that must deliver a message
-// (its primary server), then by destination, then by the time of the next attempt. So a member finds its
-// next work with one seek for each destination, and a long queue for one destination does not delay the
-// others.
+// The delivery queues are the index TabDue. Its keys are sorted by primary server, then by destination, then by the
+// time of the next attempt. So a member finds its next work with one seek for each destination, and a long queue for
+// one destination does not delay the others.
 //
 // One destination is special: mail.NoticeQueue has the messages whose sender must be told of a success or
 // a delay, whatever other queues they are in.

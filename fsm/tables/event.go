@@ -7,8 +7,7 @@ import (
 // Event is one entry in the history of a message, from which an operator learns what has happened to it.
 // The history is part of the message's row, so it is replicated with the message, and must stay short.
 //
-// In the events below, the owner is the member that delivers the message, and the shadow server is its standby. The
-// Safety Net is the delivered mail that members keep, so that it can be sent again (resubmitted).
+// In the events below, the owner of a message is its present primary server.
 type Event struct {
 	Kind      EventKind     `cbor:"1,keyasint" json:"event"`
 	At        mail.Time     `cbor:"2,keyasint,omitempty" json:"time"`

@@ -7,14 +7,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// FormerMember is a member that was removed, replaced or lost. Its certificates are refused for ever, so
-// the row is never removed. The row also tells whether the delivered mail that the member kept for
-// resubmission (its Primary Safety Net) was lost with it.
+// FormerMember is a member that was removed, replaced or lost. Its certificates are refused for ever, so the row is
+// never removed. The row also tells whether the member's Primary Safety Net was lost with it.
 type FormerMember struct {
 	ID        mail.MemberID `cbor:"1,keyasint" json:"id"`
 	Name      string        `cbor:"2,keyasint" json:"name"`
 	Serial    string        `cbor:"3,keyasint,omitempty" json:"serial"` // serial number of its last certificate
-	Cause     string        `cbor:"4,keyasint" json:"cause"`            // CauseReplaced, CauseRemoved, CauseLost
+	Cause     string        `cbor:"4,keyasint" json:"cause"`            // it is CauseReplaced, CauseRemoved or CauseLost
 	Joined    mail.Time     `cbor:"5,keyasint,omitempty" json:"joined,omitzero"`
 	At        mail.Time     `cbor:"6,keyasint" json:"at"`                           // when it left
 	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // member that has its name now

@@ -10,9 +10,8 @@ import (
 // The whole state is one sorted key-value store, so a table is a range of keys, and the order of the parts
 // of a key decides what can be found with one scan. An index is a table whose keys have no values.
 //
-// In the comments, "id" is the ID of a message, and its content is its bytes. A message is active until all its
-// recipients have an outcome. Its primary server (owner) delivers it, and its shadow server is the standby. After
-// the delivery it is kept for the hold time, in which a request can send it again as a resubmission. Expansion
+// In the comments, "id" is the ID of a message, and its content is its bytes. A message is active until all its recipients have
+// an outcome. After the delivery it is kept for the hold time, in which a request can send it again as a resubmission. Expansion
 // replaces a large group by its recipients. Salvage rescues mail from an old disk, whose log is another history.
 //
 // These are the letters of the tables. The key of a replicated row is 'r', the letter of its table, and

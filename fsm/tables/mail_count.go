@@ -16,10 +16,10 @@ const MailCountsKept = 7 * 24 * time.Hour
 type MailCount struct {
 	Minute    mail.Time `cbor:"1,keyasint"`           // when the minute began
 	Nonce     uint32    `cbor:"2,keyasint"`           // random, so that the rows of a minute have different keys
-	Accepted  uint64    `cbor:"3,keyasint,omitempty"` // messages
-	Rejected  uint64    `cbor:"4,keyasint,omitempty"` // messages and recipients
-	Delivered uint64    `cbor:"5,keyasint,omitempty"` // recipients
-	Deferred  uint64    `cbor:"6,keyasint,omitempty"` // failed attempts
+	Accepted  uint64    `cbor:"3,keyasint,omitempty"` // it counts messages
+	Rejected  uint64    `cbor:"4,keyasint,omitempty"` // it counts messages and recipients
+	Delivered uint64    `cbor:"5,keyasint,omitempty"` // it counts recipients
+	Deferred  uint64    `cbor:"6,keyasint,omitempty"` // it counts failed attempts
 	Queue     int       `cbor:"7,keyasint,omitempty"` // active messages of the whole boundary at the end of the minute
 	HasQueue  bool      `cbor:"8,keyasint,omitempty"` // false if the member did not know the length of the queue
 }

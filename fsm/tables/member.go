@@ -7,49 +7,53 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Member is the row of one mailraft process in the cluster. From these rows all members decide alike who
-// can be given a message: who is up, and who has the bytes of which messages (content), which are not in
-// the Raft log.
+// Member is the row of one member. From these rows all members decide alike who can be given a message: who is up, and
+// who has the content of which messages, which is not in the Raft log.
 //
 // The row also has the progress of moving the member's mail to other members, so that any leader can
 // continue. That happens after a failure (takeover), or on an operator's order (drain). A removed member
 // is retired, and keeps its row until nothing refers to it.
 //
-// A message is active until all its recipients have an outcome. Its owner is the member that delivers it, and its
-// shadow server is the standby. A drain looks at messages in passes, until no message names the member. The
-// member gives up the active messages that it owns by itself, with the command HandOver.
+// A message is active until all its recipients have an outcome. Its owner is its present primary server. A drain looks
+// at messages in passes, until no message names the member. The member gives up the active messages that it owns by
+// itself, with the command HandOver.
 type Member struct {
 	ID       mail.MemberID `cbor:"1,keyasint"`
 	Name     string        `cbor:"2,keyasint"`
 	Site     string        `cbor:"3,keyasint,omitempty"`
-	Addr     string        `cbor:"4,keyasint"`           // cluster port, host:port
-	SMTP     string        `cbor:"5,keyasint,omitempty"` // address where it accepts mail, for display
-	Host     string        `cbor:"6,keyasint,omitempty"` // its host name in mail
-	Serial   string        `cbor:"7,keyasint,omitempty"` // serial number of its certificate
-	Up       bool          `cbor:"8,keyasint,omitempty"`
-	Draining bool          `cbor:"9,keyasint,omitempty"`
+	Addr     string        `cbor:"4,keyasint"`            // cluster port, host:port
+	SMTP     string        `cbor:"5,keyasint,omitempty"`  // address where it accepts mail, for display
+	Host     string        `cbor:"6,keyasint,omitempty"`  // its host name in mail
+	Serial   string        `cbor:"7,keyasint,omitempty"`  // serial number of its certificate
+	Up       bool          `cbor:"8,keyasint,omitempty"`  // the leader grants it leases; otherwise its messages are taken over
+	Draining bool          `cbor:"9,keyasint,omitempty"`  // an operator has asked it to give its messages to other members
 	Since    mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
 	Joined   mail.Time     `cbor:"11,keyasint,omitempty"`
-	// Complete is the log index up to which the member has the content of all messages that it keeps, except
-	// for lost content.
+	// Complete is the log index up to which the member has the content of all messages that it keeps, except for lost
+	// content.
+	//
+	// Invariant: it never passes a message whose content the member has not stored. A takeover gives messages to the member
+	// because of this number, without asking.
 	Complete       uint64 `cbor:"12,keyasint,omitempty"`
 	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover of its messages
 	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key that the phase has processed
 	// Token is the hash of the token that the member joined with. The first member has none.
 	Token   *[32]byte `cbor:"15,keyasint,omitempty" json:"-"`
-	Retired mail.Time `cbor:"16,keyasint,omitempty"` // when it became a former member
+	Retired mail.Time `cbor:"16,keyasint,omitempty"` // it became a former member at this time; zero means that it is a member
 	Leaving bool      `cbor:"17,keyasint,omitempty"` // it is removed after it is drained
-	Drained mail.Time `cbor:"18,keyasint,omitempty"` // when it was completely drained
+	Drained mail.Time `cbor:"18,keyasint,omitempty"` // the drain was complete at this time; zero means not yet
 	// Remaining counts the messages that still referred to the member in the last complete pass of a drain.
 	Remaining       int    `cbor:"19,keyasint,omitempty"`
-	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // such messages in the current pass so far
-	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // last message of the current pass
+	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // the current pass has found this many so far
+	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // the current pass continues after this message
 	// HandOverNumber is the number that a HandOver must name to be valid. It grows with each one.
 	HandOverNumber uint64 `cbor:"22,keyasint,omitempty"`
 	By             string `cbor:"23,keyasint,omitempty"` // operator that drains or removes it
 	Reason         string `cbor:"24,keyasint,omitempty"`
-	// Commit is the highest commit index that the member has reported. It must never return with a shorter
-	// log.
+	// Commit is the highest commit index that the member has reported.
+	//
+	// Invariant: the member's log reaches this index. A member that returns with a shorter log has forgotten entries, and
+	// must not vote until it has caught up.
 	Commit uint64 `cbor:"25,keyasint,omitempty"`
 	Starts uint64 `cbor:"26,keyasint,omitempty"` // how often its data directory was opened, as reported
 	// CompleteActive is like Complete, but only for active messages.

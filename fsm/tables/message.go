@@ -8,14 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Message is the row of a message: everything that the cluster knows about it, except its bytes (the
-// content). One member, the primary server, delivers the message. Another, the shadow server, takes over
-// if the primary server fails. After the delivery both keep the message for a while in their Safety Nets,
-// so that it can be sent again (resubmitted). One row describes all of this, so the two servers cannot
-// contradict each other.
+// Message is the row of a message: everything that the boundary knows about it, except its content. One row describes
+// the message on its primary and on its shadow server, in the queue and later in the Safety Net, so the two servers
+// cannot contradict each other.
 //
-// Three similar words mean different things here. Holders are members that have the content. Hold is a reason not to
-// deliver the message, such as a suspension. The hold time is how long a message stays in a Safety Net.
+// Holders are the members that have the content. A DSN is a notice to the sender.
 type Message struct {
 	ID       mail.ID       `cbor:"1,keyasint,omitzero"`
 	Content  mail.Content  `cbor:"2,keyasint"`
@@ -26,10 +23,13 @@ type Message struct {
 	Overlay  *mail.Overlay `cbor:"26,keyasint,omitempty"`
 	Accepted mail.Time     `cbor:"6,keyasint,omitempty"`
 
-	// Servers, protection and delivery.
-	Primary mail.MemberID `cbor:"7,keyasint"`            // the owner: it delivers the message, or has done so
-	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"`  // shadow server; zero: none
-	Shard   Shard         `cbor:"30,keyasint,omitempty"` // of the member that accepted the content; a takeover does not change it
+	// Primary is the owner: it delivers the message, or has done so.
+	//
+	// Invariant: no other member starts a delivery. It changes only if the owner gives the message away, or its lease has
+	// ended.
+	Primary mail.MemberID `cbor:"7,keyasint"`
+	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"`  // it takes over if Primary fails; zero means that there is none
+	Shard   Shard         `cbor:"30,keyasint,omitempty"` // the content was accepted in this shard; a takeover does not change it
 	// Holders are known to have the content. Members that have it according to Member.Complete need not be
 	// listed.
 	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`
@@ -37,7 +37,7 @@ type Message struct {
 	ContentLost bool               `cbor:"29,keyasint,omitempty"`
 	Risks       Risks              `cbor:"18,keyasint,omitzero"`
 	Status      Status             `cbor:"9,keyasint,omitempty"`
-	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // why an active message is not delivered; nil: it is not suspended
+	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // it says why an active message is not delivered; nil means that it may be
 	// Faults counts the last attempts in a row that crashed the member, or failed because of an internal
 	// error.
 	Faults     int         `cbor:"27,keyasint,omitempty"`
@@ -49,8 +49,8 @@ type Message struct {
 	// Safety Net.
 	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient got its outcome; zero while active
 	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // StatusShadowOnly: when the hold time of the shadow begins
-	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // request for which it is kept after its hold time
-	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // former member whose Primary Safety Net had it, and was lost
+	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // this request keeps it beyond its hold time
+	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // this former member had it in a Primary Safety Net that was lost
 
 	// Expansion of large groups.
 	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // message whose expansion has created this one
@@ -65,7 +65,7 @@ type Message struct {
 
 	// DSNs and resubmissions.
 	Origin  mail.ID `cbor:"14,keyasint,omitzero"`  // DSN: the message that it is about; resubmission: the original message
-	Request uint64  `cbor:"22,keyasint,omitempty"` // resubmission: number of its request
+	Request uint64  `cbor:"22,keyasint,omitempty"` // this request has created the resubmission; zero for other messages
 	// Recategorized is set for a resubmission whose recipients were found by resolving
 	// the envelope again, instead of copying those of the original message.
 	Recategorized bool `cbor:"25,keyasint,omitempty"`

@@ -30,8 +30,8 @@ func (t *Tx) Open(id mail.ID) *Edit {
 // Create returns the first message of a content, and counts its reference to the content. It is not stored
 // before Save. The caller must have seen that Submitted has no answer for the content.
 //
-// The content is the bytes of the message, which are stored outside the state. Several messages may share them, and
-// members may delete them when the last reference is dropped.
+// The content is stored outside the state. Several messages may share it, and members may delete it when the last
+// reference is dropped.
 func (t *Tx) Create(c mail.Content) *Edit {
 	c.NotAfter = 0 // it only limits when an upload may become a message
 	e := t.newMessage(c)

@@ -14,8 +14,8 @@ import (
 // keys depend only on the row, so Save can find out which keys to add and remove, and the indexes cannot
 // disagree with the messages.
 //
-// A message is active until all its recipients have an outcome. Primary is the member that delivers it, and Shadow
-// is the standby. A finished message is kept for a while so that it can be sent again, and then expires.
+// A message is active until all its recipients have an outcome. A finished message is kept for a while so that it can
+// be sent again, and then expires.
 func (m *Message) Indexes() []Key {
 	ks := make([]Key, 0, 8) // most messages have fewer
 	if m.Active() {

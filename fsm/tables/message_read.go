@@ -6,10 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These are the ways to find messages. Most use an index (message_index.go), because the table also has
-// all the delivered mail that is kept, and is far too large to scan for each question. A message is active
-// until all its recipients have an outcome. Its primary server, or owner, is the member that delivers it,
-// and its shadow server is the standby.
+// These are the ways to find messages. Most use an index (message_index.go), because the table also has the whole
+// Safety Net, and is far too large to scan for each question. A message is active until all its recipients have an
+// outcome. Its owner is its present primary server.
 
 // Message returns a message. It returns an empty one and false if there is none.
 func (t Tables) Message(id mail.ID) (*Message, bool) {
@@ -107,8 +106,7 @@ func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(TabOrigin).Id(origin))
 }
 
-// Lost iterates over the messages whose bytes (content) were marked as lost, because no member had them. It begins at
-// the ID from.
+// Lost iterates over the messages whose content was marked as lost, because no member had it. Lost begins at the ID from.
 func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 	return t.messagesBetween(Tab(tabLost).Id(from), Tab(tabLost).End())
 }

@@ -95,11 +95,11 @@ func (t Tables) CountPeers() (n int) {
 type Token struct {
 	Hash    [32]byte      `cbor:"1,keyasint"`
 	Role    Role          `cbor:"2,keyasint"`
-	Until   mail.Time     `cbor:"3,keyasint"`
+	Until   mail.Time     `cbor:"3,keyasint"`           // the token expires at this time
 	Uses    int           `cbor:"4,keyasint"`           // how often it can still be used
 	Replace mail.MemberID `cbor:"5,keyasint,omitempty"` // member that may join again with an empty disk
 	By      string        `cbor:"6,keyasint,omitempty"` // operator who has created it
-	Shard   Shard         `cbor:"7,keyasint,omitempty"` // of the new member
+	Shard   Shard         `cbor:"7,keyasint,omitempty"` // the new member joins this shard
 	Witness bool          `cbor:"8,keyasint,omitempty"` // the new member is a witness
 }
 

@@ -11,23 +11,26 @@ import (
 // comes from the directory when the message is accepted. A delivery to a mailbox then stays in the Safety
 // Net for a while, from where it can be sent again in a resubmission.
 //
-// A mailbox belongs to a database, which has copies on several mailbox servers. One copy is active, and each switch
-// to another copy gets the next activation number. A DSN is a notification to the sender.
+// Each activation of a copy gets the next activation number of its database. A DSN is a notification to the sender.
 type Recipient struct {
-	Address       string         `cbor:"1,keyasint"`
-	Original      string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
-	Database      string         `cbor:"3,keyasint,omitempty"` // database of a mailbox
-	NextHop       string         `cbor:"4,keyasint,omitempty"` // where mail to an outside recipient goes
-	State         RecipientState `cbor:"5,keyasint,omitempty"`
-	Attempts      int            `cbor:"6,keyasint,omitempty"`
-	Next          mail.Time      `cbor:"7,keyasint,omitempty"`  // Pending: time of the next attempt
-	Done          mail.Time      `cbor:"8,keyasint,omitempty"`  // when its outcome was applied; this is the delivery time
-	Reply         *mail.Reply    `cbor:"9,keyasint,omitempty"`  // reply to the last attempt
-	Remote        string         `cbor:"10,keyasint,omitempty"` // server that sent Reply
-	Copy          string         `cbor:"11,keyasint,omitempty"` // database copy of the last attempt
-	Activation    uint64         `cbor:"12,keyasint,omitempty"` // its activation number
-	Via           []string       `cbor:"13,keyasint,omitempty"` // groups through which the address was found
-	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"` // its hold time is over, so it is not in the Safety Net any more
+	Address  string         `cbor:"1,keyasint"`
+	Original string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if it differs from Address
+	Database string         `cbor:"3,keyasint,omitempty"` // database of a mailbox
+	NextHop  string         `cbor:"4,keyasint,omitempty"` // where mail to an outside recipient goes
+	State    RecipientState `cbor:"5,keyasint,omitempty"`
+	Attempts int            `cbor:"6,keyasint,omitempty"`
+	Next     mail.Time      `cbor:"7,keyasint,omitempty"` // the next attempt of a Pending recipient is due at this time
+	// Done is when the outcome was applied. For a delivery, resubmit requests select by this time.
+	//
+	// Invariant: it is the time of the log entry with the report, so it is not before the delivery. An earlier time could
+	// put the delivery before the interval of a failover.
+	Done          mail.Time   `cbor:"8,keyasint,omitempty"`
+	Reply         *mail.Reply `cbor:"9,keyasint,omitempty"`  // reply to the last attempt
+	Remote        string      `cbor:"10,keyasint,omitempty"` // server that sent Reply
+	Copy          string      `cbor:"11,keyasint,omitempty"` // the last attempt went to this database copy
+	Activation    uint64      `cbor:"12,keyasint,omitempty"` // the database had this activation number at that attempt
+	Via           []string    `cbor:"13,keyasint,omitempty"` // groups through which the address was found
+	LeftSafetyNet bool        `cbor:"14,keyasint,omitempty"` // its hold time is over, so it is not in the Safety Net any more
 
 	Resubmitted bool `cbor:"15,keyasint,omitempty"` // part of a resubmission: waits behind new mail
 	Duplicate   bool `cbor:"16,keyasint,omitempty"` // part of a resubmission: the mailbox had the message already

@@ -15,7 +15,7 @@ type Replication struct {
 	Addr     string          `cbor:"2,keyasint"`
 	Reported mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report; zero: there was none
 	Failures int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
-	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first ones of these mailboxes
+	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // it names the first ones of these mailboxes
 	Progress []Progress      `cbor:"6,keyasint,omitempty"` // the last values of Copy.DataThrough, oldest first
 
 	// Unfilled means that the copy is new or was emptied, and that no run has filled it since. The Safety Net cannot

@@ -9,19 +9,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Request is a resubmit request: a request to send the mail again that was delivered in an interval. The
-// mail comes from the Safety Net, where members keep it after its delivery. The activation of a database
-// copy creates a request for the mail that the copy lacks, and operators create others. The row has the
+// Request is a resubmit request. It sends the mail again that was delivered in an interval. The activation of a
+// database copy creates a request for the mail that the copy lacks, and operators create others. The row has the
 // progress, too, so that any leader can continue. Package safetynet processes requests.
 //
-// Normally the member that delivered a message sends it again, from its Primary Safety Net. If that member
-// is unavailable, standby members do so from their Shadow Safety Nets. A shadow request counts these
-// messages. It is a part of another request, its parent, which does its work.
+// Normally the member that delivered a message sends it again, from its Primary Safety Net. If that member is
+// unavailable, shadow servers do so from their Shadow Safety Nets. A shadow request counts these messages. It is a part
+// of another request, its parent, which does its work.
 type Request struct {
 	ID         uint64        `cbor:"1,keyasint"`
-	Parent     uint64        `cbor:"2,keyasint,omitempty"` // set for a shadow request
-	OnBehalfOf mail.MemberID `cbor:"3,keyasint,omitempty"` // shadow request: member with the unavailable Primary Safety Net
-	Children   []uint64      `cbor:"4,keyasint,omitempty"` // shadow requests
+	Parent     uint64        `cbor:"2,keyasint,omitempty"` // a shadow request is a part of this request; zero for other requests
+	OnBehalfOf mail.MemberID `cbor:"3,keyasint,omitempty"` // a shadow request replaces the Primary Safety Net of this member
+	Children   []uint64      `cbor:"4,keyasint,omitempty"` // these are its shadow requests
 
 	// The filter. At least one of the first four is set, and empty ones match
 	// everything.
@@ -29,8 +28,8 @@ type Request struct {
 	Recipient string    `cbor:"6,keyasint,omitempty"` // mailbox address, or the envelope address that led to it
 	Sender    string    `cbor:"7,keyasint,omitempty"` // reverse-path; "<>" for the null reverse-path
 	MessageID string    `cbor:"8,keyasint,omitempty"`
-	Start     mail.Time `cbor:"9,keyasint,omitempty"` // first delivery time; zero: the oldest that is held
-	End       mail.Time `cbor:"10,keyasint"`          // deliveries before this time
+	Start     mail.Time `cbor:"9,keyasint,omitempty"` // it selects deliveries from this time on; zero means from the oldest one
+	End       mail.Time `cbor:"10,keyasint"`          // it selects deliveries before this time
 	// OwnMail limits the request to the mail that the mailbox Recipient got itself. No other mailbox gets anything,
 	// wherever the envelope has led or leads now. Such a request comes from a helpdesk, so it resumes no suspended mail,
 	// and other requests have priority.
@@ -54,18 +53,21 @@ type Request struct {
 
 	// Progress. Advance first retries queued mail, then scans the Safety Net.
 	RetryCursor []byte `cbor:"25,keyasint,omitempty"` // last key of queued mail that was retried; nil when all was
-	Cursor      []byte `cbor:"26,keyasint,omitempty"` // last index key that the scan has passed
-	Scanned     bool   `cbor:"27,keyasint,omitempty"` // the scan is finished; deliveries may still wait for members
+	// Cursor is the last index key that the scan has passed.
+	//
+	// Invariant: each matching delivery up to this key was sent again, skipped, counted in Gaps or put into Waiting.
+	Cursor  []byte `cbor:"26,keyasint,omitempty"`
+	Scanned bool   `cbor:"27,keyasint,omitempty"` // the scan is finished; deliveries may still wait for members
 
-	Waiting  []RequestWait   `cbor:"28,keyasint,omitempty"`
-	Gaps     []RequestGap    `cbor:"29,keyasint,omitempty"`
+	Waiting  []RequestWait   `cbor:"28,keyasint,omitempty"` // it counts the deliveries that wait, for each member
+	Gaps     []RequestGap    `cbor:"29,keyasint,omitempty"` // mail of these times could not be sent
 	Counts   RequestCounts   `cbor:"30,keyasint"`
-	ServedBy []RequestServer `cbor:"31,keyasint,omitempty"`
+	ServedBy []RequestServer `cbor:"31,keyasint,omitempty"` // it counts the recipients of each member that sends
 	First    mail.Time       `cbor:"32,keyasint,omitempty"` // earliest delivery time that matched
 	Last     mail.Time       `cbor:"33,keyasint,omitempty"` // latest delivery time that matched
 
 	Expanding      int    `cbor:"34,keyasint,omitempty"` // messages whose groups are still being expanded
-	IdempotencyKey string `cbor:"35,keyasint,omitempty"` // idempotency key of the command that created it
+	IdempotencyKey string `cbor:"35,keyasint,omitempty"` // a repeated command with this key creates no second request
 }
 
 // RequestState is the state of a request. The numbers are stored: never change

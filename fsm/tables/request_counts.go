@@ -13,11 +13,11 @@ import (
 
 // outcomes are the numbers that a resubmission contributes to its request; see RequestCounts.
 type outcomes struct {
-	messages, expanding int // 0 or 1
+	messages, expanding int // each is 0 or 1, so that it can be added to the request's counts
 	bytes               int64
 	server              mail.MemberID // its primary server
 
-	sent, delivered, duplicates, missing, failed, deferred int // recipients
+	sent, delivered, duplicates, missing, failed, deferred int // these count recipients
 }
 
 // outcomes returns the zero value for a message that is no resubmission.

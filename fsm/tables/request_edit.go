@@ -5,9 +5,8 @@ import (
 	"slices"
 )
 
-// RequestEdit is a resubmit request, an order to send delivered mail again, that the current log entry
-// reads or changes. One entry may have a thousand outcomes that all change the counts of one request. So
-// the request is decoded once, shared by all code in the entry, and written once at its end.
+// RequestEdit is a resubmit request that the current log entry reads or changes. One entry may have a thousand outcomes that all
+// change the counts of one request. So the request is decoded once, shared by all code in the entry, and written once at its end.
 type RequestEdit struct {
 	*Request
 	storedIndexes []Key

@@ -9,10 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The Safety Net is the delivered mail that members keep, so that it can be sent again if a mailbox server
-// loses it. The question is then always: what was delivered to this database in this interval? So the
-// index TabSafetyNet has one key for each delivery, sorted by database and time. A delivery is "held"
-// while it is in the Safety Net.
+// A resubmit request always asks the Safety Net: what was delivered to this database in this interval? So the index TabSafetyNet
+// has one key for each delivery, sorted by database and time. A delivery is "held" while it is in the Safety Net.
 
 // Delivery is one delivery in the Safety Net that can be resubmitted.
 type Delivery struct {
@@ -47,9 +45,9 @@ func HeldPrefix(database string) Key { return Tab(TabSafetyNet).Str(strings.ToLo
 
 // HeldChange is a delivery that an entry has added to the Safety Net, or removed from it.
 type HeldChange struct {
-	Key     Key // in TabSafetyNet
+	Key     Key // the delivery has this key in TabSafetyNet
 	Removed bool
-	Size    int64 // of the message
+	Size    int64 // its message has this many bytes
 }
 
 // DeliveryKey returns the key in TabSafetyNet of the delivery to the i-th recipient.
@@ -110,8 +108,8 @@ func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 	return Rows[RequestGap](t, purgedKey(database))
 }
 
-// RecordPurged extends the interval of a database to the time of a purged delivery. If the old interval ended
-// before held, its mail would have expired by now, and a new interval begins.
+// RecordPurged extends the interval of a database to the time of a purged delivery. held is the time since which the Safety Net
+// holds mail. If the old interval ended earlier, its mail would have expired by now, and a new interval begins.
 func (t *Tx) RecordPurged(database string, at, held mail.Time) {
 	gap := RequestGap{Start: at, End: at + 1, Purged: true}
 	var old RequestGap

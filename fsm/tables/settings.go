@@ -51,9 +51,9 @@ func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
 // Voter reports whether the member has a vote.
 func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 
-// CanShadow reports whether a member can be the shadow server, the standby, for messages that the primary
-// server delivers: it is another running member, and shadow-message-preference allows its site.
-// Uploads wait for such a member to store the content, because Accept is refused without one.
+// CanShadow reports whether a member can be the shadow server for messages that the primary server delivers: it is
+// another running member, and shadow-message-preference allows its site. Uploads wait for such a member to store the
+// content, because Accept is refused without one.
 //
 // A drained member counts as long as it votes, so that a working quorum can accept mail. It is only the
 // last resort: callers prefer members that are in service.

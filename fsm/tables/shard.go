@@ -6,10 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file decides on which disks the bytes of a message, its content, must be. One rule serves a boundary of
-// any size: the members of a shard store the same mail, and if too few of them can, another member stands in.
-// A message belongs to the shard of the member that accepted it, and never moves. A witness is a member without
-// a shard. It votes, and stores only the mail for which it has stood in.
+// This file decides on which disks the content of a message must be. One rule serves a boundary of any size: the
+// members of a shard store the same mail, and if too few of them can, another member stands in. A message belongs to
+// the shard of the member that accepted it, and never moves. A witness is a member without a shard. It votes, and
+// stores only the mail for which it has stood in.
 
 // Shard identifies the members that store the same mail. It counts from zero, so that a boundary with a single
 // shard stores nothing about shards. People see Number.

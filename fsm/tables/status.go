@@ -2,9 +2,8 @@ package tables
 
 import "mailraft/internal/mail"
 
-// Status is where a message is in its life. After its delivery, a message is kept for a while so that it
-// can be sent again: in the Primary Safety Net of the member that delivered it, and in the Shadow Safety
-// Net of its standby, the shadow server.
+// Status is where a message is in its life. After its delivery, it is in the Primary Safety Net of its primary server,
+// and in the Shadow Safety Net of its shadow server.
 //
 // The numbers are stored: never change them. TestRandomCommands checks that no other transitions happen
 // than those listed here.
@@ -64,9 +63,8 @@ func (m *Message) Quarantine() string {
 	return m.Suspension.Text
 }
 
-// Risks lists the redundancy that an active message lacks. The leader repeats the command Protect to repair that. The
-// content is the bytes of the message, and the primary server is the member that delivers it. A missing shadow server
-// is not listed here, but shown by Message.Shadow.
+// Risks lists the redundancy that an active message lacks. The leader repeats the command Protect to repair that. A
+// missing shadow server is not listed here, but shown by Message.Shadow.
 type Risks struct {
 	FewHolders bool `cbor:"1,keyasint,omitempty"` // fewer members have the content than its shard needs
 	NoOwner    bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content

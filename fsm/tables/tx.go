@@ -21,16 +21,16 @@ type Tx struct {
 	Batch           *state.Batch
 	At              Applied      // position and time of the entry that is being applied
 	MessagesCreated int          // messages that the current entry has created
-	RecipientsRead  int          // in the rows of messages that the current entry has read; see IsSpent
-	Freed           int64        // contents (bytes of messages) that lost their last message in this batch
+	RecipientsRead  int          // the current entry has read this many recipients; see IsSpent
+	Freed           int64        // this many contents have lost their last message in this batch
 	Scheduled       []Key        // new keys of the delivery queues, in this batch
-	Held            []HeldChange // changes of the Safety Net, the delivered mail that is kept, in this batch
+	Held            []HeldChange // this batch has made these changes to the Safety Net
 
-	Events           []BoundaryEvent // that the current entry has caused so far
-	DirectoryChanged bool            // by this batch
+	Events           []BoundaryEvent // the current entry has caused these events so far
+	DirectoryChanged bool            // this batch has changed the directory
 	Log              hclog.Logger
 
-	row bytes.Buffer // buffer of Put
+	row bytes.Buffer // Put encodes rows in this buffer
 
 	// Starts remembers up to which time each index that is sorted by time is empty, so that scans can begin there.
 	// A new key with a past time makes that wrong. Set then changes Starts to nil, which turns the cache off for the

@@ -6,11 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Verify checks the state for an operator who doubts a disk. The checksums of the storage only show that
-// bytes are as they were written. Verify also checks that the rows agree with each other. It reads all
-// replicated rows, and calls bad for each error that it finds: messages that do not decode, missing or
-// extra index keys, and wrong reference counts of contents (the stored bytes, which messages may share). It returns
-// the number of messages.
+// Verify checks the state for an operator who doubts a disk. The checksums of the storage only show that bytes are as
+// they were written. Verify also checks that the rows agree with each other. It reads all replicated rows, and calls
+// bad for each error that it finds: messages that do not decode, missing or extra index keys, and wrong reference
+// counts of contents, which messages may share. It returns the number of messages.
 func (t Tables) Verify(bad func(error)) (messages int) {
 	t.Fatal = bad          // report a damaged row instead of stopping the process; t is a copy
 	keys := map[byte]int{} // number of expected index keys, by table

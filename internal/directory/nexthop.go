@@ -13,10 +13,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A next hop is a server to which the members (the servers of our cluster) send mail. This file has the
-// settings that an administrator can choose for a next hop, such as TLS and a login, and rejects settings
-// that are contradictory or unsafe. The same settings apply to mailbox servers: a "copy" of a mailbox
-// database is one of the servers that store its mailboxes.
+// A next hop is a server to which the members send mail. This file has the settings that an administrator can choose
+// for a next hop, such as TLS and a login, and rejects settings that are contradictory or unsafe. The same settings
+// apply to the copies of databases.
 
 // MX is the scheme of next hops that are found by MX records: those of a given domain with
 // "mx:example.org", or those of the recipient's domain with "mx:".

@@ -18,8 +18,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// DomainKind is the role that the boundary, our cluster of members, has for a domain. The numbers are
-// stored, so they must not change.
+// DomainKind is the role that the boundary has for a domain. The numbers are stored, so they must not change.
 type DomainKind uint8
 
 // The kinds of domain.

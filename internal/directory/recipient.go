@@ -4,9 +4,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Recipient is what the members (the servers of the cluster) remember about a recipient that the directory
-// does not list. If its domain has the option Domain.Verify, a member asks the mailbox server whether such a
-// recipient exists. With the remembered answer, mail for the recipient is accepted even while that server is down.
+// Recipient is what the members remember about a recipient that the directory does not list. If its domain has the
+// option Domain.Verify, a member asks the mailbox server whether such a recipient exists. With the remembered answer,
+// mail for the recipient is accepted even while that server is down.
 //
 // Refusals are remembered only for recipients that the server has accepted before, because anybody can invent
 // any number of other addresses.

@@ -68,11 +68,11 @@ type Resolved struct {
 	Original string // recipient in the envelope
 	Address  string // address of the mailbox, or the address in another domain as given
 	Kind     Kind
-	Database string      // ToMailbox
+	Database string      // it is set for ToMailbox
 	Detail   string      // ToMailbox: "+detail" as the sender or a group has written it, if Address lacks it
-	NextHop  string      // ToRelay
+	NextHop  string      // it is set for ToRelay
 	Listed   bool        // ToRelay: the directory has the domain, so the next hop is not that of the default route
-	Reply    *mail.Reply // Failed: the reason
+	Reply    *mail.Reply // it is set for Failed, and gives the reason
 	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
 }
 

@@ -12,9 +12,8 @@ import (
 
 // This file defines the ids of messages, of their stored bytes, and of members.
 
-// ID is the queue id of a message, which the client gets with the reply 250. It is unique in the
-// boundary, the cluster of members that share one queue, and ids in byte order are in the order of
-// time. It is not the Message-ID of the header.
+// ID is the queue id of a message, which the client gets with the reply 250. It is unique in the boundary, and ids in
+// byte order are in the order of time. It is not the Message-ID of the header.
 //
 // It consists of the state machine's time in milliseconds (6 bytes), the index of the log entry
 // that created the message (7 bytes), and the position within the entry (2 bytes), all big
@@ -91,8 +90,8 @@ func (id *ID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// ContentID identifies stored content, the bytes of a message. Every submission has its own id. So the
-// state machine recognizes a repeated Accept command, and creates the message only once.
+// ContentID identifies stored content. Every submission has its own id. So the state machine recognizes a repeated
+// Accept command, and creates the message only once.
 //
 // The first 6 bytes are the clock of the member in milliseconds, so that ids of the same time
 // are together in indexes. The clock need not be right. The rest is random.

@@ -9,8 +9,7 @@ package mail
 //   - Doubt: is a refusal final? The server has refused, but the recipient is deferred instead of bounced.
 //   - Duplicate: was the delivery needed? It counts as done, but the mailbox had the message before.
 //
-// A mailbox database is a set of mailboxes with copies on several servers. One copy is active and gets the
-// mail. The activation is a number that rises whenever another copy becomes the active one.
+// The activation of a database is a number that rises whenever another copy becomes the active one.
 
 // Result is the result of an attempt to deliver to one recipient. The numbers are stored, so
 // they must not change.

@@ -8,7 +8,7 @@ package mail
 type StorageSign struct {
 	At        Time   `json:"at"`
 	Stored    bool   `json:"stored,omitempty"`    // otherwise the copy has refused the message
-	Mailbox   string `json:"mailbox,omitempty"`   // of a refusal
+	Mailbox   string `json:"mailbox,omitempty"`   // Mailbox and Text are set for a refusal
 	Permanent bool   `json:"permanent,omitempty"` // the refusal was permanent, so a user's rule may be the cause
-	Text      string `json:"text,omitempty"`      // of a refusal
+	Text      string `json:"text,omitempty"`
 }

@@ -1,8 +1,7 @@
 package mail
 
-// This file describes a received message in the form in which it goes into the Raft log: see Submission.
-// The bytes of the message, its content, are not in the log. The members store them first, and the log
-// entry only refers to them.
+// This file describes a received message in the form in which it goes into the Raft log: see Submission. The content is
+// not in the log. The members store it first, and the log entry only refers to them.
 
 // Content identifies the bytes of a message as received, without the dots that SMTP adds.
 type Content struct {

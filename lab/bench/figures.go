@@ -14,6 +14,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
+// This file measures what a rate of messages does not show: how long the boundary needs after the death of its leader, and
+// what idle members and idle sessions cost.
+
 // Figures has the results for failover, memory and disk.
 type Figures struct {
 	Accepts   time.Duration // median time from kill -9 of the leader until another member has accepted a message

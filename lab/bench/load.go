@@ -107,7 +107,9 @@ func (l Load) Run(ctx context.Context) Result {
 func (l Load) session(ctx context.Context, target string, end time.Time, left *atomic.Int64, note func(time.Time, error)) {
 	var s *Session
 	defer func() { s.Close() }()
-	for failed := 0; failed < errorsMax && time.Now().Before(end) && ctx.Err() == nil && (left == nil || left.Add(-1) >= 0); {
+	hasTime := func() bool { return time.Now().Before(end) && ctx.Err() == nil }
+	takeMessage := func() bool { return left == nil || left.Add(-1) >= 0 }
+	for failed := 0; failed < errorsMax && hasTime() && takeMessage(); {
 		began := time.Now()
 		var err error
 		if s == nil {

@@ -8,6 +8,8 @@ import (
 	"mailraft/lab/postfix"
 )
 
+// The benchmarks compare mailraft with Postfix on the same machine. This file starts that Postfix.
+
 // ErrNoPostfix is returned if Postfix is not installed or cannot be started.
 var ErrNoPostfix = errors.New("no Postfix is available")
 

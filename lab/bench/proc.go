@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+// Benchmarks report what a message costs, and must notice other work on the machine. This file reads the usage of processes
+// from /proc for both.
+
 // usage is the resource usage of processes since their start.
 type usage struct {
 	cpu     time.Duration

@@ -15,6 +15,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// The speed of a machine varies, so a single measurement says little. This file measures several systems in turn under the
+// same load, repeats that in rounds, and takes the medians.
+
 // Domain is the domain of all test mail.
 const Domain = "example.test"
 

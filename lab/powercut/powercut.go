@@ -20,6 +20,9 @@ import (
 	"mailraft/lab/shape"
 )
 
+// A kill does not show whether a member has synced its data, because the kernel keeps the rest. So this file runs members
+// on disks that can lose all unsynced data, cuts their power under load, and then looks for each accepted message.
+
 const (
 	recoveryTime = time.Minute      // until all members accept mail after a power cut
 	deliveryTime = 90 * time.Second // until all mail is delivered after the last one

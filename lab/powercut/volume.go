@@ -15,6 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Each member gets a real file system on a disk image that only keeps what was flushed. This file mounts the image, and
+// mounts what is left of it after a power cut.
+
 const diskSize = 1500 << 20 // only written pages need memory
 
 // formats has the command that creates each file system on an image.

@@ -12,6 +12,10 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// This file judges a simulation. Some checks run all the time, such as that a member which is down has no lease, the
+// permission to deliver. The others run when the faults are over, and compare what clients have sent with the state, the
+// disks and the mailboxes. A broken guarantee is called a violation.
+
 // forEachProcess calls f for every running process.
 func (w *world) forEachProcess(f func(*process)) {
 	for _, m := range w.machines {

@@ -14,6 +14,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// Simulated clients send mail during the faults. They write each attempt and its answer into a ledger, so that the checks
+// know which messages the boundary has promised to deliver.
+
 // ledger records the submissions of all clients and their results.
 type ledger struct {
 	mu   sync.Mutex

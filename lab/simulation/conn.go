@@ -10,6 +10,9 @@ import (
 	"time"
 )
 
+// The simulation uses no real network, because it runs in virtual time. This file has connections and listeners in memory
+// that behave like TCP when the network is slow or cut.
+
 // windowMax limits the bytes in flight in one direction.
 const windowMax = 256 << 10
 

@@ -16,6 +16,9 @@ import (
 	"mailraft/member/datadir"
 )
 
+// The simulation must show that members sync what they promise, and survive a bad disk. This file has a disk in memory that
+// can stall, fill up, fail, and lose unsynced data in a crash.
+
 // diskFault is a fault of a disk.
 type diskFault int
 

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file makes things fail during a simulation: processes, networks, disks and clocks. The seed of the run chooses the
+// faults and their times.
+
 // faults injects random faults until end. Each fault is repaired after some time.
 type faults struct {
 	*world

@@ -16,6 +16,9 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
+// The boundary must answer as a single server would, whichever member is asked (linearizability). This file records each
+// operation on a message with its begin and end, and checks afterwards that such a server could exist.
+
 // history records the operations of clients and readers with their results, for
 // the linearizability check.
 type history struct {

@@ -17,6 +17,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// The simulation runs the real engine of a member without an operating system. A machine stands in for the host, and a
+// process for one run of the member. This file starts, crashes and stops them.
+
 // machine holds the parts of a member that survive a crash: its disk, clocks
 // and address.
 type machine struct {

@@ -16,6 +16,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// The simulated mailbox server sees every delivery. So it can check that only the primary server of a message delivers it,
+// and it keeps the evidence for lost and repeated mail.
+
 // mailbox is the mailbox server. It accepts messages and records each delivery.
 type mailbox struct {
 	mu      sync.Mutex

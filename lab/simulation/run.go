@@ -11,6 +11,8 @@ import (
 	"time"
 )
 
+// This file runs one simulation from its start to its result, and counts the faults and the duplicates on the way.
+
 // counts holds the statistics of a run.
 type counts struct {
 	acked     atomic.Int64 // messages acknowledged

@@ -21,6 +21,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A world is everything that one simulation consists of. This file builds it, founds the boundary in it, and has the
+// helpers that faults, clients and checks share.
+
 // Options describe the boundary and the faults of a run.
 type Options struct {
 	Seed    int64

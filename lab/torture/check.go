@@ -18,6 +18,9 @@ import (
 	"mailraft/internal/ledger"
 )
 
+// This file judges a run after its last fault. Each message that got 250 must be in a mailbox unchanged, and each duplicate
+// needs a cause that the guarantees allow. Anything else is called a violation.
+
 // heal ends all faults, and waits until the boundary has recovered and all mail is
 // delivered.
 func (r *run) heal() {

@@ -13,6 +13,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
+// This file carries out the faults that plan.go has drawn. It applies them to real processes, networks and disks, and
+// undoes them afterwards.
+
 // whyUnsupported returns why this machine cannot inject a fault, or "" if it can.
 func (r *run) whyUnsupported(f Fault) string {
 	switch f {

@@ -11,6 +11,9 @@ import (
 	"mailraft/lab/shape"
 )
 
+// To cut links and fill disks without harm to the machine, the test runs in Linux namespaces. This file creates a network
+// and a small disk for each member.
+
 // envInside is set while the command runs in its own namespaces.
 const envInside = "MAILRAFT_TORTURE_INSIDE"
 

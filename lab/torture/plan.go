@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// A failed run must be repeatable. So this file derives the whole sequence of faults from a seed, and faults.go carries it
+// out.
+
 // Fault is a kind of fault, or an action of an operator.
 type Fault string
 

@@ -19,6 +19,9 @@ import (
 	"mailraft/lab/shape"
 )
 
+// This file has the course of a run: it starts a boundary of real processes with mailbox servers and senders, injects the
+// planned faults step by step, and then has check.go look for lost mail.
+
 const (
 	diskSize = 512 << 20 // of each member, if it has its own disk
 	spaceMin = "32MiB"   // setting space-min of the members

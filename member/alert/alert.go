@@ -5,9 +5,6 @@
 // The mail does not pass through the queue, so it also arrives without a quorum. The leader
 // reports, or without a leader each member that notices it. The members tell each other what
 // was reported last, so that another leader does not repeat it.
-//
-// The boundary is the group of servers (members) that share the mail queue. A failover means that another mailbox
-// server has automatically become the one that gets the mail of a database.
 package alert
 
 import (

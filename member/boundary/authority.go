@@ -29,8 +29,8 @@ import (
 // The key of the CA is in the replicated state, encrypted with a secret that all members
 // have. So every member can sign certificates, also its own.
 //
-// The boundary is the cluster, and the CA is its certificate authority. To replace the CA is called a rotation.
-// During a rotation, two CAs are trusted: Boundary.CA, which signs, and Boundary.Rotation.CA.
+// The CA is the certificate authority of the boundary. To replace the CA is called a rotation. During a rotation, two
+// CAs are trusted: Boundary.CA, which signs, and Boundary.Rotation.CA.
 type Authority struct {
 	AuthorityConfig
 	ctx      context.Context // ends when the member stops

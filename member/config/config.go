@@ -25,9 +25,6 @@ import (
 
 // Config is the configuration file of a member. It contains only settings that may
 // differ between members. The others are replicated; see "mailraft config show".
-//
-// The boundary is the group of members that share the mail queue. "Resubmission" is the repeated delivery of mail
-// that a mailbox server has lost. "Content" is the bytes of messages.
 type Config struct {
 	Name     string `toml:"name"`     // of the member, a single word
 	Site     string `toml:"site"`     // data centre or rack; may be empty

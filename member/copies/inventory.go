@@ -22,9 +22,8 @@ type Inventories struct {
 	Reader *inventory.Reader // remembers for each server why it could not be asked
 }
 
-// Read returns the messages that a mailbox has in a copy, as a map from the queue ID to a folder with the message.
-// It includes all messages that were accepted at since or later.
-// A copy is one mailbox server with the database. If it is a Maildir, it is read directly, otherwise by IMAP.
+// Read returns the messages that a mailbox has in a copy, as a map from the queue ID to a folder with the message. It includes
+// all messages that were accepted at since or later. If the copy is a Maildir, it is read directly, otherwise by IMAP.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)

@@ -13,7 +13,7 @@ import (
 // missing after that, its disk is probably not mounted, and mail must not be
 // delivered to an empty directory in its place.
 //
-// A copy is one of the places that store the mailboxes of a database. A path that no copy has is never created.
+// A path that no copy has is never created.
 func MayCreateMaildir(state *fsm.FSM, path string) bool {
 	v := state.View()
 	defer v.Close()

@@ -1,6 +1,6 @@
 // Package copies watches the mailbox servers from one member, so that the boundary can fail over when a server dies.
-// A database is a set of mailboxes, and each server that has it is a copy. The package tells package resubmit which
-// copies to probe, and sends the findings to the leader. It also checks that each copy can be asked by IMAP.
+// The package tells package resubmit which copies to probe, and sends the findings to the leader. It also checks that
+// each copy can be asked by IMAP.
 //
 // The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
 //

@@ -32,7 +32,7 @@ import (
 // once, when the member founds or joins a boundary. If the data directory is lost,
 // the host can only join again as a new member.
 //
-// A boundary is the group of members that share one mail queue and one certificate authority (CA).
+// All members of a boundary share one certificate authority (CA).
 type Identity struct {
 	ID       mail.MemberID `json:"queue_database_id"`
 	Name     string        `json:"name"`

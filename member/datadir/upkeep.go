@@ -32,9 +32,9 @@ func (s *Stores) SyncState(ctx context.Context) {
 	s.FSM.Sync()
 }
 
-// CountDeliveries maintains the totals of the Safety Net, the delivered mail that is kept in case a mailbox
-// server loses it. The totals are only in memory, so all deliveries must be read once after the start, and after
-// a snapshot was installed. Because mail is more urgent, counting uses at most a fifth of one processor.
+// CountDeliveries maintains the totals of the Safety Net. The totals are only in memory, so all deliveries must be read
+// once after the start, and after a snapshot was installed. Because mail is more urgent, counting uses at most a fifth
+// of one processor.
 func (s *Stores) CountDeliveries(ctx context.Context) {
 	for cluster.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {

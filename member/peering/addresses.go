@@ -29,11 +29,11 @@ type Addresses struct {
 	id    *datadir.Identity
 	state Settings
 	dial  DialFunc
-	peers []string // from the configuration
+	peers []string // the configuration file lists these addresses
 	log   hclog.Logger
 
 	mu     sync.Mutex
-	claims map[mail.MemberID]string // named by the members themselves
+	claims map[mail.MemberID]string // the members have named these addresses in their greetings
 	proven map[mail.MemberID]string // addresses at which members were reached last; also kept in a file
 }
 

@@ -65,8 +65,8 @@ func readCondition(id *datadir.Identity) condition {
 type member struct {
 	id         mail.MemberID
 	generation uint64          // rises with each recovery of the boundary
-	served     bool            // it has had a quorum lately
-	voters     []mail.MemberID // in the last configuration that it knows
+	served     bool            // it has had a quorum lately; see hasServed
+	voters     []mail.MemberID // the last configuration that it knows has these voters
 }
 
 // decide returns the condition that follows from what other members have said recently.

@@ -62,21 +62,24 @@ type Greeter struct {
 	node    atomic.Pointer[Node] // nil until Run is called
 	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
 
-	mu         sync.Mutex
-	peers      map[mail.MemberID]peer
-	clones     map[string]refusedClone // other processes that used the identity of a running member, by their description
-	greeted    bool                    // all voters were asked since the start of this process
+	mu     sync.Mutex
+	peers  map[mail.MemberID]peer  // it has the last conversation with each member
+	clones map[string]refusedClone // other processes that used the identity of a running member, by their description
+	// greeted is set when enough voters were asked since the start of this process; see hasAsked.
+	//
+	// Invariant: the member gives no vote before, because its disk may have been set back without its knowledge.
+	greeted    bool
 	condition  condition
 	votes      voteRule
 	wasSetBack bool            // the disk was set back when this process started, or later
 	healing    datadir.Healing // zero if the member has not healed itself
-	rollback   mail.Time       // see markRollback; zero if there is nothing to report
+	rollback   mail.Time       // mail from after this time may be missing, and that is not reported yet; see markRollback
 }
 
 // peer is what the last conversation with a member has shown.
 type peer struct {
 	greeting
-	at      time.Time
+	at      time.Time // the conversation took place at this time
 	name    string
 	denies  string // why the peer says that this member does not belong to its boundary, or empty
 	refused string // why this member does not accept the peer, or empty

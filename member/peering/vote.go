@@ -22,7 +22,7 @@ type voteRule struct {
 	// without them. They may vote if all voters have answered, and only for a member with the newest log.
 	candidates []mail.MemberID // the members with the newest log
 	after      uint64          // the highest term that any voter knows; the vote must be in a later term
-	until      time.Time       // when the answers are too old
+	until      time.Time       // the answers are too old after this time
 
 	// The member has caught up when it has applied the entry catchUp, which was the last entry of the
 	// leader of this term.

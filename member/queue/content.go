@@ -12,9 +12,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Open opens the text (content) of a message for delivery. It implements deliver.Source. Several members have the
-// content, so a bad disk need not stop the delivery. If the content is missing or damaged here, Open fetches
-// it from another member first.
+// Open opens the content of a message for delivery. It implements deliver.Source. Several members have the content, so a bad disk
+// need not stop the delivery. If the content is missing or damaged here, Open fetches it from another member first.
 func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	r, err := q.Content.Open(id)
 	if err == nil {

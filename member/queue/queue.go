@@ -69,7 +69,7 @@ type Queue struct {
 	stopping atomic.Bool
 
 	moved       chan []mail.ID // messages for rerouteMoved
-	results     results        // of Commit
+	results     results        // it counts what Commit has lately accepted and refused
 	withdrawals atomic.Int64   // submissions answered 4xx because the result was not known in time
 	tooLate     atomic.Int64   // withdrawals that came after the message had been accepted
 

@@ -14,7 +14,7 @@ import (
 // Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
 // reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
 //
-// The boundary is the cluster. A message is "unstored" if this member should have its content, but this disk lacks it.
+// A message is "unstored" if this member should have its content, but this disk lacks it.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // ID
 	Name       string        `json:"name"`

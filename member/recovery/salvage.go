@@ -28,7 +28,7 @@ type Salvage struct {
 	boundary tables.Boundary
 	end      tables.Applied
 	terms    []tables.Term
-	messages map[mail.ID]*tables.Message // undelivered ones
+	messages map[mail.ID]*tables.Message // it has only the undelivered ones
 }
 
 // SalvagedMessage describes a message in the directory.

@@ -100,9 +100,8 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	return c
 }
 
-// canBeShadowed reports whether the messages of a member can have a shadow server, or need none. A shadow
-// server is a second member that keeps a message, and delivers it if the first member fails.
-// They need none if shadow servers are switched off, or if the operator accepts mail that has none.
+// canBeShadowed reports whether the messages of a member can have a shadow server, or need none. They need none if
+// shadow servers are switched off, or if the operator accepts mail that has none.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.ShadowRedundancyEnabled || !s.Params.RejectMessageOnShadowFailure ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })

@@ -1,11 +1,10 @@
 // Package tracker records on this member's disk what became of each message. It keeps the
 // records for tracking-hold-time, long after the boundary has deleted the messages.
 //
-// The records follow the replicated state, so accepting and delivering mail never waits for them. The state keeps
-// delivered messages for a while (the Safety Net), which is long enough to record their outcomes. If this member was down for
-// so long that messages have expired meanwhile, it copies their records from other members.
-// Rejected mail is not in the replicated state, so only the member that rejected it has a record.
-// A member records only the messages of its own shard, and a witness records nothing.
+// The records follow the replicated state, so accepting and delivering mail never waits for them. The state keeps delivered
+// messages for the hold time, which is long enough to record their outcomes. If this member was down for so long that messages
+// have expired meanwhile, it copies their records from other members. Rejected mail is not in the replicated state, so only the
+// member that rejected it has a record. A member records only the messages of its own shard, and a witness records nothing.
 //
 // The package never stops the process. Without its store, only the records are missing.
 package tracker

@@ -9,9 +9,8 @@ import (
 	"mailraft/smtpd/users"
 )
 
-// Shared returns the settings that should be equal on all members (servers) of the cluster: the
-// limits, the users, and who may relay. Each member has its own configuration file, and a client
-// may reach any member. So the members compare these settings, and warn if they differ.
+// Shared returns the settings that should be equal on all members: the limits, the users, and who may relay. Each member has its
+// own configuration file, and a client may reach any member. So the members compare these settings, and warn if they differ.
 //
 // The values are normalized, and contain no secrets. lists has the settings with several values,
 // sorted because their order has no meaning. u is the result of OpenUsers.

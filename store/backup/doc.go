@@ -1,6 +1,5 @@
-// Package backup reads and writes backup files of a boundary, the cluster of members that share one
-// queue. A backup contains the replicated state at one log entry, and the content (the bytes of
-// messages) that this state refers to.
+// Package backup reads and writes backup files of a boundary. A backup contains the replicated state at one log entry,
+// and the content that this state refers to.
 //
 // The package detects damaged and incomplete files. It does not know the meaning of the
 // state. Package member/recovery makes backups, and creates a boundary from a backup.

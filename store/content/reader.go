@@ -14,8 +14,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Reader reads one content, the bytes of a message. It verifies each record before it returns any of
-// its bytes, so that damaged mail is never delivered. It keeps at most one record in memory.
+// Reader reads one content. It verifies each record before it returns any of its bytes, so that damaged mail is never
+// delivered. It keeps at most one record in memory.
 //
 // A small content is one record in a segment file. A large content is several records, its chunks, and an
 // end record that lists their positions (extents). The store can have several instances of a content, because a

@@ -15,8 +15,8 @@ import (
 // A segment consists of a header and records without gaps. A record consists of a header and data,
 // and begins with the marker of its segment, a secret number (see markerFor).
 //
-// A content, the bytes of one message, is one record if it is small. A larger content is split into chunks,
-// each in a record of its own, and ends with a record that lists the positions (extents) of the chunks.
+// A content is one record if it is small. A larger content is split into chunks, each in a record of its own, and ends
+// with a record that lists the positions (extents) of the chunks.
 //
 // These values are part of the format on disk. Changing any of them requires a new version.
 const (

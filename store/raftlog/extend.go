@@ -7,10 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Extend appends entries in a new term, although no leader was elected in it. Recovery without a
-// majority and the restore of a backup need this: the old boundary (the Raft cluster) is given up,
-// so there is no leader that could append the entries, and this log alone decides. Raft must not be
-// running.
+// Extend appends entries in a new term, although no leader was elected in it. Recovery without a majority and the
+// restore of a backup need this: the old boundary is given up, so there is no leader that could append the entries, and
+// this log alone decides. Raft must not be running.
 //
 // index and term are those of the last applied entry, because the log may be empty. After a
 // crash, either all entries are in the log or none.

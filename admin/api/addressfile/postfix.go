@@ -14,7 +14,7 @@ import (
 
 // logicalLine is an entry of a Postfix table, which can continue in further lines.
 type logicalLine struct {
-	number int // of its first line
+	number int // it begins in this line of the file
 	text   string
 }
 

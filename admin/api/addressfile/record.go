@@ -30,7 +30,7 @@ var (
 // record is a row of CSV.
 type record struct {
 	line      int
-	addresses []string            // its own, the main one first
+	addresses []string            // the object has these addresses, the main one first
 	targets   []string            // where its mail goes; empty for a mailbox
 	class     string              // kind of object in the other system
 	others    map[string][]string // values of the fields that the reader does not know, by name in lower case

@@ -1,7 +1,6 @@
-// Package loopback runs a whole boundary (a cluster of members) on this host, with member processes on
-// loopback ports. It sets the boundary up with the commands that an operator uses.
-// It is the core of "mailraft dev", of the demo, and of tests that stop, kill and
-// replace members.
+// Package loopback runs a whole boundary on this host, with member processes on loopback ports. It sets the boundary up
+// with the commands that an operator uses. It is the core of "mailraft dev", of the demo, and of tests that stop, kill
+// and replace members.
 package loopback
 
 import (

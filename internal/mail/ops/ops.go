@@ -1,10 +1,6 @@
 // Package ops names the operations with which administrators change a boundary, and the kinds of
 // objects that they change. Commands, the API, log entries and events all use these names.
 //
-// A boundary is a cluster, and a member is one of its servers. A database is a set of mailboxes. It has
-// copies on several mailbox servers, and mail is delivered to the copy that was activated last. A resubmit
-// request sends delivered mail again, because a database may have lost it.
-//
 // The values are stored and are part of the API: never change them.
 package ops
 

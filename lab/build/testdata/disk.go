@@ -10,6 +10,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// Package build compiles this file into a variant of mailraft, so that tests can make the disk of a running member slow or
+// faulty. The released program does not contain it.
+
 var errTestDisk = errors.New("write error caused by MAILRAFT_TEST_DISK")
 
 // testDisk returns a file system that is slow, freezes or fails, as configured in the file
