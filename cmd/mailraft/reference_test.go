@@ -73,7 +73,8 @@ func tabulateCommands(all []*cli.Command) string {
 			fmt.Fprintf(&b, "| `%s` | %s | %s |\n", c.Name, c.Usage, strings.Join(names, ", "))
 		}
 	}
-	fmt.Fprintf(&b, "\n## Filters\n\nThese flags select messages. A message must match all of them.\n\n%s", describeFlags(filterFlags()))
+	fmt.Fprintf(&b, "\n## Filters\n\nA message must match all of these flags. A `TIME` is written as %s.\n\n", momentForms)
+	b.WriteString(strings.ReplaceAll(describeFlags(filterFlags()), ", such as "+momentForms, ""))
 	return b.String()
 }
 

@@ -23,7 +23,7 @@ var (
 	AuthNeedsTLS = define(Entry{
 		Code: 538, Enhanced: "5.7.11", At: Auth,
 		Text: "Encryption required for requested authentication mechanism",
-		When: "the connection has no TLS, and passwords are not accepted in clear text",
+		When: "the connection has no TLS",
 	})
 	AuthNeedsEHLO = define(Entry{
 		Code: 503, Enhanced: "5.5.1", At: Auth,
@@ -33,7 +33,7 @@ var (
 	AuthRepeated = define(Entry{
 		Code: 503, Enhanced: "5.5.1", At: Auth,
 		Text: "Already authenticated",
-		When: "the client has already authenticated in this session",
+		When: "AUTH is repeated",
 	})
 	AuthInTransaction = define(Entry{
 		Code: 503, Enhanced: "5.5.1", At: Auth,
@@ -73,7 +73,7 @@ var (
 	AuthDenied = define(Entry{
 		Code: 535, Enhanced: "5.7.8", At: Auth,
 		Text: "Authentication credentials invalid",
-		When: "the name or the password is wrong; neither the text nor the response time shows which one",
+		When: "name or password is wrong; nothing shows which one",
 	})
 	AuthDeniedRepeatedly = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Auth,
@@ -83,12 +83,12 @@ var (
 	AuthUnavailable = define(Entry{
 		Code: 454, Enhanced: "4.7.0", At: Auth,
 		Text: "Temporary authentication failure, try again later",
-		When: "the password cannot be checked now: the file of users cannot be read, Dovecot does not respond, or too many clients authenticate at the same time",
+		When: "the file of users cannot be read, Dovecot does not respond, or too many clients log in at once",
 	})
 	AuthBlocked = define(Entry{
 		Code: 454, Enhanced: "4.7.0", At: Auth,
 		Text: "Too many failed authentications, try again later",
-		When: "in the last 30 to 60 minutes, 20 attempts failed from this IPv4 address or IPv6 /64, or 200 from this IPv4 /24 or IPv6 /48. The password is not checked. A user who has logged in from there in the last day has a count of their own",
+		When: "[too many attempts](configure.md#users) failed in the last 30 to 60 minutes; the password is not checked",
 	})
 )
 

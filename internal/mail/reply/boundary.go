@@ -1,13 +1,8 @@
 package reply
 
 // This file defines the SMTP replies of a member that cannot take responsibility for a message, because of
-// its own condition or that of its boundary, the Raft cluster. The terms:
-//
-//   - A member is a server of the boundary. Voters are the members that count for a majority (quorum).
-//   - A message is accepted in two steps: enough members store its content, and then a log entry is committed.
-//   - A member without a lease has lost contact with the leader. A drained one is out of service on purpose.
-//   - The primary is the member that has received a message. The shadow server takes the message over
-//     if the primary fails.
+// its own condition or that of its boundary. A message is accepted in two steps: enough members store its content,
+// and then a log entry is committed. A member without a lease has lost contact with the leader.
 //
 // When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
 
@@ -95,7 +90,7 @@ var (
 	NoShadow = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
 		Text: "no other member could store the shadow message; try again",
-		When: "`reject-message-on-shadow-failure` is set, and no member that can be the shadow server has stored the content within `commit-timeout`",
+		When: "no possible shadow server has stored the content within `commit-timeout`",
 	})
 	TooFewHolders = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
@@ -105,7 +100,7 @@ var (
 	PrimaryWithoutContent = define(Entry{
 		Code: 451, Enhanced: "4.4.0", At: Message,
 		Text: "the member that accepted the message has not stored it; try again",
-		When: "the member that received the message could not store the content itself",
+		When: "its own disk could not store the content",
 	})
 	UploadExpired = define(Entry{
 		Code: 451, Enhanced: "4.3.0", At: Message,

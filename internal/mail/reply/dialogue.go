@@ -14,17 +14,17 @@ var (
 	Busy = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Connect, Limit: "sessions-max",
 		Text: "Too many connections, try again later",
-		When: "`sessions-max` sessions are open, and all of them wait for replies or are the only one of their network that sends a message; a quarter of them is reserved for our own clients",
+		When: "all sessions are in use, and [none can be closed](security.md#overload-and-malicious-input)",
 	})
 	BusyClient = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Connect, Limit: "sessions-per-client",
 		Text: "Too many connections from your address, try again later",
-		When: "`sessions-per-client` sessions are open from this IPv4 address or IPv6 /64",
+		When: "the client has too many sessions",
 	})
 	ConnectionRate = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Connect, Limit: "connection-rate",
 		Text: "Too many new connections from your address, try again later",
-		When: "this IPv4 address or IPv6 /64 connects more often than `connection-rate`",
+		When: "the client connects too often",
 	})
 	NoMember = define(Entry{
 		Code: 421, Enhanced: "4.3.2", At: Connect,
@@ -39,7 +39,7 @@ var (
 	EarlyTalker = define(Entry{
 		Code: 554, Enhanced: "5.5.0", At: Connect, Limit: "early-talkers",
 		Text: "Data received before the greeting, closing connection",
-		When: "the client has not waited for the greeting (RFC 5321 §3.1), which is typical of programs that send spam",
+		When: "the client has not waited for the greeting (RFC 5321 §3.1)",
 	})
 	Unsynchronized = define(Entry{
 		Code: 554, Enhanced: "5.5.0", At: Hello, Limit: "early-talkers",
@@ -53,7 +53,7 @@ var (
 	CommandFraming = define(Entry{
 		Code: 500, Enhanced: "5.5.2", At: Any,
 		Text: "Bare CR, bare LF or NUL in command, closing connection",
-		When: "a command line contains CR, LF or NUL before its CRLF (RFC 5321 §2.3.8). It may be a part of a message that another server did not check",
+		When: "a command line contains CR, LF or NUL before its CRLF (RFC 5321 §2.3.8)",
 	})
 	CommandTooLong = define(Entry{
 		Code: 500, Enhanced: "5.5.2", At: Any,
@@ -83,17 +83,17 @@ var (
 	TooManyCommands = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Any, Limit: "commands-max",
 		Text: "Too many commands without a message, closing connection",
-		When: "the client has sent more than `commands-max` other commands since the last accepted message",
+		When: "counted since the last accepted message",
 	})
 	Replaced = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Any, Limit: "sessions-max",
 		Text: "Too many connections, closing this slow one",
-		When: "`sessions-max` sessions are open, a new client has connected, and this session was idle for longest, or was sending a message slowly while its IPv4 /24 or IPv6 /48 had many sessions",
+		When: "a new client needs the session, which was idle for longest, or slow while its IPv4 /24 or IPv6 /48 had many",
 	})
 	TooManyErrors = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: Any, Limit: "errors-max",
 		Text: "Too many errors, closing connection",
-		When: "more than `errors-max` commands were refused since the last accepted message",
+		When: "refused commands are counted since the last accepted message",
 	})
 	CommandTimeout = define(Entry{
 		Code: 421, Enhanced: "4.4.2", At: Any, Limit: "command-time",
@@ -104,7 +104,7 @@ var (
 	TransactionTimeout = define(Entry{
 		Code: 421, Enhanced: "4.4.2", At: Any, Limit: "transaction-time",
 		Text: "Transaction took too long, closing connection",
-		When: "MAIL was accepted more than `transaction-time` ago, and the client has not sent the message",
+		When: "no message has followed MAIL in time",
 	})
 	InternalError = define(Entry{
 		Code: 421, Enhanced: "4.3.0", At: Any,

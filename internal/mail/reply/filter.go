@@ -15,7 +15,7 @@ var (
 	FilterReject = define(Entry{
 		Code: 550, Enhanced: "5.7.1", At: Message,
 		Text: "Rejected by a mail filter",
-		When: "a filter rejects the message; also to MAIL and RCPT. If the filter has its own reply, the client gets that one, with a code from 400 to 599",
+		When: "a filter rejects the message; also to MAIL and RCPT. The filter's own reply replaces this one",
 	})
 	FilterTempfail = define(Entry{
 		Code: 451, Enhanced: "4.7.1", At: Message,
@@ -35,7 +35,7 @@ var (
 	FilterUnavailable = define(Entry{
 		Code: 451, Enhanced: "4.7.1", At: Message,
 		Text: "A mail filter of this server does not answer, try again later",
-		When: "a filter with `when-away` tempfail cannot be reached, does not answer in time, closes the connection or violates the protocol; also to MAIL, RCPT and DATA",
+		When: "a filter with `when-away` tempfail fails or does not answer in time; also to MAIL, RCPT and DATA",
 	})
 	FilterUnavailableAgain = define(Entry{
 		Code: 421, Enhanced: "4.7.1", At: Message,

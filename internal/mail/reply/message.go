@@ -1,8 +1,7 @@
 package reply
 
-// This file defines the SMTP replies to the transfer of a message.
-// The boundary is our cluster, and a member is one of its servers.
-// When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
+// This file defines the SMTP replies to the transfer of a message. When states the condition of each reply, and goes
+// into docs/smtp.md. See Entry for the other fields.
 
 // Replies to DATA and BDAT.
 var (
@@ -27,7 +26,7 @@ var (
 	MessageBeforeReply = define(Entry{
 		Code: 421, Enhanced: "4.5.0", At: Data,
 		Text: "Message sent without waiting for 354, closing connection",
-		When: "DATA was refused, but the client has already sent more. That is the text of a message, and must not be taken for commands",
+		When: "DATA was refused, but the client has already sent the text",
 	})
 
 	ChunkOk = define(Entry{
@@ -52,7 +51,7 @@ var (
 	Queued = define(Entry{
 		Code: 250, Enhanced: "2.0.0", At: Message,
 		Text: "Ok: queued as %s",
-		When: "enough members have stored the message and its log entry. The text contains the queue id",
+		When: "enough members have stored the message and its log entry",
 	})
 	TooLarge = define(Entry{
 		Code: 552, Enhanced: "5.3.4", At: Message, Limit: "message-size-max",
@@ -72,7 +71,7 @@ var (
 	TooManyOwnHops = define(Entry{
 		Code: 554, Enhanced: "5.4.6", At: Message, Limit: "own-hops-max",
 		Text: "The message has passed this system too often, it is in a loop",
-		When: "more than `own-hops-max` Received fields are from members of this boundary, so the message returns after it was sent",
+		When: "more than `own-hops-max` Received fields are from this boundary",
 	})
 	MessageTimeout = define(Entry{
 		Code: 421, Enhanced: "4.4.2", At: Message, Limit: "transaction-time",

@@ -1,9 +1,8 @@
 package reply
 
-// This file defines the SMTP replies to the sender and the recipients of a message.
-// The boundary is our cluster, and a member is one of its servers. The directory lists our domains,
-// mailboxes and groups. In a verified domain, the mailbox server is asked about recipients that are not listed.
-// When states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
+// This file defines the SMTP replies to the sender and the recipients of a message. The directory lists our domains,
+// mailboxes and groups. In a verified domain, the mailbox server is asked about recipients that are not listed. When
+// states the condition of each reply, and goes into docs/smtp.md. See Entry for the other fields.
 
 // Replies to MAIL.
 var (
@@ -22,12 +21,12 @@ var (
 	TooManyMessages = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: MailFrom, Limit: "messages-per-session",
 		Text: "Too many messages in one session, closing connection",
-		When: "the session has had `messages-per-session` transactions; the client can open another session",
+		When: "the client can open another session",
 	})
 	MessageRate = define(Entry{
 		Code: 450, Enhanced: "4.7.1", At: MailFrom, Limit: "message-rate",
 		Text: "Too many messages from your address, try again later",
-		When: "this IPv4 address or IPv6 /64 sends more messages than `message-rate`",
+		When: "the client sends messages too fast",
 	})
 
 	MailSyntax = define(Entry{
@@ -69,7 +68,7 @@ var (
 	RequireTLSNotOffered = define(Entry{
 		Code: 504, Enhanced: "5.5.4", At: MailFrom,
 		Text:    "REQUIRETLS is not offered",
-		When:    "the client has sent REQUIRETLS (RFC 8689), which this server cannot guarantee for the next ones",
+		When:    "the client has sent REQUIRETLS (RFC 8689)",
 		Library: []string{"REQUIRETLS is not implemented"},
 	})
 	ReturnSyntax = define(Entry{
@@ -148,7 +147,7 @@ var (
 	RouteInAddress = define(Entry{
 		Code: 550, Enhanced: "5.7.1", At: RcptTo,
 		Text: "a route in the local part is not permitted",
-		When: "the local part contains %, ! or @, so that the next server may relay the message to another address. The directory lists no such mailbox, alias or group, and the client may not relay",
+		When: "the local part contains %, ! or @, the directory does not list it, and the client may not relay",
 	})
 	NoRoute = define(Entry{
 		Code: 451, Enhanced: "4.4.4", At: RcptTo,
@@ -158,27 +157,27 @@ var (
 	NoMailbox = define(Entry{
 		Code: 550, Enhanced: "5.1.1", At: RcptTo,
 		Text: "no mailbox of this name",
-		When: "the domain belongs to the boundary and has no such mailbox, alias or group; in a verified domain, the mailbox server has refused the recipient and accepted another one",
+		When: "our domain has no such address, or the server of a verified domain has refused it",
 	})
 	RefusedForNow = define(Entry{
 		Code: 450, Enhanced: "4.1.1", At: RcptTo,
 		Text: "the mailbox server refuses this recipient now; try again later",
-		When: "the domain is verified, and the mailbox server refuses a recipient that it has accepted before. After an hour of refusals, the reply is 550",
+		When: "the server of a verified domain has accepted it before; after an hour, the reply is 550",
 	})
 	ServerRefuses = define(Entry{
 		Code: 550, Enhanced: "5.2.0", At: RcptTo,
 		Text: "the mailbox server refuses this recipient: %s",
-		When: "the domain is verified, and the mailbox server refuses a new recipient twice because its mailbox is full, and accepts another one",
+		When: "the server of a verified domain refuses a new recipient twice because its mailbox is full, and accepts another one",
 	})
 	ServerDefers = define(Entry{
 		Code: 450, Enhanced: "4.2.0", At: RcptTo,
 		Text: "the mailbox server does not accept this recipient now: %s",
-		When: "the domain is verified, and the mailbox server defers the recipient, or refuses it for a reason that may apply to all",
+		When: "the server of a verified domain defers the recipient, or refuses it for a reason that may apply to all",
 	})
 	NotVerified = define(Entry{
 		Code: 450, Enhanced: "4.1.1", At: RcptTo,
 		Text: "cannot find out now whether this recipient exists; try again later",
-		When: "the domain is verified, and the mailbox server has not answered within two seconds, or it refuses this recipient and accepts no other one. While it does not answer, known recipients are accepted",
+		When: "the server of a [verified domain](configure.md#recipients-without-a-list) does not answer in time, or refuses everybody",
 	})
 	Unverified = define(Entry{
 		Code: 451, Enhanced: "4.3.2", At: RcptTo,
@@ -188,22 +187,22 @@ var (
 	TooManyRecipients = define(Entry{
 		Code: 452, Enhanced: "4.5.3", At: RcptTo, Limit: "recipients-max",
 		Text: "Too many recipients",
-		When: "the message has `recipients-max` recipients, or it has 100 while those of all sessions use 64 MiB. The client should send the message to the others in another transaction",
+		When: "the message has `recipients-max` recipients, or it has 100 while those of all sessions use 64 MiB. The others need another transaction",
 	})
 	TooManyDetails = define(Entry{
 		Code: 452, Enhanced: "4.5.3", At: RcptTo,
 		Text: "Too many addresses of one user",
-		When: "the message has ten recipients `user+detail` of this unlisted user. The client should send it to the others in another transaction",
+		When: "the message has ten recipients `user+detail` of this unlisted user. The others need another transaction",
 	})
 	RecipientRate = define(Entry{
 		Code: 450, Enhanced: "4.7.1", At: RcptTo, Limit: "recipient-rate",
 		Text: "Too many recipients from your address, try again later",
-		When: "this IPv4 address or IPv6 /64 sends to more recipients than `recipient-rate`",
+		When: "the client names recipients too fast",
 	})
 	UnknownRate = define(Entry{
 		Code: 421, Enhanced: "4.7.1", At: RcptTo, Limit: "unknown-recipient-rate",
 		Text: "Too many unknown recipients from your network, closing connection",
-		When: "this IPv4 /24 or IPv6 /64 has named more recipients that do not exist than `unknown-recipient-rate`, and the transaction has no accepted recipient. Before that, the replies about all recipients are delayed by up to 30 seconds",
+		When: "this IPv4 /24 or IPv6 /64 is above the rate, and the transaction has no accepted recipient. Before that, all replies to RCPT are delayed by up to 30 seconds",
 	})
 	FarTooManyRecipients = define(Entry{
 		Code: 421, Enhanced: "4.7.0", At: RcptTo, Limit: "recipients-max",
