@@ -56,7 +56,7 @@ type Copy struct {
 	Site       string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
 	Lag        mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
 	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // a failover prefers low numbers; zero comes last
-	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means that the parameter replication-slack applies
+	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means that the parameter applies
 	// DataThrough is the time before which the copy has all delivered mail. Zero means unknown.
 	//
 	// Invariant: a report never makes it later than its source was complete when the run began. A failover does not send

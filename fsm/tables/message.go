@@ -37,7 +37,7 @@ type Message struct {
 	ContentLost bool               `cbor:"29,keyasint,omitempty"`
 	Risks       Risks              `cbor:"18,keyasint,omitzero"`
 	Status      Status             `cbor:"9,keyasint,omitempty"`
-	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // it says why an active message is not delivered; nil means that it may be
+	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // nil if it may be delivered; else it says why not
 	// Faults counts the last attempts in a row that crashed the member, or failed because of an internal
 	// error.
 	Faults     int         `cbor:"27,keyasint,omitempty"`
