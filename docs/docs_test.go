@@ -321,7 +321,7 @@ func documents(t *testing.T) []string {
 	t.Helper()
 	var all []string
 	err := filepath.WalkDir(".", func(p string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && p != "." && strings.HasPrefix(d.Name(), ".") {
+		if err == nil && d.IsDir() && p != "." && (strings.HasPrefix(d.Name(), ".") || p == "bin") {
 			return filepath.SkipDir
 		}
 		if strings.HasSuffix(p, ".md") {
