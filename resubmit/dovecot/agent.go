@@ -50,6 +50,7 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn) error {
 	_ = conn.SetDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
 	server := rpc.NewServer()
 	if err := server.RegisterName("Agent", agent{ctx: ctx, server: s}); err != nil {
 		return err
