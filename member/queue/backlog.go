@@ -56,7 +56,7 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 		case q.Taken(w.ID, to):
 			b.lineUp(w, noMailbox)
 		default:
-			b.lineUp(w, q.addJob(w.ID, to))
+			b.lineUp(w, q.addJob(b, w.ID, to))
 		}
 	}
 }
@@ -79,7 +79,7 @@ func (q *dueQuery) serveLine(b *backlog, mailbox string, to deliver.Destination,
 		if q.mustStop(limit) {
 			break
 		}
-		if waitsFor := q.addJob(w.ID, to); waitsFor != noMailbox {
+		if waitsFor := q.addJob(b, w.ID, to); waitsFor != noMailbox {
 			b.lineUp(w, waitsFor)
 		} else {
 			kept = append(kept, w)

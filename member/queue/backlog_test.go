@@ -192,6 +192,41 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	}
 }
 
+func TestMessageForASlowAndABusyMailboxWaitsOnlyForTheBusyOne(t *testing.T) {
+	const slow, busy = "slow@example.test", "cy@example.test"
+	b := newScheduleBench(t)
+	for range 10 * deliver.MailboxWidth {
+		b.accept(slow)
+	}
+	for range deliver.MailboxWidth {
+		b.accept(busy)
+	}
+	both := b.accept(slow, busy)
+	b.running = b.query(0, false)
+	b.finish(mail.Delivered, b.running[deliver.MailboxWidth:]...)
+	b.running = b.running[:deliver.MailboxWidth]
+	if jobs := b.query(0, false); len(jobs) != 1 || jobs[0].ID != both {
+		t.Errorf("jobs %+v, want the one for both mailboxes", jobs)
+	}
+}
+
+func TestRetryDoesNotWaitForASlowMailbox(t *testing.T) {
+	const slow = "slow@example.test"
+	b := newScheduleBench(t)
+	for range 2 * deliver.MailboxWidth {
+		b.accept(slow)
+	}
+	both := b.accept(slow, "cy@example.test")
+	b.running = b.query(0, false)
+	b.finish(mail.Deferred, b.running[deliver.MailboxWidth])
+	b.running = b.running[:deliver.MailboxWidth]
+	b.query(0, false)
+	b.Now = b.Now.Add(2 * time.Hour)
+	if jobs := b.query(0, false); len(jobs) != 1 || jobs[0].ID != both {
+		t.Errorf("jobs %+v, want the retry", jobs)
+	}
+}
+
 func TestBatchesAreLimitedByMessagesAndRecipients(t *testing.T) {
 	b := newScheduleBench(t)
 	var list []string

@@ -36,7 +36,12 @@ func (q *Queue) rerouteMoved() {
 	for {
 		select {
 		case ids := <-q.moved:
-			for !q.proposeReroute(ids) && cluster.Sleep(q.ctx, rerouteInterval) {
+			v := q.State.View()
+			batches := v.Batches(ids, len(ids))
+			v.Close()
+			for _, batch := range batches {
+				for !q.proposeReroute(batch) && cluster.Sleep(q.ctx, rerouteInterval) {
+				}
 			}
 		case <-q.ctx.Done():
 			return

@@ -212,7 +212,7 @@ type dueQuery struct {
 
 // addJob adds the job for a due message, without the recipients whose mailboxes have enough deliveries. If no recipient
 // is left, it returns the mailbox for which the message must wait. Otherwise it returns noMailbox.
-func (q *dueQuery) addJob(id mail.ID, to deliver.Destination) (waitsFor string) {
+func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
 	if q.read == nil || q.read.ID != id {
 		m, ok := q.v.Message(id)
 		if !ok {
@@ -229,18 +229,30 @@ func (q *dueQuery) addJob(id mail.ID, to deliver.Destination) (waitsFor string) 
 		j.Notices = pendingNotices(q.read)
 	}
 	if to.Database != "" && len(j.Recipients) > 0 {
-		first := j.Recipients[0].Address
-		j.Recipients = slices.DeleteFunc(j.Recipients, func(r deliver.Recipient) bool { return q.isFull(r.Address) })
-		if len(j.Recipients) == 0 {
-			q.linedUp++
-			return first
+		isFull := func(r deliver.Recipient) bool { return q.isFull(r.Address) }
+		if !slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return !isFull(r) }) {
+			return q.chooseLine(b, j)
 		}
+		j.Recipients = slices.DeleteFunc(j.Recipients, isFull)
 		for _, r := range j.Recipients {
 			q.Mailboxes[r.Address]++
 		}
 	}
 	q.jobs = append(q.jobs, j)
 	return noMailbox
+}
+
+// chooseLine returns the line for a job whose mailboxes are all full. A slow mailbox must not delay the other recipients.
+// So it is the shortest of their lines, and noMailbox if the retry of another recipient may be due before.
+func (q *dueQuery) chooseLine(b *backlog, j deliver.Job) string {
+	for i := range q.read.Recipients {
+		r := &q.read.Recipients[i]
+		if r.State == tables.Pending && r.Next > q.now && r.Destination() == j.Destination.Key {
+			return noMailbox
+		}
+	}
+	q.linedUp++
+	return slices.MinFunc(j.Recipients, func(x, y deliver.Recipient) int { return len(b.lines[x.Address]) - len(b.lines[y.Address]) }).Address
 }
 
 func (q *dueQuery) isFull(mailbox string) bool { return q.Mailboxes[mailbox] >= deliver.MailboxWidth }
