@@ -72,7 +72,7 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 		d.plan.extend(parameters.plan)
 	}
 	for _, x := range doc.Databases {
-		if err := s.putDatabase(&d.plan, d.verifyCheck, newImportedPut(x, surplus)); err != nil {
+		if err := s.putDatabase(&d.plan, d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {
 			return plan{}, err
 		}
 	}

@@ -123,10 +123,16 @@ func (s *Server) importParameters(r *http.Request, v *tables.View, order api.Imp
 }
 
 // newImportedPut returns the command for a database of a document.
-func newImportedPut(x api.DocumentDatabase, lacking surplus) command.DatabaseChange {
+func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, lacking surplus) command.DatabaseChange {
+	present, _ := d.v.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: lacking.copies[x.Name]}
 	for _, c := range x.Copies {
 		c.DataThrough = 0 // so the known time stays, unless the address changes
+
+		if old := present.Copy(c.Name); old != nil && c.Live && !old.Live { // its replication may have failed since the export
+			c.Live = false
+			d.plan.warnf(`copy %s/%s stays without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
+		}
 		put.Copies = append(put.Copies, c)
 	}
 	return put
