@@ -37,18 +37,25 @@ type member struct {
 	conns  sync.Map     // has the *net.TCPConn of each session as a key
 }
 
-// watchMember returns a member that is polled until ctx ends.
+// watchMember returns a member that is polled until ctx and its last session have ended.
 func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
 	const connsMax = 4 // so that a flood of clients does not fill the HTTP listener of the member
 	transport := &http.Transport{MaxConnsPerHost: connsMax, MaxIdleConnsPerHost: connsMax, IdleConnTimeout: time.Minute}
 	m := &member{Member: c, log: log.With("member", c.SMTP), health: &http.Client{Transport: transport}}
 	go func() {
-		for ctx.Err() == nil {
+		for ctx.Err() == nil || m.hasSessions() {
 			m.poll(hangTimeout)
 			time.Sleep(pollInterval)
 		}
 	}()
 	return m
+}
+
+func (m *member) hasSessions() bool {
+	for range m.conns.Range {
+		return true
+	}
+	return false
 }
 
 // poll updates m.ready. It closes the sessions of a member that hangs, because their clients would wait for minutes.

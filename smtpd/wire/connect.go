@@ -77,7 +77,7 @@ func (c *Conn) refuseEarlyTalker() *mail.Reply {
 	switch input := c.findEarlyInput(); {
 	case len(input) == 0:
 		return nil
-	case bytes.HasPrefix(input, []byte(proxyVerb)):
+	case bytes.HasPrefix(input, []byte(proxyVerb)), bytes.HasPrefix(input, []byte(proxySignature[:len(proxyVerb)])):
 		return reply.ProxyUnlisted.Reply()
 	}
 	return reply.EarlyTalker.Reply()
