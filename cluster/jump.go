@@ -10,7 +10,7 @@ import (
 // All members usually have the same time server, so their clocks agree even if that server is wrong. The common
 // time cannot go back, so it must not follow at once if all clocks jump ahead. After an outage the clocks are
 // far ahead of the common time too, but then no clock has jumped. To tell the two apart, each member compares
-// its wall clock with its boot time, and reports a jump with its lease requests.
+// its wall clock with the time since its host was booted, and reports a jump with its lease requests.
 
 // jumpMax is the largest jump of running clocks that the common time follows at once.
 const jumpMax = 10 * time.Minute
@@ -45,6 +45,7 @@ func (d *jumpDetector) read() reading {
 // ClocksJumped reports whether the clocks of a majority have jumped ahead, and the common time has not followed
 // them. known is false if this member does not lead, or if the clocks do not agree.
 func (n *Node) ClocksJumped() (jumped, known bool) {
-	ahead, known := n.Trusted()
-	return known && -ahead > jumpMax, known
+	commonAhead, known := n.Trusted()
+	clocksAhead := -commonAhead
+	return known && clocksAhead > jumpMax, known
 }

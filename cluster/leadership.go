@@ -34,7 +34,7 @@ type epoch struct {
 	ctx    context.Context // ends when the known leader changes
 	end    context.CancelFunc
 
-	complains atomic.Bool // the leader fails this member; see judgeLeader
+	complains atomic.Bool // this member gets no proper service from the leader; see judgeLeader
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {
@@ -136,9 +136,8 @@ func (n *Node) beginTerm() {
 		time:   newTimekeeper(n.wall, n.cfg.FollowJumpAt, n.cfg.ID, now),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
-	// If this member is the only voter, its clock alone is a majority. The clock must count
-	// at once, so that the very first entry of a new log already has the right time.
-	// In an older log it counts later, when the state is complete and shows whether the clock has jumped.
+	// A new log has no time yet, and this member is its only voter. So its clock sets the time of the very first entry.
+	// In an older log, the clock is read only when the state is complete, and shows whether the clock has jumped.
 	if now == 0 {
 		l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
 	}

@@ -74,16 +74,15 @@ func (d *delivery) transactWithFallback() (reusable bool, err error) {
 		}
 		d.setAnswer(i, deliver.RecipientResult{})
 		d.groupMax = recipientsSafe
-		if !d.denied {
+		if !d.denied { // the recipient is tried again, unless this member may send nothing more
 			reusable, err = false, errNewConnection
 		}
 	}
 	return reusable, err
 }
 
-// sendFewer limits the recipients of the next transactions with this server if err shows that
-// the server has closed the connection. It does nothing if the transaction had one recipient,
-// or if we have closed the connection.
+// sendFewer limits the next transactions with this server to a number of recipients, for the time life, if err shows
+// that the server has closed the connection. It does nothing if that number is zero, or if we have closed the connection.
 func (d *delivery) sendFewer(err error, recipients int, life time.Duration) {
 	r, replied := serverReply(err)
 	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)

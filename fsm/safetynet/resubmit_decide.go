@@ -240,10 +240,13 @@ func (d *decider) findServer(m *tables.Message, preferred ...mail.MemberID) mail
 }
 
 // missingContent returns the source of a message whose content no running member
-// has. The best hope is a member that is down and had the content, then any member
-// that is down, then the disk of a member that a recovery has shut out, then a running member
-// that may still fetch it. Only members that keep the message count.
-// Without any of these, or if the content was given up, the message is lost.
+// has. Only members count whose duty it is to store the content. The request waits for the first of these:
+//
+//  1. a member that is down and had the content, or else any member that is down
+//  2. a member that has not joined again since "boundary recover", and whose disk had the content
+//  3. a running member that may still fetch the content, such as from the witness
+//
+// Without any of these, or if the content is marked as lost, the message is lost.
 func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
 	var downWithContent, down, up mail.MemberID // the first member of each kind
 	if !m.Lost() {

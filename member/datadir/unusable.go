@@ -17,9 +17,8 @@ import (
 // acknowledged, or its member was removed from the boundary.
 var ErrUnusable = errors.New("this data directory must not be used")
 
-// fileUnusable contains the reason why a data directory must not be used. Without
-// this file, the member would be restarted again and again. Each start increments the
-// start counter, until it seems plausible to the other members.
+// fileUnusable contains the reason why a data directory must not be used. The other members recognize an old image of
+// a disk by its low number of starts. Without this file, restarts would raise that number, until they accept the image.
 const fileUnusable = "unusable"
 
 // MarkUnusable prevents every later start with this data directory. It returns the reason,
@@ -36,7 +35,7 @@ func (id *Identity) MarkUnusable(why error) error {
 const (
 	MarkSetBack = "set-back" // the disk was restored from an old image, so the member does not vote
 	MarkWaiting = "waiting"  // the boundary was recovered without the member, so it connects to no other member
-	// MarkRollback has the time from which mail may be missing, until the boundary has recorded it.
+	// MarkRollback has the time from which a restored disk may lack mail. It is removed when that time is in the log.
 	MarkRollback = "rollback"
 )
 
@@ -65,16 +64,14 @@ func (id *Identity) ClearMark(mark string) error {
 	return files.SyncDir(id.dir)
 }
 
-// ClearLimits removes the marks that keep a member from voting. After a recovery, no other member
-// can know more.
-// In a recovery, an operator makes this member the only one, because a majority was lost.
+// ClearLimits removes the marks that keep a member from voting. It is for a recovery, in which an operator
+// makes this member the only one, because a majority was lost. Its log is then the complete one by definition.
 func (id *Identity) ClearLimits() error {
 	return errors.Join(id.ClearMark(MarkSetBack), id.ClearMark(MarkWaiting))
 }
 
 // Reinstate removes the marks that put a data directory out of use, and returns their
-// reasons. The member decides again when it has greeted the others.
-// Members greet each other before each Raft connection, and compare their histories then.
+// reasons. The member sets them again if its history still differs from that of the others at its next connection.
 func Reinstate(dir string) (reasons []string, err error) {
 	id := &Identity{dir: IdentityDir(dir)}
 	for _, mark := range []string{fileUnusable, MarkWaiting} {
@@ -134,8 +131,7 @@ func rejoinHelp(c *config.Config) string {
 
 // AddRemedy adds to an error what to do about a data directory that cannot be used
 // any more. The member must not return under the same identity with less data than it
-// has acknowledged, so it joins again as a new member. The other members have all its
-// mail.
+// has acknowledged, so it joins again as a new member.
 func AddRemedy(c *config.Config, err error) error {
 	if errors.Is(err, ErrUnusable) || errors.Is(err, ErrIdentityDamaged) {
 		return fmt.Errorf("%w\n%s", err, rejoinHelp(c))
