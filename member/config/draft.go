@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -49,24 +50,37 @@ func (d *Draft) parse() error {
 	return err
 }
 
-var assignedText = regexp.MustCompile(`=\s*("[^"]*"|'[^']*')`)
+var assignedText = regexp.MustCompile(`=\s*("[^"]*"|'[^']*'|\[[^]]*])`)
 
 // Set changes or adds a line with a text value, such as "cluster.listen". Other lines and all
 // comments stay as they are.
-func (d *Draft) Set(key, value string) error {
+func (d *Draft) Set(key, value string) error { return d.setLiteral(key, strconv.Quote(value)) }
+
+// SetList is Set for a list of texts.
+func (d *Draft) SetList(key string, values []string) error {
+	return d.setLiteral(key, strings.ReplaceAll(fmt.Sprintf("%q", values), `" "`, `", "`))
+}
+
+// Text returns the file with all changes.
+func (d *Draft) Text() string { return d.text }
+
+func (d *Draft) setLiteral(key, value string) error {
 	table, name, inTable := strings.Cut(key, ".")
+	if inner, rest, _ := strings.Cut(name, "."); ingress.FindKeyLine(d.text, table+"."+inner) > 0 && rest != "" {
+		table, name = table+"."+inner, rest
+	}
 	lines := strings.SplitAfter(d.text, "\n")
 	// If the key has a line, its value is replaced. Otherwise a line is added below the header of its table. Without
 	// such a table, the full key goes to the top of the file, where it belongs to no other table.
 	if n := ingress.FindKeyLine(d.text, key); n > 0 {
 		if !assignedText.MatchString(lines[n-1]) {
-			return fmt.Errorf("%s:%d: cannot change this line; set %s to %q yourself", d.path, n, key, value)
+			return fmt.Errorf("%s:%d: cannot change this line; set %s to %s yourself", d.path, n, key, value)
 		}
-		lines[n-1] = assignedText.ReplaceAllLiteralString(lines[n-1], fmt.Sprintf("= %q", value))
+		lines[n-1] = assignedText.ReplaceAllLiteralString(lines[n-1], "= "+value)
 	} else if n := ingress.FindKeyLine(d.text, table); inTable && n > 0 {
-		lines = slices.Insert(lines, n, fmt.Sprintf("%s = %q\n", name, value))
+		lines = slices.Insert(lines, n, name+" = "+value+"\n")
 	} else {
-		lines = slices.Insert(lines, 0, fmt.Sprintf("%s = %q\n", key, value))
+		lines = slices.Insert(lines, 0, key+" = "+value+"\n")
 	}
 	d.text, d.edited = strings.Join(lines, ""), true
 	return d.parse()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -95,4 +96,14 @@ func loadDraft(t *testing.T, text string) *Draft {
 		t.Fatal(err)
 	}
 	return d
+}
+
+func TestDraftSetsAListInAnInnerTable(t *testing.T) {
+	for _, text := range []string{"[smtp]\n", "[smtp]\n[smtp.limits]\n", "[smtp.limits]\nexempt-networks = [\"old\"] # word\n"} {
+		d := loadDraft(t, text)
+		want := []string{"::1", "192.0.2.1"}
+		if err := d.SetList("smtp.limits.exempt-networks", want); err != nil || !slices.Equal(d.Values.SMTP.Limits.ExemptNetworks, want) {
+			t.Errorf("%q became %q: %v", text, d.Text(), err)
+		}
+	}
 }

@@ -10,6 +10,7 @@ type Config struct {
 	// Listen is the address of a listener with the role mx, which needs no table of its
 	// own. The default is 127.0.0.1:2525 if Listeners is empty.
 	Listen        string     `toml:"listen"`
+	RelayNetworks []string   `toml:"relay-networks"` // of the listener that Listen opens
 	Listeners     []Listener `toml:"listener"`
 	Milters       []Milter   `toml:"milter"`
 	DefaultDomain string     `toml:"default-domain"` // domain of addresses without one, such as <postmaster>

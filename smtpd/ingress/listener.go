@@ -82,6 +82,9 @@ func (c *Config) Complete() error {
 	if len(c.Listeners) == 0 {
 		c.Listen = cmp.Or(c.Listen, "127.0.0.1:2525")
 	}
+	if c.Listen == "" && len(c.RelayNetworks) > 0 {
+		return errors.New("relay-networks: needs listen in [smtp]; each listener has relay-networks of its own")
+	}
 	if (c.TLSCert == "") != (c.TLSKey == "") {
 		return errors.New("tls-cert and smtp.tls-key: want both or none")
 	}
@@ -93,7 +96,7 @@ func (c *Config) Complete() error {
 	}
 	c.listeners = slices.Clone(c.Listeners)
 	if c.Listen != "" {
-		c.listeners = slices.Insert(c.listeners, 0, Listener{Listen: c.Listen, Role: smtpd.MX.String()})
+		c.listeners = slices.Insert(c.listeners, 0, Listener{Listen: c.Listen, Role: smtpd.MX.String(), RelayNetworks: c.RelayNetworks})
 	}
 	for i := range c.listeners {
 		if err := c.listeners[i].complete(c); err != nil {
