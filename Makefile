@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -158,6 +158,11 @@ mailboxes: | $(DOVECOT24)
 	$(MAKE) failover FAILOVERFLAGS='-dovecot24 $(DOVECOT24)'
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 15m -run 'TestCyrus$$' $(E2E)
 	$(MAKE) hosts HOSTTEST='TestMailboxesOnDebian1[23]'
+
+# Adds mailraft to a running site of Postfix and Dovecot with docs/behind-postfix.md, cuts the power of its first server, and
+# takes mailraft off again. The same probes must give the same results each time. Requires root.
+site:
+	$(MAKE) hosts HOSTTEST='TestSiteOnDebian1[23]'
 
 # Tests a witness and shards with much mail, and prints the figures of docs/sizing.md. SHAPEFLAGS=-short sends
 # a tenth of the mail. Then it cuts the power of one of two fresh servers with a witness. Requires root.

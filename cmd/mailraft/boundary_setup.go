@@ -132,8 +132,10 @@ func (s *setup) explainMailServer(addr string) error {
 	}
 	name, isUnit := findListener(addr)
 	stop := "stop it"
-	if isUnit {
-		stop = mail.ShellCommand("systemctl disable --now", name)
+	if name == "postfix" { // a stopped Postfix would keep the mail of cron and of Dovecot's rules for ever
+		stop = keepPostfixCommand
+	} else if isUnit {
+		stop = mail.ShellCommand("systemctl disable --now", name) + ", and give cron and Dovecot another sendmail"
 	}
 	return fmt.Errorf(`%s already listens on %s. Nothing was changed. Do one of these, and repeat the command:
 - To let mailraft receive the mail instead: %s

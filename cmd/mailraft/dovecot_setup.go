@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/postfix"
 	"mailraft/member/boundary"
 	"mailraft/resubmit/dovecot"
 
@@ -26,6 +27,12 @@ const (
 	syncOptionsFile = "/etc/mailraft/dovecot-sync.env"
 	syncIdentityDir = "/var/lib/mailraft-dovecot"
 )
+
+// keepPostfixCommand frees the ports of Postfix, which still sends the mail of local programs.
+const keepPostfixCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
+
+var errStoppedPostfix = errors.New("redirects and vacation replies would never leave, because Dovecot gives them to the sendmail " +
+	"of a stopped Postfix; start Postfix, or set submission_host in Dovecot; to run Postfix without its ports: " + keepPostfixCommand)
 
 // dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
 // failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
@@ -88,6 +95,12 @@ func setUpDovecot(c *cli.Context) error {
 	}
 	if setup.KeepDeletedDays < 1 {
 		return usageError("--keep-deleted-days must be at least 1")
+	}
+	if postfix.SwallowsMail(c.Context, setup.Sendmail(c.Context)) {
+		if !c.IsSet("dovecot-config") {
+			return configurationError(errStoppedPostfix)
+		}
+		fmt.Fprintln(s.out, "Warning:", errStoppedPostfix) // another instance of Dovecot may have its own Postfix
 	}
 	if err := chooseSecret(c, setup); err != nil {
 		return err

@@ -39,7 +39,7 @@ func listCommands() []*cli.Command {
 		inCategory("Health", statusCommand(), checkCommand(), consoleCommand()),
 		inCategory("Mail", queueCommand(), messageCommand(), safetynetCommand(), resubmitCommand()),
 		inCategory("Members", boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()),
-		inCategory("Servers", serveCommand(), frontendCommand(), dovecotCommand(), mailboxCommand(), versionCommand()),
+		inCategory("Servers", serveCommand(), frontendCommand(), dovecotCommand(), hostCommand(), mailboxCommand(), versionCommand()),
 		inCategory("Settings", configCommand(), directoryCommand(), databaseCommand(), userCommand()),
 		inCategory("Try it out", demoCommand(), devCommand()),
 	)

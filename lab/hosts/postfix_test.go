@@ -65,6 +65,10 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 		a.t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
 	}
 
+	a.typeCommand(oldPostfix, "postconf -e master_service_disable=inet && systemctl restart postfix")
+	a.typeCommand(oldPostfix, "! ss -Hltn | grep ':25 ' && echo 'Subject: cron' | sendmail -f you@example.net bert@example.org")
+	m.awaitMail(mbx1, "bert", 1)
+
 	a.play(oldPostfix, p.Section("Go back")[0])
 	a.sendThroughPostfix("anna@example.org")
 	m.awaitMail(mbx1, "anna", 2)

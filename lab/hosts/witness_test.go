@@ -90,19 +90,16 @@ func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	m := newMailboxes(a, packageDir, "2.3")
 	own := m.Section("Run everything on two servers")
 	for _, host := range a.mailboxHosts() {
-		a.writeBlock(host, own[0])
-		a.typeCommand(host, "systemctl restart dovecot")
+		debianHosts(t, "", "download", host, "haproxy", "nftables")
+		a.play(host, own[0])
 	}
 	m.setUpPair()
-	a.play("host1", m.Block("mailraft database add")+own[1])
+	a.play("host1", m.Block("mailraft database add")+own[2])
 	a.typeCommand("host1", "mailraft directory mailbox add anna@example.org --database DB1")
 	m.awaitComplete("b")
-	m.openHTTPPorts()
-	proxy := strings.NewReplacer("mbx1.example.org", "mbx1.example.org:+10000", "mbx2.example.org", "mbx2.example.org:+10000")
 	for _, host := range a.mailboxHosts() {
-		a.installPackages(host, "haproxy")
-		a.writeBlock(host, proxy.Replace(m.Block("haproxy.cfg")))
-		a.typeCommand(host, "systemctl reload haproxy")
+		a.play(host, own[1])
+		a.awaitHealthy()
 	}
 	return m
 }

@@ -10,7 +10,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -121,13 +120,9 @@ type task func(*account, context.Context) error
 
 // listJobs returns the jobs that are not running, with the one that has waited longest first.
 func (p *Pair) listJobs(ctx context.Context) (idle []*job, err error) {
-	out, err := p.Local.Doveadm(ctx, "user", "*")
+	users, err := p.Local.ListUsers(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("cannot list the users: %w", err)
-	}
-	users := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
-	if len(users) == 0 {
-		return nil, errors.New(`"doveadm user '*'" lists no users; let the user database of Dovecot list them`)
+		return nil, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

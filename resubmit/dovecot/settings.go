@@ -84,6 +84,11 @@ func (all settings) get(protocol, pattern string) string {
 	return found[0].value
 }
 
+// serves reports whether Dovecot serves a protocol.
+func (all settings) serves(protocol string) bool {
+	return hasWord(all.get("", "protocols"), protocol) || all.get("", "protocols*/"+protocol) == "yes"
+}
+
 // findWith returns the first setting that matches a pattern and has a value.
 func (all settings) findWith(pattern, value string) (setting, bool) {
 	for _, s := range all.find(pattern) {

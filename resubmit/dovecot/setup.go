@@ -42,6 +42,9 @@ type Options struct {
 	Listen          string `json:"listen,omitempty"`       // address of all ports; empty: Dovecot's setting "listen"
 	KeepDeletedDays int    `json:"keep_deleted_days"`
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
+	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
+	// The last one has the family that they use between the hosts.
+	Proxies []string `json:"proxies,omitempty"`
 }
 
 const optionsFile = "options.json"
@@ -60,6 +63,8 @@ type Setup struct {
 	ownText    string   // the administrator's text of Config, without includeLine
 	own        settings // the administrator's settings, as they are without our files
 	current    settings // with the files of an earlier setup
+	// ownServices has the services of own with their defaults, which Dovecot 2.4 prints only on request.
+	ownServices settings
 }
 
 // NewSetup reads the settings of Dovecot, and the options of an earlier setup.
@@ -105,6 +110,8 @@ func (s *Setup) readOwnSettings(ctx context.Context) error {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+	services, _ := runProgram(ctx, "doveconf", "-c", f.Name(), "-a", "service") // ListUserPorts notices a failure
+	s.ownServices = parseSettings(services)
 	s.own, err = readSettings(ctx, f.Name())
 	return err
 }
@@ -127,6 +134,12 @@ type additions struct {
 	AgentPort                    int
 	Logins                       []login
 	RemovedPrefix, RemovedFolder string
+
+	// Only a server behind HAProxy needs these.
+	Moved                          []UserPort
+	ProxyNetworks, TrustedNetworks string
+	ProxyListen                    string // all addresses of the family that the proxies use
+	RequiresTLS                    bool
 
 	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
 	LoadSieve                                  bool
@@ -155,7 +168,8 @@ type quotaRule struct{ Name, Folder string }
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: removedPrefix, RemovedFolder: removedFolder}
-	if err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair()); err != nil {
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(), a.addProxy(ctx))
+	if err != nil {
 		return nil, err
 	}
 	a.addSieve()
@@ -163,7 +177,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
 	p.addFile(filepath.Join(s.Dir, optionsFile), string(options)+"\n", 0o644)
-	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf"), 0o644)
+	p.addFile(filepath.Join(s.Dir, "mailraft.conf"), a.render(s.Version+".conf")+a.render("proxy.conf"), 0o644)
 	p.addFile(filepath.Join(s.Dir, "mailraft.sieve"), a.render("mailraft.sieve"), 0o644)
 	p.addFile(filepath.Join(a.ProgramDir, "mailraft-has-message"), a.render("mailraft-has-message"), 0o755)
 	if s.DoveadmPort != 0 {
@@ -178,6 +192,27 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	p.addFile(filepath.Join(s.Dir, "secret.conf"), secret, 0o600)
 	p.addFile(s.Config, s.ownText+includeLine, 0o644) // last, so that Dovecot never includes half of the files
 	return p, nil
+}
+
+// Remove takes our settings out of Dovecot's configuration, and deletes our scripts. The caller must restart Dovecot.
+func (s *Setup) Remove() error {
+	a := &additions{Setup: s}
+	a.addSieve()
+	if err := (File{Path: s.Config}).write(s.ownText); err != nil {
+		return err
+	}
+	return errors.Join(os.RemoveAll(filepath.Join(a.ProgramDir, "mailraft-has-message")),
+		os.RemoveAll(filepath.Join(a.ProgramDir, mailboxScript)), os.RemoveAll(s.Dir))
+}
+
+// Sendmail returns the program by which Dovecot sends redirects and replies, or "" if it sends them by SMTP.
+func (s *Setup) Sendmail(ctx context.Context) string {
+	if s.own.get("lmtp", "submission_host") != "" {
+		return ""
+	}
+	usual, _ := readSetting(ctx, s.Config, "sendmail_path") // NewSetup has shown that doveconf works
+	program, _, _ := strings.Cut(cmp.Or(s.own.get("lmtp", "sendmail_path"), usual), " ")
+	return program
 }
 
 func (a *additions) render(name string) string {
@@ -315,7 +350,7 @@ func (a *additions) addPair() (err error) {
 		_, ownHook, hasHook := strings.Cut(programOptions.ReplaceAllString(executable, ""), " ")
 		hookScripts := a.own.get("", "service "+ownHook+"/executable")
 		switch {
-		case !hasWord(a.own.get("", "protocols"), service) && a.own.get("", "protocols*/"+service) != "yes":
+		case !a.own.serves(service):
 		case !hasHook:
 			a.Logins = append(a.Logins, login{Service: service, Executable: executable, User: a.own.get("", "service "+service+"/user")})
 		case !hasWord(hookScripts, script) || !hasWord(hookScripts, "-d"):

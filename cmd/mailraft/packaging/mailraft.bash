@@ -1,6 +1,6 @@
 # Completion for bash. The table is made by: go test ./cmd/mailraft -run TestCompletionScript -rewrite
 declare -gA _mailraft_words=(
-	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot mailbox config directory database user demo dev --help'
+	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot host mailbox config directory database user demo dev --help'
 	['mailraft status']='--socket --addr --identity --output --help'
 	['mailraft check']='--socket --addr --identity --output --help'
 	['mailraft console']='--port --proxy-socket --socket --addr --identity --help'
@@ -77,6 +77,10 @@ declare -gA _mailraft_words=(
 	['mailraft dovecot twins']='--peer --dovecot-config --help'
 	['mailraft dovecot sync']='--peer --database --copy --peer-copy --every --once --dovecot-config --socket --addr --identity --help'
 	['mailraft dovecot agent']='--dovecot-config --help'
+	['mailraft host']='protect connect disconnect --help'
+	['mailraft host protect']='--allow --dry-run --help'
+	['mailraft host connect']='--dry-run --help'
+	['mailraft host disconnect']='--help'
 	['mailraft mailbox']='--listen --dir --help'
 	['mailraft version']='--output --help'
 	['mailraft config']='show set test-alert check dkim-record --help'

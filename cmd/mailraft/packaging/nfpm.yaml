@@ -26,6 +26,12 @@ contents:
   - src: ${STAGE}/mailraft-console.service
     dst: /usr/lib/systemd/system/mailraft-console.service
     expand: true
+  - src: ${STAGE}/mailraft-firewall.service
+    dst: /usr/lib/systemd/system/mailraft-firewall.service
+    expand: true
+  - src: ${STAGE}/mailraft-haproxy.service
+    dst: /usr/lib/systemd/system/mailraft-haproxy.service
+    expand: true
   - src: ${STAGE}/mailraft-restart.service
     dst: /usr/lib/systemd/system/mailraft-restart.service
     expand: true

@@ -4,6 +4,9 @@ set -eu
 
 [ ! -x /usr/local/bin/mailraft ] || exit 0 # the services run that program, and not the one of the package
 
-case "$1" in
-remove | 0) [ ! -d /run/systemd/system ] || systemctl disable --now mailraft mailraft-frontend mailraft-dovecot mailraft-console ;;
-esac
+[ "$1" = remove ] || [ "$1" = 0 ] || exit 0
+if [ -e /etc/mailraft/haproxy.cfg ]; then
+	echo 'mailraft: the mail of this host still passes through mailraft; first run "mailraft host disconnect"' >&2
+	exit 1
+fi
+[ ! -d /run/systemd/system ] || systemctl disable --now mailraft mailraft-frontend mailraft-dovecot mailraft-console mailraft-firewall

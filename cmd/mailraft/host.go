@@ -1,0 +1,270 @@
+package main
+
+import (
+	"cmp"
+	"embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"mailraft/admin/api"
+	"mailraft/internal/files"
+	"mailraft/internal/postfix"
+	"mailraft/member/config"
+	"mailraft/resubmit/dovecot"
+
+	"github.com/urfave/cli/v2"
+)
+
+// Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" join these programs on one
+// server, and part them again. They show each change, and can be repeated. This file has what they share, and the firewall.
+
+const (
+	hostFile     = "/etc/mailraft/host.json"
+	firewallFile = "/etc/mailraft/firewall.nft"
+	haproxyFile  = "/etc/mailraft/haproxy.cfg"
+
+	firewallService = "mailraft-firewall"
+	haproxyService  = "mailraft-haproxy"
+
+	usualDoveadmPort = 12345
+)
+
+//go:embed files
+var hostTemplates embed.FS
+
+func hostCommand() *cli.Command {
+	dryRun := boolFlag("dry-run", "show the changes without making them")
+	return &cli.Command{
+		Name:  "host",
+		Usage: "join the Postfix, the Dovecot and the member of this host",
+		Subcommands: []*cli.Command{{
+			Name:  "protect",
+			Usage: "close the ports that only members may use",
+			Description: "It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. Your own rules stay. " +
+				"Run it again after a member has got another address.\n\n" + example("mailraft host protect --allow 192.0.2.50"),
+			Flags:  []cli.Flag{listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun},
+			Action: onHost((*host).protect),
+		}, {
+			Name:  "connect",
+			Usage: "let mail and mail programs reach the active Dovecot",
+			Description: "Postfix passes the mail for mailboxes to the members. An HAProxy of its own takes over the ports of IMAP, POP3 " +
+				"and ManageSieve. It restarts the member, Postfix and Dovecot.\n\n" + example("mailraft host connect --dry-run"),
+			Flags:  []cli.Flag{dryRun},
+			Action: onHost((*host).connect),
+		}, {
+			Name:  "disconnect",
+			Usage: "go back to one server without mailraft",
+			Description: "Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. " +
+				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n" +
+				example("mailraft host disconnect"),
+			Action: onHost((*host).disconnect),
+		}},
+	}
+}
+
+// host is this server. The templates read the exported fields.
+type host struct {
+	*session
+	status api.Status
+	member *config.Draft
+	setup  *dovecot.Setup
+	saved  struct {
+		Allow   []string         `json:"allow,omitempty"`
+		Postfix postfix.Settings `json:"postfix,omitempty"` // the values before "host connect"
+	}
+
+	SMTPPort, HTTPPort string
+	Ports              []dovecot.UserPort
+	Allowed, Closed    []string // addresses and ports of the firewall
+
+	// findDatabase sets these.
+	Database api.Database
+	Servers  []mailboxServer // this host comes first
+	MovedBy  int
+}
+
+// mailboxServer is a host with a member, and with a copy of the database.
+type mailboxServer struct{ Copy, Addr string }
+
+// onHost returns an action that reads the settings of this host, and calls run.
+func onHost(run func(*host) error) cli.ActionFunc {
+	return askMember(noArguments, func(s *session) (err error) {
+		h := &host{session: s, MovedBy: dovecot.MovedBy}
+		if os.Geteuid() != 0 || !hasUnit(firewallService) {
+			return errors.New("this command needs root, systemd and the package of mailraft")
+		}
+		if text, err := os.ReadFile(hostFile); !errors.Is(err, fs.ErrNotExist) {
+			if err := cmp.Or(err, json.Unmarshal(text, &h.saved)); err != nil {
+				return fmt.Errorf("read %s: %w", hostFile, err)
+			}
+		}
+		if h.status, err = get[api.Status](s, apiPath("status"), nil); err != nil {
+			return err
+		}
+		if h.member, err = config.LoadDraft(defaultConfig); err != nil {
+			return configurationError(err)
+		}
+		if h.setup, err = (dovecot.Server{}).NewSetup(s.ctx); err != nil {
+			return err
+		}
+		if h.Ports, err = h.setup.ListUserPorts(s.ctx); err != nil {
+			return configurationError(err)
+		}
+		_, h.SMTPPort, _ = net.SplitHostPort(h.member.Values.SMTP.Listen)
+		_, h.HTTPPort, _ = net.SplitHostPort(h.member.Values.HTTP.Listen)
+		if h.SMTPPort == "" || h.HTTPPort == "" {
+			return configurationError(fmt.Errorf("%s must set listen in [smtp] and in [http]", defaultConfig))
+		}
+		if err := run(h); err != nil || !s.Bool("dry-run") {
+			return err
+		}
+		fmt.Fprintln(s.out, "dry run: nothing was changed")
+		return nil
+	})
+}
+
+// isBehindPostfix reports whether another program receives the mail from the Internet.
+func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
+
+// protect closes the ports that ask for no password, or that believe a PROXY header, to all hosts but the members.
+func (h *host) protect() error {
+	if _, err := exec.LookPath("nft"); err != nil {
+		return fmt.Errorf("%w; on Debian, run: apt install nftables", err)
+	}
+	if len(h.status.Members) < 3 {
+		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
+	}
+	if h.IsSet("allow") {
+		h.saved.Allow = h.StringSlice("allow")
+	}
+	h.Allowed = slices.Clone(h.saved.Allow)
+	for _, m := range h.status.Members {
+		name, _, _ := net.SplitHostPort(m.Address)
+		addrs, err := net.DefaultResolver.LookupHost(h.ctx, name)
+		if err != nil {
+			return fmt.Errorf("find the address of %s: %w", m.Name, err)
+		}
+		h.Allowed = append(h.Allowed, addrs...)
+	}
+	doveadm := cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)
+	closed := []int{h.setup.LMTPPort, doveadm, doveadm + 1}
+	for _, p := range h.Ports {
+		closed = append(closed, p.Moved(), cmp.Or(p.Direct(), p.Moved()))
+	}
+	h.Closed = []string{h.HTTPPort}
+	if h.isBehindPostfix() {
+		h.Closed = append(h.Closed, h.SMTPPort)
+	}
+	for _, port := range slices.Compact(closed) {
+		h.Closed = append(h.Closed, strconv.Itoa(port))
+	}
+	if err := h.writeTemplate(firewallFile, "nft", "--check", "-f"); err != nil {
+		return err
+	}
+	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
+}
+
+// findDatabase finds the database that has a copy on this host and one on the host of another member.
+func (h *host) findDatabase() error {
+	for _, db := range h.status.Databases {
+		var own, others []mailboxServer
+		for _, c := range db.Copies {
+			u, err := url.Parse(c.Addr)
+			if err != nil {
+				return err
+			}
+			addrs, _ := net.DefaultResolver.LookupHost(h.ctx, u.Hostname()) // without an address, the copy is on no member's host
+			for _, m := range h.status.Members {
+				switch addr, _, _ := net.SplitHostPort(m.Address); {
+				case !slices.Contains(addrs, addr):
+				case m.Name == h.member.Values.Name:
+					own = append(own, mailboxServer{Copy: c.Name, Addr: addr})
+				default:
+					others = append(others, mailboxServer{Copy: c.Name, Addr: addr})
+				}
+			}
+		}
+		if len(own) == 1 && len(others) == 1 {
+			h.Database, h.Servers = db, append(own, others...)
+			return nil
+		}
+	}
+	return errors.New("no database has one copy on this host and one on that of another member; " +
+		`add it with the addresses that "mailraft boundary members" shows`)
+}
+
+// writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
+func (h *host) writeTemplate(path string, checker ...string) error {
+	var text strings.Builder
+	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
+	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
+	all := template.Must(template.New("").Funcs(template.FuncMap{"isIPv6": isIPv6, "bracket": bracket}).ParseFS(hostTemplates, "files/*"))
+	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
+		return err
+	}
+	old, _ := os.ReadFile(path) // it may not exist yet
+	h.showChange(path, string(old), text.String())
+	if h.Bool("dry-run") {
+		return nil
+	}
+	defer os.Remove(path + ".new")
+	if err := files.WriteFile(path+".new", []byte(text.String())); err != nil {
+		return err
+	}
+	if err := h.runProgram(append(checker, path+".new")...); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
+
+func (h *host) showChange(name, old, text string) {
+	if old != text {
+		fmt.Fprintf(h.out, "\n%s\n", name)
+		printMissingLines(h.out, "- ", old, text)
+		printMissingLines(h.out, "+ ", text, old)
+	}
+}
+
+func (h *host) save() error {
+	if h.Bool("dry-run") {
+		return nil
+	}
+	text, _ := json.Marshal(h.saved) // strings cannot fail
+	return files.WriteFile(hostFile, text)
+}
+
+// runSystemctl shows a command of systemd, and runs it.
+func (h *host) runSystemctl(args ...string) error {
+	fmt.Fprintln(h.out, "systemctl", strings.Join(args, " "))
+	if h.Bool("dry-run") {
+		return nil
+	}
+	return h.runProgram(append([]string{"systemctl"}, args...)...)
+}
+
+func (h *host) runProgram(words ...string) error {
+	if out, err := exec.CommandContext(h.ctx, words[0], words[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(string(out)))
+	}
+	return nil
+}
+
+// runSteps runs steps until one fails.
+func runSteps(steps ...func() error) error {
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

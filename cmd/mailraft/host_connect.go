@@ -1,0 +1,139 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/url"
+	"os/exec"
+	"slices"
+	"strconv"
+
+	"mailraft/internal/postfix"
+	"mailraft/resubmit/dovecot"
+)
+
+// connect leads mail and mail programs to the active Dovecot. It first checks all that could fail. Postfix is changed last,
+// so that mail takes the new way only when that is complete.
+func (h *host) connect() error {
+	if _, err := exec.LookPath("haproxy"); err != nil {
+		return fmt.Errorf("%w; on Debian, run: apt install haproxy", err)
+	}
+	if h.setup.DoveadmPort == 0 {
+		return errors.New(`this Dovecot is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
+	}
+	return runSteps(h.findDatabase, h.checkIMAPAddresses, h.findTransports, h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
+}
+
+// checkIMAPAddresses returns an error if the members would reach HAProxy, and so perhaps another copy, when they ask a copy.
+func (h *host) checkIMAPAddresses() error {
+	for _, c := range h.Database.Copies {
+		u, err := url.Parse(c.IMAP)
+		if err != nil || c.IMAP == "" {
+			continue
+		}
+		if port, _ := strconv.Atoi(u.Port()); port < dovecot.DirectBy {
+			return fmt.Errorf("the IMAP address of copy %s would lead to HAProxy; add %d to its port: "+
+				"mailraft database copy set %s %s --imap URL",
+				c.Name, dovecot.DirectBy, h.Database.Name, c.Name)
+		}
+	}
+	return nil
+}
+
+// findTransports adds the settings by which Postfix stores mail to those that an earlier run has changed.
+func (h *host) findTransports() error {
+	if postfix.IsRunning(h.ctx) {
+		users, err := dovecot.Server{}.ListUsers(h.ctx)
+		if err != nil {
+			return err
+		}
+		found, err := postfix.FindTransports(h.ctx, users)
+		if err != nil {
+			return configurationError(err)
+		}
+		maps.Copy(found, h.saved.Postfix)
+		h.saved.Postfix = found
+	}
+	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
+		return errors.New("no running Postfix passes mail to Dovecot here; start it, and set its virtual_transport or mailbox_transport")
+	}
+	return nil
+}
+
+// listOwnAddresses returns the addresses from which Postfix and HAProxy connect.
+func (h *host) listOwnAddresses() []string {
+	return []string{"127.0.0.1", "::1", h.Servers[0].Addr, h.Servers[1].Addr}
+}
+
+// connectMember lets the member trust both Postfixes, and answer both HAProxies.
+func (h *host) connectMember() error {
+	old, smtp := h.member.Text(), h.member.Values.SMTP
+	addOwn := func(list []string) []string {
+		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.listOwnAddresses()))))
+	}
+	err := h.member.Set("http.listen", ":"+h.HTTPPort)
+	if len(h.saved.Postfix) > 0 {
+		err = errors.Join(err, h.member.SetList("smtp.relay-networks", addOwn(smtp.RelayNetworks)),
+			h.member.SetList("smtp.limits.exempt-networks", addOwn(smtp.Limits.ExemptNetworks)))
+	}
+	if _, invalid := h.member.Complete(); err != nil || invalid != nil {
+		return configurationError(cmp.Or(err, invalid))
+	}
+	h.showChange(defaultConfig, old, h.member.Text())
+	if !h.Bool("dry-run") {
+		if err := h.member.Save(); err != nil {
+			return err
+		}
+	}
+	return h.runSystemctl("restart", serviceName)
+}
+
+// connectUsers gives the ports for mail programs to HAProxy. If that fails, Dovecot gets them back.
+func (h *host) connectUsers() error {
+	h.setup.Proxies = h.listOwnAddresses()
+	plan, err := h.setup.Plan(h.ctx)
+	if err != nil {
+		return configurationError(err)
+	}
+	if err := h.writeTemplate(haproxyFile, "haproxy", "-c", "-f"); err != nil {
+		return err
+	}
+	printFileChanges(h.out, h.setup, plan)
+	if !h.Bool("dry-run") {
+		if err := plan.Apply(h.ctx); err != nil {
+			return configurationError(err)
+		}
+	}
+	if err := h.runSystemctl("enable", haproxyService); err != nil {
+		return err
+	}
+	if err := h.runSystemctl("restart", "dovecot", haproxyService); err != nil {
+		_ = h.runSystemctl("disable", "--now", haproxyService)
+		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
+		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
+	}
+	return nil
+}
+
+// connectPostfix lets Postfix pass mail to the member of this host, and to the other one if that fails.
+func (h *host) connectPostfix() error {
+	if len(h.saved.Postfix) == 0 {
+		return nil
+	}
+	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
+	hop := func(addr string) string { return "[" + addr + "]:" + h.SMTPPort }
+	transport := postfix.Transport([]string{hop(cmp.Or(own, "127.0.0.1")), hop(h.Servers[1].Addr)})
+	fmt.Fprintln(h.out, "\nPostfix gets the service mailraft in master.cf, and in main.cf:")
+	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
+		fmt.Fprintf(h.out, "- %s = %s\n+ %[1]s = %[3]s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"), transport)
+	}
+	if !h.Bool("dry-run") {
+		if err := postfix.Connect(h.ctx, h.saved.Postfix, transport); err != nil {
+			return err
+		}
+	}
+	return h.runSystemctl("restart", "postfix")
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/postfix"
+)
+
+// disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,
+// and has all mail that either has accepted.
+func (h *host) disconnect() error {
+	if err := h.findDatabase(); err != nil {
+		return err
+	}
+	isActive := h.Database.Active == h.Servers[0].Copy
+	steps := []func() error{h.retirePostfix, h.awaitSynchronization}
+	if isActive {
+		steps = []func() error{h.checkOtherIsGone}
+	}
+	if err := runSteps(append(steps, h.disconnectPostfix, h.awaitDelivery)...); err != nil {
+		return err
+	}
+	if err := h.runSystemctl("disable", "--now", haproxyService, syncService); err != nil {
+		return err
+	}
+	fmt.Fprintf(h.out, "removing %s, and the last line of %s\n", h.setup.Dir, h.setup.Config)
+	restart := []string{"disable", "--now", "dovecot"}
+	if isActive {
+		restart = []string{"restart", "dovecot"}
+	}
+	err := runSteps(h.setup.Remove,
+		func() error { return h.runSystemctl(restart...) },
+		func() error { return h.runSystemctl("disable", "--now", serviceName, firewallService) },
+		func() error { return h.runProgram("nft", "table inet mailraft; delete table inet mailraft") })
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(h.out, `
+This host no longer uses mailraft. These data are left:
+  %s: the delivered mail of the last days
+  %s: records of the synchronization
+  in each mailbox: the folder %s with deleted mail, which now counts for the quota
+  in and beside each home: mailraft-used, mailraft-removed, and NAME.mailraft-TIME after a repair
+To empty that folder: doveadm expunge -A mailbox %[3]s all
+`, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
+	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile))
+}
+
+// checkOtherIsGone returns an error while the other server may still accept mail.
+func (h *host) checkOtherIsGone() error {
+	other := h.Servers[1].Addr
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(other, h.HTTPPort), 5*time.Second)
+	if err != nil {
+		return nil
+	}
+	conn.Close()
+	return fmt.Errorf("this server is active, and so it stays; first run this command on %s; to keep that one instead, run: "+
+		"mailraft database activate %s --copy %s", other, h.Database.Name, h.Servers[1].Copy)
+}
+
+// retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.
+func (h *host) retirePostfix() error {
+	if len(h.saved.Postfix) == 0 {
+		return nil
+	}
+	return h.await(`Postfix has an empty queue; see "postqueue -p"`, func() (bool, error) {
+		n, err := postfix.CountQueued(h.ctx)
+		if n == 0 && err == nil {
+			err = h.runSystemctl("disable", "--now", "postfix")
+			_ = h.runProgram("postfix", "stop") // systemd may return before the instances have ended
+			n, _ = postfix.CountQueued(h.ctx)   // a message may have arrived meanwhile
+		}
+		if n > 0 && !postfix.IsRunning(h.ctx) {
+			err = h.runSystemctl("enable", "--now", "postfix")
+		}
+		return n == 0, err
+	})
+}
+
+func (h *host) disconnectPostfix() error {
+	if len(h.saved.Postfix) == 0 {
+		return nil
+	}
+	fmt.Fprintln(h.out, "Postfix loses the service mailraft, and gets back in main.cf:", h.saved.Postfix)
+	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
+		return err
+	}
+	return h.runSystemctl("try-restart", "postfix") // ends its sessions with the members
+}
+
+// awaitSynchronization waits for a complete round, which also brings over what only the passive server had.
+func (h *host) awaitSynchronization() error {
+	began := time.Now()
+	return h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
+		return h.findDatabase() == nil && slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
+			isPassive := c.Name == h.Servers[0].Copy && c.Replication != nil
+			return isPassive && c.Replication.Failures == 0 && c.DataThrough.Std().After(began)
+		})
+	})
+}
+
+func (h *host) awaitDelivery() error {
+	return h.awaitStatus(`mailraft has delivered all mail; see "mailraft queue list"`, func() bool {
+		return h.status.Member.Leader != 0 && h.status.Queue.Messages == 0 && h.status.Requests.Open == 0
+	})
+}
+
+func (h *host) awaitStatus(goal string, isReached func() bool) error {
+	return h.await(goal, func() (_ bool, err error) {
+		h.status, err = get[api.Status](h.session, apiPath("status"), nil)
+		return isReached(), err
+	})
+}
+
+// await returns an error if a goal is not reached within five minutes.
+func (h *host) await(goal string, isReached func() (bool, error)) error {
+	fmt.Fprintln(h.out, "waiting until", goal)
+	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(3 * time.Second) {
+		if ok, err := isReached(); ok || err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("repeat this command when %s", goal)
+}

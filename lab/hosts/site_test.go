@@ -1,0 +1,251 @@
+//go:build e2e
+
+package hosts
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/lab/page"
+)
+
+// siteCommandsMax is what docs/behind-postfix.md may need on all hosts, up to a tested failover.
+const siteCommandsMax = 20
+
+// wantedResults is what testdata/probes.py prints for a site that works.
+const wantedResults = `mailbox: 250 1
+its header: True ['anna@example.org'] None None
+mail from before mailraft: 1
+alias: 250 1
+group in two domains: 250 1 1
+detail: 250 ['anna+shop@example.org']
+alias in a new domain: 250 1
+forward: 250 1
+unknown user: 550
+relaying for a stranger: True
+large message: 250 1
+rules: OK OK OK OK
+two redirects and a folder: 250 1
+vacation: 250 1
+full mailbox: 250 1
+submission: 250 1
+as an alias of another user: 553
+bounce to an alias: 250 ['multipart/report']
+cron: 0 1
+POP3: 1 1
+IMAP with and without STARTTLS: OK NO
+IMAP by IPv6: 1
+webmail without TLS: 0
+`
+
+// An administrator adds mailraft to a running site with docs/behind-postfix.md. The site must work as before: afterwards,
+// after a power cut of the first server, and after the way back. "make site" runs these tests.
+func TestSiteOnDebian12(t *testing.T) { addToSite(t, "bookworm", "host2") }
+func TestSiteOnDebian13(t *testing.T) { addToSite(t, "trixie", "host1") }
+
+func addToSite(t *testing.T, release, keptHost string) {
+	t.Setenv("DEBIAN_RELEASE", release)
+	packages := runOnHosts(t, 3, "this")
+	if packages == "" {
+		return
+	}
+	a := &administrator{t: t, hasWitness: true}
+	t.Cleanup(a.printLogs)
+	s := &site{mailboxes: &mailboxes{administrator: a, Page: page.Read(t, "behind-postfix")}}
+	s.build()
+	settings := s.readSettings()
+	s.probe("host1", "before")
+
+	copyPackage(t, packages+"/this", allHosts...)
+	s.followPage()
+	s.probe("host1", "active")
+	s.probe("host2", "passive")
+	s.checkPassiveUnused()
+	s.checkAddressesOfUsers()
+	s.checkSearch()
+	s.checkStranger("host1", "host2")
+
+	debianHosts(t, "", "kill", "host1")
+	s.awaitActive("b")
+	s.awaitLogin("host2")
+	s.probe("host2", "cut")
+	debianHosts(t, "", "start", "host1")
+	s.addIPv6("host1")
+	s.checkStranger("host1")
+	s.awaitComplete("a")
+	s.awaitHealthy()
+
+	s.goBackTo(keptHost)
+	if now := s.readSettings(); now != settings {
+		t.Errorf("the settings are\n%s\nbut were\n%s", now, settings)
+	}
+	s.probe(keptHost, "back")
+	for _, tag := range []string{"before", "active", "passive", "cut"} {
+		s.typeCommand(keptHost, "test $(doveadm search -u anna@example.org mailbox INBOX subject "+tag+"-plain. | wc -l) = 1")
+	}
+}
+
+// site is two servers with Postfix and Dovecot.
+type site struct{ *mailboxes }
+
+func (s *site) build() {
+	script, err := os.ReadFile("testdata/site.sh")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.writeNames()
+	s.addIPv6("client")
+	for _, host := range s.mailboxHosts() {
+		s.installPackages(host, "postfix", "postfix-sqlite", "sqlite3", "curl",
+			"dovecot-imapd", "dovecot-pop3d", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-sqlite")
+		debianHosts(s.t, "", "download", host, "haproxy", "nftables")
+		s.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
+		debianHosts(s.t, string(script), "run", host, "--", "sh")
+		s.addIPv6(host)
+	}
+}
+
+func (s *site) addIPv6(host string) {
+	address, device := "2001:db8::1"+strings.TrimPrefix(host, "host"), "host0"
+	if host == "client" {
+		address, device = "2001:db8::1", "hosts"
+	}
+	s.typeCommand(host, "ip address add "+address+"/64 dev "+device+" nodad")
+}
+
+// followPage types the commands up to the tested failover, and counts them.
+func (s *site) followPage() {
+	before := s.commands
+	s.play("host1", s.Section("Install")[0])
+	create := s.Section("Create the boundary")
+	s.play("host1", create[0])
+	s.token = s.lastToken
+	s.play("host1", create[1])
+	s.play("host1", s.Section("Pair the two Dovecots")[0])
+	s.play("host1", s.Section("Connect both servers")[0])
+	s.awaitComplete("b")
+	s.awaitHealthy()
+	for i, block := range s.Section("Test a failover") {
+		s.play("host1", block)
+		s.awaitActive([]string{"b", "a"}[i])
+		s.awaitLogin("host1")
+	}
+	n := s.commands - before
+	s.t.Logf("the page took %d commands", n)
+	if n > siteCommandsMax {
+		s.t.Errorf("the page took %d commands, want at most %d", n, siteCommandsMax)
+	}
+	s.awaitComplete("b")
+	s.awaitLogin("host2")
+	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
+}
+
+func (s *site) awaitLogin(host string) {
+	s.t.Helper()
+	retry(s.t, func() error {
+		out, err := exec.Command("curl", "-ksS", "--user", "anna@example.org:secret", "imaps://"+host+"/").CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("log in on %s: %w: %s", host, err, out)
+		}
+		return nil
+	})
+}
+
+func (s *site) probe(host, tag string) {
+	s.t.Helper()
+	out, err := exec.Command("python3", "testdata/probes.py", host, tag).CombinedOutput()
+	if err != nil || string(out) != wantedResults {
+		s.t.Errorf("the probes %q on %s: %v\n%s\nwant\n%s", tag, host, err, out, wantedResults)
+	}
+	s.t.Logf("the probes %q on %s have ended", tag, host)
+}
+
+func (s *site) readLog(host, unit string) string {
+	return debianHosts(s.t, "", "run", host, "--", "journalctl", "--no-pager", "-o", "cat", "-u", unit)
+}
+
+func (s *site) checkPassiveUnused() {
+	if use := regexp.MustCompile(`.*(-login: Log(in|ged in)|stored mail|saved mail).*`).FindString(s.readLog("host2", "dovecot")); use != "" {
+		s.t.Errorf("the passive Dovecot was used: %s", use)
+	}
+}
+
+func (s *site) checkAddressesOfUsers() {
+	log := s.readLog("host1", "dovecot")
+	if login := regexp.MustCompile(`.*-login: Log(in|ged in).* rip=192\.0\.2\.1[12],.*`).FindString(log); login != "" {
+		s.t.Errorf("Dovecot sees the address of a proxy: %s", login)
+	}
+	if !strings.Contains(log, "rip=2001:db8::1,") {
+		s.t.Error("Dovecot has not seen the IPv6 address of the user")
+	}
+}
+
+// checkSearch finds a message by the queue id that Postfix has told its sender.
+func (s *site) checkSearch() {
+	out := s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org")
+	_, id, _ := strings.Cut(out, "queued as ")
+	s.awaitDelivery()
+	search := strings.ReplaceAll(strings.TrimSpace(s.Section("Find a message")[0]), "4C1B2DE52D", strings.Fields(id)[0])
+	retry(s.t, func() error {
+		if out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", search); !regexp.MustCompile(`192\.0\.2\.1\b`).MatchString(out) {
+			return fmt.Errorf("the search does not show the client: %w\n%s", err, out)
+		}
+		return nil
+	})
+}
+
+// checkStranger checks that only the members reach the inner ports.
+func (s *site) checkStranger(hosts ...string) {
+	for _, host := range hosts {
+		ports := []string{"24", "2525", "8125", "12345", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
+		if host == "host2" {
+			ports = append(ports, "12346")
+		}
+		for _, port := range ports {
+			retry(s.t, func() error {
+				_, err := tryDebianHosts("", "run", "host3", "--", "bash", "-c", "exec 3<>/dev/tcp/"+host+"/"+port)
+				return err
+			})
+			for _, address := range []string{host, "2001:db8::1" + strings.TrimPrefix(host, "host")} {
+				if c, err := net.DialTimeout("tcp", net.JoinHostPort(address, port), 5*time.Second); err == nil {
+					c.Close()
+					s.t.Errorf("a stranger reaches port %s of %s", port, address)
+				}
+			}
+		}
+		s.typeCommand("host2", "curl -ksS -X CAPABILITY imaps://"+host+":20993/ | grep IMAP4") // as a member asks a copy
+	}
+}
+
+// goBackTo follows the way back. The second server is active.
+func (s *site) goBackTo(kept string) {
+	block := s.Section("Go back to one server")[0]
+	if kept == "host2" {
+		block = strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(block)
+	} else {
+		s.play("host1", s.Section("Test a failover")[1])
+	}
+	if out, err := tryDebianHosts("", "run", kept, "--", "mailraft", "host", "disconnect"); err == nil {
+		s.t.Fatalf("the active server was disconnected first:\n%s", out)
+	}
+	s.play("host1", block)
+	for _, host := range allHosts {
+		s.play(host, s.Section("Go back to one server")[1])
+	}
+}
+
+// readSettings returns all that mailraft must not leave behind on the servers.
+func (s *site) readSettings() (all string) {
+	const script = `postconf -n; postconf -M; doveconf -n; ls /etc/dovecot; ls -d /etc/mailraft* 2>/dev/null
+		nft list ruleset 2>/dev/null; find /etc/systemd -name 'mailraft*'; pgrep -a mailraft; pgrep -af '[m]ailraft/haproxy'; true`
+	for _, host := range s.mailboxHosts() {
+		all += debianHosts(s.t, script, "run", host, "--", "sh")
+	}
+	return all
+}
