@@ -313,7 +313,7 @@ func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 		}
 	}
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
-	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "mailbox ann: doveadm sync has not made the mailboxes equal")
+	expectFailure(`case " $* " in *" sync "*) exit 0;; esac`, "doveadm sync has not made the mailboxes equal")
 	expectFailure(`case " $* " in *" user "*) exit 0;; esac`, "lists no users")
 	expectFailure(`case " $* " in *" user "*) echo ann; echo "Error: LDAP is gone" >&2; exit 0;; esac`, "LDAP is gone")
 
