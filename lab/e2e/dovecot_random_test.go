@@ -55,6 +55,30 @@ func TestPairUnderRandomFaults(t *testing.T) {
 	}
 }
 
+// A crash ends a synchronization after the folder that a message has left, and before the one that it has entered.
+func TestDovecotKeepsAMovedMessageIfItsServerIsLostDuringTheRound(t *testing.T) {
+	t.Parallel()
+	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
+	p.service.kill()
+	a := syncPeer{p.servers[0]}
+	a.runIMAP(p.users[0], "CREATE Filed", "SELECT INBOX", "MOVE 1:* Filed")
+	bin := t.TempDir()
+	const onlyInbox = `#!/bin/sh
+case " $* " in *" sync "*) /usr/bin/doveadm $(echo "$*" | sed 's/ -s [^ ]* / -f -m INBOX /'); kill -9 $PPID; exit;; esac
+exec /usr/bin/doveadm "$@"
+`
+	writeText(t, bin+"/doveadm", onlyInbox, 0o755)
+	round := a.command(append(p.command, "--once")...)
+	round.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
+	_ = round.Run() // it is killed
+	if slices.ContainsFunc(p.list(1), func(m listed) bool { return m.user == p.users[0] && (m.folder == "INBOX" || m.folder == "Filed") }) {
+		t.Fatalf("the round was not interrupted between the folders: %v", p.list(1))
+	}
+	p.failOver(func(server int) { p.loseVolume(server); p.isDamaged[server] = true })
+	p.settle()
+	p.audit()
+}
+
 // randomPair is a boundary with a pair of Dovecots, and the record of what its users should have.
 type randomPair struct {
 	*boundary

@@ -90,6 +90,11 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 		"user deletes mail and empties Expunged": {want: all[:1], damage: func(a, _ syncPeer) {
 			a.imap("SELECT INBOX", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE 1:* +FLAGS \Deleted`, "CLOSE")
 		}},
+		"passive loses a file, and its user has emptied Expunged of new mail": {want: all, damage: func(_, b syncPeer) {
+			b.save("INBOX", 9, "", "\ntext\n")
+			b.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE * +FLAGS \Deleted`, "CLOSE")
+			b.loseFile("ann", "2")
+		}},
 		"user deletes mail and then Expunged": {want: all[:2], damage: func(a, _ syncPeer) {
 			a.imap("SELECT INBOX", `STORE 2 +FLAGS \Deleted`, "CLOSE", "DELETE Expunged")
 		}},

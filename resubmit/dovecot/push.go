@@ -24,6 +24,12 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 			return err
 		}
 	}
+	if before[active].countGone() != a.Folders[active].countGone() {
+		a.RemovingAt, a.RemovingOn = time.Now(), passive
+		if err := a.save(); err != nil {
+			return err
+		}
+	}
 	flags := []string{"-1", "-s", a.State}
 	if isThorough || a.State == "" {
 		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
@@ -86,7 +92,7 @@ func (a *account) recordPush(f folders, state string) {
 	}
 	a.Folders, a.State, a.Activation = f, state, a.round.roles.Activation
 	a.Through, a.pushedAt = a.round.began, time.Now()
-	a.Damage, a.NeedsMerge = Undamaged, false
+	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
 }
 
 // deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A

@@ -27,6 +27,10 @@ type record struct {
 	// later prove a deletion, because moving a message leaves a copy too.
 	Deleted, Removed [2]folder
 
+	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
+	RemovingAt time.Time
+	RemovingOn side
+
 	FirstActivation uint64 // in which the service has met the mailbox; users may have worked before it could raise UIDs
 	Claimed         uint64 // the last activation in which the active server has raised the UIDs
 	IsUnclaimed     bool   // the active server has used the mailbox, but has not raised its UIDs

@@ -38,6 +38,9 @@ func (a *account) scheduleRefill(d Damage) error {
 
 // putAside moves the passive mailbox away.
 func (a *account) putAside(ctx context.Context) error {
+	if err := a.undoUnfinishedPush(ctx); err != nil {
+		return err
+	}
 	a.pair.Logger.Warn("putting a damaged mailbox of the passive server aside, will fill it again", "mailbox", a.user)
 	if _, err := a.runScript(ctx, a.passive(), "aside"); err != nil {
 		return err
@@ -45,6 +48,40 @@ func (a *account) putAside(ctx context.Context) error {
 	a.Folders, a.Deleted, a.State = folders{}, [2]folder{}, ""
 	a.NeedsRefill, a.Refills, a.RefilledAt = false, a.Refills+1, time.Now()
 	return a.save()
+}
+
+// undoUnfinishedPush returns the mail to INBOX that a push was removing from the active server when the other one died. The
+// user may have moved that mail, and the damaged server can no longer bring it to its new folder.
+func (a *account) undoUnfinishedPush(ctx context.Context) error {
+	active := a.active()
+	if a.RemovingAt.IsZero() || a.RemovingOn != active {
+		return nil
+	}
+	all, err := a.fetchMessages(ctx, folders{}, []side{active}, placeFields, "all")
+	removed, failure := a.fetchMessages(ctx, folders{}, []side{active}, messageFields, "mailbox", removedPrefix+"*")
+	if err := errors.Join(err, failure); err != nil {
+		return err
+	}
+	isSettled := map[string]bool{} // by GUID: the user sees the message, or has deleted it after the failover
+	for _, m := range all {
+		isSettled[m.GUID] = isSettled[m.GUID] || m.isInFolder() || uint64(m.UID) >= firstBlock(a.round.roles.Activation, active)*uidBlock
+	}
+	var missing copies
+	for _, m := range removed {
+		isOfPush := !m.isBefore(a.Removed[active]) && int64(m.Saved) <= a.RemovingAt.Add(jobTimeout).Unix()
+		if isOfPush && !isSettled[m.GUID] {
+			missing, isSettled[m.GUID] = append(missing, m), true
+		}
+	}
+	for _, q := range buildQueries(missing) {
+		if _, err := a.runScript(ctx, active, "claim"); err != nil {
+			return err
+		}
+		if err := a.transfer(ctx, "copy", q, "INBOX"); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // The command "dovecot recover" creates a request, and the service replaces it by an answer.
