@@ -67,6 +67,7 @@ func hostCommand() *cli.Command {
 			Description: "Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. " +
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n" +
 				example("mailraft host disconnect"),
+			Flags:  []cli.Flag{consentFlag("member", "this host goes on alone at once, without the mail that waits in mailraft or on the other server")},
 			Action: onHost((*host).disconnect),
 		}},
 	}
@@ -88,9 +89,11 @@ type host struct {
 	Allowed, Closed    []string // addresses and ports of the firewall
 
 	// findDatabase sets these.
-	Database api.Database
-	Servers  []mailboxServer // this host comes first
-	MovedBy  int
+	Database   api.Database
+	Servers    []mailboxServer // this host comes first
+	hasOwnCopy bool
+
+	MovedBy int
 }
 
 // mailboxServer is a host with a member, and with a copy of the database.
@@ -108,7 +111,7 @@ func onHost(run func(*host) error) cli.ActionFunc {
 				return fmt.Errorf("read %s: %w", hostFile, err)
 			}
 		}
-		if h.status, err = get[api.Status](s, apiPath("status"), nil); err != nil {
+		if h.status, err = get[api.Status](s, apiPath("status"), nil); err != nil && !s.IsSet("consent") {
 			return err
 		}
 		if h.member, err = config.LoadDraft(defaultConfig); err != nil {
@@ -174,33 +177,30 @@ func (h *host) protect() error {
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
-// findDatabase finds the database that has a copy on this host and one on the host of another member.
-func (h *host) findDatabase() error {
+// findDatabase finds the first database with a copy on this host, or else the last one, and its copies on the hosts of members.
+func (h *host) findDatabase() {
 	for _, db := range h.status.Databases {
-		var own, others []mailboxServer
+		h.Database, h.Servers, h.hasOwnCopy = db, nil, false
 		for _, c := range db.Copies {
 			u, err := url.Parse(c.Addr)
 			if err != nil {
-				return err
+				continue // the path of a Maildir
 			}
 			addrs, _ := net.DefaultResolver.LookupHost(h.ctx, u.Hostname()) // without an address, the copy is on no member's host
 			for _, m := range h.status.Members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
 				case !slices.Contains(addrs, addr):
 				case m.Name == h.member.Values.Name:
-					own = append(own, mailboxServer{Copy: c.Name, Addr: addr})
+					h.Servers, h.hasOwnCopy = slices.Insert(h.Servers, 0, mailboxServer{Copy: c.Name, Addr: addr}), true
 				default:
-					others = append(others, mailboxServer{Copy: c.Name, Addr: addr})
+					h.Servers = append(h.Servers, mailboxServer{Copy: c.Name, Addr: addr})
 				}
 			}
 		}
-		if len(own) == 1 && len(others) == 1 {
-			h.Database, h.Servers = db, append(own, others...)
-			return nil
+		if h.hasOwnCopy {
+			return
 		}
 	}
-	return errors.New("no database has one copy on this host and one on that of another member; " +
-		`add it with the addresses that "mailraft boundary members" shows`)
 }
 
 // writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/textproto"
 	"net/url"
+	"os"
 	"os/exec"
 	"slices"
 	"strconv"
@@ -24,7 +26,11 @@ func (h *host) connect() error {
 	if h.setup.DoveadmPort == 0 {
 		return errors.New(`this Dovecot is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
 	}
-	return runSteps(h.findDatabase, h.checkIMAPAddresses, h.findTransports, h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
+	if h.findDatabase(); len(h.Servers) != 2 || !h.hasOwnCopy {
+		return errors.New("no database has one copy on this host and one on that of another member; " +
+			`add it with the addresses that "mailraft boundary members" shows`)
+	}
+	return runSteps(h.checkIMAPAddresses, h.findTransports, h.protect, h.connectMember, h.connectUsers, h.connectPostfix)
 }
 
 // checkIMAPAddresses returns an error if the members would reach HAProxy, and so perhaps another copy, when they ask a copy.
@@ -50,15 +56,40 @@ func (h *host) findTransports() error {
 		if err != nil {
 			return err
 		}
-		found, err := postfix.FindTransports(h.ctx, users)
+		ways, err := postfix.FindWays(h.ctx, users)
+		if err == nil {
+			err = h.checkRecipients(ways.Samples)
+		}
 		if err != nil {
 			return configurationError(err)
 		}
-		maps.Copy(found, h.saved.Postfix)
-		h.saved.Postfix = found
+		maps.Copy(ways.Settings, h.saved.Postfix)
+		h.saved.Postfix = ways.Settings
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
 		return errors.New("no running Postfix passes mail to Dovecot here; start it, and set its virtual_transport or mailbox_transport")
+	}
+	return nil
+}
+
+// checkRecipients returns an error unless the LMTP of this host accepts the addresses. It sends no message.
+func (h *host) checkRecipients(addresses []string) error {
+	c, err := textproto.Dial("tcp", net.JoinHostPort(h.Servers[0].Addr, strconv.Itoa(h.setup.LMTPPort)))
+	if err != nil {
+		return fmt.Errorf("connect to Dovecot: %w", err)
+	}
+	defer c.Close()
+	commands := []string{"LHLO localhost", "MAIL FROM:<>"}
+	for _, address := range addresses {
+		commands = append(commands, "RCPT TO:<"+address+">")
+	}
+	_, _, _ = c.ReadResponse(2) // after a failed greeting, the first command fails too
+	for _, command := range commands {
+		_ = c.PrintfLine("%s", command) // the reply shows a failure
+		if _, _, err := c.ReadResponse(2); err != nil {
+			return fmt.Errorf("mail would bounce, because Dovecot's LMTP answers %s with %w; on both servers, give Dovecot the "+
+				"recipient_delimiter of Postfix, and an auth_username_format that drops the domain of system users", command, err)
+		}
 	}
 	return nil
 }
@@ -91,9 +122,10 @@ func (h *host) connectMember() error {
 	return h.runSystemctl("restart", serviceName)
 }
 
-// connectUsers gives the ports for mail programs to HAProxy. If that fails, Dovecot gets them back.
+// connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.
 func (h *host) connectUsers() error {
-	h.setup.Proxies = h.listOwnAddresses()
+	oldProxy, _ := os.ReadFile(haproxyFile) // there is none at the first run
+	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
 		return configurationError(err)
@@ -111,9 +143,11 @@ func (h *host) connectUsers() error {
 		return err
 	}
 	if err := h.runSystemctl("restart", "dovecot", haproxyService); err != nil {
-		_ = h.runSystemctl("disable", "--now", haproxyService)
 		err = fmt.Errorf("the ports could not be moved: %w", plan.Undo(err))
-		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
+		if len(oldProxy) > 0 {
+			return errors.Join(err, os.WriteFile(haproxyFile, oldProxy, 0o600), h.runSystemctl("restart", "dovecot", haproxyService))
+		}
+		return errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(haproxyFile), h.runSystemctl("restart", "dovecot"))
 	}
 	return nil
 }

@@ -1,9 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"slices"
 	"time"
@@ -15,15 +15,23 @@ import (
 // disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,
 // and has all mail that either has accepted.
 func (h *host) disconnect() error {
-	if err := h.findDatabase(); err != nil {
-		return err
+	h.findDatabase()
+	isActive := h.hasOwnCopy && h.Database.Active == h.Servers[0].Copy
+	steps := []func() error{h.retirePostfix, h.removeCopy, h.disconnectPostfix, h.awaitDelivery}
+	switch {
+	case h.String("consent") == h.member.Values.Name:
+		isActive, steps = true, []func() error{h.disconnectPostfix}
+	case h.IsSet("consent"):
+		return usageError("--consent must be %s", h.member.Values.Name)
+	case len(h.Servers) == 0:
+		return errors.New(`no database has a copy on the host of a member; to restore the settings nevertheless, add --consent NAME`)
+	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
+		return fmt.Errorf("this server is active, so first run this command on %s; if that server will never return, run: "+
+			"mailraft database copy remove %s %s", h.Servers[1].Addr, h.Database.Name, h.Servers[1].Copy)
+	case isActive:
+		steps = []func() error{h.disconnectPostfix, h.awaitDelivery}
 	}
-	isActive := h.Database.Active == h.Servers[0].Copy
-	steps := []func() error{h.retirePostfix, h.awaitSynchronization}
-	if isActive {
-		steps = []func() error{h.checkOtherIsGone}
-	}
-	if err := runSteps(append(steps, h.disconnectPostfix, h.awaitDelivery)...); err != nil {
+	if err := runSteps(steps...); err != nil {
 		return err
 	}
 	if err := h.runSystemctl("disable", "--now", haproxyService, syncService); err != nil {
@@ -43,7 +51,7 @@ func (h *host) disconnect() error {
 	}
 	fmt.Fprintf(h.out, `
 This host no longer uses mailraft. These data are left:
-  %s: the delivered mail of the last days
+  %s: the mail of the last days; "mailraft salvage" lists what is not delivered
   %s: records of the synchronization
   in each mailbox: the folder %s with deleted mail, which now counts for the quota
   in and beside each home: mailraft-used, mailraft-removed, and NAME.mailraft-TIME after a repair
@@ -52,24 +60,12 @@ To empty that folder: doveadm expunge -A mailbox %[3]s all
 	return errors.Join(os.RemoveAll(hostFile), os.RemoveAll(firewallFile), os.RemoveAll(haproxyFile))
 }
 
-// checkOtherIsGone returns an error while the other server may still accept mail.
-func (h *host) checkOtherIsGone() error {
-	other := h.Servers[1].Addr
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(other, h.HTTPPort), 5*time.Second)
-	if err != nil {
-		return nil
-	}
-	conn.Close()
-	return fmt.Errorf("this server is active, and so it stays; first run this command on %s; to keep that one instead, run: "+
-		"mailraft database activate %s --copy %s", other, h.Database.Name, h.Servers[1].Copy)
-}
-
 // retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.
 func (h *host) retirePostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
-	return h.await(`Postfix has an empty queue; see "postqueue -p"`, func() (bool, error) {
+	return h.await(`Postfix has an empty queue; see "postqueue -p" and postsuper(1)`, func() (bool, error) {
 		n, err := postfix.CountQueued(h.ctx)
 		if n == 0 && err == nil {
 			err = h.runSystemctl("disable", "--now", "postfix")
@@ -87,22 +83,35 @@ func (h *host) disconnectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
-	fmt.Fprintln(h.out, "Postfix loses the service mailraft, and gets back in main.cf:", h.saved.Postfix)
+	fmt.Fprintln(h.out, "Postfix loses the service mailraft in master.cf, and gets back in main.cf:")
+	for name, value := range h.saved.Postfix {
+		fmt.Fprintf(h.out, "+ %s = %s\n", name, cmp.Or(value, "(default)"))
+	}
 	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
 		return err
 	}
 	return h.runSystemctl("try-restart", "postfix") // ends its sessions with the members
 }
 
-// awaitSynchronization waits for a complete round, which also brings over what only the passive server had.
-func (h *host) awaitSynchronization() error {
-	began := time.Now()
-	return h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
-		return h.findDatabase() == nil && slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
-			isPassive := c.Name == h.Servers[0].Copy && c.Replication != nil
+// removeCopy waits for a complete round, which also brings over what only the passive server had. Then it removes the copy
+// of this server from the database, so that no failover can activate it.
+func (h *host) removeCopy() error {
+	if !h.hasOwnCopy { // the command is repeated
+		return nil
+	}
+	began, own := time.Now(), h.Servers[0].Copy
+	err := h.awaitStatus(`the servers are synchronized; see "mailraft status"`, func() bool {
+		h.findDatabase()
+		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
+			isPassive := c.Name == own && c.Replication != nil
 			return isPassive && c.Replication.Failures == 0 && c.DataThrough.Std().After(began)
 		})
 	})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(h.out, "removing copy %s of %s\n", own, h.Database.Name)
+	return h.runProgram("mailraft", "database", "copy", "remove", h.Database.Name, own)
 }
 
 func (h *host) awaitDelivery() error {

@@ -5,9 +5,11 @@ package postfix
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os/exec"
+	"os/user"
 	"regexp"
 	"slices"
 	"strings"
@@ -46,53 +48,121 @@ func SwallowsMail(ctx context.Context, sendmail string) bool {
 	return err == nil && strings.TrimSpace(own) == sendmail && !IsRunning(ctx)
 }
 
-// FindTransports returns the parameters by which Postfix stores mail in the mailboxes, with their present values. It returns
-// an error if mail for one of the users, or for their domains, would reach Dovecot by a way that no parameter controls.
-func FindTransports(ctx context.Context, users []string) (Settings, error) {
+// Ways describes how Postfix stores mail in the mailboxes.
+type Ways struct {
+	Settings Settings // the parameters that must lead to the members instead, with their present values
+	// Samples are addresses as Postfix will pass them on. Dovecot's LMTP must accept them, because it looks up users in
+	// another way than the present agent. There are none if Postfix uses LMTP already.
+	Samples []string
+}
+
+// agent is a kind of program that Postfix gives mail to.
+type agent int
+
+const (
+	otherAgent   agent = iota // it stores nothing in the mailboxes
+	lmtpAgent                 // the LMTP client
+	directAgent               // dovecot-lda, or the agent virtual
+	wrappedAgent              // dovecot-lda behind another program, such as a spam filter
+)
+
+// FindWays returns the ways to the mailboxes of these users of Dovecot. It returns an error if their mail takes a way that
+// no parameter controls, or one that does more than store it.
+func FindWays(ctx context.Context, users []string) (w Ways, err error) {
 	all, err := readSettings(ctx, "-x")
-	if err != nil {
-		return nil, err
+	own, failure := readSettings(ctx, "-n")
+	if err := cmp.Or(err, failure); err != nil {
+		return w, err
 	}
-	own, err := readSettings(ctx, "-n")
-	if err != nil {
-		return nil, err
-	}
-	storesMail := func(transport string) bool {
-		name, _, _ := strings.Cut(transport, ":")
-		entry, _ := run(ctx, "", "postconf", "-M", name+"/unix") // an unknown service stores nothing
-		words := strings.Fields(entry)
-		const commandColumn = 7
-		if len(words) <= commandColumn {
-			return false
-		}
-		command := words[commandColumn]
-		isUsedAgent := command == "virtual" && all["virtual_mailbox_maps"] != ""
-		return command == "lmtp" || isUsedAgent || dovecotProgram.MatchString(entry)
-	}
-	found := Settings{}
+	agents := map[string]agent{}
 	for _, name := range transports {
-		if storesMail(all[name]) {
-			found[name] = own[name]
+		agents[name] = all.findAgent(ctx, all[name])
+	}
+	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
+	if usesLocal {
+		agents["mailbox_transport"] = classifyCommand(all["mailbox_command"]) // the transport takes precedence over the command
+	}
+	w.Settings = Settings{}
+	for name, a := range agents {
+		switch a {
+		case wrappedAgent:
+			return w, fmt.Errorf("mail passes another program on its way to dovecot-lda, which %s = mailraft would leave out; "+
+				"run that program as a milter or a content filter", name)
+		case directAgent:
+			w.Samples = append(w.Samples, all.listSamples(users, name != "mailbox_transport")...)
+			fallthrough
+		case lmtpAgent:
+			w.Settings[name] = own[name]
 		}
 	}
-	if dovecotProgram.MatchString(all["mailbox_command"]) && all["mailbox_transport"] == "" {
-		found["mailbox_transport"] = "" // it takes precedence over the command
+	for _, name := range users {
+		if _, err := user.Lookup(name); err == nil && usesLocal && agents["mailbox_transport"] == otherAgent {
+			return w, fmt.Errorf("Postfix itself stores the mail of %s, also on the passive server; "+
+				"let mailbox_transport lead to Dovecot, or hide system users from Dovecot", name)
+		}
 	}
+	return w, all.checkTables(ctx, users)
+}
+
+func (all Settings) findAgent(ctx context.Context, transport string) agent {
+	name, _, _ := strings.Cut(transport, ":")
+	entry, _ := run(ctx, "", "postconf", "-M", name+"/unix") // an unknown service stores nothing
+	const commandColumn = 7
+	switch words := strings.Fields(entry); {
+	case len(words) <= commandColumn:
+		return otherAgent
+	case words[commandColumn] == "lmtp":
+		return lmtpAgent
+	case words[commandColumn] == "virtual" && all["virtual_mailbox_maps"] != "":
+		return directAgent
+	}
+	_, command, _ := strings.Cut(entry, "argv=")
+	return classifyCommand(command)
+}
+
+func classifyCommand(command string) agent {
+	program, _, _ := strings.Cut(command, " ")
+	switch {
+	case dovecotProgram.MatchString(program):
+		return directAgent
+	case dovecotProgram.MatchString(command):
+		return wrappedAgent
+	}
+	return otherAgent
+}
+
+// listSamples returns the address of one user, with and without each delimiter. Only virtual users have a domain in their name.
+func (all Settings) listSamples(users []string, isVirtual bool) (samples []string) {
+	i := slices.IndexFunc(users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
+	if i < 0 {
+		return nil
+	}
+	local, domain, _ := strings.Cut(users[i], "@")
+	domain = cmp.Or(domain, all["myhostname"])
+	for _, delimiter := range all["recipient_delimiter"] {
+		samples = append(samples, local+string(delimiter)+"detail@"+domain)
+	}
+	return append(samples, local+"@"+domain)
+}
+
+// checkTables returns an error if a table sends the mail of a user, or of a user's domain, to Dovecot.
+func (all Settings) checkTables(ctx context.Context, users []string) error {
 	keys := slices.Clone(users)
-	for _, user := range users {
-		keys = append(keys, user[strings.LastIndex(user, "@")+1:])
+	for _, name := range users {
+		keys = append(keys, name[strings.LastIndex(name, "@")+1:])
 	}
 	slices.Sort(keys)
+	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 	for _, table := range tableName.FindAllString(all["transport_maps"]+" "+all["mailbox_transport_maps"], -1) {
-		rows, _ := run(ctx, strings.Join(slices.Compact(keys), "\n")+"\n", "postmap", "-q", "-", table) // fails if it finds nothing
+		rows, _ := run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
 		for row := range strings.Lines(rows) {
-			if key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t"); storesMail(transport) {
-				return nil, fmt.Errorf("the table %s sends the mail of %s past mailraft, to %s; "+
+			if key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t"); all.findAgent(ctx, transport) != otherAgent {
+				return fmt.Errorf("the table %s sends the mail of %s past mailraft, to %s; "+
 					"remove such entries, and set virtual_transport to that value", table, key, transport)
 			}
 		}
 	}
-	return found, nil
+	return nil
 }
 
 // Transport returns the value of a parameter that tries the members in the given order. A member is "[HOST]:PORT".

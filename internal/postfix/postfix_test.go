@@ -1,12 +1,15 @@
 package postfix
 
 import (
+	"errors"
 	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 const masterFile = `smtp unix - - n - - smtp
@@ -27,11 +30,12 @@ func useConfig(t *testing.T, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
+		_ = os.Chtimes(filepath.Join(dir, name), time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
 	}
 	t.Setenv("MAIL_CONFIG", dir)
 }
 
-func TestEachWayToDovecotIsFoundAndRestored(t *testing.T) {
+func TestEachWayToDovecotIsFound(t *testing.T) {
 	for text, want := range map[string]Settings{
 		"": {},
 		"virtual_transport = lmtp:unix:private/dovecot-lmtp": {"virtual_transport": "lmtp:unix:private/dovecot-lmtp"},
@@ -41,32 +45,47 @@ func TestEachWayToDovecotIsFoundAndRestored(t *testing.T) {
 		"mailbox_transport = $ours\nours = lmtp:[::1]:24":    {"mailbox_transport": "$ours"},
 		"transport_maps = inline:{other.example=lmtp:x}":     {},
 	} {
-		t.Run(text, func(t *testing.T) {
-			useConfig(t, text+"\n")
-			before, _ := readSettings(t.Context(), "-n")
-			found, err := FindTransports(t.Context(), []string{"anna@example.org"})
-			if err != nil || !maps.Equal(found, want) {
-				t.Fatalf("found %q, want %q: %v", found, want, err)
-			}
-			if err := Connect(t.Context(), found, Transport([]string{"[::1]:2525"})); err != nil {
-				t.Fatal(err)
-			}
-			if left, _ := FindTransports(t.Context(), nil); len(left) > 0 {
-				t.Errorf("%q still lead to Dovecot", left)
-			}
-			if err := Disconnect(t.Context(), found); err != nil {
-				t.Fatal(err)
-			}
-			if after, _ := readSettings(t.Context(), "-n"); !maps.Equal(after, before) {
-				t.Errorf("the settings are %q, but were %q", after, before)
-			}
-		})
+		useConfig(t, text+"\n")
+		if ways, err := FindWays(t.Context(), []string{"anna@example.org"}); err != nil || !maps.Equal(ways.Settings, want) {
+			t.Errorf("%s: found %q, want %q: %v", text, ways.Settings, want, err)
+		}
 	}
 }
 
-func TestATableThatLeadsToDovecotIsRefused(t *testing.T) {
-	useConfig(t, "transport_maps = inline:{ a.example=smtp:x, example.org=lmtp:unix:private/dovecot-lmtp }\n")
-	if _, err := FindTransports(t.Context(), []string{"anna@example.org"}); err == nil || !strings.Contains(err.Error(), "example.org") {
-		t.Errorf("got %v, want an error that names the domain", err)
+func TestDisconnectRestoresValuesAndDefaults(t *testing.T) {
+	useConfig(t, "mailbox_transport = $virtual_transport\n")
+	before, _ := readSettings(t.Context(), "-n")
+	old := Settings{"mailbox_transport": "$virtual_transport", "virtual_transport": ""}
+	if err := errors.Join(Connect(t.Context(), old, Transport([]string{"[::1]:2525"})), Disconnect(t.Context(), old)); err != nil {
+		t.Fatal(err)
+	}
+	if after, _ := readSettings(t.Context(), "-n"); !maps.Equal(after, before) {
+		t.Errorf("the settings are %q, but were %q", after, before)
+	}
+}
+
+func TestAWayThatMailraftCannotReplaceIsRefused(t *testing.T) {
+	for text, cause := range map[string]string{
+		"transport_maps = inline:{ a.example=smtp:x, example.org=lmtp:x }\nmailbox_transport = lmtp:x": "example.org",
+		"mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda":                             "milter",
+		"home_mailbox = Maildir/": "root",
+	} {
+		useConfig(t, text+"\n")
+		if _, err := FindWays(t.Context(), []string{"anna@example.org", "root"}); err == nil || !strings.Contains(err.Error(), cause) {
+			t.Errorf("%s: got %v, want an error that names %s", text, err, cause)
+		}
+	}
+}
+
+func TestSamplesHaveTheFormsThatOnlyTheOldAgentMayKnow(t *testing.T) {
+	for text, want := range map[string][]string{
+		"virtual_transport = lmtp:x\nrecipient_delimiter = +-":  nil,
+		"virtual_transport = dovecot\nrecipient_delimiter = +-": {"anna+detail@example.org", "anna-detail@example.org", "anna@example.org"},
+		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"no-account@mx.example.org"},
+	} {
+		useConfig(t, text+"\n")
+		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}); err != nil || !slices.Equal(ways.Samples, want) {
+			t.Errorf("%s: got %q, want %q: %v", text, ways.Samples, want, err)
+		}
 	}
 }

@@ -64,11 +64,13 @@ func addToSite(t *testing.T, release, keptHost string) {
 
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followPage()
+	s.failToConnectAgain()
 	s.probe("host1", "active")
 	s.probe("host2", "passive")
 	s.checkPassiveUnused()
 	s.checkAddressesOfUsers()
 	s.checkSearch()
+	s.typeCommand("host1", "systemctl restart nftables && sleep 2") // it deletes all tables
 	s.checkStranger("host1", "host2")
 
 	debianHosts(t, "", "kill", "host1")
@@ -101,11 +103,13 @@ func (s *site) build() {
 	}
 	s.writeNames()
 	s.addIPv6("client")
+	for _, host := range allHosts {
+		s.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
+	}
 	for _, host := range s.mailboxHosts() {
 		s.installPackages(host, "postfix", "postfix-sqlite", "sqlite3", "curl",
 			"dovecot-imapd", "dovecot-pop3d", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-sqlite")
 		debianHosts(s.t, "", "download", host, "haproxy", "nftables")
-		s.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
 		debianHosts(s.t, string(script), "run", host, "--", "sh")
 		s.addIPv6(host)
 	}
@@ -144,6 +148,14 @@ func (s *site) followPage() {
 	s.awaitComplete("b")
 	s.awaitLogin("host2")
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
+}
+
+// failToConnectAgain gives Dovecot a port that HAProxy cannot get. Users must go on as before.
+func (s *site) failToConnectAgain() {
+	const listener = "service imap-login {\n inet_listener taken {\n port = 587\n }\n}\n"
+	s.writeFile("host1", "/etc/dovecot/conf.d/99-taken.conf", listener)
+	s.typeCommand("host1", "! mailraft host connect && rm /etc/dovecot/conf.d/99-taken.conf && systemctl restart dovecot")
+	s.awaitLogin("host1")
 }
 
 func (s *site) awaitLogin(host string) {
@@ -231,9 +243,12 @@ func (s *site) goBackTo(kept string) {
 	} else {
 		s.play("host1", s.Section("Test a failover")[1])
 	}
+	other := map[string]string{"host1": "host2", "host2": "host1"}[kept]
+	s.typeCommand(other, "systemctl stop mailraft") // a server that is only down must not count as disconnected
 	if out, err := tryDebianHosts("", "run", kept, "--", "mailraft", "host", "disconnect"); err == nil {
 		s.t.Fatalf("the active server was disconnected first:\n%s", out)
 	}
+	s.typeCommand(other, "systemctl start mailraft")
 	s.play("host1", block)
 	for _, host := range allHosts {
 		s.play(host, s.Section("Go back to one server")[1])

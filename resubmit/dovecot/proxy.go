@@ -65,9 +65,9 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 }
 
 // addProxy moves the ports for mail programs if the options name proxies.
-func (a *additions) addProxy(ctx context.Context) (err error) {
+func (a *additions) addProxy(ctx context.Context) {
 	if len(a.Proxies) == 0 {
-		return nil
+		return
 	}
 	a.ProxyNetworks = strings.Join(a.Proxies, " ")
 	a.ProxyListen = "*"
@@ -80,6 +80,4 @@ func (a *additions) addProxy(ctx context.Context) (err error) {
 	tls, _ := readSetting(ctx, a.Config, "ssl")
 	cleartext, _ := readSetting(ctx, a.Config, "auth_allow_cleartext") // 2.3 does not know it
 	a.RequiresTLS = tls == "yes" && cleartext == "no"
-	a.Moved, err = a.ListUserPorts(ctx)
-	return err
 }

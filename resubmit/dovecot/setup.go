@@ -44,7 +44,8 @@ type Options struct {
 	RunsService     bool   `json:"runs_service,omitempty"` // this host runs the service of the pair, and needs no agent
 	// Proxies are the addresses of the hosts whose HAProxy has taken over the ports for mail programs (proxy.go).
 	// The last one has the family that they use between the hosts.
-	Proxies []string `json:"proxies,omitempty"`
+	Proxies []string   `json:"proxies,omitempty"`
+	Moved   []UserPort `json:"moved,omitempty"` // these ports; only the command that also writes the firewall changes them
 }
 
 const optionsFile = "options.json"
@@ -136,7 +137,6 @@ type additions struct {
 	RemovedPrefix, RemovedFolder string
 
 	// Only a server behind HAProxy needs these.
-	Moved                          []UserPort
 	ProxyNetworks, TrustedNetworks string
 	ProxyListen                    string // all addresses of the family that the proxies use
 	RequiresTLS                    bool
@@ -168,11 +168,12 @@ type quotaRule struct{ Name, Folder string }
 // Plan returns the changes that the options need. It changes nothing.
 func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 	a := &additions{Setup: s, RemovedPrefix: removedPrefix, RemovedFolder: removedFolder}
-	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair(), a.addProxy(ctx))
+	err := errors.Join(a.findPrograms(ctx), a.addLookup(ctx), a.addListeners(), a.addExpunged(), a.addPair())
 	if err != nil {
 		return nil, err
 	}
 	a.addSieve()
+	a.addProxy(ctx)
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}

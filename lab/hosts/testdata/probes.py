@@ -121,6 +121,7 @@ def report(name, *values):
     print(f"{name}:", *values, flush=True)
 
 
+socketserver.ThreadingTCPServer.handle_error = lambda *_: None  # Postfix may hang up without QUIT
 socketserver.ThreadingTCPServer.allow_reuse_address = socketserver.ThreadingTCPServer.daemon_threads = True
 threading.Thread(target=socketserver.ThreadingTCPServer(("192.0.2.1", 25), Relay).serve_forever, daemon=True).start()
 ANNA, BERT, CARL, DORA = "anna@example.org", "bert@example.org", "carl@example.org", "dora@example.com"

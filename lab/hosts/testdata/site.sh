@@ -96,6 +96,7 @@ else
 		protocol lmtp {
 		  mail_plugins = quota sieve
 		}
+		quota_storage_grace = 0
 		quota user {
 		}
 	END
