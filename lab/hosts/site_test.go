@@ -150,11 +150,14 @@ func (s *site) followPage() {
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
 }
 
-// failToConnectAgain gives Dovecot a port that HAProxy cannot get. Users must go on as before.
+// failToConnectAgain gives Dovecot a port that HAProxy cannot get. Users must go on as before, also after
+// a further run that succeeds.
 func (s *site) failToConnectAgain() {
 	const listener = "service imap-login {\n inet_listener taken {\n port = 587\n }\n}\n"
 	s.writeFile("host1", "/etc/dovecot/conf.d/99-taken.conf", listener)
 	s.typeCommand("host1", "! mailraft host connect && rm /etc/dovecot/conf.d/99-taken.conf && systemctl restart dovecot")
+	s.awaitLogin("host1")
+	s.typeCommand("host1", "mailraft host connect")
 	s.awaitLogin("host1")
 }
 

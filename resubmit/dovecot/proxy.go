@@ -65,7 +65,7 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 }
 
 // addProxy moves the ports for mail programs if the options name proxies.
-func (a *additions) addProxy(ctx context.Context) {
+func (a *additions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return
 	}
@@ -77,7 +77,5 @@ func (a *additions) addProxy(ctx context.Context) {
 	// Dovecot 2.3 no longer sees that webmail is on the same host, and would demand TLS from it.
 	a.TrustedNetworks = strings.TrimSpace(a.own.get("", "login_trusted_networks") + " " + a.ProxyNetworks)
 	// Dovecot 2.4 takes each connection from a proxy for secure, unless TLS is required.
-	tls, _ := readSetting(ctx, a.Config, "ssl")
-	cleartext, _ := readSetting(ctx, a.Config, "auth_allow_cleartext") // 2.3 does not know it
-	a.RequiresTLS = tls == "yes" && cleartext == "no"
+	a.RequiresTLS = a.own.get("", "ssl") != "no" && a.own.get("", "auth_allow_cleartext") != "yes"
 }

@@ -173,7 +173,7 @@ func (s *Setup) Plan(ctx context.Context) (*Plan, error) {
 		return nil, err
 	}
 	a.addSieve()
-	a.addProxy(ctx)
+	a.addProxy()
 	options, _ := json.Marshal(s.Options) // numbers and strings cannot fail
 	// If Dovecot begins to empty the folder for deleted mail only now, a user may have a folder of that name.
 	p := &Plan{Notes: a.notes, setup: s, folder: a.Expunged, startsExpunging: s.isFirstRun && a.SetAutoexpunge}
