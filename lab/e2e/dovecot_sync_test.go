@@ -308,6 +308,35 @@ func TestDovecotTwinsOnOneServer(t *testing.T) {
 	d.expectVisible("1 INBOX", "2 INBOX $MailraftTwin", "3 INBOX")
 }
 
+// The UIDs of a folder that was deleted and created again begin at 1, so it must not get its old UIDVALIDITY back.
+func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
+	readValidity := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "uidvalidity", "Work") }
+	a.imap("CREATE Expunged")
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	a.imap("DELETE Work", "CREATE Work", "SELECT Work")
+	want := readValidity(a)
+	a.mustSync(b)
+	if onA, onB := readValidity(a), readValidity(b); onA != want || onB != want {
+		t.Errorf("the servers have %q and %q, want %q", onA, onB, want)
+	}
+
+	// This time it happens after the service has read the folders.
+	a.save("Work", 2, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	a.save("INBOX", 3, firstDelivery, "\ntext\n")
+	replace := fmt.Sprintf(`case " $* " in *" sync "*) if mkdir %s/once 2>/dev/null; then
+		for verb in delete create; do /usr/bin/doveadm -c %s mailbox $verb -u ann Work; done; fi;; esac`, a.dir, a.config())
+	if out, err := a.sync(b, replace); err != nil {
+		t.Fatalf("dovecot sync: %v\n%s", err, out)
+	}
+	if onA, onB := readValidity(a), readValidity(b); onA == want || onB != onA {
+		t.Errorf("the servers have %q and %q, want the same one, but not %q", onA, onB, want)
+	}
+}
+
 func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})

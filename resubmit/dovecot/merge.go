@@ -111,15 +111,20 @@ func (a *account) putDoubleMovesAway(ctx context.Context, all copies) error {
 // The GUID is a new one, because Dovecot remembers those of deleted folders, and would delete the folder again.
 func (a *account) uniteFolders(ctx context.Context, names []string) (err error) {
 	for _, name := range names {
-		guid := make([]byte, 16)
-		rand.Read(guid)
+		guid := newGUID()
 		a.pair.Logger.Info("merging a folder that both servers have created", "mailbox", a.user, "folder", name)
 		for _, s := range bothSides {
-			_, failure := a.run(ctx, s, "mailbox update", "-g", fmt.Sprintf("%x", guid), "--", name)
+			_, failure := a.run(ctx, s, "mailbox update", "-g", guid, "--", name)
 			err = errors.Join(err, failure)
 		}
 	}
 	return err
+}
+
+func newGUID() string {
+	guid := make([]byte, 16)
+	rand.Read(guid)
+	return fmt.Sprintf("%x", guid)
 }
 
 // findConflicts returns the names under which the servers have unrelated folders. A folder that the

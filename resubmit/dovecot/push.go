@@ -30,6 +30,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 			return err
 		}
 	}
+	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
 	flags := []string{"-1", "-s", a.State}
 	if isThorough || a.State == "" {
 		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
@@ -44,6 +45,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	}
 	after, err := a.readFolders(ctx)
 	if err != nil {
+		return err
+	}
+	if err := a.renewReplaced(ctx, before[active], after[active]); err != nil {
 		return err
 	}
 	if after[active].countUnexplained(before[active]) > 0 || after[active].isBehind(before[active]) {
@@ -113,6 +117,29 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		}
 	}
 	return nil
+}
+
+// findReplaced returns the folders that have another GUID than those of the same name in an older status.
+func (now status) findReplaced(was status) (replaced []folder) {
+	for name, f := range now {
+		if old, existed := was[name]; existed && old.GUID != f.GUID {
+			replaced = append(replaced, f)
+		}
+	}
+	return replaced
+}
+
+// renewReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
+// direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
+func (a *account) renewReplaced(ctx context.Context, before, after status) (err error) {
+	for _, f := range after.findReplaced(before) {
+		if f.UIDValidity == before[f.Name].UIDValidity {
+			validity := fmt.Sprint(max(int64(f.UIDValidity)+1, time.Now().Unix()))
+			_, failure := a.run(ctx, a.active(), "mailbox update", "-g", newGUID(), "--uid-validity", validity, "--", f.Name)
+			err = errors.Join(err, failure, fmt.Errorf("the folder %s was replaced during the synchronization", f.Name))
+		}
+	}
+	return err
 }
 
 // hasShapeOf reports whether two servers have the same folders, with the same numbers of messages and of used UIDs.
