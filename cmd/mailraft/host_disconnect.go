@@ -51,7 +51,7 @@ func (h *host) disconnect() error {
 	}
 	fmt.Fprintf(h.out, `
 This host no longer uses mailraft. These data are left:
-  %s: the mail of the last days; "mailraft salvage" lists what is not delivered
+  %s: the mail of the last days; "mailraft salvage DIR" lists what is not delivered
   %s: records of the synchronization
   in each mailbox: the folder %s with deleted mail, which now counts for the quota
   in and beside each home: mailraft-used, mailraft-removed, and NAME.mailraft-TIME after a repair
