@@ -101,6 +101,8 @@ type randomLetter struct {
 	isReceived bool
 	// isOptional means that the user has deleted it, or that a fault has destroyed its only copy, and the Safety Net has none.
 	isOptional bool
+	// isJustMoved means that no round may have seen its last move. The loss of its file would then look like a deletion.
+	isJustMoved bool
 }
 
 type uidName struct {
@@ -270,7 +272,7 @@ func (p *randomPair) damage(server int, damage func(server int)) {
 func (p *randomPair) loseFile(server int) {
 	for range 100 {
 		number := p.random.IntN(len(p.letters))
-		if l := p.letters[number]; !l.isOptional && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
+		if l := p.letters[number]; !l.isOptional && !l.isJustMoved && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
 			return
 		}
 	}
@@ -351,6 +353,7 @@ func (p *randomPair) act(c *imapclient.Client, user string) error {
 		op := map[bool]imap.StoreFlagsOp{false: imap.StoreFlagsAdd, true: imap.StoreFlagsDel}[m.isRead]
 		return c.Store(uid, &imap.StoreFlags{Op: op, Silent: true, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close()
 	case action < 8 && source != target:
+		p.letters[m.number].isJustMoved = true
 		_, err = c.Move(uid, createFolder(c, target)).Wait()
 		return err
 	case action == 11 && source == "Work":
@@ -478,6 +481,9 @@ func (p *randomPair) settle() (recovered int) {
 		}
 		return nil
 	})
+	for _, l := range p.letters {
+		l.isJustMoved = false
+	}
 	return recovered
 }
 

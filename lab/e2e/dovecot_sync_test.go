@@ -91,6 +91,7 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			a.imap("SELECT INBOX", `STORE 1:* +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE 1:* +FLAGS \Deleted`, "CLOSE")
 		}},
 		"passive loses a file, and its user has emptied Expunged of new mail": {want: all, damage: func(_, b syncPeer) {
+			b.imap() // raises the UIDs, as a delivery would
 			b.save("INBOX", 9, "", "\ntext\n")
 			b.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE", "SELECT Expunged", `STORE * +FLAGS \Deleted`, "CLOSE")
 			b.loseFile("ann", "2")

@@ -27,9 +27,8 @@ type findings struct {
 func (f findings) isDamaged(s side) bool { return len(f.lost[s]) > 0 || f.isSetBack[s] }
 
 // judge compares all messages of both servers with the record. now must have been read after the messages, so that
-// it accounts for a message that a user has moved or deleted during the listing. movesLeaveCopies says that a move also
-// leaves a copy in Expunged, as in Dovecot 2.3.
-func (r *record) judge(now folders, all copies, active side, movesLeaveCopies bool) (f findings) {
+// it accounts for a message that a user has moved or deleted during the listing.
+func (r *record) judge(now folders, all copies, active side) (f findings) {
 	passive := active.other()
 	isOld := r.findOld(all)
 	var stored [2]map[place]bool
@@ -76,10 +75,9 @@ func (r *record) judge(now folders, all copies, active side, movesLeaveCopies bo
 	for s := range f.lost {
 		f.isSetBack[s] = now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(side(s), now[s], all)
-		// The deletion of new mail must not excuse a loss. That shows as a message which has left without any copy. So does
-		// a move in Dovecot 2.4, which is no reason to stop an active mailbox.
+		// The deletion of new mail must not excuse a loss. That shows as a message which has left without any copy.
 		removed := all.with(func(m message) bool { return m.side == side(s) && m.isRemoved && !isOld(m) })
-		isCountable := (movesLeaveCopies || side(s) == passive) && now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
+		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
 		if len(f.lost[s]) <= goneNew && !r.IsStopped && !hasVanished {
 			f.lost[s] = nil

@@ -53,7 +53,7 @@ func TestJudgeTellsLossFromDeletion(t *testing.T) {
 		now := expunged
 		now.UIDNext = max(now.UIDNext, c.deletedNext)
 		all := append(parseMailbox(local, cmp.Or(c.active, synced)), parseMailbox(peer, cmp.Or(c.passive, synced))...)
-		f := r.judge(folders{{"Expunged": now}, was}, all, local, true)
+		f := r.judge(folders{{"Expunged": now}, was}, all, local)
 		var got []string
 		for _, list := range []copies{f.lost[local], f.lost[peer], f.own} {
 			guids := ""
@@ -73,14 +73,14 @@ func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	all := append(parseMailbox(local, "INBOX/2=y"), parseMailbox(peer, "INBOX/1=x")...)
 	r := record{Folders: folders{was, was}}
-	if f := r.judge(folders{was, backup}, all, local, true); f.isDamaged(local) || !f.isDamaged(peer) {
+	if f := r.judge(folders{was, backup}, all, local); f.isDamaged(local) || !f.isDamaged(peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
 }
 
 func TestLossIsFoundWithoutARecord(t *testing.T) {
 	all := append(parseMailbox(local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(peer, "INBOX/2=y")...)
-	if f := new(record).judge(folders{}, all, local, true); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
+	if f := new(record).judge(folders{}, all, local); len(f.lost[peer]) != 1 || f.lost[peer][0].GUID != "x" {
 		t.Errorf("the passive server has lost %+v, want only x", f.lost[peer])
 	}
 }

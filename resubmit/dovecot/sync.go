@@ -213,7 +213,7 @@ func (a *account) examine(ctx context.Context, f folders, opensAll bool) (found 
 	if f, err = a.readFolders(ctx); err != nil {
 		return found, err
 	}
-	found = a.judge(f, append(removed, all...), a.active(), a.pair.Version == "2.3")
+	found = a.judge(f, append(removed, all...), a.active())
 	found.lost[a.active()] = a.leaveOutShared(ctx, f, found.lost[a.active()])
 	return found, nil
 }
