@@ -67,7 +67,7 @@ func hostCommand() *cli.Command {
 			Description: "Run it on the passive server, which then stops all its mail programs, and afterwards on the active one. " +
 				"It first waits until the queues are empty and the servers are synchronized. It deletes no mail.\n\n" +
 				example("mailraft host disconnect"),
-			Flags:  []cli.Flag{consentFlag("member", "this host goes on alone at once, without the mail that waits in mailraft or on the other server")},
+			Flags:  []cli.Flag{consentFlag("member", "this host goes on alone at once, without mail that waits elsewhere")},
 			Action: onHost((*host).disconnect),
 		}},
 	}

@@ -147,7 +147,8 @@ func (h *host) connectUsers() error {
 		if len(oldProxy) > 0 {
 			return errors.Join(err, os.WriteFile(haproxyFile, oldProxy, 0o600), h.runSystemctl("restart", "dovecot", haproxyService))
 		}
-		return errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(haproxyFile), h.runSystemctl("restart", "dovecot"))
+		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(haproxyFile))
+		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil
 }

@@ -97,7 +97,7 @@ func FindWays(ctx context.Context, users []string) (w Ways, err error) {
 	}
 	for _, name := range users {
 		if _, err := user.Lookup(name); err == nil && usesLocal && agents["mailbox_transport"] == otherAgent {
-			return w, fmt.Errorf("Postfix itself stores the mail of %s, also on the passive server; "+
+			return w, fmt.Errorf("the mail of %s is stored by Postfix itself, also on the passive server; "+
 				"let mailbox_transport lead to Dovecot, or hide system users from Dovecot", name)
 		}
 	}

@@ -252,7 +252,8 @@ func (q *dueQuery) chooseLine(b *backlog, j deliver.Job) string {
 		}
 	}
 	q.linedUp++
-	return slices.MinFunc(j.Recipients, func(x, y deliver.Recipient) int { return len(b.lines[x.Address]) - len(b.lines[y.Address]) }).Address
+	byLength := func(x, y deliver.Recipient) int { return len(b.lines[x.Address]) - len(b.lines[y.Address]) }
+	return slices.MinFunc(j.Recipients, byLength).Address
 }
 
 func (q *dueQuery) isFull(mailbox string) bool { return q.Mailboxes[mailbox] >= deliver.MailboxWidth }
