@@ -68,9 +68,11 @@ func (h *host) retirePostfix() error {
 	return h.await(`Postfix has an empty queue; see "postqueue -p" and postsuper(1)`, func() (bool, error) {
 		n, err := postfix.CountQueued(h.ctx)
 		if n == 0 && err == nil {
-			err = h.runSystemctl("disable", "--now", "postfix")
+			if err := h.runSystemctl("disable", "--now", "postfix"); err != nil {
+				return false, err
+			}
 			_ = h.runProgram("postfix", "stop") // systemd may return before the instances have ended
-			n, _ = postfix.CountQueued(h.ctx)   // a message may have arrived meanwhile
+			n, err = postfix.CountQueued(h.ctx) // a message may have arrived meanwhile
 		}
 		if n > 0 && !postfix.IsRunning(h.ctx) {
 			err = h.runSystemctl("enable", "--now", "postfix")
