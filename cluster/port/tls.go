@@ -12,7 +12,7 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// This file decides who may connect to the cluster port, and whom a host trusts when it dials. A peer needs a
+// This file decides which peers may use the cluster port, and which peers a host trusts when it dials. A peer needs a
 // certificate from the CA of this boundary, with a role that allows the protocol. Host names are not checked, so that a
 // member can move to another address. That is why the standard verification of package tls is replaced by verifyPeer.
 

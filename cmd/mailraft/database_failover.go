@@ -10,7 +10,7 @@ import (
 )
 
 // activationCommands are the subcommands of "database" for failover. They change the active copy, record how complete
-// the other copies are (so that a failover sends less mail again), and show afterwards why a failover sent what it did.
+// the other copies are (so that a failover sends less mail again), and show the history of activations.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")

@@ -25,8 +25,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" join these programs on one
-// server, and part them again. They show each change, and can be repeated. This file has what they share, and the firewall.
+// Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" connect these programs on
+// one server, and disconnect them. They show each change, and can be repeated. This file has their common code, and the firewall.
 
 const (
 	hostFile     = "/etc/mailraft/host.json"
@@ -50,8 +50,8 @@ func hostCommand() *cli.Command {
 		Subcommands: []*cli.Command{{
 			Name:  "protect",
 			Usage: "close the ports that only members may use",
-			Description: "It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. Your own rules stay. " +
-				"Run it again after a member has got another address.\n\n" + example("mailraft host protect --allow 192.0.2.50"),
+			Description: "It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. " +
+				"Your own rules stay. Run it again after a member has got another address.\n\n" + example("mailraft host protect --allow 192.0.2.50"),
 			Flags:  []cli.Flag{listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun},
 			Action: onHost((*host).protect),
 		}, {

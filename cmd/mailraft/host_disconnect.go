@@ -51,7 +51,7 @@ func (h *host) disconnect() error {
 	}
 	fmt.Fprintf(h.out, `
 This host no longer uses mailraft. These data are left:
-  %s: the mail of the last days; "mailraft salvage DIR" lists what is not delivered
+  %s: the mail of the last days; "mailraft salvage DIR" lists undelivered messages
   %s: records of the synchronization
   in each mailbox: the folder %s with deleted mail, which now counts for the quota
   in and beside each home: mailraft-used, mailraft-removed, and NAME.mailraft-TIME after a repair
@@ -95,7 +95,7 @@ func (h *host) disconnectPostfix() error {
 	return h.runSystemctl("try-restart", "postfix") // ends its sessions with the members
 }
 
-// removeCopy waits for a complete round, which also brings over what only the passive server had. Then it removes the copy
+// removeCopy waits for a complete round, which also merges the mail that only the passive server had. Then it removes the copy
 // of this server from the database, so that no failover can activate it.
 func (h *host) removeCopy() error {
 	if !h.hasOwnCopy { // the command is repeated

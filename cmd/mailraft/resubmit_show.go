@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prints resubmit requests: their progress, what they leave out and why, and the plan of a dry run. Each
+// This file prints resubmit requests: their progress, the skipped messages with reasons, and the plan of a dry run. Each
 // message is normally sent by its primary, the member that delivered it. If a primary does not answer, a shadow request
 // lets the shadow servers send its messages.
 

@@ -14,7 +14,7 @@ import (
 )
 
 // This file applies an operator's changes to the copies of a mailbox database. A DataThrough that the operator gives is lowered
-// to what is known for certain, because a time that is too late would lose mail; see the invariant of tables.Copy.DataThrough.
+// to a time that is certain, because a time that is too late would lose mail; see the invariant of tables.Copy.DataThrough.
 //
 // All copies but the active one are called passive, and are filled by replication.
 

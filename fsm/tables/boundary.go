@@ -7,7 +7,7 @@ import (
 )
 
 // Boundary is the row about the boundary as a whole. It has the facts of which there is only one: the identity and the
-// certificate authority (CA), the leader and the voters, some counters, and what is still known about the last outage
+// certificate authority (CA), the leader and the voters, some counters, and the remaining facts about the last outage
 // or disaster. Commands read them from here, because the result of a command may depend on nothing but the state.
 //
 // There are three kinds of disaster, each with a field of its own:

@@ -10,8 +10,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file stores the audit trail of the boundary, in which operators look up what has happened and who has changed
-// what. Each log entry has at most one row. Rows are kept for a year. An unstable network can cause very many events,
+// This file stores the audit trail of the boundary, in which operators look up events, and changes with their
+// authors. Each log entry has at most one row. Rows are kept for a year. An unstable network can cause very many events,
 // so rows that have only such events are also limited by number.
 
 // BoundaryEvent is something that happened to the boundary, or an object that an administrator has

@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request always asks the Safety Net: what was delivered to this database in this interval? So the index TabSafetyNet
+// A resubmit request always needs the deliveries to one database in one interval. So the index TabSafetyNet
 // has one key for each delivery, sorted by database and time. A delivery is "held" while it is in the Safety Net.
 
 // Delivery is one delivery in the Safety Net that can be resubmitted.

@@ -39,7 +39,7 @@ type MessageSuspension struct {
 	Text  string          `cbor:"3,keyasint,omitempty" json:"text"`
 }
 
-// SuspensionCause is what has suspended a message. The numbers are stored: never change them.
+// SuspensionCause says why a message is suspended. The numbers are stored, so never change them.
 type SuspensionCause uint8
 
 // The causes.

@@ -56,7 +56,7 @@ type Trace struct {
 	Forwarded Forwarded `cbor:"9,keyasint,omitzero"`
 }
 
-// Forwarded is what a mail server in a relay network has told about a message by XFORWARD. It gives no rights.
+// Forwarded has the client and the queue ID that a mail server in a relay network has sent by XFORWARD. It gives no rights.
 type Forwarded struct {
 	Address string `cbor:"1,keyasint,omitempty"` // of that server's client, like Trace.Address
 	ID      string `cbor:"2,keyasint,omitempty"` // queue ID on that server

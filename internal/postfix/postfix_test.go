@@ -23,7 +23,7 @@ dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipi
 func useConfig(t *testing.T, text string) {
 	t.Helper()
 	if _, err := exec.LookPath("postconf"); err != nil {
-		t.Skip("Postfix is not installed")
+		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
 	}
 	dir := t.TempDir()
 	for name, text := range map[string]string{"main.cf": "myhostname = mx.example.org\n" + text, "master.cf": masterFile} {

@@ -272,7 +272,9 @@ func (p *randomPair) damage(server int, damage func(server int)) {
 func (p *randomPair) loseFile(server int) {
 	for range 100 {
 		number := p.random.IntN(len(p.letters))
-		if l := p.letters[number]; !l.isOptional && !l.isJustMoved && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
+		l := p.letters[number]
+		mayBeLost := !l.isOptional && !l.isJustMoved
+		if mayBeLost && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
 			return
 		}
 	}

@@ -186,7 +186,8 @@ func (s *site) readLog(host, unit string) string {
 }
 
 func (s *site) checkPassiveUnused() {
-	if use := regexp.MustCompile(`.*(-login: Log(in|ged in)|stored mail|saved mail).*`).FindString(s.readLog("host2", "dovecot")); use != "" {
+	loginOrDelivery := regexp.MustCompile(`.*(-login: Log(in|ged in)|stored mail|saved mail).*`)
+	if use := loginOrDelivery.FindString(s.readLog("host2", "dovecot")); use != "" {
 		s.t.Errorf("the passive Dovecot was used: %s", use)
 	}
 }
@@ -201,14 +202,15 @@ func (s *site) checkAddressesOfUsers() {
 	}
 }
 
-// checkSearch finds a message by the queue id that Postfix has told its sender.
+// checkSearch finds a message by the queue id that Postfix has given to the sender.
 func (s *site) checkSearch() {
 	out := s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org")
 	_, id, _ := strings.Cut(out, "queued as ")
 	s.awaitDelivery()
 	search := strings.ReplaceAll(strings.TrimSpace(s.Section("Find a message")[0]), "4C1B2DE52D", strings.Fields(id)[0])
 	retry(s.t, func() error {
-		if out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", search); !regexp.MustCompile(`192\.0\.2\.1\b`).MatchString(out) {
+		out, err := tryDebianHosts("", "run", "host1", "--", "sh", "-c", search)
+		if !regexp.MustCompile(`192\.0\.2\.1\b`).MatchString(out) {
 			return fmt.Errorf("the search does not show the client: %w\n%s", err, out)
 		}
 		return nil

@@ -75,7 +75,7 @@ func (r *record) judge(now folders, all copies, active side) (f findings) {
 	for s := range f.lost {
 		f.isSetBack[s] = now[s].isBehind(r.Folders[s])
 		goneNew, goneAll := r.countEmptied(side(s), now[s], all)
-		// The deletion of new mail must not excuse a loss. That shows as a message which has left without any copy.
+		// The deletion of new mail must not hide a loss. After a loss, more messages have left the folders than copies were kept.
 		removed := all.with(func(m message) bool { return m.side == side(s) && m.isRemoved && !isOld(m) })
 		isCountable := now[s].findExpunged().GUID == r.Folders[s].findExpunged().GUID
 		hasVanished := isCountable && int(now[s].countUnexplained(r.Folders[s])) > len(removed)
