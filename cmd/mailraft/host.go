@@ -51,7 +51,8 @@ func hostCommand() *cli.Command {
 			Name:  "protect",
 			Usage: "close the ports that only members may use",
 			Description: "It adds a table to nftables for the member's ports, LMTP, doveadm and Dovecot's moved ports. " +
-				"Your own rules stay. Run it again after a member has got another address.\n\n" + example("mailraft host protect --allow 192.0.2.50"),
+				"Your own rules stay. Run it again after a member has got another address.\n\n" +
+				example("mailraft host protect --allow 192.0.2.50"),
 			Flags:  []cli.Flag{listFlag("allow", "`ADDRESS` or network that may use the ports too, such as your monitoring"), dryRun},
 			Action: onHost((*host).protect),
 		}, {
