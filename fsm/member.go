@@ -57,9 +57,9 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
 	return command.Answer{Count: 1}
 }
 
-// removeMember applies MemberRemove. A member that is up is only marked as Leaving and drained, and is retired by a
-// later MemberRemove. With c.Now it is retired at once. Removing a removed member is no error. If a recovery has
-// shut the member out, c.Now gives up the mail that only its disk has.
+// removeMember applies MemberRemove. Without c.Now, the member is only marked as Leaving and drained, and the leader retires
+// it when the others have its mail. That also holds if it is down, because it may have failed after the operator's checks.
+// Removing a removed member is no error. If a recovery has shut the member out, c.Now gives up the mail that only its disk has.
 func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	m, ok := t.Member(c.Member)
 	former, isFormer := t.Former(c.Member)
@@ -79,7 +79,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 	if a := checkRemaining(t, m, c.Now); a.Refused != nil {
 		return a
 	}
-	if m.Up && !c.Now {
+	if !c.Now {
 		m.Leaving = true
 		m.By, m.Reason = c.By, c.Reason
 		queue.BeginDrain(t, &m)

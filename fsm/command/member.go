@@ -81,8 +81,7 @@ type HandOver struct {
 	Queue mail.QueueKey `cbor:"5,keyasint,omitempty"`
 }
 
-// MemberRemove removes a member from the boundary. A running member is drained first,
-// unless Now is set.
+// MemberRemove removes a member from the boundary. It is drained first, unless Now is set.
 type MemberRemove struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Now    bool          `cbor:"2,keyasint,omitempty"`

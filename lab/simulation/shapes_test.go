@@ -79,17 +79,29 @@ func (w *world) passADay(down *machine) error {
 }
 
 func TestMemberLeavesAfterTheRefill(t *testing.T) {
+	keepRunning := func(*machine) {}
 	t.Run("it runs", func(t *testing.T) {
-		play(t, shape.Pair, func(w *world) error { return w.exchangeMember(func(*machine) {}) })
+		play(t, shape.Pair, func(w *world) error { return w.exchangeMember(keepRunning, keepRunning) })
 	})
-	t.Run("it is down", func(t *testing.T) {
-		play(t, shape.Pair, func(w *world) error { return w.exchangeMember((*machine).kill) })
+	t.Run("it fails after the request", func(t *testing.T) {
+		play(t, shape.Pair, func(w *world) error { return w.exchangeMember(keepRunning, (*machine).kill) })
+	})
+	t.Run("it is declared down just before the request", func(t *testing.T) {
+		play(t, shape.Pair, func(w *world) error {
+			return w.exchangeMember(func(m *machine) {
+				m.kill()
+				isDown := func() bool { return !w.machines[0].process().engine.State().Settings().Member(m.id).Up }
+				if err := w.waitFor("m2 is down", settleTime, isDown); err != nil {
+					t.Error(err)
+				}
+			}, keepRunning)
+		})
 	})
 }
 
 // exchangeMember drains m2, lets another machine join, and removes m2 while the new member still copies the Safety Net.
 // After the drain no message names m2, although m2 has the only second copy.
-func (w *world) exchangeMember(afterRequest func(*machine)) error {
+func (w *world) exchangeMember(beforeRequest, afterRequest func(*machine)) error {
 	m1, m2 := w.machines[0], w.machines[1]
 	for n := range 30 {
 		if err := m1.sendOnce(&submission{field: fmt.Sprintf("<%d@simulation>", n), rcpts: []string{"user@example.test"}}); err != nil {
@@ -101,6 +113,7 @@ func (w *world) exchangeMember(afterRequest func(*machine)) error {
 		return err
 	}
 	w.ops.addSpare(m2.role)
+	beforeRequest(m2)
 	w.ops.retry("removal", w.step(command.KindMemberRemove, command.MemberRemove{Member: m2.id}))
 	afterRequest(m2)
 	err := w.waitFor("m2 has left", 5*time.Minute, func() bool { return w.ops.isFormer(m2.id) })
