@@ -113,12 +113,8 @@ func planActivation(r *http.Request, v *tables.View, as api.AsOf,
 
 // isKnownHealthy reports whether the members have checked a copy, and have found it healthy.
 func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
-	for _, c := range view.Database(v, d).Copies {
-		if c.Name == copy {
-			return c.Health != nil && c.Health.Healthy
-		}
-	}
-	return false
+	described := view.Database(v, d)
+	return described.FindCopy(copy).IsHealthy()
 }
 
 // commitActivation activates the copy, and adds the results to the reply.
@@ -165,12 +161,11 @@ const (
 // pollActiveCopy lets programs that read mailboxes follow a failover without delay. It replies at once if the
 // activation number is higher than the parameter "after". Otherwise it waits for the next activation, for at
 // most the time in the parameter "wait".
-func (s *Server) pollActiveCopy(w http.ResponseWriter, r *http.Request) {
+func (s *Server) pollActiveCopy(r *http.Request) (active api.ActiveCopy, err error) {
 	q := r.URL.Query()
 	after, wait, err := parsePoll(q.Get("after"), q.Get("wait"))
 	if err != nil {
-		writeProblem(w, err)
-		return
+		return active, err
 	}
 	waiting, stopWaiting := context.WithTimeout(r.Context(), wait)
 	defer stopWaiting()
@@ -180,8 +175,7 @@ func (s *Server) pollActiveCopy(w http.ResponseWriter, r *http.Request) {
 		changed := s.State.Changed() // before the state is read, so that no change is missed
 		active, err := s.readActiveCopy(r)
 		if err != nil || active.Activation > after || isLast {
-			writeReply(w, active, err)
-			return
+			return active, err
 		}
 		select {
 		case <-changed:

@@ -95,7 +95,7 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 		d.changes = append(d.changes, c)
 	}
 	if domain := d.findHome(next.Address); next.IsCatchAll() && !domain.RefusesUnlisted() {
-		d.plan.warnf("the catch-all %s gets no mail while its domain has --any-mailbox or --verify, "+
+		d.warnf("the catch-all %s gets no mail while its domain has --any-mailbox or --verify, "+
 			"because the directory does not know which addresses exist", next.Address)
 	}
 	return isChange(c.item)
@@ -108,7 +108,7 @@ func (d *directoryPlan) removeMailbox(name string) {
 }
 
 func (d *directoryPlan) removeGroup(name string) {
-	x, ok := d.v.Group(api.AddressGroup{Address: name}.Key(), directory.CurrentVersion)
+	x, ok := lookUpGroup(d.v, name)
 	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
 	d.warnImported(x.Sources, ops.Group, name)
 }
@@ -151,7 +151,7 @@ func (d *directoryPlan) findHome(address string) api.Domain {
 // warnImported warns an administrator who changes an imported object.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
-		d.plan.warnf("%s %s comes from the import of %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
+		d.warnf("%s %s comes from the import of %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
 	}
 }
 
@@ -256,7 +256,7 @@ func (d *directoryPlan) addEntries() {
 			}
 			nextGroupVersion += uint64(len(entry.Groups))
 			entry.Force = d.force
-			d.plan.addStep(command.KindDirectory, entry)
+			d.addStep(command.KindDirectory, entry)
 		}
 		entry, size = command.Directory{}, 0
 	}
@@ -271,7 +271,7 @@ func (d *directoryPlan) addEntries() {
 			endEntry()
 		}
 		for _, c := range set {
-			d.plan.add(c.item)
+			d.add(c.item)
 			if isChange(c.item) {
 				c.write(&entry)
 			}

@@ -45,19 +45,18 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 	b, _ := v.Boundary()
 	if pathOp(r) == ops.Rotate {
 		if b.Rotation != nil {
-			return p, api.Problemf(http.StatusConflict, "a rotation of the CA is already in progress; see: mailraft boundary ca show")
+			return p, api.Conflictf("a rotation of the CA is already in progress; see: mailraft boundary ca show")
 		}
 		c, err := s.CA.NewCA()
 		if err != nil {
 			return p, err
 		}
 		c.By, c.Reason = order.By, order.Reason
-		p.add(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin})
-		p.addStep(command.KindCA, c)
+		p.addChange(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
 		return p, nil
 	}
 	if b.Rotation == nil {
-		return p, api.Problemf(http.StatusConflict, "no rotation of the CA is in progress")
+		return p, api.Conflictf("no rotation of the CA is in progress")
 	}
 	if p.warnings, err = s.checkRotation(r, v, order.Now); err != nil {
 		return p, err
@@ -66,8 +65,7 @@ func (s *Server) planCA(r *http.Request, v *tables.View, order api.CAOrder) (p p
 	if op == ops.Use {
 		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
-	p.add(api.ChangeItem{Kind: ops.CA, Name: b.Rotation.Pin, Action: op})
-	p.addStep(command.KindCA, command.CAChange{
+	p.addChange(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
 		Op:     op,
 		Pin:    b.Rotation.Pin,
 		Now:    order.Now,
@@ -91,15 +89,10 @@ func (s *Server) checkRotation(r *http.Request, v *tables.View, now bool) (warni
 		case now:
 			warnings = append(warnings, m.Name+" will be rejected, and must join again with a new token: "+getToken)
 		default:
-			return nil, api.Problemf(http.StatusConflict, "%s is not ready; start it, or use --now, after which it must join again", m.Name)
+			return nil, api.Conflictf("%s is not ready; start it, or use --now, after which it must join again", m.Name)
 		}
 	}
 	return warnings, nil
-}
-
-// apiClients returns the clients of the API that have a certificate.
-func apiClients(v *tables.View) iter.Seq[api.ClientInfo] {
-	return v.Peers()
 }
 
 // planClientRemoval plans to remove a client of the API, after which its certificate is refused.
@@ -115,8 +108,7 @@ func planClientRemoval(r *http.Request, v *tables.View, order api.PeerOrder) (p 
 	case order.Stolen && f.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
-	p.add(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: pathOp(r), From: f.Serial})
-	p.addStep(command.KindPeer, command.PeerChange{
+	p.addChange(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: pathOp(r), From: f.Serial}, command.KindPeer, command.PeerChange{
 		Op:     ops.Remove,
 		Name:   f.Name,
 		Stolen: order.Stolen,
@@ -145,8 +137,8 @@ func openTokens(v *tables.View) iter.Seq[api.TokenInfo] {
 func planRevocation(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
 	for k := range v.Tokens() {
 		if k.ID() == r.PathValue("id") {
-			p.add(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)})
-			p.addStep(command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
+			p.addChange(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
+				command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
 			return p, nil
 		}
 	}

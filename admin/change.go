@@ -31,14 +31,22 @@ type step struct {
 
 func (p *plan) add(items ...api.ChangeItem) { p.items = append(p.items, items...) }
 
-func (p *plan) warnf(format string, a ...any) {
-	p.warnings = append(p.warnings, fmt.Sprintf(format, a...))
-}
+func (p *plan) warn(warnings ...string) { p.warnings = append(p.warnings, warnings...) }
+
+func (p *plan) warnf(format string, a ...any) { p.warn(fmt.Sprintf(format, a...)) }
 
 // addStep adds a command that carries out the items that were added since the previous step. These items
 // are recorded with the command, and appear in the events of the boundary.
 func (p *plan) addStep(kind command.Kind, body any) {
 	p.steps = append(p.steps, step{kind: kind, body: body, done: len(p.items)})
+}
+
+// addChange adds an item, and the command that carries it out unless the item changes nothing.
+func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
+	p.add(item)
+	if isChange(item) {
+		p.addStep(kind, body)
+	}
 }
 
 // extend appends another plan.
@@ -48,13 +56,18 @@ func (p *plan) extend(other plan) {
 		p.steps = append(p.steps, st)
 	}
 	p.add(other.items...)
-	p.warnings = append(p.warnings, other.warnings...)
+	p.warn(other.warnings...)
 	p.needsConsent = p.needsConsent || other.needsConsent
 }
 
-// skipItem marks an item as unchanged, with the reason.
-func skipItem(item *api.ChangeItem, reason string) {
-	item.Action, item.From, item.To, item.Reason = ops.Skip, "", "", reason
+// newItem returns an item without the values before and after the change.
+func newItem(kind ops.Object, name string, action ops.Op) api.ChangeItem {
+	return api.ChangeItem{Kind: kind, Name: name, Action: action}
+}
+
+// skipItem returns the item for an object that stays unchanged for a reason.
+func skipItem(item api.ChangeItem, reason string) api.ChangeItem {
+	return api.ChangeItem{Kind: item.Kind, Name: item.Name, Action: ops.Skip, Reason: reason}
 }
 
 // setItem returns the item with the action "set", or with "none" if its value stays the same.

@@ -15,9 +15,9 @@ import (
 // This file answers the requests that show and set up mailbox databases. An administrator can also suspend activation,
 // which keeps the leader from replacing a failed copy.
 
-func showDatabase(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Database], error) {
-	d, ok := v.Database(r.PathValue("name"))
-	return showObject(r, as, "database", view.Database(v, d), ok)
+func lookUpDatabase(v *tables.View, name string) (api.Database, bool) {
+	d, ok := v.Database(name)
+	return view.Database(v, d), ok
 }
 
 // findDatabase returns the database that the path names.
@@ -77,13 +77,13 @@ func (s *Server) planPut(r *http.Request, v *tables.View, old tables.Database, o
 	if err := s.putDatabase(&p, check, put); err != nil {
 		return p, err
 	}
-	p.warnings = append(p.warnings, check.warnings...)
+	p.warn(check.warnings...)
 	for _, item := range p.items {
 		switch {
 		case order.Op == ops.Add && old.Name != "" && isChange(item):
-			return p, api.Problemf(http.StatusConflict, "there is already a database %s, with other settings", old.Name)
+			return p, api.Conflictf("there is already a database %s, with other settings", old.Name)
 		case order.Op == ops.CopyAdd && item.Action == ops.Set:
-			return p, api.Problemf(http.StatusConflict, "copy %s has other settings; change it with copy set", item.Name)
+			return p, api.Conflictf("copy %s has other settings; change it with copy set", item.Name)
 		}
 	}
 	return p, nil
@@ -127,7 +127,7 @@ func (s *Server) putDatabase(p *plan, check *verifyCheck, put command.DatabaseCh
 	}
 	if slices.ContainsFunc(p.items[first:], isChange) {
 		p.addStep(command.KindDatabase, put)
-		p.warnings = append(p.warnings, s.warnResends(v, next, changed)...)
+		p.warn(s.warnResends(v, next, changed)...)
 	}
 	return nil
 }
@@ -137,8 +137,8 @@ func (p *plan) removeDatabase(d tables.Database) {
 	for _, c := range d.Copies {
 		copies = append(copies, c.Name+": "+c.Text())
 	}
-	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Remove, From: strings.Join(copies, ", ")})
-	p.addStep(command.KindDatabase, command.DatabaseChange{Op: ops.Remove, Name: d.Name})
+	p.addChange(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Remove, From: strings.Join(copies, ", ")},
+		command.KindDatabase, command.DatabaseChange{Op: ops.Remove, Name: d.Name})
 }
 
 // formatCopy returns the settings of a copy, or "" if the database has no such copy.
@@ -170,9 +170,9 @@ func planActivationStop(d tables.Database, order api.DatabaseOrder) (p plan, err
 	}
 	change := command.DatabaseChange{Op: order.Op, Name: d.Name, By: order.By, Reason: order.Reason}
 	addItem := func(kind ops.Object, name string, stop *api.Stop) {
-		item := api.ChangeItem{Kind: kind, Name: name, Action: op}
+		item := newItem(kind, name, op)
 		if op == ops.Resume && stop == nil {
-			skipItem(&item, "its activation is not suspended")
+			item = skipItem(item, "its activation is not suspended")
 		}
 		p.add(item)
 	}

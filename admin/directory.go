@@ -15,33 +15,16 @@ import (
 // This file answers the requests that read the directory: the domains, mailboxes, groups and next hops that
 // decide which recipients are accepted, and where their mail goes. directoryplan.go changes the directory.
 
-func showDomain(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Domain], error) {
-	d, ok := v.StoredDomain(directory.DomainKey(r.PathValue("name")))
-	return showObject(r, as, "domain", d, ok)
+func lookUpDomain(v *tables.View, name string) (api.Domain, bool) {
+	return v.StoredDomain(directory.DomainKey(name))
 }
 
-func showMailbox(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.Mailbox], error) {
-	m, ok := v.Mailbox(api.Mailbox{Address: r.PathValue("name")}.Key())
-	return showObject(r, as, "mailbox", m, ok)
+func lookUpMailbox(v *tables.View, address string) (api.Mailbox, bool) {
+	return v.Mailbox(api.Mailbox{Address: address}.Key())
 }
 
-func showGroup(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.AddressGroup], error) {
-	g, ok := v.Group(api.AddressGroup{Address: r.PathValue("name")}.Key(), directory.CurrentVersion)
-	return showObject(r, as, "group", g, ok)
-}
-
-func showNextHop(r *http.Request, v *tables.View, as api.AsOf) (api.One[api.NextHop], error) {
-	h, ok := v.NextHop(r.PathValue("name"))
-	return showObject(r, as, "next hop", h, ok)
-}
-
-// showObject returns the reply for the object that the path names, or an error if it does not
-// exist.
-func showObject[T any](r *http.Request, as api.AsOf, kind string, item T, exists bool) (one api.One[T], err error) {
-	if !exists {
-		return one, api.NotFoundf("there is no %s %q", kind, r.PathValue("name"))
-	}
-	return api.One[T]{AsOf: as, Item: item}, nil
+func lookUpGroup(v *tables.View, address string) (api.AddressGroup, bool) {
+	return v.Group(api.AddressGroup{Address: address}.Key(), directory.CurrentVersion)
 }
 
 // uniqueMailboxes returns each mailbox once. The table has the same row for the address and for

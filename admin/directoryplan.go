@@ -67,12 +67,12 @@ type directoryPlan struct {
 	mode        ops.Op       // ops.Add refuses to change objects, ops.Set refuses new objects, and "" allows both
 	force       bool         // also remove objects that are in use
 	verifyCheck *verifyCheck // asks mailbox servers whether they can verify recipients
-	plan        plan
-	domains     command.Directory   // changes of domains
-	changes     []addressChange     // changes of mailboxes and groups
-	removed     []string            // keys of the addresses that no object has after the changes
-	problems    []*api.Problem      // reasons why the plan is invalid; each concerns one object
-	needsForce  []api.ObjectProblem // reasons why the plan needs "force"
+	plan
+	domains    command.Directory   // changes of domains
+	changes    []addressChange     // changes of mailboxes and groups
+	removed    []string            // keys of the addresses that no object has after the changes
+	problems   []*api.Problem      // reasons why the plan is invalid; each concerns one object
+	needsForce []api.ObjectProblem // reasons why the plan needs "force"
 
 	// These fields are set only for imports.
 	database string // new mailboxes get it; if it is empty, they get the database of their domain
@@ -100,7 +100,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		old, ok := d.v.StoredDomain(x.Key())
 		item := api.ChangeItem{Kind: ops.Domain, Name: x.Name, From: formatDomain(old), To: formatDomain(x)}
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
-		d.plan.add(item)
+		d.add(item)
 		if isChange(item) {
 			d.domains.Domains = append(d.domains.Domains, x)
 			if err := d.verifyCheck.checkDomain(x); err != nil {
@@ -128,10 +128,10 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	switch {
 	case d.v.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
 	case !exists:
-		d.plan.warnf("there is no route to other domains, so their senders get no bounces; " +
+		d.warnf("there is no route to other domains, so their senders get no bounces; " +
 			"add one: mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
 	case isAccepted(route):
-		d.plan.warnf("only senders with a mailbox here get bounces; " +
+		d.warnf("only senders with a mailbox here get bounces; " +
 			"to reach the others, run: mailraft config set notice-next-hop=smtp://127.0.0.1:25")
 	}
 }
@@ -146,7 +146,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 	size := 0
 	end := func() {
 		if len(c.Put)+len(c.Remove) > 0 {
-			d.plan.addStep(command.KindNextHop, c)
+			d.addStep(command.KindNextHop, c)
 		}
 		c.Put, c.Remove, size = nil, nil, 0
 	}
@@ -158,7 +158,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		old, ok := d.v.NextHop(x.Address)
 		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
 		item = d.checkChange(item, ok, invalid, noDatabase)
-		d.plan.add(item)
+		d.add(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
 			size += 1 + len(x.CA)/caBytesPerObject
@@ -175,7 +175,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		if !ok {
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "there is no next-hop %q", n.Name)
 		}
-		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
+		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		c.Remove = append(c.Remove, n.Name)
 	}
 	for _, text := range fsm.NextHopsInUse(d.v.Tables, c.Remove) {
@@ -224,20 +224,20 @@ func (d *directoryPlan) finishPlan() (plan, error) {
 		}
 		return plan{}, p
 	}
-	d.plan.warnings = append(d.plan.warnings, d.verifyCheck.warnings...)
+	d.warn(d.verifyCheck.warnings...)
 	for _, u := range d.needsForce {
-		d.plan.warnings = append(d.plan.warnings, u.Text)
+		d.warn(u.Text)
 	}
 	for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
-		d.plan.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
+		d.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
 	}
 	d.addEntries()
 	for _, n := range d.domains.Remove {
 		old, _ := d.v.StoredDomain(directory.DomainKey(n.Name))
-		d.plan.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
+		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
 	}
 	if len(d.domains.Remove) > 0 {
-		d.plan.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.force})
+		d.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.force})
 	}
 	return d.plan, nil
 }

@@ -1,12 +1,12 @@
 package admin
 
 import (
-	"fmt"
 	"strings"
 
-	"mailraft/admin/api"
-
 	"github.com/dustin/go-humanize/english"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // The functions below describe objects of the directory as the old and new values that an administrator sees
@@ -24,16 +24,7 @@ func formatDomain(d api.Domain) string {
 	if d.HasList {
 		s += " has-list"
 	}
-	if d.Delimiters != "" {
-		s += " delimiters=" + d.Delimiters
-	}
-	if d.Database != "" {
-		s += " database=" + d.Database
-	}
-	if d.NextHop != "" {
-		s += " next-hop=" + d.NextHop
-	}
-	return s
+	return s + mail.Prefix(" delimiters=", d.Delimiters) + mail.Prefix(" database=", d.Database) + mail.Prefix(" next-hop=", d.NextHop)
 }
 
 func formatMailbox(m api.Mailbox) string {
@@ -42,9 +33,7 @@ func formatMailbox(m api.Mailbox) string {
 		s += " aliases=" + strings.Join(m.Aliases, ",")
 	}
 	for _, source := range m.Sources {
-		if source.Name != "" {
-			s += " source=" + source.Name
-		}
+		s += mail.Prefix(" source=", source.Name)
 		if hasOnlySome := len(source.Aliases) != len(m.Aliases) && len(source.Aliases) > 0; hasOnlySome {
 			s += "(" + strings.Join(source.Aliases, ",") + ")"
 		}
@@ -53,9 +42,6 @@ func formatMailbox(m api.Mailbox) string {
 }
 
 func formatGroup(g api.AddressGroup) string {
-	s := fmt.Sprintf("%s: %s", english.Plural(len(g.Members), "member", ""), strings.Join(g.Members, ","))
-	if len(g.Sources) > 0 {
-		s += " source=" + strings.Join(g.Sources, ",")
-	}
-	return s
+	members := english.Plural(len(g.Members), "member", "") + ": " + strings.Join(g.Members, ",")
+	return members + mail.Prefix(" source=", strings.Join(g.Sources, ","))
 }

@@ -39,7 +39,7 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 	}
 	mux.Handle(helpdeskResend, s.logAccess(orderRoute(s, helpdeskResend, "", s.addHelpdeskRequest)))
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		writeProblem(w, api.Problemf(http.StatusForbidden,
+		writeProblem(w, api.Forbiddenf(
 			"a helpdesk can only search, retry, and send a user's mail again to that user; ask an administrator"))
 	})
 	return mux
@@ -61,14 +61,14 @@ func (s *Server) addHelpdeskRequest(r *http.Request, order api.AddRequestOrder) 
 		Again:     order.Again,
 	}
 	if order != allowed {
-		return added, api.Problemf(http.StatusForbidden, "a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
+		return added, api.Forbiddenf("a helpdesk can choose only the mailbox, the sender, the Message-ID and the time")
 	}
 	v, _ := s.openView()
 	const listed = true
 	mailbox, ok := directory.Relocate(v, order.Recipient, listed)
 	v.Close()
 	if !ok || mailbox.Kind != directory.ToMailbox {
-		return added, api.Problemf(http.StatusForbidden, "a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
+		return added, api.Forbiddenf("a helpdesk must name the mailbox of one user, and %q is none", order.Recipient)
 	}
 	order.Recipient = mailbox.Address // the caller may have named an alias
 	return s.addRequest(r, order)

@@ -69,7 +69,7 @@ func (s *Server) planImport(r *http.Request, v *tables.View, order api.ImportOrd
 	}
 	// No copy may lag by more than the hold time. So a longer hold time comes before the copies, and a shorter one last.
 	if !parameters.shortensHoldTime {
-		d.plan.extend(parameters.plan)
+		d.extend(parameters.plan)
 	}
 	for _, x := range doc.Databases {
 		if err := s.putDatabase(&d.plan, d.verifyCheck, d.newImportedPut(x, surplus)); err != nil {

@@ -36,7 +36,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 	doc, v := order.Document, d.v
 	removes := func(kind ops.Object, name string, isLacking bool) bool {
 		if isLacking && !order.Prune {
-			d.plan.warnf("the file lacks %s %s; --prune removes it", kind, name)
+			d.warnf("the file lacks %s %s; --prune removes it", kind, name)
 		}
 		return isLacking && order.Prune
 	}
@@ -131,7 +131,7 @@ func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, lacking surplus) 
 
 		if old := present.Copy(c.Name); old != nil && c.Live && !old.Live { // its replication may have failed since the export
 			c.Live = false
-			d.plan.warnf(`copy %s/%s stays without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
+			d.warnf(`copy %s/%s stays without live replication; if it is complete, use "database copy set"`, x.Name, c.Name)
 		}
 		put.Copies = append(put.Copies, c)
 	}

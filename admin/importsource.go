@@ -69,7 +69,7 @@ func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 		if domain := d.findHome(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil)
-			d.plan.warnf("domain %s now has a list of recipients; mail for its other addresses is not relayed unchecked any more", domain.Name)
+			d.warnf("domain %s now has a list of recipients; mail for its other addresses is not relayed unchecked any more", domain.Name)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 		err := directory.CheckHome(domains, address)
 		switch {
 		case err != nil && skip:
-			d.plan.warnf("%s is left out, because the directory does not list the addresses of its domain", address)
+			d.warnf("%s is left out, because the directory does not list the addresses of its domain", address)
 		case err != nil:
 			d.failObject(kind, name, err.Error()+"; to leave out the addresses of other people's domains, use --skip-unsupported")
 		}
@@ -94,7 +94,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 		if !isForeign(ops.Mailbox, m.Address, m.Address) {
 			mailboxes = append(mailboxes, m)
 		} else if len(m.Aliases) > 0 {
-			d.plan.warnf("%s: left out together with the mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
+			d.warnf("%s: left out together with the mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
 		}
 	}
 	doc.Mailboxes = mailboxes
@@ -161,7 +161,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
 	// The standard /etc/aliases has a line for postmaster, but that address usually is an alias of a mailbox already.
 	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasAliasByHand(group.Address) {
-		d.plan.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
+		d.warnf("%s is left out, because an administrator has made it an alias of %s", group.Address, m.Address)
 		return
 	}
 	d.checkMembers(group, used)
@@ -198,12 +198,12 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 			outside = append(outside, member)
 		case a.Local == directory.Wildcard: // the target of an alias domain
 		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
-			d.plan.warnf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)",
+			d.warnf("group %s: mail for %s will be returned, because the directory does not have this member yet (%s)",
 				x.Address, member, r)
 		}
 	}
 	if len(outside) > 0 {
-		d.plan.warnf("%s forwards to %s; providers that check SPF may refuse this mail, unless your relay rewrites senders (SRS)",
+		d.warnf("%s forwards to %s; providers that check SPF may refuse this mail, unless your relay rewrites senders (SRS)",
 			x.Address, mail.Truncate(strings.Join(outside, ", "), namesMax))
 	}
 }

@@ -38,9 +38,7 @@ func (s *Server) planMailboxHost(r *http.Request, v *tables.View, order api.Host
 	if p.op == ops.Vacate {
 		p.reason = "away from " + strings.ToLower(p.host)
 	}
-	if order.Reason != "" {
-		p.reason += ": " + order.Reason
-	}
+	p.reason += mail.Prefix(": ", order.Reason)
 	var others []string // hosts of the other copies, as a hint if the name is misspelled
 	found := false
 	for d := range v.Databases() {
@@ -129,8 +127,7 @@ func (p *hostPlan) isReady(d tables.Database, copy string) bool {
 }
 
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
-	p.add(api.ChangeItem{Kind: ops.Copy, Name: d.Name + "/" + c.Name, Action: action})
-	p.addStep(command.KindDatabase, command.DatabaseChange{
+	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
 		Op:     op,
 		Name:   d.Name,
 		Copies: []api.Copy{{Name: c.Name}},
@@ -149,7 +146,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	}
 	to := fmt.Sprintf("%s, with the mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
-	p.warnings = append(p.warnings, p.server.warnResends(p.v, d, []api.Copy{c})...)
+	p.warn(p.server.warnResends(p.v, d, []api.Copy{c})...)
 	p.addStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
 		Copy:       c.Name,
@@ -164,6 +161,5 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 // stay tells the administrator why a database is not moved.
 func (p *hostPlan) stay(d tables.Database, reason string) {
 	item := api.ChangeItem{Kind: ops.Database, Name: d.Name}
-	skipItem(&item, reason)
-	p.add(item)
+	p.add(skipItem(item, reason))
 }

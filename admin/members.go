@@ -50,27 +50,24 @@ func (s *Server) planMember(r *http.Request, v *tables.View, order api.MemberOrd
 	if err != nil {
 		return p, err
 	}
-	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: pathOp(r)}
+	item := newItem(ops.Member, m.Name, pathOp(r))
 	drain := command.Drain{Member: m.ID, Stop: item.Action == ops.Undrain, By: order.By, Reason: order.Reason}
 	switch item.Action {
 	case ops.Remove:
 		return s.planRemoval(r.Context(), v, m, order)
 	case ops.Drain:
 		if m.Draining {
-			skipItem(&item, "already being drained")
+			item = skipItem(item, "already being drained")
 		} else if err := s.checkShadowServers(r.Context(), v, m); err != nil && !order.Now {
 			return p, err
 		}
 		p.warnings = warnTooFewMembers(v, m)
 	case ops.Undrain:
 		if !m.Draining {
-			skipItem(&item, "not being drained")
+			item = skipItem(item, "not being drained")
 		}
 	}
-	p.add(item)
-	if isChange(item) {
-		p.addStep(command.KindDrain, drain)
-	}
+	p.addChange(item, command.KindDrain, drain)
 	return p, nil
 }
 
@@ -86,12 +83,11 @@ func planFormerRemoval(v *tables.View, name string, order api.MemberOrder, notFo
 		if order.Stolen {
 			warning = theftWarning
 		} else if !order.DryRun && !strings.EqualFold(order.Consent, f.Name) {
-			return p, api.Problemf(http.StatusForbidden, "%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
+			return p, api.Forbiddenf("%s. To give it up, use %s", warning, mail.ShellCommand("--consent", f.Name))
 		}
-		p.warnings = append(p.warnings, warning)
-		p.add(api.ChangeItem{Kind: ops.Member, Name: f.Name, Action: ops.Remove})
+		p.warn(warning)
 		remove := command.MemberRemove{Member: f.ID, Now: !order.Stolen, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
-		p.addStep(command.KindMemberRemove, remove)
+		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return p, nil
 	}
 	if order.Stolen {
@@ -116,7 +112,7 @@ func (s *Server) findMovedMember(r *http.Request, order api.MemberOrder) (c api.
 		return c, nil
 	}
 	if err := s.FindMember(r.Context(), m.ID, order.Address); err != nil {
-		return c, api.Problemf(http.StatusConflict, "%s does not answer at %s: %v", m.Name, order.Address, err)
+		return c, api.Conflictf("%s does not answer at %s: %v", m.Name, order.Address, err)
 	}
 	if s.Host.Reports(r.Context()).Own().Leader != 0 { // the leader may still lack the new address
 		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
@@ -155,8 +151,7 @@ func (s *Server) planRemoval(ctx context.Context, v *tables.View, m tables.Membe
 		return p, err
 	}
 	remove := command.MemberRemove{Member: m.ID, Now: order.Now || isDead, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
-	p.add(api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Remove})
-	p.addStep(command.KindMemberRemove, remove)
+	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return p, nil
 }
 
@@ -168,9 +163,8 @@ const lostPerEntry = 1000
 // so no other member could be removed.
 func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Member, order api.MemberOrder) error {
 	if dead.Up {
-		return api.Problemf(http.StatusConflict,
-			"%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
-				"try again when shadow-resubmit-time-span is over", dead.Name)
+		return api.Conflictf("%s may still deliver mail; remove it without --dead to drain it, or if it has failed, "+
+			"try again when shadow-resubmit-time-span is over", dead.Name)
 	}
 	list, err := s.Contents.Unstored(ctx, dead.ID)
 	if err != nil {
@@ -209,10 +203,10 @@ func (s *Server) planContentLoss(ctx context.Context, p *plan, dead tables.Membe
 		"without it they stay in the queue, and are neither delivered nor bounced",
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
 	if !order.DryRun && !strings.EqualFold(order.Consent, dead.Name) {
-		return api.Problemf(http.StatusForbidden, "%s. To list them, use --dry-run. To give them up, use %s",
+		return api.Forbiddenf("%s. To list them, use --dry-run. To give them up, use %s",
 			text, mail.ShellCommand("--consent", dead.Name))
 	}
-	p.warnings = append(p.warnings, text)
+	p.warn(text)
 	return nil
 }
 
@@ -242,9 +236,8 @@ func (s *Server) checkShadowServers(ctx context.Context, v *tables.View, removed
 	if n > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
-	return api.Problemf(http.StatusConflict,
-		"without %s fewer than two members can store mail, but each message needs two, "+
-			"so all mail would be rejected with 451 once it stops; first start another member or free its disk, or use: %s",
+	return api.Conflictf("without %s fewer than two members can store mail, but each message needs two, "+
+		"so all mail would be rejected with 451 once it stops; first start another member or free its disk, or use: %s",
 		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
 }
 
@@ -271,7 +264,7 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 	if id == before.Leader {
 		return l, nil // it led already
 	}
-	item := api.ChangeItem{Kind: ops.Member, Name: l.Member, Action: ops.Lead}
+	item := newItem(ops.Member, l.Member, ops.Lead)
 	// A Tick changes nothing. It only carries the record for the events of the boundary.
 	done, err := s.propose(r.Context(), command.KindTick, addRecord(order.Order, command.Tick{}, []api.ChangeItem{item}))
 	if err != nil {
@@ -284,7 +277,7 @@ func (s *Server) transferLeader(r *http.Request, order api.LeaderOrder) (l api.L
 func (s *Server) testAlert(r *http.Request, order api.Order) (api.AlertTest, error) {
 	t, err := s.TestAlert(r.Context(), order.DryRun)
 	if err != nil {
-		return t, api.Problemf(http.StatusConflict, "%v", err)
+		return t, api.Conflictf("%v", err)
 	}
 	return t, nil
 }
@@ -375,10 +368,10 @@ func (s *Server) compareStates(r *http.Request, _ api.Order) (api.Hashes, error)
 func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan, err error) {
 	b, _ := v.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
-		return p, api.Problemf(http.StatusConflict, "there is nothing to confirm: no mail is reported as missing")
+		return p, api.Conflictf("there is nothing to confirm: no mail is reported as missing")
 	}
-	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.ConfirmLoss})
-	p.addStep(command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
+	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
+		command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
 	return p, nil
 }
 
@@ -386,10 +379,9 @@ func planConfirmation(_ *http.Request, v *tables.View, order api.Order) (p plan,
 func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
 	b, _ := v.Boundary()
 	if b.FollowJumpAt == 0 {
-		return p, api.Problemf(http.StatusConflict, "there is nothing to confirm: the clocks have not jumped ahead")
+		return p, api.Conflictf("there is nothing to confirm: the clocks have not jumped ahead")
 	}
-	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.ConfirmTime})
-	p.addStep(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
+	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
 	return p, nil
 }
 
@@ -398,17 +390,15 @@ func planTimeConfirmation(_ *http.Request, v *tables.View, _ api.Order) (p plan,
 func (s *Server) planUpgradeFinish(r *http.Request, v *tables.View, _ api.Order) (p plan, err error) {
 	b, _ := v.Boundary()
 	if b.NextFormat == 0 {
-		return p, api.Problemf(http.StatusConflict,
-			"there is no newer format that all members know; see \"mailraft boundary members\"")
+		return p, api.Conflictf("there is no newer format that all members know; see \"mailraft boundary members\"")
 	}
 	reports := s.Host.Reports(r.Context())
 	for m := range v.Members() {
 		if _, replied := reports.ByMember[m.ID]; !replied && m.Retired == 0 {
-			return p, api.Problemf(http.StatusConflict,
-				"%s does not answer, and may return with the old version; start or remove it first", m.Name)
+			return p, api.Conflictf("%s does not answer, and may return with the old version; start or remove it first", m.Name)
 		}
 	}
-	p.add(api.ChangeItem{Kind: ops.Boundary, Name: b.Name, Action: ops.FinishUpgrade})
-	p.addStep(command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: v.Tables.Applied().Time})
+	p.addChange(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
+		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: v.Tables.Applied().Time})
 	return p, nil
 }

@@ -79,14 +79,12 @@ func (s *Server) planMessages(r *http.Request, v *tables.View, order api.Message
 		}
 		if reason := explainSkip(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
-				skipItem(&item, reason)
-				p.add(item)
+				p.add(skipItem(item, reason))
 			}
 			continue
 		}
 		if refusal := explainRefusal(selection, m, &change, redirected, order.All); refusal != "" {
-			skipItem(&item, refusal)
-			p.add(item)
+			p.add(skipItem(item, refusal))
 			continue
 		}
 		if hasOthers {
@@ -153,9 +151,8 @@ func selectForChange(r *http.Request, v *tables.View, order api.MessageOrder) (*
 func skipUnselected(v *tables.View, s *view.Selection, op ops.Op) (items []api.ChangeItem) {
 	for _, id := range s.IDs {
 		if m, ok := v.Message(id); ok && !s.Match(m) {
-			item := api.ChangeItem{Kind: ops.Message, Name: id.String(), Action: op}
-			skipItem(&item, "it does not match the other filters")
-			items = append(items, item)
+			item := newItem(ops.Message, id.String(), op)
+			items = append(items, skipItem(item, "it does not match the other filters"))
 		}
 	}
 	return items

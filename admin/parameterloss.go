@@ -3,16 +3,15 @@ package admin
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"strings"
 	"time"
+
+	"github.com/dustin/go-humanize/english"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-
-	"github.com/dustin/go-humanize/english"
 )
 
 // A wrong unit, such as 3s for 3d, would delete the Safety Net or return all queued mail, and nothing brings
@@ -67,7 +66,7 @@ func checkConsent(v *tables.View, order api.Order, consent, loss string) error {
 	if order.DryRun || strings.EqualFold(consent, name) {
 		return nil
 	}
-	return api.Problemf(http.StatusForbidden, "%s. Nothing was changed. Check the values; if you mean them, add %s",
+	return api.Forbiddenf("%s. Nothing was changed. Check the values; if you mean them, add %s",
 		loss, mail.ShellCommand("--consent", name))
 }
 

@@ -39,10 +39,9 @@ func planPurge(r *http.Request, v *tables.View, order api.PurgeOrder) (p plan, e
 	var kept []api.ChangeItem
 	var bytes int64
 	for m := range selection.Messages() {
-		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: ops.Purge}
+		item := newItem(ops.Message, m.ID.String(), ops.Purge)
 		if reason, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept {
-			skipItem(&item, reason)
-			kept = append(kept, item)
+			kept = append(kept, skipItem(item, reason))
 			continue
 		}
 		p.add(item)

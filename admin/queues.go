@@ -73,7 +73,7 @@ func (s *Server) summarizeQueues(r *http.Request, v *tables.View, as api.AsOf) (
 	if err != nil {
 		return nil, err
 	}
-	list := make([]api.QueueGroup, 0, len(groups))
+	var list []api.QueueGroup
 	for _, g := range groups {
 		list = append(list, g.QueueGroup)
 	}
@@ -199,19 +199,16 @@ func (s *Server) planQueues(r *http.Request, v *tables.View, order api.QueueOrde
 		if k == mail.FailQueue || k == mail.UnroutedQueue {
 			return p, api.BadRequestf("the queue %s cannot be suspended", k)
 		}
-		item := api.ChangeItem{Kind: ops.Queue, Name: cmp.Or(string(k), api.AllQueues), Action: op}
+		item := newItem(ops.Queue, cmp.Or(string(k), api.AllQueues), op)
 		if op == ops.Resume && !suspended[k] {
-			skipItem(&item, "not suspended")
+			item = skipItem(item, "not suspended")
 		}
-		p.add(item)
-		if isChange(item) {
-			p.addStep(command.KindQueue, command.QueueChange{
-				Key:     k,
-				Suspend: op == ops.Suspend,
-				Reason:  order.Reason,
-				By:      order.By,
-			})
-		}
+		p.addChange(item, command.KindQueue, command.QueueChange{
+			Key:     k,
+			Suspend: op == ops.Suspend,
+			Reason:  order.Reason,
+			By:      order.By,
+		})
 	}
 	return p, nil
 }
@@ -246,11 +243,11 @@ func planQueueRetry(v *tables.View, order api.QueueOrder) (p plan, err error) {
 			To:     english.Plural(len(waiting[k]), "message", ""),
 		}
 		if len(waiting[k]) == 0 {
-			skipItem(&item, "no message waits for a later attempt")
+			item = skipItem(item, "no message waits for a later attempt")
 		}
 		p.add(item)
 		if len(waiting[k]) > 0 {
-			p.warnings = append(p.warnings, warnSuspended(v, k)...)
+			p.warn(warnSuspended(v, k)...)
 		}
 		for _, batch := range v.Batches(waiting[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{

@@ -76,7 +76,7 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 		return c.cannotAsk
 	}
 	if err := c.recipients.Check(c.ctx, server, directory.DomainKey(d.Name)); err != nil {
-		return api.Problemf(http.StatusConflict, "domain %s: nothing was changed: %v", d.Name, err)
+		return api.Conflictf("domain %s: nothing was changed: %v", d.Name, err)
 	}
 	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
 	postmaster := "postmaster@" + d.Key()
@@ -150,10 +150,10 @@ func planForgetting(_ *http.Request, v *tables.View, order api.RecipientsOrder) 
 			return p, api.BadRequestf("%q is not an address", text)
 		}
 		if _, asked := directory.FindUnlisted(v, a); !asked {
-			return p, api.Problemf(http.StatusConflict, "no mailbox server is asked for %s; see: %s",
+			return p, api.Conflictf("no mailbox server is asked for %s; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
-		p.add(api.ChangeItem{Kind: ops.Recipient, Name: text, Action: ops.Forget})
+		p.add(newItem(ops.Recipient, text, ops.Forget))
 	}
 	p.addStep(command.KindRecipients, command.RecipientAnswers{Forget: order.Addresses, By: order.By, Reason: order.Reason})
 	return p, nil

@@ -36,7 +36,7 @@ func (s *Server) Remote(c Clients) http.Handler {
 		}
 		switch {
 		case err != nil:
-			writeProblem(w, api.Problemf(http.StatusForbidden, "%v", err))
+			writeProblem(w, api.Forbiddenf("%v", err))
 		case r.URL.Path == api.PathRenew && r.Method == http.MethodPost:
 			renewCertificate(w, r, c)
 		case role == tables.RoleMailbox:
@@ -48,9 +48,8 @@ func (s *Server) Remote(c Clients) http.Handler {
 		case role == tables.RoleMonitor:
 			s.serveMonitor(w, r, "this certificate is for monitoring, and allows only status, check and metrics; for a token that allows more, run: mailraft boundary token --role reader")
 		case role != tables.RoleClient && !isReadOnly(r.Method, r.URL.Path):
-			writeProblem(w, api.Problemf(http.StatusForbidden,
-				"this certificate allows neither changes nor reading mail; "+
-					"for a token that does, run: mailraft boundary token --role client"))
+			writeProblem(w, api.Forbiddenf("this certificate allows neither changes nor reading mail; "+
+				"for a token that does, run: mailraft boundary token --role client"))
 		default:
 			handler.ServeHTTP(w, r)
 		}
@@ -86,7 +85,7 @@ func (s *Server) newReportHandler() http.Handler {
 		mux.HandleFunc(rt.pattern, rt.handler)
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		writeProblem(w, api.Problemf(http.StatusForbidden,
+		writeProblem(w, api.Forbiddenf(
 			"this certificate is for a mailbox server, and allows only database report; run other commands on a member"))
 	})
 	return mux
@@ -106,7 +105,7 @@ func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, refusal st
 		writeReply(w, status.ForMonitor(s.Status(r.Context())), nil)
 		return
 	}
-	writeProblem(w, &api.Problem{Status: http.StatusForbidden, Text: refusal})
+	writeProblem(w, api.Forbiddenf("%s", refusal))
 }
 
 // renewCertificate gives a client a new certificate. Every role may ask for one.

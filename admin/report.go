@@ -46,7 +46,7 @@ func planCopyReport(r *http.Request, v *tables.View, order api.CopyReport) (p pl
 	hasFailures := len(order.Failed) > 0 || d.ReplicationOf(c.Name).Failures > 0 // new failures, or old ones to clear
 	switch {
 	case c.Name == d.Active:
-		skipItem(&item, "it is the active copy; if it was restored, activate it with data-through")
+		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
 	case through == c.DataThrough && !hasFailures && order.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
@@ -79,9 +79,9 @@ func completeReport(d tables.Database, order *api.CopyReport) error {
 	}
 	switch {
 	case len(d.Copies) < 2:
-		return api.Problemf(http.StatusConflict, "database %s has no copy besides the active one", d.Name)
+		return api.Conflictf("database %s has no copy besides the active one", d.Name)
 	case len(d.Copies) > 2 && (order.Copy == "" || order.From == ""):
-		return api.Problemf(http.StatusConflict,
+		return api.Conflictf(
 			"database %s has %d copies, so a report must name the copy that was filled and its source: %s", d.Name, len(d.Copies),
 			mail.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
 	case order.Copy == "" && order.From == "":

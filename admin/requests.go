@@ -155,17 +155,14 @@ func planRequests(r *http.Request, v *tables.View, order api.ChangeRequestsOrder
 		}
 		item := api.ChangeItem{Kind: ops.Request, Name: x.Name(), Action: op, From: x.State.String()}
 		if reason := explainSkippedRequest(x, op); reason != "" {
-			skipItem(&item, reason)
+			item = skipItem(item, reason)
 		}
-		p.add(item)
-		if isChange(item) {
-			p.addStep(command.KindRequestChange, command.RequestChange{
-				Op:      op,
-				Request: x.ID,
-				Reason:  order.Reason,
-				By:      order.By,
-			})
-		}
+		p.addChange(item, command.KindRequestChange, command.RequestChange{
+			Op:      op,
+			Request: x.ID,
+			Reason:  order.Reason,
+			By:      order.By,
+		})
 	}
 	return p, nil
 }

@@ -75,17 +75,24 @@ func searchRoute[T any](s *Server, pattern, summary string,
 	return route{pattern: pattern, summary: summary, query: []string{"limit"}, reply: api.List[T]{}, handler: handler}
 }
 
-// showRoute returns a route with one document as the reply.
-func showRoute[T any](s *Server, pattern, summary string, describe readFunc[T]) route {
+// jsonRoute returns a route whose reply is the document or the error that answer returns.
+func jsonRoute[T any](pattern, summary string, answer func(*http.Request) (T, error)) route {
 	handler := func(w http.ResponseWriter, r *http.Request) {
-		var reply T
-		err := s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
-			reply, err = describe(r, v, as)
-			return err
-		})
+		reply, err := answer(r)
 		writeReply(w, reply, err)
 	}
 	return route{pattern: pattern, summary: summary, reply: *new(T), handler: handler}
+}
+
+// showRoute returns a route with one document from the state as the reply.
+func showRoute[T any](s *Server, pattern, summary string, describe readFunc[T]) route {
+	return jsonRoute(pattern, summary, func(r *http.Request) (reply T, err error) {
+		err = s.readView(r.Context(), func(v *tables.View, as api.AsOf) (err error) {
+			reply, err = describe(r, v, as)
+			return err
+		})
+		return reply, err
+	})
 }
 
 // orderRoute returns a route that carries out an order, which is the JSON body of a request for an action.
@@ -174,40 +181,30 @@ func writeReply(w http.ResponseWriter, doc any, err error) {
 	_ = mail.NewJSONEncoder(w).Encode(doc)
 }
 
-// writeLines sends a list with one JSON document in each line.
-func writeLines[T any](w http.ResponseWriter, r *http.Request, items iter.Seq[T], limit int) {
-	w.Header().Set("Content-Type", api.TypeLines)
-	e := mail.NewJSONEncoder(w)
-	n := 0
-	for item := range items {
-		if n == limit {
-			break
-		}
-		n++
-		writeItem(r, e, item)
-	}
-}
-
 // writeList sends an api.List, or only its items if the client asks for lines. It writes the JSON by hand,
 // so that the list need not be in memory. silent names the members that did not reply.
 func writeList[T any](w http.ResponseWriter, r *http.Request, as api.AsOf, items iter.Seq[T], limit int, silent []string) {
-	if r.Header.Get("Accept") == api.TypeLines {
-		writeLines(w, r, items, limit)
-		return
+	asLines := r.Header.Get("Accept") == api.TypeLines
+	if asLines {
+		w.Header().Set("Content-Type", api.TypeLines)
+	} else {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, as.Index, as.Time)
 	}
-	w.Header().Set("Content-Type", "application/json")
 	e := mail.NewJSONEncoder(w)
-	fmt.Fprintf(w, `{"as_of_index":%d,"as_of_time":"%s","items":[`, as.Index, as.Time)
 	n, more := 0, ""
 	for item := range items {
 		if n == limit {
 			more = `,"more":true`
 			break
 		}
-		if n++; n > 1 {
+		if n++; n > 1 && !asLines {
 			_, _ = io.WriteString(w, ",")
 		}
 		writeItem(r, e, item)
+	}
+	if asLines {
+		return
 	}
 	fmt.Fprintf(w, "]%s", more)
 	if len(silent) > 0 {

@@ -51,13 +51,13 @@ func (s *Server) directoryRoutes() []route {
 		listRoute(s, "GET /v1/parameters", "List the parameters of the boundary", listParameters).withQuery("name"),
 		changeRoute(s, "POST /v1/parameters", "Set parameters of the boundary", nil, s.planParameters),
 		listRoute(s, "GET /v1/domains", "List domains", listObjects((*tables.View).Domains)),
-		showRoute(s, "GET /v1/domains/{name}", "Show a domain", showDomain),
+		showRoute(s, "GET /v1/domains/{name}", "Show a domain", showObject("domain", lookUpDomain)),
 		listRoute(s, "GET /v1/mailboxes", "List mailboxes", listObjects(uniqueMailboxes)),
-		showRoute(s, "GET /v1/mailboxes/{name}", "Show the mailbox with an address or alias", showMailbox),
+		showRoute(s, "GET /v1/mailboxes/{name}", "Show the mailbox with an address or alias", showObject("mailbox", lookUpMailbox)),
 		listRoute(s, "GET /v1/groups", "List groups", listObjects((*tables.View).Groups)),
-		showRoute(s, "GET /v1/groups/{name}", "Show a group", showGroup),
+		showRoute(s, "GET /v1/groups/{name}", "Show a group", showObject("group", lookUpGroup)),
 		listRoute(s, "GET /v1/next-hops", "List next hops", listObjects((*tables.View).NextHops)),
-		showRoute(s, "GET /v1/next-hops/{name}", "Show a next hop", showNextHop),
+		showRoute(s, "GET /v1/next-hops/{name}", "Show a next hop", showObject("next hop", (*tables.View).NextHop)),
 		listRoute(s, "GET /v1/resolve", "Find out where mail to addresses goes", s.resolveAddresses).withQuery("address"),
 		changeRoute(s, "POST /v1/recipients/forget", "Discard the remembered answers of mailbox servers about recipients",
 			nil, planForgetting),
@@ -70,14 +70,9 @@ func (s *Server) directoryRoutes() []route {
 func (s *Server) databaseRoutes() []route {
 	return []route{
 		listRoute(s, "GET /v1/databases", "List mailbox databases", listObjects(view.Databases)),
-		showRoute(s, "GET /v1/databases/{name}", "Show a mailbox database", showDatabase),
-		{
-			pattern: "GET /v1/databases/{name}/active",
-			summary: "Get the active copy of a database, or wait for the next activation",
-			query:   []string{"after", "wait"},
-			reply:   api.ActiveCopy{},
-			handler: s.pollActiveCopy,
-		},
+		showRoute(s, "GET /v1/databases/{name}", "Show a mailbox database", showObject("database", lookUpDatabase)),
+		jsonRoute("GET /v1/databases/{name}/active", "Get the active copy of a database, or wait for the next activation",
+			s.pollActiveCopy).withQuery("after", "wait"),
 		{
 			pattern: "GET /v1/databases/{name}/verify",
 			summary: "Compare the Safety Net with each mailbox of a copy",
@@ -129,24 +124,15 @@ func (s *Server) boundaryRoutes() []route {
 		orderRoute(s, "POST /v1/tokens", "Create a token with which a member or client can join", s.createToken),
 		listRoute(s, "GET /v1/tokens", "List the tokens that can still be used", listObjects(openTokens)),
 		changeRoute(s, "POST /v1/tokens/{id}/revoke", "Revoke a token", nil, planRevocation),
-		listRoute(s, "GET /v1/clients", "List clients of the API", listObjects(apiClients)),
+		listRoute(s, "GET /v1/clients", "List clients of the API", listObjects((*tables.View).Peers)),
 		changeRoute(s, "POST /v1/clients/{name}/{op}", "Remove a client", []ops.Op{ops.Remove}, planClientRemoval),
 		showRoute(s, "GET /v1/ca", "Show the CA and the progress of its rotation", s.showCA),
 		changeRoute(s, "POST /v1/ca/{op}", "Start or continue a rotation of the CA", []ops.Op{ops.Rotate, ops.Finish}, s.planCA),
 		orderRoute(s, "POST /v1/state/hash", "Compare the state of all members", s.compareStates),
 		orderRoute(s, "POST /v1/salvage", "Find the messages of a data directory that the boundary has never received", s.findStranded),
-		{
-			pattern: "POST " + api.PathSalvaged,
-			summary: "Accept such a message; the body is a command in CBOR and the content",
-			reply:   api.Salvaged{},
-			handler: s.acceptSalvaged,
-		},
-		{
-			pattern: "POST " + api.PathSupplied + "{id}",
-			summary: "Store the content of a message, if this member lacks it; the body is the content",
-			reply:   api.Salvaged{},
-			handler: s.supplyContent,
-		},
+		jsonRoute("POST "+api.PathSalvaged, "Accept such a message; the body is a command in CBOR and the content", s.acceptSalvaged),
+		jsonRoute("POST "+api.PathSupplied+"{id}", "Store the content of a message, if this member lacks it; the body is the content",
+			s.supplyContent),
 		{
 			pattern: "POST /v1/snapshot",
 			summary: "Save a backup with all mail",
@@ -160,4 +146,15 @@ func (s *Server) boundaryRoutes() []route {
 // listObjects adapts a function that needs only the state to listRoute.
 func listObjects[T any](find func(*tables.View) iter.Seq[T]) readFunc[iter.Seq[T]] {
 	return func(_ *http.Request, v *tables.View, _ api.AsOf) (iter.Seq[T], error) { return find(v), nil }
+}
+
+// showObject adapts a function that looks up an object to showRoute. The path has the name of the object.
+func showObject[T any](kind string, lookUp func(v *tables.View, name string) (T, bool)) readFunc[api.One[T]] {
+	return func(r *http.Request, v *tables.View, as api.AsOf) (one api.One[T], err error) {
+		item, exists := lookUp(v, r.PathValue("name"))
+		if !exists {
+			return one, api.NotFoundf("there is no %s %q", kind, r.PathValue("name"))
+		}
+		return api.One[T]{AsOf: as, Item: item}, nil
+	}
 }

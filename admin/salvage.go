@@ -75,9 +75,8 @@ func findCommonIndex(v *tables.View, b *tables.Boundary, o api.SalvageOrder) (ui
 	case b.Restored != nil && b.Restored.PreviousID == o.Boundary && len(o.Terms) > 0: // restored from a backup of that boundary
 		return b.Restored.Index, nil
 	case b.Boundary == o.Boundary || len(o.Terms) == 0:
-		return 0, api.Problemf(http.StatusConflict,
-			"cannot find out which messages the boundary has received: "+
-				"the data directory was last used by a version of mailraft that did not record this")
+		return 0, api.Conflictf("cannot find out which messages the boundary has received: " +
+			"the data directory was last used by a version of mailraft that did not record this")
 	}
 	return 0, nil
 }
@@ -122,26 +121,23 @@ func listStranded(o api.SalvageOrder, common uint64) (list []command.Salvage) {
 }
 
 // acceptSalvaged accepts a message from a data directory that is out of use.
-func (s *Server) acceptSalvaged(w http.ResponseWriter, r *http.Request) {
+func (s *Server) acceptSalvaged(r *http.Request) (reply api.Salvaged, err error) {
 	d := tables.Dec.NewDecoder(r.Body)
 	var c command.Accept
 	if err := d.Decode(&c); err != nil || c.Salvages == nil {
-		writeProblem(w, api.BadRequestf("the body does not begin with an Accept command for a stranded message: %v", err))
-		return
+		return reply, api.BadRequestf("the body does not begin with an Accept command for a stranded message: %v", err)
 	}
-	id, err := s.Salvage(r.Context(), c, io.MultiReader(d.Buffered(), r.Body))
+	reply.ID, err = s.Salvage(r.Context(), c, io.MultiReader(d.Buffered(), r.Body))
 	if err == nil {
-		s.Logger.Info("message accepted from a data directory that is out of use", "id", id.String(), "was", c.Salvages.ID.String())
+		s.Logger.Info("message accepted from a data directory that is out of use", "id", reply.ID.String(), "was", c.Salvages.ID.String())
 	}
-	writeReply(w, api.Salvaged{ID: id}, err)
+	return reply, err
 }
 
 // supplyContent stores a content that this member lacks.
-func (s *Server) supplyContent(w http.ResponseWriter, r *http.Request) {
-	id, err := mail.ParseID(r.PathValue("id"))
-	if err != nil {
-		writeProblem(w, api.BadRequestf("%v", err))
-		return
+func (s *Server) supplyContent(r *http.Request) (reply api.Salvaged, err error) {
+	if reply.ID, err = mail.ParseID(r.PathValue("id")); err != nil {
+		return reply, api.BadRequestf("%v", err)
 	}
-	writeReply(w, api.Salvaged{ID: id}, s.Repair.Supply(id, r.Body))
+	return reply, s.Repair.Supply(reply.ID, r.Body)
 }

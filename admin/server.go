@@ -80,7 +80,6 @@ func New(c Config) *Server {
 		CatchUp: c.CatchUp,
 		Metrics: c.Metrics,
 		Names:   c.Names,
-		Logger:  c.Logger,
 	}
 	running, stop := context.WithCancel(context.Background())
 	return &Server{Config: c, reporter: r, running: running, stop: stop}
@@ -140,8 +139,8 @@ func (s *Server) readView(ctx context.Context, read func(*tables.View, api.AsOf)
 		return read(v, as)
 	}
 	err := readOnce()
-	var problem *api.Problem
-	isNotFound := errors.As(err, &problem) && problem.Status == http.StatusNotFound
+	problem, isProblem := errors.AsType[*api.Problem](err)
+	isNotFound := isProblem && problem.Status == http.StatusNotFound
 	if !isNotFound || s.CatchUp == nil {
 		return err
 	}

@@ -31,13 +31,13 @@ func planSingleDisk(p *plan, v *tables.View, removed tables.Member, order api.Me
 	}
 	hasConsent := order.DryRun || order.Stolen || strings.EqualFold(order.Consent, removed.Name)
 	if !hasConsent {
-		return api.Problemf(http.StatusForbidden,
+		return api.Forbiddenf(
 			"%s. First add a member to its shard and let it copy the mail, or start the members that are down. "+
 				"If %s has failed, replace it instead. "+
 				"To remove a whole shard, drain its members, and wait until its mail has expired. To accept the risk, use %s",
 			text, removed.Name, mail.ShellCommand("--consent", removed.Name))
 	}
-	p.warnings = append(p.warnings, text)
+	p.warn(text)
 	return nil
 }
 
@@ -53,7 +53,7 @@ func (s *Server) checkReplacement(r *http.Request, name string) error {
 	if _, isRunning := s.Host.Reports(r.Context()).ByMember[m.ID]; !isRunning || countDisksLeft(v, m, atOnce) == enoughDisks {
 		return nil
 	}
-	return api.Problemf(http.StatusConflict,
+	return api.Conflictf(
 		"%s is running, and without it some mail is no longer on two disks. Add the new member under another name, "+
 			"and then remove %s. If you want to give up its disk now, stop it first", m.Name, m.Name)
 }

@@ -7,7 +7,6 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
-	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -49,7 +48,7 @@ func (s *Server) prepareSwitchover(ctx context.Context, body any, isForced bool)
 	}
 	change.Wait = 0
 	_, _ = s.propose(context.WithoutCancel(ctx), command.KindDatabase, change) // if this fails, the deadline passes
-	problem := api.Problemf(http.StatusConflict, "the users of %s stay on copy %s, because %s; "+
+	problem := api.Conflictf("the users of %s stay on copy %s, because %s; "+
 		"to switch without their last changes, add --force", d.Name, activate.From, fault)
 	problem.Forceable = true
 	return problem
@@ -86,23 +85,18 @@ func (s *Server) awaitLastRun(ctx context.Context, activate command.Activate) (f
 // rolesRoute tells the replication which copy is active. The reply needs a quorum, because the replication replaces
 // damaged mailboxes of the copy that it takes for the passive one.
 func (s *Server) rolesRoute() route {
-	handler := func(w http.ResponseWriter, r *http.Request) {
-		var d tables.Database
+	const summary = "Get the direction in which the copies of a database are replicated"
+	return jsonRoute("GET /v1/databases/{name}/roles", summary, func(r *http.Request) (roles api.Roles, err error) {
 		v, as, err := s.openCurrentView(r.Context())
-		if err == nil {
-			d, err = findDatabase(r, v)
-			v.Close()
+		if err != nil {
+			return roles, err
 		}
-		roles := api.Roles{Active: d.Active, Activation: d.Activation}
+		defer v.Close()
+		d, err := findDatabase(r, v)
+		roles = api.Roles{Active: d.Active, Activation: d.Activation}
 		if d.Switchover > as.Time {
 			roles.Switchover = d.Switchover
 		}
-		writeReply(w, roles, err)
-	}
-	return route{
-		pattern: "GET /v1/databases/{name}/roles",
-		summary: "Get the direction in which the copies of a database are replicated",
-		reply:   api.Roles{},
-		handler: handler,
-	}
+		return roles, err
+	})
 }

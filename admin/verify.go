@@ -81,8 +81,7 @@ func planVerification(r *http.Request, v *tables.View, as api.AsOf) (job verific
 		return job, noSuchCopy(d, name)
 	}
 	if c.IMAP == "" && !strings.HasPrefix(c.Addr, "maildir:") {
-		return job, api.Problemf(http.StatusConflict,
-			"copy %s of %s cannot be asked which mail it has; allow it with: %s",
+		return job, api.Conflictf("copy %s of %s cannot be asked which mail it has; allow it with: %s",
 			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
 	query := r.URL.Query()

@@ -207,12 +207,12 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 	}
 	answer, err := c.http.Do(r)
 	if isCertificateRefused(err) {
-		return nil, Problemf(http.StatusForbidden,
+		return nil, Forbiddenf(
 			"%s refuses this certificate: it has expired, or this client is not enrolled or was removed; "+
 				"enroll it again with a token from: mailraft boundary token --role client", c.path)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, withoutURL(err))
+	if err != nil { // always a *url.Error, whose URL says nothing, because its host is "member"
+		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, errors.Unwrap(err))
 	}
 	c.role.Store(tables.Role(answer.Header.Get(HeaderRole)))
 	if answer.StatusCode/100 == 2 {
@@ -230,17 +230,8 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 // client's certificate. With TLS 1.3 the client learns this only when it reads the answer
 // to its request, as an alert whose name contains "certificate" (RFC 8446 section 6.2).
 func isCertificateRefused(err error) bool {
-	var alert *net.OpError
-	return errors.As(err, &alert) && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate")
-}
-
-// withoutURL removes the URL from an error, because its host is always "member".
-func withoutURL(err error) error {
-	var u *url.Error
-	if errors.As(err, &u) {
-		return u.Err
-	}
-	return err
+	alert, ok := errors.AsType[*net.OpError](err)
+	return ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate")
 }
 
 // PathRenew is where a client renews its certificate.

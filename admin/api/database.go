@@ -127,6 +127,9 @@ func (d *Database) FindCopy(name string) DatabaseCopy {
 // ActiveCopy returns the copy that gets the mail, or an empty copy if no copy is active.
 func (d *Database) ActiveCopy() DatabaseCopy { return d.FindCopy(d.Active) }
 
+// IsHealthy reports whether a majority of the members finds the copy healthy.
+func (c DatabaseCopy) IsHealthy() bool { return c.Health != nil && c.Health.Healthy }
+
 // IsDead reports whether a majority of the members finds the copy dead. A copy of unknown health is not dead.
 func (c DatabaseCopy) IsDead() bool { return c.Health != nil && !c.Health.Healthy }
 

@@ -55,3 +55,11 @@ func BadRequestf(format string, a ...any) *Problem {
 func NotFoundf(format string, a ...any) *Problem {
 	return Problemf(http.StatusNotFound, format, a...)
 }
+
+// Conflictf returns a problem for a request that the present state does not allow.
+func Conflictf(format string, a ...any) *Problem { return Problemf(http.StatusConflict, format, a...) }
+
+// Forbiddenf returns a problem for a request that needs other rights, or the consent of an administrator.
+func Forbiddenf(format string, a ...any) *Problem {
+	return Problemf(http.StatusForbidden, format, a...)
+}

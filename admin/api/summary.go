@@ -43,8 +43,5 @@ func (a *Action) Describe() string {
 	if a.Host != "" {
 		text += " (on " + a.Host + ")"
 	}
-	if a.Effect != "" {
-		text += ". " + a.Effect
-	}
-	return text
+	return text + mail.Prefix(". ", a.Effect)
 }

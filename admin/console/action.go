@@ -29,11 +29,13 @@ type action struct {
 	Command     string   // the same change on the command line, without the reason
 	Button      string
 
-	// commit makes the change, and returns a sentence about the result.
-	commit   func(ctx context.Context, o api.Order) (string, error)
+	commit   commitFunc
 	harmless bool   // the change needs no reason, so a button can make it without a dialog
 	back     string // page to which a browser without scripts returns
 }
+
+// commitFunc makes a change, and returns a sentence about the result.
+type commitFunc func(ctx context.Context, o api.Order) (string, error)
 
 // field is an input of a dialog.
 type field struct {
@@ -156,8 +158,7 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 		return "", "/", err
 	}
 	if !m.MayRetry { // the member checks whether the role allows this particular change
-		return "", "/", api.Problemf(http.StatusForbidden,
-			"nothing can be changed now: there is no quorum, or your certificate allows only reading")
+		return "", "/", api.Forbiddenf("nothing can be changed now: there is no quorum, or your certificate allows only reading")
 	}
 	a, err := plan(r, m)
 	if err != nil {
@@ -177,22 +178,28 @@ func (c *Console) commitAction(r *http.Request, plan planner) (text, back string
 	return text, a.back, err
 }
 
-// change sends an order that the API answers with a list of changed objects. It returns done if anything was
-// changed, and otherwise an error with the reason.
-func (c *Console) change(ctx context.Context, path string, body any, done string) (string, error) {
-	reply, err := send[api.Change](ctx, c, path, body)
-	if err != nil {
-		return "", err
-	}
-	if reply.Count > 0 {
-		return strings.Join(append([]string{done}, reply.Warnings...), " "), nil
-	}
-	for _, item := range reply.Items {
-		if item.Reason != "" {
-			return "", api.Problemf(http.StatusConflict, "nothing was changed: %s", item.Reason)
+// anyOrder is a pointer to the body of a request for a change.
+type anyOrder interface{ Common() *api.Order }
+
+// commitChange returns the commit function for an order that the API answers with a list of changed objects. The function
+// returns done if anything was changed, and otherwise an error with the reason.
+func (c *Console) commitChange(path string, order anyOrder, done string) commitFunc {
+	return func(ctx context.Context, o api.Order) (string, error) {
+		*order.Common() = o
+		reply, err := send[api.Change](ctx, c, path, order)
+		if err != nil {
+			return "", err
 		}
+		if reply.Count > 0 {
+			return strings.Join(append([]string{done}, reply.Warnings...), " "), nil
+		}
+		for _, item := range reply.Items {
+			if item.Reason != "" {
+				return "", api.Conflictf("nothing was changed: %s", item.Reason)
+			}
+		}
+		return "", api.Conflictf("nothing was changed")
 	}
-	return "", api.Problemf(http.StatusConflict, "nothing was changed")
 }
 
 // pathOp returns the operation in the path of a request.

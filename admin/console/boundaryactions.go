@@ -159,9 +159,7 @@ func (c *Console) planMember(r *http.Request, m moment) (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		return c.change(ctx, "/v1/members/"+url.PathEscape(name)+"/"+string(op), api.MemberOrder{Order: o}, done)
-	}
+	a.commit = c.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberOrder{}, done)
 	if isPreview(r) { // the member refuses to drain if the other members could not accept mail
 		_, err := a.commit(r.Context(), api.Order{DryRun: true})
 		return a, err

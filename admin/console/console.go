@@ -49,7 +49,7 @@ type Console struct {
 	status   recent[api.Status]
 	rates    recent[api.Rates]
 	coverage recent[api.CoverageList]
-	events   recent[[]api.BoundaryEvent]
+	events   recent[api.List[api.BoundaryEvent]]
 	seenMail atomic.Bool // the boundary is not new any more
 }
 
@@ -211,7 +211,7 @@ func (c *Console) render(name string, data any) (template.HTML, error) {
 
 // errorStatus returns the HTTP status for an error of a member.
 func errorStatus(err error) int {
-	if p := (*api.Problem)(nil); errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Status
 	}
 	return http.StatusServiceUnavailable

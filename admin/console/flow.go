@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // flowPicture lets an administrator see at a glance where mail moves and where it is stuck. The members that
@@ -99,7 +100,7 @@ func describeOutflow(out api.Outflow) flowRow {
 	if out.State == api.FlowSlow || out.State == api.FlowDown {
 		row.Why = out.Note
 	} else {
-		row.Text += prefix(", ", out.Note)
+		row.Text += mail.Prefix(", ", out.Note)
 	}
 	return row
 }

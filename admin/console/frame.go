@@ -11,10 +11,10 @@ import (
 // frame is the data of the template "page", which surrounds the content of every page with the navigation and a
 // footer. The frame tells the reader from which member and which time the page is, and warns if it is out of date.
 type frame struct {
-	Page, Title string // see view
-	Body        template.HTML
-	Dialog      bool   // the body is usually shown above another page
-	Live        string // address of the event stream that keeps this page up to date
+	view
+	Body template.HTML
+
+	Live string // address of the event stream that keeps this page up to date
 
 	Boundary, Member string    // names
 	Version          string    // the member runs this version
@@ -28,10 +28,8 @@ type frame struct {
 
 func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML) frame {
 	f := frame{
-		Page:     v.Page,
-		Title:    v.Title,
+		view:     v,
 		Body:     body,
-		Dialog:   v.Dialog,
 		Live:     c.access.base + "/live",
 		User:     api.UserOf(r.Context()),
 		Boundary: "mailraft",
@@ -56,20 +54,20 @@ func (c *Console) newFrame(r *http.Request, v view, m moment, body template.HTML
 
 // keys are the keyboard shortcuts, which console.js implements.
 var keys = []struct {
-	Keys       []string
+	Keys       string // separated by spaces
 	Text       string
 	NoHelpdesk bool
 }{
-	{Keys: []string{"/"}, Text: "Find a message"},
-	{Keys: []string{"g", "o"}, Text: "Overview"},
-	{Keys: []string{"g", "q"}, Text: "Queues"},
-	{Keys: []string{"g", "m"}, Text: "Messages"},
-	{Keys: []string{"g", "d"}, Text: "Databases", NoHelpdesk: true},
-	{Keys: []string{"g", "r"}, Text: "Resubmissions"},
-	{Keys: []string{"g", "s"}, Text: "Settings", NoHelpdesk: true},
-	{Keys: []string{"j", "k"}, Text: "Next and previous row"},
-	{Keys: []string{"?"}, Text: "This list"},
-	{Keys: []string{"Esc"}, Text: "Close"},
+	{Keys: "/", Text: "Find a message"},
+	{Keys: "g o", Text: "Overview"},
+	{Keys: "g q", Text: "Queues"},
+	{Keys: "g m", Text: "Messages"},
+	{Keys: "g d", Text: "Databases", NoHelpdesk: true},
+	{Keys: "g r", Text: "Resubmissions"},
+	{Keys: "g s", Text: "Settings", NoHelpdesk: true},
+	{Keys: "j k", Text: "Next and previous row"},
+	{Keys: "?", Text: "This list"},
+	{Keys: "Esc", Text: "Close"},
 }
 
 func loadKeys(*http.Request, moment) (view, error) {

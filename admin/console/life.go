@@ -6,9 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/admin/api"
-
 	"github.com/dustin/go-humanize/english"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // lifeStep is a line in the list "What happened" on the page of a message. The list answers a user's question
@@ -51,7 +52,7 @@ func describeLife(m moment, x *api.Message, held bool) (steps []lifeStep) {
 func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (step lifeStep, ok bool) {
 	who := forRecipient(x, e.Recipient)
 	attempt := func(mark, title string) lifeStep {
-		by := joinTexts(prefix("by ", e.Member), prefix("server ", e.Server))
+		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
 		return lifeStep{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
 	switch e.Event {
@@ -76,7 +77,7 @@ func describeLifeEvent(x *api.Message, e *api.Event, attempts map[string]int) (s
 	case api.TrackFail, api.TrackResubmitFail:
 		return attempt(markNo, "Not delivered"), true
 	case api.TrackTakeover:
-		return lifeStep{Mark: markOK, Title: "Another member has taken over" + who, Text: prefix("now delivered by ", e.Member)}, true
+		return lifeStep{Mark: markOK, Title: "Another member has taken over" + who, Text: mail.Prefix("now delivered by ", e.Member)}, true
 	}
 	step, ok = otherSteps[e.Event]
 	step.Title += who
@@ -123,7 +124,7 @@ func forRecipient(x *api.Message, address string) string {
 	if x.RecipientsTotal < 2 {
 		return ""
 	}
-	return prefix(" for ", address)
+	return mail.Prefix(" for ", address)
 }
 
 // formatRepeats says how often something has happened, or returns "" if it has happened only once.
@@ -132,14 +133,6 @@ func formatRepeats(n int) string {
 		return ""
 	}
 	return formatCount(n) + " times"
-}
-
-// prefix returns text after a prefix, or "" if there is no text.
-func prefix(before, text string) string {
-	if text == "" {
-		return ""
-	}
-	return before + text
 }
 
 // joinTexts joins the texts that are not empty.

@@ -56,10 +56,7 @@ func (c *Console) planQueue(r *http.Request, m moment) (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		order.Order = o
-		return c.change(ctx, "/v1/queues/"+string(op), order, done)
-	}
+	a.commit = c.commitChange("/v1/queues/"+string(op), &order, done)
 	return a, nil
 }
 
@@ -86,11 +83,8 @@ func (c *Console) completeMessageAction(a *action, r *http.Request, op ops.Op, o
 	}
 	a.back = "/messages/" + id.String()
 	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		order.Order = o
-		order.IDs = []mail.ID{id}
-		return c.change(ctx, "/v1/messages/"+string(op), order, done)
-	}
+	order.IDs = []mail.ID{id}
+	a.commit = c.commitChange("/v1/messages/"+string(op), &order, done)
 	return id.String(), nil
 }
 
@@ -207,7 +201,7 @@ func (c *Console) planRequest(r *http.Request, _ moment) (*action, error) {
 		Title:   "Send mail again",
 		Text:    "Mail that was delivered, and that the Safety Net still has.",
 		Example: "the user has emptied the mailbox by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS")) + prefix(" --start ", start),
+		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS")) + mail.Prefix(" --start ", start),
 		Fields: []field{
 			{Name: "recipient", Label: "To the mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
 			{Name: "start", Label: "Delivered since", Value: start, Options: starts},
@@ -293,8 +287,6 @@ func (c *Console) planRequestChange(r *http.Request, _ moment) (*action, error) 
 	default:
 		return nil, errNoSuchPage
 	}
-	a.commit = func(ctx context.Context, o api.Order) (string, error) {
-		return c.change(ctx, "/v1/requests/"+string(op), api.ChangeRequestsOrder{Order: o, IDs: []string{id}}, done)
-	}
+	a.commit = c.commitChange("/v1/requests/"+string(op), &api.ChangeRequestsOrder{IDs: []string{id}}, done)
 	return a, nil
 }

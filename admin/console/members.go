@@ -171,7 +171,7 @@ type recent[T any] struct {
 func (r *recent[T]) get(age time.Duration, load func() (T, error)) (T, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.at.IsZero() && time.Since(r.at) < age {
+	if time.Since(r.at) < age {
 		return r.value, nil
 	}
 	value, err := load()
@@ -179,4 +179,12 @@ func (r *recent[T]) get(age time.Duration, load func() (T, error)) (T, error) {
 		r.value, r.at = value, time.Now()
 	}
 	return value, err
+}
+
+// read returns the reply to a GET request, which may be as old as age. It is empty if the certificate does not allow the request.
+func (r *recent[T]) read(ctx context.Context, c *Console, age time.Duration, path string, q url.Values) (T, error) {
+	return r.get(age, func() (T, error) {
+		doc, err := read[T](ctx, c, replyTime, path, q)
+		return doc, ignoreForbidden(err)
+	})
 }

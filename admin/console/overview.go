@@ -103,34 +103,25 @@ func (c *Console) loadOverview(r *http.Request, m moment) (view, error) {
 
 // addHistory adds the events and the rates of the last hour.
 func (c *Console) addHistory(ctx context.Context, o *overview) error {
-	events, err := c.events.get(eventsAge, func() ([]api.BoundaryEvent, error) {
-		list, err := read[api.List[api.BoundaryEvent]](ctx, c, replyTime, "/v1/events", url.Values{"limit": {"30"}})
-		return list.Items, ignoreForbidden(err)
-	})
+	events, err := c.events.read(ctx, c, eventsAge, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
 		return err
 	}
-	rates, err := c.rates.get(ratesAge, func() (api.Rates, error) {
-		rates, err := read[api.Rates](ctx, c, replyTime, "/v1/rates", url.Values{"minutes": {"60"}})
-		return rates, ignoreForbidden(err)
-	})
+	rates, err := c.rates.read(ctx, c, ratesAge, "/v1/rates", url.Values{"minutes": {"60"}})
 	if err != nil {
 		return err
 	}
-	for i := range events {
-		o.Events = append(o.Events, describeEvent(o.moment, &events[i]))
+	for _, e := range events.Items {
+		o.Events = append(o.Events, describeEvent(o.moment, &e))
 	}
-	o.Faults = findFaults(o.moment, events, rates.Start)
+	o.Faults = findFaults(o.moment, events.Items, rates.Start)
 	o.Charts = drawCharts(o.moment, rates, o.Faults)
 	return nil
 }
 
 // recentCoverage returns which deliveries the Safety Net holds for each database, and which of them each copy may lack.
 func (c *Console) recentCoverage(ctx context.Context) (api.CoverageList, error) {
-	return c.coverage.get(coverageAge, func() (api.CoverageList, error) {
-		list, err := read[api.CoverageList](ctx, c, replyTime, "/v1/safetynet", nil)
-		return list, ignoreForbidden(err)
-	})
+	return c.coverage.read(ctx, c, coverageAge, "/v1/safetynet", nil)
 }
 
 // ignoreForbidden returns nil if the certificate does not allow a request, such as a certificate for monitoring.
@@ -335,7 +326,7 @@ func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
 		Mark:   eventMarks[e.Kind],
 		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
 		Text:   e.Text,
-		Detail: joinTexts(e.Reason, e.Detail, prefix("by ", e.By)),
+		Detail: joinTexts(e.Reason, e.Detail, mail.Prefix("by ", e.By)),
 		Time:   m.Minute(e.Time),
 	}
 }

@@ -109,12 +109,7 @@ func (c *Console) loadRequest(r *http.Request, m moment) (view, error) {
 		return v, err
 	}
 	// Show the counts of the whole request, including the parts that other members serve.
-	doc.Matched = doc.Total.Matched
-	doc.Sent = doc.Total.Sent
-	doc.Delivered = doc.Total.Delivered
-	doc.Duplicates = doc.Total.Duplicates
-	doc.Missing = doc.Total.Missing
-	doc.Failed = doc.Total.Failed
+	doc.RequestTotal = doc.Total
 	v.Data = &requestPage{moment: m, requestLine: describeRequest(m, &doc.Request)}
 	return v, nil
 }

@@ -117,7 +117,7 @@ func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
 	}
 	a.commit = func(ctx context.Context, o api.Order) (string, error) {
 		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
-			return "", api.Problemf(http.StatusConflict, "nothing was changed: to accept the loss, type %s", a.Consent)
+			return "", api.Conflictf("nothing was changed: to accept the loss, type %s", a.Consent)
 		}
 		order.Order = o
 		_, err := send[api.Change](ctx, c, "/v1/parameters", order)
@@ -129,7 +129,7 @@ func (c *Console) planSetting(r *http.Request, m moment) (*action, error) {
 // newValueField returns the input for a parameter: a list if it has few values, and otherwise a line of text.
 func newValueField(p api.Parameter, value string) field {
 	f := field{Name: "value", Label: "New value", Value: value, Type: "text", Optional: true, Placeholder: p.Default}
-	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), prefix("; in Exchange: ", p.Exchange))
+	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), mail.Prefix("; in Exchange: ", p.Exchange))
 	for _, choice := range p.Choices {
 		f.Options = append(f.Options, option{Value: choice, Text: choice})
 	}

@@ -21,7 +21,7 @@ func (j *judgement) describeAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
-	b := &j.st.Boundary
+	b := &j.Boundary
 	a := api.Answers{
 		Accepted:  yes(j.describeAccepted()),
 		Delivered: yes(j.describeDelivered()),
@@ -59,11 +59,11 @@ func describeHealthy(st *api.Status) string {
 func (j *judgement) describeAccepted() string {
 	accepting, _ := j.findAccepting()
 	on := "on " + english.WordSeries(accepting, "and") + "."
-	if n := len(accepting); n > 2 && n == j.st.Boundary.Voters {
+	if n := len(accepting); n > 2 && n == j.Boundary.Voters {
 		on = fmt.Sprintf("on all %d members.", n)
 	}
 	rate := 0.0
-	for _, in := range j.st.Flow.In {
+	for _, in := range j.Flow.In {
 		rate += in.Rate
 	}
 	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
@@ -79,16 +79,16 @@ func (j *judgement) describeAccepted() string {
 // another member has no quorum at the same time, the silent member has probably failed, and is in neither list.
 func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
 	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
-	noQuorum := slices.ContainsFunc(j.st.Checks, lacksQuorum) ||
-		slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
-	for i := range j.st.Members {
-		m := &j.st.Members[i]
-		isSelf := m.ID == j.st.Member.ID
-		staysSilent := j.reports[j.st.Member.ID].Unanswered[m.ID].Std() >= contactMax
+	noQuorum := slices.ContainsFunc(j.Checks, lacksQuorum) ||
+		slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) })
+	for i := range j.Members {
+		m := &j.Members[i]
+		isSelf := m.ID == j.Member.ID
+		staysSilent := j.reports[j.Member.ID].Unanswered[m.ID].Std() >= contactMax
 		switch {
 		case m.Role == api.RoleNonVoter, m.State != api.MemberUp, noQuorum && !j.hasReplied(m), staysSilent:
 			// in neither list
-		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.st.Checks, isFailed):
+		case m.Refusal != nil, isSelf && slices.ContainsFunc(j.Checks, isFailed):
 			refusing = append(refusing, m)
 		case !m.Witness:
 			accepting = append(accepting, m.Name)
@@ -102,16 +102,16 @@ func isFailed(c api.Check) bool { return !c.OK }
 // describeDelivered says how much mail is delivered, and how much waits.
 func (j *judgement) describeDelivered() (text string) {
 	rate := 0.0
-	for _, out := range j.st.Flow.Out {
+	for _, out := range j.Flow.Out {
 		rate += out.Rate
 	}
 	if amount := describeAmount(rate, j.day.delivered, "delivery"); amount != "" {
 		text = amount + ". "
 	}
-	if j.st.Queue.Truncated {
+	if j.Queue.Truncated {
 		text += "At least "
 	}
-	switch q := &j.st.Queue; {
+	switch q := &j.Queue; {
 	case q.Messages == 0:
 		return text + "No message waits."
 	case q.Deferred == 0:

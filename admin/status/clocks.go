@@ -3,25 +3,24 @@ package status
 import (
 	"fmt"
 
-	"mailraft/admin/api"
 	"mailraft/internal/mail"
 )
 
 // judgeClocks reports clocks that are wrong. They matter because the members agree on one time of the boundary,
 // by which mail expires. Only the leader has measured the clocks of the other members.
 func (j *judgement) judgeClocks() {
-	leader := &j.st.LeaderView
-	checkClock := func(label, host string) []api.Action {
-		return []api.Action{
-			{Label: label, Host: host, Command: "timedatectl"},
-			{Label: "Synchronize it", Host: host, Command: "timedatectl set-ntp true", Effect: "mailraft notices it within seconds."},
+	leader := &j.LeaderView
+	checkClock := func(label, host string) []remedy {
+		return []remedy{
+			advise(label, "timedatectl").on(host),
+			advise("Synchronize it", "timedatectl set-ntp true").on(host).withEffect("mailraft notices it within seconds."),
 		}
 	}
 	switch {
 	case len(leader.Progress) == 0:
-		j.warn(j.st.Member.Name + ": the leader does not reply to this member")
+		j.warn(j.Member.Name + ": the leader does not reply to this member")
 		return
-	case j.st.Boundary.VotersUp <= j.st.Boundary.Voters/2: // the leader cannot compare the clocks of a majority
+	case j.Boundary.VotersUp <= j.Boundary.Voters/2: // the leader cannot compare the clocks of a majority
 		return
 	case !leader.TimeTrusted:
 		j.add(problem{
@@ -33,7 +32,7 @@ func (j *judgement) judgeClocks() {
 		})
 		return
 	}
-	for _, m := range j.st.Members {
+	for _, m := range j.Members {
 		if m.Progress != nil && m.Progress.ClockOffset.Std() > clockOffsetMax {
 			offset := formatSpan(m.Progress.ClockOffset.Std())
 			j.add(problem{
@@ -44,12 +43,12 @@ func (j *judgement) judgeClocks() {
 			})
 		}
 	}
-	if at := j.st.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
+	if at := j.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > clockOffsetMax {
 		text := fmt.Sprintf("the clocks have jumped ahead by %s; the time of the boundary follows them in %s, and old mail then expires",
 			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(j.now), 0)))
 		j.warnAs("the clocks have jumped ahead", text,
-			api.Action{Label: "Check the clocks, and correct the time server if they are wrong", Command: "timedatectl"},
-			api.Action{Label: "If the clocks are right, follow them now", Command: "mailraft boundary confirm-time"})
+			advise("Check the clocks, and correct the time server if they are wrong", "timedatectl"),
+			advise("If the clocks are right, follow them now", "mailraft boundary confirm-time"))
 	}
 	if ahead := leader.TimeAhead.Std(); ahead > clockOffsetMax {
 		j.warnAs("the time of the boundary is ahead",

@@ -23,8 +23,8 @@ const waitingIsDelivered = "The waiting mail is delivered at once."
 // database is DatabaseDead if its active copy is dead but another copy is not, and DatabaseLost if all are dead.
 // Only the leader knows why it has not replaced a dead active copy. It reports such a database as stuck.
 func (j *judgement) judgeDatabases() {
-	for i := range j.st.Databases {
-		d := &j.st.Databases[i]
+	for i := range j.Databases {
+		d := &j.Databases[i]
 		if why := j.findObstacle(d); why != "" {
 			j.reportWaitingMail(d, why)
 		}
@@ -39,8 +39,8 @@ func (j *judgement) judgeDatabases() {
 
 // findStuck returns the leader's explanation of why it has not replaced the dead active copy, or nil.
 func (j *judgement) findStuck(d *api.Database) *api.StuckDatabase {
-	if i := slices.IndexFunc(j.st.LeaderView.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
-		return &j.st.LeaderView.Stuck[i]
+	if i := slices.IndexFunc(j.LeaderView.Stuck, func(s api.StuckDatabase) bool { return s.Database == d.Name }); i >= 0 {
+		return &j.LeaderView.Stuck[i]
 	}
 	return nil
 }
@@ -97,24 +97,19 @@ func (j *judgement) reportWaitingMail(d *api.Database, why string) {
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 	if !j.isSuspended(d) {
-		p.remedies = append(p.remedies, api.Action{
-			Label:   "If it takes longer than a day, keep the mail",
-			Command: mail.ShellCommand("mailraft queue suspend", "db/"+d.Name),
-			Effect:  "Suspended mail is not returned to its senders.",
-		})
+		p.remedies = append(p.remedies,
+			advise("If it takes longer than a day, keep the mail", "mailraft queue suspend", "db/"+d.Name).
+				withEffect("Suspended mail is not returned to its senders."))
 	}
 	j.add(p)
 }
 
 // useOtherCopy returns the remedy to activate a healthy copy, or nothing if there is none.
-func useOtherCopy(d *api.Database) []api.Action {
+func useOtherCopy(d *api.Database) []remedy {
 	for _, c := range d.Copies {
-		if c.Name != d.Active && c.Health != nil && c.Health.Healthy {
-			return []api.Action{{
-				Label:   "Or use copy " + c.Name,
-				Command: mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name),
-				Effect:  "Mail that this copy lacks is sent again.",
-			}}
+		if c.Name != d.Active && c.IsHealthy() {
+			return []remedy{advise("Or use copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
+				withEffect("Mail that this copy lacks is sent again.")}
 		}
 	}
 	return nil
@@ -179,11 +174,11 @@ func (j *judgement) judgeActivation(d *api.Database) {
 		if copyName != "" {
 			resume = mail.ShellCommand(resume, "--copy", copyName)
 		}
-		fault := "automatic activation" + prefix(" of copy ", copyName) + " is suspended" + prefix(": ", s.Reason)
+		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
 		j.add(problem{
 			text:     "database " + d.Name + ": " + fault,
 			headline: d.Name + " would not fail over by itself, because " + fault + ".",
-			remedies: []api.Action{{Label: "Allow automatic failover again", Command: resume}},
+			remedies: []remedy{advise("Allow automatic failover again", resume)},
 		})
 	}
 	if d.Suspended != nil {
@@ -209,23 +204,16 @@ func serverOf(c api.DatabaseCopy) string {
 const maildirScheme = "maildir:"
 
 // restartServer returns the remedy for a copy that has failed. effect says what follows when the copy works again.
-func restartServer(c api.DatabaseCopy, effect string) []api.Action {
+func restartServer(c api.DatabaseCopy, effect string) []remedy {
 	switch {
 	case storesNothing(c):
 		a := inspectStorage(c)
 		a.Effect += " The copy counts as failed until it stores a test message."
-		return []api.Action{a}
+		return []remedy{a}
 	case strings.HasPrefix(c.Addr, maildirScheme):
-		return []api.Action{{
-			Label:   "See whether the disk of copy " + c.Name + " is mounted",
-			Command: mail.ShellCommand("df -h", serverOf(c)),
-			Effect:  effect,
-		}}
+		return []remedy{advise("See whether the disk of copy "+c.Name+" is mounted", "df -h", serverOf(c)).
+			withEffect(effect)}
 	}
-	return []api.Action{{
-		Label:   "Restart the mailbox server of copy " + c.Name + ", for example Dovecot",
-		Host:    serverOf(c),
-		Command: "systemctl restart dovecot",
-		Effect:  effect,
-	}}
+	return []remedy{advise("Restart the mailbox server of copy "+c.Name+", for example Dovecot",
+		"systemctl restart dovecot").on(serverOf(c)).withEffect(effect)}
 }

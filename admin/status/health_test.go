@@ -10,8 +10,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 func fetch(h http.Handler, path string) (int, string) {
@@ -64,7 +62,7 @@ func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
 }
 
 func newReporter(b *admintest.Boundary) *Reporter {
-	return &Reporter{State: b, Host: b, CA: b, Logger: hclog.NewNullLogger()}
+	return &Reporter{State: b, Host: b, CA: b}
 }
 
 func currentStatus(t *testing.T, b *admintest.Boundary) api.Status {

@@ -17,15 +17,15 @@ import (
 
 // problem is a fault of the boundary with its remedies.
 type problem struct {
-	critical   bool         // some mail is not accepted or delivered now, or may be lost
-	text       string       // one line for Status.Reasons
-	key        string       // names the problem for alerts, if text has parts that change while the problem lasts
-	headline   string       // the fault and its effect on mail, in full sentences; if it is empty, text is used
-	answers    api.Answers  // only the answers that the problem changes
-	stopped    []string     // databases that get no mail because of the problem
-	since      mail.Time    // since when these databases get no mail
-	remedies   []api.Action // the most likely remedy first
-	lastResort []api.Action // remedies that may lose mail
+	critical   bool        // some mail is not accepted or delivered now, or may be lost
+	text       string      // one line for Status.Reasons
+	key        string      // names the problem for alerts, if text has parts that change while the problem lasts
+	headline   string      // the fault and its effect on mail, in full sentences; if it is empty, text is used
+	answers    api.Answers // only the answers that the problem changes
+	stopped    []string    // databases that get no mail because of the problem
+	since      mail.Time   // since when these databases get no mail
+	remedies   []remedy    // the most likely remedy first
+	lastResort []remedy    // remedies that may lose mail
 }
 
 // health returns the health of a boundary that has only this problem.
@@ -34,6 +34,26 @@ func (p *problem) health() int {
 		return api.Critical
 	}
 	return api.Degraded
+}
+
+// remedy is a command that helps with a problem.
+type remedy api.Action
+
+// advise returns a remedy that can be run on any host. The words follow the command, and are quoted for a shell.
+func advise(label, command string, words ...string) remedy {
+	return remedy{Label: label, Command: mail.ShellCommand(command, words...)}
+}
+
+// on returns the remedy for one host.
+func (r remedy) on(host string) remedy {
+	r.Host = host
+	return r
+}
+
+// withEffect returns the remedy with a sentence about what follows from it.
+func (r remedy) withEffect(effect string) remedy {
+	r.Effect = effect
+	return r
 }
 
 // facts are parts of the state and of the reports that the status document does not contain.
@@ -55,15 +75,15 @@ type facts struct {
 // judgement collects the problems of a boundary.
 type judgement struct {
 	facts
-	st       *api.Status // the status has the other facts, and gets the verdict
-	shards   []api.Shard
-	now      mail.Time
-	problems []problem
+	*api.Status // the status has the other facts, and gets the verdict
+	shards      []api.Shard
+	now         mail.Time
+	problems    []problem
 }
 
 // judge sets the health of the boundary, the reasons for it, the headline, the answers and the remedies.
 func judge(st *api.Status, f facts) {
-	j := judgement{facts: f, st: st, shards: st.Shards(), now: st.Now()}
+	j := judgement{facts: f, Status: st, shards: st.Shards(), now: st.Now()}
 	base := j.describeAnswers()
 	switch {
 	case st.Boundary.Opened:
@@ -99,14 +119,19 @@ func (j *judgement) add(p problem) {
 }
 
 // warn adds a problem that changes no answer, and whose text stays the same while it lasts.
-func (j *judgement) warn(text string, remedies ...api.Action) {
+func (j *judgement) warn(text string, remedies ...remedy) {
 	j.add(problem{text: text, remedies: remedies})
 }
 
 // warnAs adds a problem that changes no answer, and whose text has counts or ages. Alerts recognize the
 // problem by its key.
-func (j *judgement) warnAs(key, text string, remedies ...api.Action) {
+func (j *judgement) warnAs(key, text string, remedies ...remedy) {
 	j.add(problem{key: key, text: text, remedies: remedies})
+}
+
+// warnOf adds a problem that a member reports only as a text.
+func (j *judgement) warnOf(member, text string, remedies ...remedy) {
+	j.warnAs(member+": "+stablePart(text), member+": "+text, remedies...)
 }
 
 // stablePart returns a key for a problem that another component reports only as a text, such as an error
@@ -130,7 +155,8 @@ func (j *judgement) report(base api.Answers) {
 	slices.SortStableFunc(j.problems, func(a, b problem) int {
 		return cmp.Or(b.health()-a.health(), severityOf(b.answers)-severityOf(a.answers))
 	})
-	st := j.st
+	st := j.Status
+
 	st.Reasons = []string{}
 	st.Problems = map[string]string{}
 	st.Answers = base
@@ -158,29 +184,32 @@ func (j *judgement) report(base api.Answers) {
 // chooseActions returns the remedies in the order of their problems. If there are too many, the most likely
 // remedies of each problem stay. At most one remedy that may lose mail follows at the end.
 func (j *judgement) chooseActions() (actions []api.Action) {
-	type remedy struct {
-		api.Action
+	type candidate struct {
+		remedy
 		problem int // index in j.problems
 		rank    int // index in the remedies of that problem
 	}
-	var all []remedy
-	var lastResort []api.Action
+	var all []candidate
+	var lastResort []remedy
 	for i, p := range j.problems {
 		lastResort = append(lastResort, p.lastResort...)
 		for rank, a := range p.remedies {
-			if !slices.ContainsFunc(all, func(b remedy) bool { return a.Command == b.Command && a.Host == b.Host }) {
-				all = append(all, remedy{Action: a, problem: i, rank: rank})
+			if !slices.ContainsFunc(all, func(b candidate) bool { return a.Command == b.Command && a.Host == b.Host }) {
+				all = append(all, candidate{remedy: a, problem: i, rank: rank})
 			}
 		}
 	}
 	lastResort = lastResort[:min(len(lastResort), 1)]
-	slices.SortStableFunc(all, func(a, b remedy) int { return a.rank - b.rank })
+	slices.SortStableFunc(all, func(a, b candidate) int { return a.rank - b.rank })
 	all = all[:min(len(all), actionsMax-len(lastResort))]
-	slices.SortStableFunc(all, func(a, b remedy) int { return a.problem - b.problem })
-	for _, r := range all {
-		actions = append(actions, r.Action)
+	slices.SortStableFunc(all, func(a, b candidate) int { return a.problem - b.problem })
+	for _, c := range all {
+		actions = append(actions, api.Action(c.remedy))
 	}
-	return append(actions, lastResort...)
+	if len(lastResort) > 0 {
+		actions = append(actions, api.Action(lastResort[0]))
+	}
+	return actions
 }
 
 // severities has the values of answers, from the best to the worst.

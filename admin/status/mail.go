@@ -39,15 +39,15 @@ const (
 )
 
 // listMessages returns the command that shows the messages in a state.
-func listMessages(state api.State) api.Action {
-	return api.Action{Label: "See which messages they are", Command: mail.ShellCommand("mailraft message list --state", string(state))}
+func listMessages(state api.State) remedy {
+	return advise("See which messages they are", "mailraft message list --state", string(state))
 }
 
 // seeWaiting is the first step for a destination that accepts no mail.
-var seeWaiting = api.Action{Label: "See how much mail waits, and the last reply", Command: listQueues}
+var seeWaiting = advise("See how much mail waits, and the last reply", listQueues)
 
 // salvageContent is the remedy for missing content.
-var salvageContent = api.Action{Label: "If an old disk can be read, send the content from there", Command: "mailraft salvage DIR"}
+var salvageContent = advise("If an old disk can be read, send the content from there", "mailraft salvage DIR")
 
 // judgeMail reports the problems that delay accepted mail, or that may lose it.
 func (j *judgement) judgeMail() {
@@ -57,7 +57,7 @@ func (j *judgement) judgeMail() {
 	j.judgeWaiting()
 	j.judgeQueue()
 	j.judgeImports()
-	for _, r := range j.st.Requests.Items {
+	for _, r := range j.Requests.Items {
 		for _, w := range r.Waiting {
 			p := problem{key: "resubmissions wait for " + w.Member, text: describeWait(r.ID, w)}
 			if w.ContentMissing {
@@ -66,7 +66,7 @@ func (j *judgement) judgeMail() {
 			j.add(p)
 		}
 	}
-	if h := j.st.SafetyNet.ExpiryPause; h != nil {
+	if h := j.SafetyNet.ExpiryPause; h != nil {
 		j.warnAs("nothing in the Safety Net expires", fmt.Sprintf(
 			"nothing in the Safety Net expires: there was no quorum from %s to %s, "+
 				"and the active copy of %s was not healthy since then; this ends at %s at the latest",
@@ -75,13 +75,11 @@ func (j *judgement) judgeMail() {
 }
 
 // giveUpAwaited returns the command that ends the wait for the disk of a member that a recovery has shut out.
-func (j *judgement) giveUpAwaited() (remedies []api.Action) {
+func (j *judgement) giveUpAwaited() (remedies []remedy) {
 	for _, name := range j.awaited {
-		remedies = append(remedies, api.Action{
-			Label:   "Only if the disk of " + name + " will never return, give it up",
-			Command: mail.ShellCommand("mailraft boundary remove", name),
-			Effect:  "Asks for consent. Mail that only this disk has then counts as lost.",
-		})
+		remedies = append(remedies,
+			advise("Only if the disk of "+name+" will never return, give it up", "mailraft boundary remove", name).
+				withEffect("Asks for consent. Mail that only this disk has then counts as lost."))
 	}
 	return remedies
 }
@@ -100,7 +98,7 @@ func describeWait(request string, w api.RequestWait) string {
 // judgeBoundary reports what remains to do after a restore or a loss of disks, a protection that is
 // switched off, and a certificate authority (CA) that needs attention.
 func (j *judgement) judgeBoundary() {
-	b := &j.st.Boundary
+	b := &j.Boundary
 	if b.Restored.Suspended() {
 		text := "Nothing is delivered until you resume all queues, because the boundary was restored from a backup."
 		j.add(problem{
@@ -109,15 +107,15 @@ func (j *judgement) judgeBoundary() {
 				b.Restored.BackupTime),
 			headline: text,
 			answers:  api.Answers{Delivered: no(unknownSince, text)},
-			remedies: []api.Action{{Label: "Start to deliver", Command: resumeAll}},
+			remedies: []remedy{advise("Start to deliver", resumeAll)},
 		})
 	}
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		j.warnAs("accepted mail may be missing",
 			fmt.Sprintf("mail accepted between %s and %s may be missing, because a majority of the members continued with older disks",
 				r.From, r.Until),
-			api.Action{Label: "If you have a newer disk, send its mail", Command: "mailraft salvage DIR"},
-			api.Action{Label: "Otherwise end this warning", Command: "mailraft boundary confirm-loss"})
+			advise("If you have a newer disk, send its mail", "mailraft salvage DIR"),
+			advise("Otherwise end this warning", "mailraft boundary confirm-loss"))
 	}
 	if b.Lost > 0 {
 		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
@@ -125,7 +123,7 @@ func (j *judgement) judgeBoundary() {
 			key:      "the content of messages is lost",
 			text:     text,
 			headline: sentence(text + ", because the disks that had it were lost or damaged"),
-			remedies: []api.Action{salvageContent, listMessages(api.StateLost)},
+			remedies: []remedy{salvageContent, listMessages(api.StateLost)},
 		})
 	}
 	if !b.Protected {
@@ -134,17 +132,17 @@ func (j *judgement) judgeBoundary() {
 			text:     "UNPROTECTED: shadow-redundancy-enabled is false",
 			headline: text,
 			answers:  api.Answers{Protected: no(unknownSince, text)},
-			remedies: []api.Action{{Label: "Protect mail again", Command: "mailraft config set shadow-redundancy-enabled=true"}},
+			remedies: []remedy{advise("Protect mail again", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}
-	replaceCA := api.Action{Label: "Replace the CA", Command: "mailraft boundary ca rotate"}
-	showRotation := api.Action{Label: "See what the rotation waits for", Command: "mailraft boundary ca show"}
+	replaceCA := advise("Replace the CA", "mailraft boundary ca rotate")
+	showRotation := advise("See what the rotation waits for", "mailraft boundary ca show")
 	if b.StolenMember != "" {
-		remedy := replaceCA
+		next := replaceCA
 		if b.CARotationSince != 0 {
-			remedy = showRotation
+			next = showRotation
 		}
-		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), remedy)
+		j.warn(fmt.Sprintf("the thief of %s can make certificates until the CA is replaced", b.StolenMember), next)
 	}
 	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
 		j.warn(fmt.Sprintf("the CA of the boundary and all certificates expire at %s", b.CAExpires), replaceCA)
@@ -161,24 +159,24 @@ func (j *judgement) judgeBoundary() {
 // before, unless they are not used. With an expired certificate they cannot connect, and so cannot report it.
 func (j *judgement) judgePeer(p tables.Peer) {
 	subject := "client " + p.Name
-	renew := api.Action{Label: "Use it once on its host, which renews it", Command: "mailraft --addr HOST:PORT --identity DIR status"}
+	renew := advise("Use it once on its host, which renews it", "mailraft --addr HOST:PORT --identity DIR status")
 	if p.Role == tables.RoleMailbox {
 		subject = "mailbox server " + p.Name
-		renew = api.Action{Label: "See why its service does not report", Command: "journalctl -u mailraft-dovecot"}
+		renew = advise("See why its service does not report", "journalctl -u mailraft-dovecot")
 	}
 	end := max(p.Joined, p.Renewed).Add(clientLife)
 	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
 	if j.now > end {
-		j.warn(subject+": its certificate has expired", api.Action{Label: "Remove it; if you need it, enroll it again", Command: remove})
+		j.warn(subject+": its certificate has expired", advise("Remove it; if you need it, enroll it again", remove))
 	} else if end.Sub(j.now) < certWarnTime {
-		j.warn(subject+": its certificate expires at "+end.String(), renew, api.Action{Label: "Or remove it", Command: remove})
+		j.warn(subject+": its certificate expires at "+end.String(), renew, advise("Or remove it", remove))
 	}
 }
 
 // judgeImports reports imports of the directory that were refused because they need the consent of an
 // administrator. Until the import is repeated, its new addresses are missing.
 func (j *judgement) judgeImports() {
-	for _, r := range j.st.RefusedImports {
+	for _, r := range j.RefusedImports {
 		if j.now.Sub(r.At) < refusalMax {
 			key := "the import of " + r.Source + " changed nothing"
 			j.warnAs(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
@@ -189,21 +187,21 @@ func (j *judgement) judgeImports() {
 // judgeDestinations reports destinations that accept no mail. Only mailbox databases are critical, because
 // other servers may belong to strangers.
 func (j *judgement) judgeDestinations() {
-	for _, u := range j.st.Member.Unusable {
-		if j.st.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) {
+	for _, u := range j.Member.Unusable {
+		if j.Time.Sub(u.Since) < unusableMax || j.getsMail(u.Queue) {
 			continue
 		}
 		text := fmt.Sprintf("%s has accepted no mail for %s", u.Name, j.formatAge(u.Since))
 		p := problem{
-			key:      unusableKey(j.st.Member.Name, u.Queue),
-			text:     j.st.Member.Name + ": " + text,
+			key:      unusableKey(j.Member.Name, u.Queue),
+			text:     j.Member.Name + ": " + text,
 			headline: sentence(text),
 		}
 		if u.Error != "" {
 			p.headline = text + ": " + u.Error
 		}
-		p.remedies = []api.Action{seeWaiting}
-		if d := j.st.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
+		p.remedies = []remedy{seeWaiting}
+		if d := j.FindDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
 			p.critical = true
 			p.stopped = []string{d.Name}
 			p.since = u.Since
@@ -211,10 +209,7 @@ func (j *judgement) judgeDestinations() {
 				p.remedies = append(restartServer(active, waitingIsDelivered), p.remedies...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
-			p.remedies = append(p.remedies, api.Action{
-				Label:   "When it accepts mail again, deliver at once",
-				Command: mail.ShellCommand("mailraft queue retry", u.Name),
-			})
+			p.remedies = append(p.remedies, advise("When it accepts mail again, deliver at once", "mailraft queue retry", u.Name))
 		}
 		j.add(p)
 	}
@@ -227,13 +222,13 @@ func unusableKey(member string, queue mail.QueueKey) string {
 
 // getsMail reports whether any member delivers to a destination at present.
 func (j *judgement) getsMail(queue mail.QueueKey) bool {
-	return slices.ContainsFunc(j.st.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
+	return slices.ContainsFunc(j.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
 }
 
 // judgeWaiting reports each member whose mail waits for a destination, unless another problem says that no
 // member delivers there. It does not wait for unusableMax if the destination is a database, or if others deliver there.
 func (j *judgement) judgeWaiting() {
-	for _, m := range j.st.Members {
+	for _, m := range j.Members {
 		for _, u := range j.reports[m.ID].Unusable {
 			key := unusableKey(m.Name, u.Queue)
 			isExplained := func(p problem) bool { return p.key == key || slices.Contains(p.stopped, u.Queue.Database()) }
@@ -241,7 +236,7 @@ func (j *judgement) judgeWaiting() {
 			if u.Queue.Kind() == mail.QueueDatabase || j.getsMail(u.Queue) {
 				limit = waitingMax
 			}
-			if j.st.Time.Sub(u.Since) >= limit && !slices.ContainsFunc(j.problems, isExplained) {
+			if j.Time.Sub(u.Since) >= limit && !slices.ContainsFunc(j.problems, isExplained) {
 				j.warnAs(key, fmt.Sprintf("%s: %s has accepted no mail from it for %s", m.Name, u.Name, j.formatAge(u.Since)), seeWaiting)
 			}
 		}
@@ -280,18 +275,18 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 	text := fmt.Sprintf("New mail for %s waits.", names)
 	if waiting > 0 {
 		text = fmt.Sprintf("%s for %s %s.", english.Plural(waiting, "message", ""), names, english.PluralWord(waiting, "waits", "wait"))
-		if j.st.Queue.Truncated {
+		if j.Queue.Truncated {
 			text = "At least " + text
 		}
 	}
-	if len(databases) == len(j.st.Databases) {
+	if len(databases) == len(j.Databases) {
 		return no(since, text)
 	}
 	isDelayed := func(f api.Outflow) bool {
 		flows := f.State == api.FlowUp || f.State == api.FlowAgain
 		return !flows && !slices.Contains(databases, f.Queue.Name())
 	}
-	if !slices.ContainsFunc(j.st.Flow.Out, isDelayed) {
+	if !slices.ContainsFunc(j.Flow.Out, isDelayed) {
 		text += " All other mail is delivered."
 	}
 	if len(databases) > 2 { // the answer must be short, and its explanation lists the names
@@ -302,11 +297,11 @@ func (j *judgement) deliveredExcept(since mail.Time, databases []string) api.Sta
 
 // judgeQueue reports messages that are stuck, or that are less protected than they should be.
 func (j *judgement) judgeQueue() {
-	q := &j.st.Queue
-	if until := j.st.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.expiration) < until {
+	q := &j.Queue
+	if until := j.Boundary.GraceUntil; q.Oldest != 0 && q.Oldest.Add(j.expiration) < until {
 		j.warnAs("old mail gets more attempts",
 			fmt.Sprintf("queued mail has become too old during an outage or a jump of the time; it is tried until %s, and then returned", until),
-			api.Action{Label: "See which mail waits, and why", Command: listQueues})
+			advise("See which mail waits, and why", listQueues))
 	}
 	if q.Poison > 0 {
 		j.warnAs("messages are set aside as poison",
@@ -318,7 +313,7 @@ func (j *judgement) judgeQueue() {
 			key:        "messages wait for their content",
 			text:       text,
 			answers:    api.Answers{Delivered: yesBut("", unknownSince, sentence(text))},
-			remedies:   []api.Action{listMessages(api.StateWaiting), salvageContent},
+			remedies:   []remedy{listMessages(api.StateWaiting), salvageContent},
 			lastResort: j.giveUpAwaited(),
 		})
 	}
@@ -328,13 +323,13 @@ func (j *judgement) judgeQueue() {
 			listMessages(api.StateUnrouted))
 	}
 	reportUnprotected := func(n int, state api.State, predicate string) {
-		if n > 0 && j.st.Boundary.Protected {
+		if n > 0 && j.Boundary.Protected {
 			text := english.Plural(n, "message", "") + " " + predicate
 			j.add(problem{
 				key:      "messages have the state " + string(state),
 				text:     text,
 				answers:  api.Answers{Protected: yesBut("", unknownSince, sentence(text))},
-				remedies: []api.Action{listMessages(state)},
+				remedies: []remedy{listMessages(state)},
 			})
 		}
 	}
@@ -352,9 +347,9 @@ func (j *judgement) judgeQueue() {
 			critical: true,
 			text:     text,
 			answers:  api.Answers{Delivered: no(unknownSince, sentence(text))},
-			remedies: []api.Action{
-				{Label: "See which queues are late", Command: listQueues},
-				{Label: "See what the members report", Command: "journalctl -u mailraft -p warning"},
+			remedies: []remedy{
+				advise("See which queues are late", listQueues),
+				advise("See what the members report", "journalctl -u mailraft -p warning"),
 			},
 		})
 	}
@@ -377,7 +372,7 @@ func (j *judgement) judgeSuspensions() {
 	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
 		text:     "queues are suspended, and their mail waits: " + names,
-		remedies: []api.Action{{Label: "Deliver this mail again", Command: resume, Effect: waitingIsDelivered}},
+		remedies: []remedy{advise("Deliver this mail again", resume).withEffect(waitingIsDelivered)},
 	}
 	subject := "The queue " + names + " has"
 	if len(queues) > 1 {
@@ -392,14 +387,6 @@ func (j *judgement) judgeSuspensions() {
 		p.since = oldest.At
 	}
 	p.headline = fmt.Sprintf("%s been suspended for %s%s, and mail waits%s.",
-		subject, j.formatAge(oldest.At), prefix(" by ", oldest.By), prefix(": ", oldest.Reason))
+		subject, j.formatAge(oldest.At), mail.Prefix(" by ", oldest.By), mail.Prefix(": ", oldest.Reason))
 	j.add(p)
-}
-
-// prefix returns text after the words before, or "" if there is no text.
-func prefix(before, text string) string {
-	if text == "" {
-		return ""
-	}
-	return before + text
 }

@@ -8,7 +8,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 )
 
 // This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems
@@ -40,14 +39,14 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 // judgeReports reports the problems that members find in themselves, beginning with
 // the member that replies.
 func (j *judgement) judgeReports() {
-	self := &j.st.Member
+	self := &j.Member
 	j.judgeMember(self, j.hostOf(self.ID), j.isWitness(self.ID))
 	// If this member has back pressure itself, judgePressure has reported it.
-	if reason := j.st.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
+	if reason := j.LeaderView.RequestDelayReason; reason != "" && self.Pressure.Number() == 0 {
 		j.warnAs("resubmission waits because of back pressure",
 			"resubmission waits because of back pressure: "+reason)
 	}
-	for _, m := range j.st.Members {
+	for _, m := range j.Members {
 		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
 			j.judgeMember(&report.MemberStatus, j.hostOf(m.ID), m.Witness)
 		}
@@ -57,16 +56,12 @@ func (j *judgement) judgeReports() {
 // judgeMember reports the problems in the report of one member. The remedies are to be run on host.
 func (j *judgement) judgeMember(m *api.MemberStatus, host string, isWitness bool) {
 	for _, n := range m.Notices {
-		j.warnAs(n.Name+": "+stablePart(n.Text), n.Name+": "+n.Text)
+		j.warnOf(n.Name, n.Text)
 	}
 	j.judgeCertificates(m, host)
 	for _, fault := range m.Faults {
-		j.warnAs(m.Name+": "+stablePart(fault), m.Name+": "+fault, api.Action{
-			Label:   "Check the configuration of " + m.Name,
-			Host:    host,
-			Command: "mailraft config check",
-			Effect:  "Names the file and the error.",
-		})
+		check := advise("Check the configuration of "+m.Name, "mailraft config check").on(host).withEffect("Names the file and the error.")
+		j.warnOf(m.Name, fault, check)
 	}
 	for _, milter := range m.Milters {
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
@@ -96,11 +91,8 @@ var milterEffects = map[string]string{
 // members, and those that it shows to SMTP clients.
 func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(j.now) < certWarnTime {
-		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter), api.Action{
-			Label:   "See why " + m.Name + " could not renew it",
-			Host:    host,
-			Command: "journalctl -u mailraft -p warning -g certificate",
-		})
+		j.warn(fmt.Sprintf("%s: its certificate expires at %s", m.Name, m.CertNotAfter),
+			advise("See why "+m.Name+" could not renew it", "journalctl -u mailraft -p warning -g certificate").on(host))
 	}
 	for _, c := range m.SMTPCerts {
 		lifetime := c.NotAfter.Sub(c.NotBefore) // some certificates are valid for a few days only
@@ -111,16 +103,11 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 		p := problem{
 			text:     fmt.Sprintf("%s: the SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate of %s expires in %s.", m.Name, formatSpan(left)),
-			remedies: []api.Action{{
-				Label:   "Renew the certificate, for example with certbot",
-				Host:    host,
-				Command: "certbot renew",
-				Effect:  "mailraft uses the new file by itself.",
-			}, {
-				Label:   "Or see which certificate it is",
-				Host:    host,
-				Command: mail.ShellCommand("openssl x509 -noout -subject -issuer -enddate -in", c.File),
-			}},
+			remedies: []remedy{
+				advise("Renew the certificate, for example with certbot", "certbot renew").
+					on(host).withEffect("mailraft uses the new file by itself."),
+				advise("Or see which certificate it is", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
+			},
 		}
 		if left <= 0 {
 			p.text = fmt.Sprintf("%s: the SMTP certificate %s has expired at %s", m.Name, c.File, c.NotAfter)
@@ -159,11 +146,11 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	case api.ResourceMemory:
 		p.text += fmt.Sprintf(" is in use, %s begins at %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("%s uses %s of memory, and %s.", m.Name, amount, effect)
-		p.remedies = []api.Action{{Label: "See which program needs the memory", Host: host, Command: "systemd-cgtop --order=memory"}}
+		p.remedies = []remedy{advise("See which program needs the memory", "systemd-cgtop --order=memory").on(host)}
 	default:
 		p.text += fmt.Sprintf(", %s begins at %s", level, r.Amount(limit))
 		p.headline = fmt.Sprintf("The queue is too long: %s, and %s.", amount, effect)
-		p.remedies = []api.Action{{Label: "See which destination the mail waits for", Command: listQueues}}
+		p.remedies = []remedy{advise("See which destination the mail waits for", listQueues)}
 	}
 	j.add(p)
 }
@@ -190,8 +177,8 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 		text:     key + ": " + m.Scrub.LastDamage,
 		headline: fmt.Sprintf("The disk of %s has damaged stored messages. %s", m.Name, state),
 		answers:  answers,
-		remedies: []api.Action{
-			{Label: "Look for errors of the disk", Host: host, Command: "journalctl --dmesg --priority=err"},
+		remedies: []remedy{
+			advise("Look for errors of the disk", "journalctl --dmesg --priority=err").on(host),
 			replaceMember("If there are any, replace the disk and the member", m.Name),
 		},
 	})

@@ -25,32 +25,28 @@ const (
 )
 
 // addMember returns the remedy for a boundary with too few members.
-func addMember(label string) api.Action {
-	return api.Action{Label: label, Command: "mailraft boundary token", Effect: "Prints a token with which the next host joins."}
+func addMember(label string) remedy {
+	return advise(label, "mailraft boundary token").withEffect("Prints a token with which the next host joins.")
 }
 
 // replaceMember returns the remedy for a member whose disk is lost or unreliable.
-func replaceMember(label, member string) api.Action {
-	return api.Action{
-		Label:   label,
-		Command: mail.ShellCommand("mailraft boundary token --replace", member),
-		Effect:  "Prints a token with which the new host joins.",
-	}
+func replaceMember(label, member string) remedy {
+	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a token with which the new host joins.")
 }
 
 // hostOf returns the name of the host on which a member runs, or its address.
 func (j *judgement) hostOf(id mail.MemberID) string {
-	i := slices.IndexFunc(j.st.Members, func(m api.MemberInfo) bool { return m.ID == id })
+	i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == id })
 	if i < 0 {
 		return ""
 	}
-	m := &j.st.Members[i]
+	m := &j.Members[i]
 	host, _, _ := net.SplitHostPort(m.Address)
 	return cmp.Or(m.Host, host, m.Name)
 }
 
 func (j *judgement) isWitness(id mail.MemberID) bool {
-	return slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.ID == id && m.Witness })
+	return slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == id && m.Witness })
 }
 
 // judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
@@ -59,7 +55,7 @@ func (j *judgement) judgeSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
-	voters := j.st.Boundary.Voters
+	voters := j.Boundary.Voters
 	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.minVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{
 		Accepted:  notYet(joined + ". SMTP opens when all of them have."),
@@ -71,22 +67,22 @@ func (j *judgement) judgeSetup() api.Answers {
 		text:     fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.minVoters),
 		headline: "This boundary is being set up: " + joined + ".",
 		answers:  a,
-		remedies: []api.Action{addMember("Add the next member")},
+		remedies: []remedy{addMember("Add the next member")},
 	})
 	return a
 }
 
 // judgeQuorum reports that voters are down or missing.
 func (j *judgement) judgeQuorum() {
-	b := &j.st.Boundary
+	b := &j.Boundary
 	addAnother := addMember("Add another member")
 	if len(j.awaited) > 0 {
 		addAnother = replaceMember("Let "+j.awaited[0]+" join again, with its old content if its disk exists", j.awaited[0])
 	}
 	majority := b.Voters/2 + 1
-	lacksQuorum := b.VotersUp < majority || j.st.Member.Leader == 0
+	lacksQuorum := b.VotersUp < majority || j.Member.Leader == 0
 	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
-	setBack := countSetBack(j.st.Members, j.reports) // they vote only after a leader was elected without them
+	setBack := countSetBack(j.Members, j.reports) // they vote only after a leader was elected without them
 	reached := b.Voters - len(unreached)
 	cannotElect := lacksQuorum && len(unreached) > 0 && reached-setBack < majority
 	switch {
@@ -103,7 +99,7 @@ func (j *judgement) judgeQuorum() {
 			key:      "the failure of one voter stops the boundary",
 			text:     fmt.Sprintf("with %d voters, the failure of one stops the boundary", b.Voters),
 			headline: fmt.Sprintf("Mail flows, but it stops if one of the %d members fails.", b.Voters),
-			remedies: []api.Action{addAnother},
+			remedies: []remedy{addAnother},
 		})
 	}
 	switch {
@@ -113,7 +109,7 @@ func (j *judgement) judgeQuorum() {
 			text:     fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.minVoters),
 			headline: singleDisk,
 			answers:  api.Answers{Protected: no(unknownSince, singleDisk)},
-			remedies: []api.Action{addAnother},
+			remedies: []remedy{addAnother},
 		})
 	case b.Voters < j.minVoters:
 		j.warnAs("fewer voters than min-voters", fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.minVoters), addAnother)
@@ -122,8 +118,8 @@ func (j *judgement) judgeQuorum() {
 
 // findDown returns the voters that are down.
 func (j *judgement) findDown() (down []*api.MemberInfo) {
-	for i := range j.st.Members {
-		if m := &j.st.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
+	for i := range j.Members {
+		if m := &j.Members[i]; m.Role != api.RoleNonVoter && m.State == api.MemberDown {
 			down = append(down, m)
 		}
 	}
@@ -140,19 +136,19 @@ func namesOf(members []*api.MemberInfo) (names []string) {
 // hasReplied reports whether a member has sent its report for this status.
 func (j *judgement) hasReplied(m *api.MemberInfo) bool {
 	_, replied := j.reports[m.ID]
-	return replied || m.ID == j.st.Member.ID
+	return replied || m.ID == j.Member.ID
 }
 
 // othersHaveQuorum reports whether another member has a lease, which only a leader with a quorum can grant.
 // A witness or a member that refuses mail proves that as well as any other.
 func (j *judgement) othersHaveQuorum() bool {
-	return slices.ContainsFunc(j.st.Members, func(m api.MemberInfo) bool { return m.ID != j.st.Member.ID && j.reports[m.ID].HasLease() })
+	return slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.ID != j.Member.ID && j.reports[m.ID].HasLease() })
 }
 
 // findWorking returns the names of the other members that report that they accept mail.
 func (j *judgement) findWorking() (names []string) {
-	for _, m := range j.st.Members {
-		if m.ID != j.st.Member.ID && !m.Witness && j.reports[m.ID].AcceptsMail() {
+	for _, m := range j.Members {
+		if m.ID != j.Member.ID && !m.Witness && j.reports[m.ID].AcceptsMail() {
 			names = append(names, m.Name)
 		}
 	}
@@ -163,15 +159,15 @@ func (j *judgement) findWorking() (names []string) {
 // replied. This member cannot tell whether these voters have failed, or work without it.
 func (j *judgement) limitToOwnView() {
 	var silent []string
-	for _, m := range j.st.Members {
+	for _, m := range j.Members {
 		if m.Role != api.RoleNonVoter && !j.hasReplied(&m) {
 			silent = append(silent, m.Name)
 		}
 	}
-	if len(silent) <= j.st.Boundary.Voters/2 {
+	if len(silent) <= j.Boundary.Voters/2 {
 		return
 	}
-	self := j.st.Member.Name
+	self := j.Member.Name
 	for i := range j.problems {
 		p := &j.problems[i]
 		if p.answers.Accepted.Value != api.ValueNo {
@@ -191,7 +187,7 @@ func (j *judgement) majorityLostSince(down []*api.MemberInfo, majority int) mail
 		times = append(times, j.downSince(m))
 	}
 	slices.Sort(times)
-	if spare := j.st.Boundary.Voters - majority; spare >= 0 && spare < len(times) {
+	if spare := j.Boundary.Voters - majority; spare >= 0 && spare < len(times) {
 		return times[spare]
 	}
 	return unknownSince
@@ -211,12 +207,12 @@ const sendersRetry = "Senders keep their mail and try again later, so none is lo
 // describeNoQuorum returns the reason for the lack of a quorum. Without a leader, the member knows only
 // an old state of everything else.
 func (j *judgement) describeNoQuorum() string {
-	b := &j.st.Boundary
-	if j.st.Member.Leader != 0 {
+	b := &j.Boundary
+	if j.Member.Leader != 0 {
 		return fmt.Sprintf("no quorum: %d of %d voters are up", b.VotersUp, b.Voters)
 	}
 	text := "no quorum: there is no leader"
-	if age := j.st.Member.StateAge.Std(); age > 0 {
+	if age := j.Member.StateAge.Std(); age > 0 {
 		text += "; the state of messages and databases is " + formatSpan(age) + " old"
 	}
 	return text
@@ -224,7 +220,7 @@ func (j *judgement) describeNoQuorum() string {
 
 // reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return.
 func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
-	b := &j.st.Boundary
+	b := &j.Boundary
 	names := namesOf(down)
 	since := j.majorityLostSince(down, majority)
 	missing := min(majority-(b.Voters-len(down)), len(down))
@@ -242,19 +238,16 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, majority int) {
 		key:      "no quorum",
 		critical: true,
 		text:     j.describeNoQuorum(),
-		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.st.Member.Name, anyDown, needed),
+		headline: fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s.", j.Member.Name, anyDown, needed),
 		answers: api.Answers{
 			Accepted:  no(since, sendersRetry),
 			Delivered: no(since, "Accepted mail waits on disk. Delivery resumes by itself when enough members are up."),
 			Protected: yesBut("", since, fmt.Sprintf("Accepted mail is on the disks of %d of %d members. Do not erase the disk of %s.",
 				b.Holders, b.Voters, anyDown)),
 		},
-		lastResort: []api.Action{{
-			Label:   "Only if the disks of " + english.WordSeries(names, "and") + " are destroyed",
-			Host:    j.hostOf(j.st.Member.ID),
-			Command: "mailraft boundary recover --help",
-			Effect:  "Explains how to continue without them.",
-		}},
+		lastResort: []remedy{advise("Only if the disks of "+english.WordSeries(names, "and")+" are destroyed",
+			"mailraft boundary recover --help").
+			on(j.hostOf(j.Member.ID)).withEffect("Explains how to continue without them.")},
 	}
 	const restartsShown = 3
 	for i, m := range down[:min(len(down), restartsShown)] {
@@ -292,14 +285,14 @@ func (j *judgement) reportNoLeader() {
 			Accepted:  no(unknownSince, sendersRetry),
 			Delivered: no(unknownSince, "Accepted mail waits on disk until there is a leader."),
 		},
-		remedies: []api.Action{{Label: "If it lasts longer, look for the reason", Host: j.hostOf(j.st.Member.ID), Command: recentWarnings}},
+		remedies: []remedy{advise("If it lasts longer, look for the reason", recentWarnings).on(j.hostOf(j.Member.ID))},
 	})
 }
 
 // reportLeftOut reports that this member has no quorum, while the other members have one.
 // It says that mail flows only if a member has reported that it accepts mail.
 func (j *judgement) reportLeftOut() {
-	self := j.st.Member.Name
+	self := j.Member.Name
 	others := "The other members have a leader, and work without " + self + "."
 	elsewhere := no(unknownSince, others)
 	elsewhere.Short = "Not on " + self
@@ -313,13 +306,13 @@ func (j *judgement) reportLeftOut() {
 		text:     self + ": it has no contact to the leader",
 		headline: self + " accepts no mail, because it has no contact to the leader. " + advice,
 		answers:  api.Answers{Accepted: elsewhere, Delivered: elsewhere},
-		remedies: []api.Action{{Label: "Check its firewall", Host: j.hostOf(j.st.Member.ID), Command: "nft list ruleset"}},
+		remedies: []remedy{advise("Check its firewall", "nft list ruleset").on(j.hostOf(j.Member.ID))},
 	})
 }
 
 // reportVotersDown reports that the boundary works with fewer members.
 func (j *judgement) reportVotersDown() {
-	b := &j.st.Boundary
+	b := &j.Boundary
 	down := j.findDown()
 	names := namesOf(down)
 	if len(down) == 0 {
@@ -369,29 +362,26 @@ func (j *judgement) isHeard(m *api.MemberInfo) bool {
 }
 
 // restartMember returns the remedy for a member that counts as down. If any member hears it, a restart does not help.
-func (j *judgement) restartMember(m *api.MemberInfo) api.Action {
+func (j *judgement) restartMember(m *api.MemberInfo) remedy {
 	if j.isHeard(m) {
 		label := m.Name + " is running: check the network and the firewall between it and the other members"
-		return api.Action{Label: label, Host: j.hostOf(m.ID), Command: recentWarnings}
+		return advise(label, recentWarnings).on(j.hostOf(m.ID))
 	}
-	return api.Action{Label: "Restart " + m.Name, Host: j.hostOf(m.ID), Command: restartCommand, Effect: "It catches up by itself."}
+	return advise("Restart "+m.Name, restartCommand).on(j.hostOf(m.ID)).withEffect("It catches up by itself.")
 }
 
 // judgeMembers reports members that do not reply, and members whose resources are used up. It suggests
 // removing a dead voter if enough other voters are up, because the dead voter still counts for the quorum.
 func (j *judgement) judgeMembers() {
-	for i := range j.st.Members {
-		m := &j.st.Members[i]
+	for i := range j.Members {
+		m := &j.Members[i]
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
-			j.warnAs(m.Name+": "+stablePart(text), m.Name+": "+text)
+			j.warnOf(m.Name, text)
 		}
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
-		if isDeadVoter && j.st.Boundary.VotersUp >= j.minVoters && j.isSurplus(m) {
+		if isDeadVoter && j.Boundary.VotersUp >= j.minVoters && j.isSurplus(m) {
 			j.warn(m.Name+" is down, but still counts for the quorum",
-				api.Action{
-					Label:   "If " + m.Name + " will not return, remove it",
-					Command: mail.ShellCommand("mailraft boundary remove", m.Name),
-				})
+				advise("If "+m.Name+" will not return, remove it", "mailraft boundary remove", m.Name))
 		}
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			j.warnAs(m.Name+": no answer",
@@ -403,7 +393,7 @@ func (j *judgement) judgeMembers() {
 // isSurplus reports whether the shape of the boundary needs no replacement for a member.
 func (j *judgement) isSurplus(m *api.MemberInfo) bool {
 	hasTwoOthers := func(s api.Shard) bool { return s.Number == m.Shard && len(s.Running) >= 2 }
-	return j.st.IsUniform() || slices.ContainsFunc(j.shards, hasTwoOthers)
+	return j.IsUniform() || slices.ContainsFunc(j.shards, hasTwoOthers)
 }
 
 // contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
@@ -412,11 +402,11 @@ const contactMax = 30 * time.Second
 // judgeContacts reports running members that cannot reach each other. Such a fault takes away a holder of new mail,
 // or hides the results of a member from this status.
 func (j *judgement) judgeContacts() {
-	for _, to := range j.st.Members {
+	for _, to := range j.Members {
 		if to.State != api.MemberUp {
 			continue
 		}
-		for _, from := range j.st.Members {
+		for _, from := range j.Members {
 			r := j.reports[from.ID]
 			away := max(r.Unreachable[to.ID], r.Unanswered[to.ID])
 			if target, replied := j.reports[to.ID]; replied {
@@ -444,24 +434,24 @@ var refusals = map[api.CheckName]string{
 // judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
 func (j *judgement) judgeAcceptance() {
 	accepting, refusing := j.findAccepting()
-	if j.st.Member.Leader == 0 {
+	if j.Member.Leader == 0 {
 		return // judgeQuorum has the reason
 	}
-	if j.needsHolders && countStoring(j.st.Members) < min(j.st.Boundary.Holders, j.st.Boundary.VotersUp) {
+	if j.needsHolders && countStoring(j.Members) < min(j.Boundary.Holders, j.Boundary.VotersUp) {
 		accepting = nil // a member with room passes its own checks, but finds no other holder
 	}
-	for _, c := range j.st.Checks { // this member reports its own checks, even while it is drained
+	for _, c := range j.Checks { // this member reports its own checks, even while it is drained
 		if !c.OK {
-			j.reportRefusal(j.st.Member.ID, j.st.Member.Name, c, accepting)
+			j.reportRefusal(j.Member.ID, j.Member.Name, c, accepting)
 		}
 	}
 	for _, m := range refusing {
-		if m.ID != j.st.Member.ID || !slices.ContainsFunc(j.st.Checks, isFailed) {
+		if m.ID != j.Member.ID || !slices.ContainsFunc(j.Checks, isFailed) {
 			j.reportRefusal(m.ID, m.Name, *m.Refusal, accepting)
 		}
 	}
 	// Drained members report only their own refusal, so a witness would otherwise not notice that no member is left.
-	if len(accepting)+len(refusing) == 0 && j.isWitness(j.st.Member.ID) {
+	if len(accepting)+len(refusing) == 0 && j.isWitness(j.Member.ID) {
 		j.add(problem{
 			critical: true,
 			text:     "no member accepts mail",
@@ -473,14 +463,11 @@ func (j *judgement) judgeAcceptance() {
 
 // endDrains returns the commands that put running members back into service. A drained member accepts and delivers
 // nothing, even if it is the last one that could.
-func (j *judgement) endDrains() (remedies []api.Action) {
-	for _, m := range j.st.Members {
+func (j *judgement) endDrains() (remedies []remedy) {
+	for _, m := range j.Members {
 		if !m.Witness && (m.State == api.MemberDraining || m.State == api.MemberDrained) {
-			remedies = append(remedies, api.Action{
-				Label:   "End the drain of " + m.Name,
-				Command: mail.ShellCommand("mailraft boundary undrain", m.Name),
-				Effect:  "It accepts and delivers mail again.",
-			})
+			remedies = append(remedies, advise("End the drain of "+m.Name, "mailraft boundary undrain", m.Name).
+				withEffect("It accepts and delivers mail again."))
 		}
 	}
 	return remedies
@@ -520,10 +507,10 @@ func (j *judgement) reportRefusal(id mail.MemberID, member string, c api.Check, 
 		p.remedies = append(p.remedies, j.freeWitness(id, member)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
 		p.remedies = append(p.remedies, j.freeDisk(j.hostOf(id))...)
-	case c.Name == api.CheckHolders && !p.critical && countStoring(j.st.Members) < j.st.Boundary.VotersUp:
+	case c.Name == api.CheckHolders && !p.critical && countStoring(j.Members) < j.Boundary.VotersUp:
 		return // the member that is full has the remedy
 	default:
-		p.remedies = append(p.remedies, api.Action{Label: "See more", Host: j.hostOf(id), Command: cmp.Or(c.Command, recentWarnings)})
+		p.remedies = append(p.remedies, advise("See more", cmp.Or(c.Command, recentWarnings)).on(j.hostOf(id)))
 	}
 	j.add(p)
 }

@@ -110,7 +110,7 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 
 func TestExpiringPeersAreReported(t *testing.T) {
 	now := admintest.Start.Add(2 * pki.ClientLife)
-	j := judgement{st: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
+	j := judgement{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
 	j.peers = []tables.Peer{
 		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLife * 2 / 3)},
 		{Name: "used", Joined: now.Add(-pki.ClientLife + certWarnTime), Role: tables.RoleClient},

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 )
 
 // judgeReplication reports a passive copy of a database that has stopped following the active copy, as a whole
@@ -23,24 +22,22 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	if r == nil {
 		return
 	}
-	show := api.Action{Label: "See how complete copy " + c.Name + " is", Command: mail.ShellCommand("mailraft database show", d.Name)}
-	repair := api.Action{
-		Label:   "Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
-		Command: "journalctl -u mailraft-dovecot",
-	}
+	show := advise("See how complete copy "+c.Name+" is", "mailraft database show", d.Name)
+	repair := advise("Repair the replication. If mailraft synchronizes two Dovecot servers, read its log there",
+		"journalctl -u mailraft-dovecot")
 	if r.Failures > 0 {
 		j.add(problem{
 			key:      fmt.Sprintf("database %s: the replication to copy %s has failed", d.Name, c.Name),
 			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()),
 			headline: fmt.Sprintf("The replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
-			remedies: []api.Action{repair},
+			remedies: []remedy{repair},
 		})
 	}
 	if r.Unfilled {
 		j.add(problem{
 			text:     fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name),
 			headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
-			remedies: []api.Action{{Label: "Wait for the first complete round, or read the log of the service", Command: repair.Command}},
+			remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", repair.Command)},
 		})
 	}
 	if !r.Stale {
@@ -57,26 +54,22 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 	switch {
 	case c.Live && failedOverToNonLive:
 		p.text += fmt.Sprintf("; a live copy follows only other live copies, and the active copy %s is not one", d.Active)
-		activate := api.Action{
-			Label:   "Activate copy " + c.Name + ", and send it the mail that it lacks",
-			Command: mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name),
-		}
-		p.remedies = append([]api.Action{activate}, adviseLive(d, d.ActiveCopy())...)
+		activate := advise("Activate copy "+c.Name+", and send it the mail that it lacks",
+			"mailraft database activate", d.Name, "--copy", c.Name)
+		p.remedies = append([]remedy{activate}, adviseLive(d, d.ActiveCopy())...)
 	case !c.Live && c.DataThrough != 0: // declaring it live would hide the mail that it is known to lack
-		p.remedies = []api.Action{repair, show}
+		p.remedies = []remedy{repair, show}
 	case !c.Live:
-		p.remedies = append([]api.Action{repair, show}, adviseLive(d, c)...)
+		p.remedies = append([]remedy{repair, show}, adviseLive(d, c)...)
 	}
 	j.add(p)
 }
 
 // adviseLive returns the advice to declare a copy live, or nothing if that could hide missing mail.
-func adviseLive(d *api.Database, c api.DatabaseCopy) []api.Action {
+func adviseLive(d *api.Database, c api.DatabaseCopy) []remedy {
 	if !d.MayBeLive() {
 		return nil
 	}
-	return []api.Action{{
-		Label:   "Only if the storage of copy " + c.Name + " is shared or replicated synchronously",
-		Command: mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live"),
-	}}
+	return []remedy{advise("Only if the storage of copy "+c.Name+" is shared or replicated synchronously",
+		"mailraft database copy set", d.Name, c.Name, "--replication", "live")}
 }

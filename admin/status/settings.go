@@ -14,7 +14,7 @@ func (j *judgement) judgeSettings() {
 	values := map[string]map[string][]string{} // names of members, by setting and value
 	lists := map[string]map[string][]string{}  // names of members, by setting and item
 	var names []string
-	for _, m := range j.st.Members { // in the order of their names
+	for _, m := range j.Members { // in the order of their names
 		settings := j.reports[m.ID].Settings
 		if settings.Values == nil || m.Witness {
 			continue

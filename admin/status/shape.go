@@ -19,7 +19,7 @@ import (
 
 // judgeShards reports shards whose mail is out of reach, or is on a single disk.
 func (j *judgement) judgeShards() {
-	if j.st.IsUniform() { // judgeQuorum has said everything
+	if j.IsUniform() { // judgeQuorum has said everything
 		return
 	}
 	for _, s := range j.shards {
@@ -31,7 +31,7 @@ func (j *judgement) judgeShards() {
 			continue
 		case len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
-			p.remedies = []api.Action{addToShard("Add another member", s.Number)}
+			p.remedies = []remedy{addToShard("Add another member", s.Number)}
 		case len(filled) == 1 && len(s.Members) > 1:
 			p.text = fmt.Sprintf("older mail is only on %s, until a new member has copied it", filled[0].Name)
 		default:
@@ -47,7 +47,7 @@ func (j *judgement) judgeShards() {
 func (j *judgement) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
 	hadMail := func(m *api.MemberInfo) bool { return m.Role != api.RoleNonVoter && m.Drained == 0 }
-	if j.st.Queue.Waiting > 0 || slices.ContainsFunc(s.Members, hadMail) {
+	if j.Queue.Waiting > 0 || slices.ContainsFunc(s.Members, hadMail) {
 		effect := "Its mail waits for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "its content") + "."
 		p.critical = true
 		p.headline = sentence(p.text) + " " + effect
@@ -58,12 +58,12 @@ func (j *judgement) reportShardDown(s api.Shard) {
 		p.remedies = append(p.remedies, j.restartMember(m))
 	}
 	if len(s.Members) == 0 {
-		p.remedies = []api.Action{addToShard("Let its members join again, with their old content directories", s.Number)}
+		p.remedies = []remedy{addToShard("Let its members join again, with their old content directories", s.Number)}
 	}
 	j.add(p)
 }
 
-func addToShard(label string, number int) api.Action {
+func addToShard(label string, number int) remedy {
 	a := addMember(label)
 	a.Command += fmt.Sprint(" --shard ", number)
 	return a
@@ -86,7 +86,7 @@ func (j *judgement) describeStandIns() (text string) {
 // findWarnings returns the weaknesses of the shape. They are no faults, so they do not change the health.
 func (j *judgement) findWarnings() (warnings []string) {
 	voters := map[string]int{} // by site
-	for _, m := range j.st.Members {
+	for _, m := range j.Members {
 		if m.Role != api.RoleNonVoter && m.Site != "" {
 			voters[m.Site]++
 		}
@@ -98,7 +98,7 @@ func (j *judgement) findWarnings() (warnings []string) {
 		}
 	}
 	for _, site := range slices.Sorted(maps.Keys(voters)) {
-		if len(voters) > 1 && 2*voters[site] >= j.st.Boundary.Voters {
+		if len(voters) > 1 && 2*voters[site] >= j.Boundary.Voters {
 			warnings = append(warnings, fmt.Sprintf(
 				"If site %s fails, mail stops. Each site needs fewer than half of the voters; a witness at a third site counts.", site))
 		}
@@ -116,7 +116,7 @@ func (j *judgement) estimateRoom(id mail.MemberID) (hours float64, isKnown bool)
 		stored = max(stored, r.ContentBytes)
 	}
 	// The first minutes of a new boundary say little about a whole day.
-	kept := max(j.now.Sub(j.st.SafetyNet.HeldSince), min(24*time.Hour, j.holdTime))
+	kept := max(j.now.Sub(j.SafetyNet.HeldSince), min(24*time.Hour, j.holdTime))
 	ratio := float64(max(space.Free-space.Min, 0)) / float64(stored)
 	return ratio * kept.Hours(), space.Free != api.DiskUnknown
 }

@@ -70,20 +70,19 @@ func describeClients(clients []tables.Stored) string {
 
 // freeWitness returns the remedies for a full witness. It keeps the mail of an outage for the hold time, also after the
 // other members have fetched it. To shorten that time would cost their Safety Net too, so it is not suggested.
-func (j *judgement) freeWitness(id mail.MemberID, name string) []api.Action {
-	remedies := []api.Action{{Label: "Enlarge the disk of the witness, or delete other files", Host: j.hostOf(id), Command: showDisks}}
+func (j *judgement) freeWitness(id mail.MemberID, name string) []remedy {
+	remedies := []remedy{advise("Enlarge the disk of the witness, or delete other files", showDisks).on(j.hostOf(id))}
 	mayLackMail := func(m api.MemberInfo) bool {
 		return m.ID != id && (m.Refill == nil || m.Refill.Missing > 0 || m.Refill.Counting || !m.IsRunning())
 	}
-	if !slices.ContainsFunc(j.st.Members, mayLackMail) {
+	if !slices.ContainsFunc(j.Members, mayLackMail) {
 		return append(remedies, replaceMember("Or let it begin with an empty disk, because the other members have its mail", name))
 	}
-	if j.needsHolders && countStoring(j.st.Members) < j.st.Boundary.Holders {
-		remedies = append(remedies, api.Action{
-			Label:   "Or accept mail on a single disk, until all members are back",
-			Command: "mailraft config set reject-message-on-shadow-failure=false",
-			Effect:  "That mail is lost if this disk fails. Set it back afterwards.",
-		})
+	if j.needsHolders && countStoring(j.Members) < j.Boundary.Holders {
+		remedies = append(remedies,
+			advise("Or accept mail on a single disk, until all members are back",
+				"mailraft config set reject-message-on-shadow-failure=false").
+				withEffect("That mail is lost if this disk fails. Set it back afterwards."))
 	}
 	return remedies
 }
@@ -92,23 +91,15 @@ func (j *judgement) freeWitness(id mail.MemberID, name string) []api.Action {
 const showDisks = "df -h --output=target,size,avail,iavail"
 
 // freeDisk returns the remedies for a full disk.
-func (j *judgement) freeDisk(host string) []api.Action {
-	remedies := []api.Action{{
-		Label:   "See how full the disk is, and delete what does not belong there",
-		Host:    host,
-		Command: showDisks,
-		Effect:  "Mail is accepted again within seconds.",
-	}}
+func (j *judgement) freeDisk(host string) []remedy {
+	remedies := []remedy{advise("See how full the disk is, and delete what does not belong there", showDisks).
+		on(host).withEffect("Mail is accepted again within seconds.")}
 	if len(j.largest) > 0 {
-		remedies = append(remedies, api.Action{
-			Label:   "Or purge the delivered mail of the largest sender",
-			Command: mail.ShellCommand("mailraft safetynet purge --client", j.largest[0].Client.Name),
-			Effect:  "Shows how much it frees, and asks for consent. The largest senders are " + describeClients(j.largest) + ".",
-		})
+		remedies = append(remedies,
+			advise("Or purge the delivered mail of the largest sender", "mailraft safetynet purge --client", j.largest[0].Client.Name).
+				withEffect("Shows how much it frees, and asks for consent. The largest senders are "+describeClients(j.largest)+"."))
 	}
-	return append(remedies, api.Action{
-		Label:   "Or keep all delivered mail for a shorter time",
-		Command: "mailraft config set safety-net-hold-time=1d",
-		Effect:  "Deletes older mail, usually within a minute. It cannot be sent again then.",
-	})
+	return append(remedies, advise("Or keep all delivered mail for a shorter time",
+		"mailraft config set safety-net-hold-time=1d").
+		withEffect("Deletes older mail, usually within a minute. It cannot be sent again then."))
 }

@@ -5,15 +5,14 @@ import (
 	"context"
 	"slices"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/coverage"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-
-	"github.com/hashicorp/go-hclog"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Host is the member on which the Reporter runs. It supplies the facts that are not in the replicated state.
@@ -40,7 +39,6 @@ type Reporter struct {
 	CatchUp func(ctx context.Context) error
 	Metrics []prometheus.Collector // metrics of other packages, for /metrics
 	Names   []string               // host names under which the health listener serves /metrics, see checkName
-	Logger  hclog.Logger
 	scans   scans
 	memory  memory
 	day     dayCounter

@@ -26,7 +26,7 @@ const faultStoresNothing = "answers, but stores nothing"
 //
 // Grades 2 and 3 are reported only after suspicionMin, and while mail waits.
 func (j *judgement) judgeSuspicion(d *api.Database) {
-	s, isSuspected := j.st.LeaderView.Suspicions[d.Name]
+	s, isSuspected := j.LeaderView.Suspicions[d.Name]
 	active := d.ActiveCopy()
 	isLasting := j.now.Sub(s.Since) >= suspicionMin && j.waiting[d.Name] > 0
 	isSerious := isSuspected && (isLasting || s.TestRefused)
@@ -37,7 +37,7 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 		key:      fmt.Sprintf("database %s: active copy %s stores no mail", d.Name, d.Active),
 		text:     fmt.Sprintf("database %s: active copy %s has stored no mail for %s: %s", d.Name, d.Active, j.formatAge(s.Since), s.Text),
 		since:    s.Since,
-		remedies: []api.Action{inspectStorage(active)},
+		remedies: []remedy{inspectStorage(active)},
 	}
 	switch {
 	case s.TestRefused:
@@ -54,22 +54,15 @@ func (j *judgement) judgeSuspicion(d *api.Database) {
 		p.answers.Delivered = yesBut("", s.Since, p.headline)
 	}
 	p.remedies = append(p.remedies,
-		api.Action{
-			Label:   "When the server is repaired, deliver at once",
-			Command: mail.ShellCommand("mailraft queue retry", "db/"+d.Name),
-		})
+		advise("When the server is repaired, deliver at once", "mailraft queue retry", "db/"+d.Name))
 	switch {
 	case d.TestMailbox == "":
-		p.remedies = append(p.remedies, api.Action{
-			Label:   "Name a mailbox for test messages, which no person uses",
-			Command: mail.ShellCommand("mailraft database set", d.Name, "--test-mailbox", "ADDRESS"),
-			Effect:  "Such a server then counts as failed.",
-		})
+		p.remedies = append(p.remedies,
+			advise("Name a mailbox for test messages, which no person uses", "mailraft database set", d.Name, "--test-mailbox", "ADDRESS").
+				withEffect("Such a server then counts as failed."))
 	case !s.TestRefused:
-		p.remedies = append(p.remedies, api.Action{
-			Label:   "See whether the test mailbox " + d.TestMailbox + " is missing or full",
-			Command: "journalctl -u mailraft -g 'test message'",
-		})
+		p.remedies = append(p.remedies, advise("See whether the test mailbox "+d.TestMailbox+" is missing or full",
+			"journalctl -u mailraft -g 'test message'"))
 	}
 	j.add(p)
 }
@@ -85,13 +78,9 @@ func faultOf(c api.DatabaseCopy) string {
 }
 
 // inspectStorage returns the first step for a copy that answers, but stores nothing.
-func inspectStorage(c api.DatabaseCopy) api.Action {
-	a := api.Action{
-		Label:   "See why copy " + c.Name + " stores nothing, for example with Dovecot",
-		Host:    serverOf(c),
-		Command: "doveadm log errors",
-		Effect:  "Its disk may be full or read-only.",
-	}
+func inspectStorage(c api.DatabaseCopy) remedy {
+	a := advise("See why copy "+c.Name+" stores nothing, for example with Dovecot", "doveadm log errors").
+		on(serverOf(c)).withEffect("Its disk may be full or read-only.")
 	if strings.HasPrefix(c.Addr, maildirScheme) {
 		a.Label = "See whether the members may write to copy " + c.Name
 		a.Host = ""

@@ -367,6 +367,11 @@ func stringLiterals(t *testing.T, source []byte) (all []string) {
 		if !isExpression {
 			return true
 		}
+		if call, isCall := n.(*ast.CallExpr); isCall && types.ExprString(call.Fun) == "advise" { // a label, and then a shell command
+			command := &ast.CallExpr{Fun: ast.NewIdent("mail.ShellCommand"), Args: call.Args[1:]}
+			all = append(all, text(call.Args[0]), text(command))
+			return false
+		}
 		b, isSum := n.(*ast.BinaryExpr)
 		isSum = isSum && b.Op == token.ADD
 		if _, isLiteral := n.(*ast.BasicLit); !isLiteral && !isSum && !isShellCommand(e) {

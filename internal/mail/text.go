@@ -69,6 +69,14 @@ func Truncate(s string, limit int) string {
 const hexDigits = "0123456789ABCDEF"
 
 // isXchar reports whether xtext contains c without encoding it.
+// Prefix returns text after the words before, or "" if there is no text. It adds an optional part to a sentence.
+func Prefix(before, text string) string {
+	if text == "" {
+		return ""
+	}
+	return before + text
+}
+
 func isXchar(c byte) bool { return c > ' ' && c < 0x7f && c != '+' && c != '=' }
 
 // EncodeXtext encodes s as xtext (RFC 3461 §4): it replaces "+", "=", spaces and all
