@@ -5,6 +5,7 @@ package loopback
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ import (
 
 // Options configure a boundary.
 type Options struct {
-	Exe      string // path of the mailraft binary
+	Exe      string // path of the mailraft binary; empty for that of this process
 	Dir      string // absolute path of the directory for all data
 	Members  int    // Members, Shards and Witness are those of Shape
 	Shards   int
@@ -74,9 +75,13 @@ type Member struct {
 // Start creates a boundary in o.Dir, or starts the one that is already there. It
 // returns when every member is ready.
 func Start(ctx context.Context, o Options) (*Boundary, error) {
-	if o.Wait == 0 {
-		o.Wait = time.Minute
+	if o.Exe == "" {
+		var err error
+		if o.Exe, err = os.Executable(); err != nil {
+			return nil, err
+		}
 	}
+	o.Wait = cmp.Or(o.Wait, time.Minute)
 	b := &Boundary{Options: o}
 	ctx, cancel := context.WithTimeout(ctx, o.Wait)
 	defer cancel()
@@ -132,23 +137,14 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	if err := b.configure(ctx); err != nil {
 		return err
 	}
-	return b.join(ctx)
-}
-
-// join lets all members join that have no identity yet.
-func (b *Boundary) join(ctx context.Context) error {
-	first := b.Members[0]
 	for _, m := range b.Members[1:] {
-		if !m.hasIdentity() {
-			token, err := b.CLI(ctx, m.tokenCommand()...)
-			if err != nil {
-				return err
-			}
-			if err := b.joinThrough(ctx, first, token, "boundary", "join", "--config", m.Config); err != nil {
-				return err
-			}
+		var err error
+		if m.hasIdentity() {
+			err = m.Start()
+		} else {
+			err = b.join(ctx, m, m.tokenFlags()...)
 		}
-		if err := m.Start(); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -163,11 +159,7 @@ func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 	if err := m.wipe(); err != nil {
 		return err
 	}
-	token, err := b.CLI(ctx, "boundary", "token", "--replace", m.Name, "-o", "id")
-	if err != nil {
-		return err
-	}
-	return b.joinAndStart(ctx, m, token)
+	return b.join(ctx, m, "--replace", m.Name)
 }
 
 // Add adds a new member to a shard, which counts from 1, and starts the member.
@@ -178,30 +170,24 @@ func (b *Boundary) Add(ctx context.Context, shard int) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	token, err := b.CLI(ctx, m.tokenCommand()...)
-	if err != nil {
-		return nil, err
-	}
 	b.Members = append(b.Members, m)
-	return m, b.joinAndStart(ctx, m, token)
+	return m, b.join(ctx, m, m.tokenFlags()...)
 }
 
-// joinAndStart lets a member that is not running join through any running member, and starts it.
-func (b *Boundary) joinAndStart(ctx context.Context, m *Member, token string) error {
-	if err := b.joinThrough(ctx, b.firstRunning(), token, "boundary", "join", "--config", m.Config); err != nil {
+// join creates a token with the given flags, lets a member that is not running join with it, and starts that member.
+func (b *Boundary) join(ctx context.Context, m *Member, tokenFlags ...string) error {
+	via := b.firstRunning()
+	if via == nil {
+		return errors.New("no member is running")
+	}
+	token, err := b.Ask(ctx, via, append([]string{"boundary", "token", "-o", "id"}, tokenFlags...)...)
+	if err != nil {
+		return err
+	}
+	if _, err := b.run(ctx, token, "boundary", "join", "--config", m.Config, via.cluster); err != nil {
 		return err
 	}
 	return m.Start()
-}
-
-// joinThrough runs a command that joins the boundary with a token, through the cluster port of the member via.
-// It returns an error if via is nil.
-func (b *Boundary) joinThrough(ctx context.Context, via *Member, token string, command ...string) error {
-	if via == nil {
-		return errors.New("cannot join: no member is running")
-	}
-	_, err := b.run(ctx, token, append(command, via.cluster)...)
-	return err
 }
 
 // firstRunning returns the first member whose process is running, or nil.

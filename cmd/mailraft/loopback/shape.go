@@ -34,11 +34,10 @@ func (s Shape) Place(i int) Place {
 	return Place{Name: fmt.Sprintf("m%d", i+1), Shard: i/perShard + 1}
 }
 
-// tokenCommand returns the command that prints a token for a new member in this place.
-func (p Place) tokenCommand() []string {
-	command := []string{"boundary", "token", "-o", "id"}
+// tokenFlags returns the flags of "boundary token" for a new member in this place.
+func (p Place) tokenFlags() []string {
 	if p.Witness {
-		return append(command, "--witness")
+		return []string{"--witness"}
 	}
-	return append(command, "--shard", fmt.Sprint(p.Shard))
+	return []string{"--shard", fmt.Sprint(p.Shard)}
 }
