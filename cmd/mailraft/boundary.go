@@ -15,111 +15,59 @@ import (
 // boundaryCommand manages who belongs to the boundary. Its subcommands add and remove members, and give remote command
 // lines access.
 func boundaryCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "boundary",
-		Usage: "manage members and the access of other hosts",
-		Subcommands: []*cli.Command{
-			{Name: "members", Usage: "list the members", Flags: memberFlags(), Action: askMember(noArguments, listMembers)},
-			boundaryRatesCommand(),
-			boundaryEventsCommand(),
-			boundaryInitCommand(),
-			boundaryTokenCommand(),
-			{Name: "tokens", Usage: "list the tokens that can be used", Flags: memberFlags(), Action: askMember(noArguments, listTokens)},
-			{
-				Name:      "revoke",
-				Usage:     "make a token invalid; hosts that have joined with it keep their access",
-				ArgsUsage: "ID",
-				Flags:     memberChangeFlags(),
-				Action: askMember(oneArgument, func(s *session) error {
-					return s.sendChange(apiPath("tokens", s.Args().First(), "revoke"), nil, s.newOrder())
-				}),
-			},
-			boundaryJoinCommand(),
-			memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
-				nowFlag("two other members that can accept mail")),
-			memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
-			memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
-				nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
-				boolFlag("stolen", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
-				boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
-				consentFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
-			memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
-				&cli.StringFlag{
-					Name:     "address",
-					Required: true,
-					Usage:    "cluster address `HOST:PORT` at which the other member answers",
-				}),
-			{
-				Name:   "former",
-				Hidden: true,
-				Usage:  "list members that were removed or replaced",
-				Flags:  memberFlags(),
-				Action: askMember(noArguments, listFormerMembers),
-			},
-			{
-				Name:      "transfer-leader",
-				Hidden:    true,
-				Usage:     "make another member the leader",
-				ArgsUsage: "[NAME]",
-				Flags:     memberChangeFlags(),
-				Action:    askMember(optionalArgument, transferLeader),
-			},
-			boundaryTurnCommand(),
-			{
-				Name:  "finish-upgrade",
-				Usage: "use the format of the new version now instead of after a week; the old version cannot run afterwards",
-				Flags: memberChangeFlags(),
-				Action: askMember(noArguments, func(s *session) error {
-					return s.sendChange(apiPath("upgrade", "finish"), nil, s.newOrder())
-				}),
-			},
-			{
-				Name:  "confirm-loss",
-				Usage: "end the warning that mail may be missing after all members were restored from disk images",
-				Flags: memberChangeFlags(),
-				Action: askMember(noArguments, func(s *session) error {
-					return s.sendChange(apiPath("rollback", "confirm"), nil, s.newOrder())
-				}),
-			},
-			{
-				Name:  "confirm-time",
-				Usage: "follow the clocks at once after they have jumped ahead; the time can never be set back",
-				Flags: memberChangeFlags(),
-				Action: askMember(noArguments, func(s *session) error {
-					return s.sendChange(apiPath("time", "confirm"), nil, s.newOrder())
-				}),
-			},
-			boundaryRecoverCommand(),
-			boundaryReinstateCommand(),
-			boundaryCACommand(),
-			boundaryClientCommand(),
-			boundaryEnrollCommand(),
-		},
-	}
+	return newGroup("boundary", "manage members and the access of other hosts",
+		newQuery("members", "list the members", noArguments, listMembers),
+		boundaryRatesCommand(),
+		boundaryEventsCommand(),
+		boundaryInitCommand(),
+		boundaryTokenCommand(),
+		newQuery("tokens", "list the tokens that can be used", noArguments, listTokens),
+		newChange("revoke ID", "make a token invalid; hosts that have joined with it keep their access",
+			oneArgument, func(s *session) error {
+				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.Order{})
+			}),
+		boundaryJoinCommand(),
+		memberChange(ops.Drain, "stop accepting mail on a member and hand its messages over to the others",
+			nowFlag("two other members that can accept mail")),
+		memberChange(ops.Undrain, "let a drained member accept mail again; also cancels its removal"),
+		memberChange(ops.Remove, "remove a member permanently; a running member is drained first",
+			nowFlag("a drain, or for the members to compare their content; they take over when its lease has expired"),
+			boolFlag("stolen", "like --now, and also remove all tokens and all clients of the role client; then replace the CA"),
+			boolFlag("dead", "remove the member only if it is down; if it is running, change nothing"),
+			consentFlag("member", "content is lost that only this member has, or mail stays on a single disk")),
+		memberChange(ops.Set, "tell this member the new address of another member that it cannot find",
+			requiredFlag("address", "cluster address `HOST:PORT` at which the other member answers")),
+		hide(newQuery("former", "list members that were removed or replaced", noArguments, listFormerMembers)),
+		hide(newChange("transfer-leader [NAME]", "make another member the leader", optionalArgument, transferLeader)),
+		boundaryTurnCommand(),
+		newChange("finish-upgrade",
+			"use the format of the new version now instead of after a week; the old version cannot run afterwards",
+			noArguments, sendEmptyOrder("/v1/upgrade/finish")),
+		newChange("confirm-loss", "end the warning that mail may be missing after all members were restored from disk images",
+			noArguments, sendEmptyOrder("/v1/rollback/confirm")),
+		newChange("confirm-time", "follow the clocks at once after they have jumped ahead; the time can never be set back",
+			noArguments, sendEmptyOrder("/v1/time/confirm")),
+		boundaryRecoverCommand(),
+		boundaryReinstateCommand(),
+		boundaryCACommand(),
+		boundaryClientCommand(),
+		boundaryEnrollCommand(),
+	)
 }
 
 // boundaryTokenCommand creates a token: a short-lived secret with which a new host gets its certificate from a member.
 func boundaryTokenCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "token",
-		Usage: "create a token that lets another host join",
-		Flags: memberChangeFlags(
-			stringFlag("replace",
-				"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
-			&cli.StringFlag{
-				Name:  "role",
-				Value: "member",
-				Usage: "`ROLE` of the new host: member, client (command line), " +
-					"reader (command line without changes), helpdesk (search, retry, send a user's mail again), " +
-					"monitor (only status, check and metrics) or mailbox (only database report)",
-			},
-			&cli.IntFlag{Name: "shard", DefaultText: "1", Usage: "shard `N` of the new member; required if there are several"},
-			boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
-			&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
-			&cli.StringFlag{Name: "life", Value: "1h", Usage: "`TIME` until the token expires"},
-		),
-		Action: askMember(noArguments, createToken),
-	}
+	return newChange("token", "create a token that lets another host join",
+		noArguments, createToken,
+		stringFlag("replace",
+			"`NAME` of a member that lost its disk and joins again with an empty one; other members take over its old messages"),
+		presetFlag("role", "member", "`ROLE` of the new host: member, client (command line), "+
+			"reader (command line without changes), helpdesk (search, retry, send a user's mail again), "+
+			"monitor (only status, check and metrics) or mailbox (only database report)"),
+		&cli.IntFlag{Name: "shard", DefaultText: "1", Usage: "shard `N` of the new member; required if there are several"},
+		boolFlag("witness", "the new member votes, and stores mail only while another member is missing"),
+		&cli.IntFlag{Name: "uses", Value: 1, Usage: "number `N` of hosts that can use the token"},
+		presetFlag("life", "1h", "`TIME` until the token expires"))
 }
 
 func createToken(s *session) error {
@@ -127,8 +75,7 @@ func createToken(s *session) error {
 	if err != nil {
 		return usageError("--life: %w", err)
 	}
-	token, err := post[api.Token](s, apiPath("tokens"), api.TokenOrder{
-		Order:    s.newOrder(),
+	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenOrder{
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
 		Shard:    s.Int("shard"),
@@ -151,8 +98,7 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 	}
 	life := mail.FormatDuration(token.Lifetime.Std())
 	command := "mailraft boundary join"
-	switch {
-	case token.Role.IsClient():
+	if token.Role.IsClient() {
 		command = "mailraft boundary enroll"
 	}
 	if replaced != "" {
@@ -169,10 +115,9 @@ func printToken(w io.Writer, token api.Token, replaced string) {
 }
 
 func listTokens(s *session) error {
-	return printList(s, apiPath("tokens"), nil, listing[api.TokenInfo]{
+	return printList(s, "/v1/tokens", nil, listing[api.TokenInfo]{
 		noun:   "token",
 		header: "id\trole\tuses left\tvalid until\tcreated by",
-		id:     func(k api.TokenInfo) string { return k.ID },
 		row: func(_ mail.Time, k api.TokenInfo) []string {
 			return []string{k.ID, string(k.Role), fmt.Sprint(k.Uses), formatTime(k.Until), orDash(k.By)}
 		},
@@ -190,11 +135,11 @@ func listMembers(s *session) error {
 	var st api.Status // its commit index shows how far a member is behind
 	if s.output == outputTable {
 		var err error
-		if st, err = get[api.Status](s, apiPath("status"), nil); err != nil {
+		if st, err = get[api.Status](s, "/v1/status", nil); err != nil {
 			return err
 		}
 	}
-	return printList(s, apiPath("members"), nil, listing[api.MemberInfo]{
+	return printList(s, "/v1/members", nil, listing[api.MemberInfo]{
 		noun:   "member",
 		header: memberHeader(&st) + "\taddress\tformat\tqueue database id\tnote",
 		id:     func(m api.MemberInfo) string { return m.ID.String() },

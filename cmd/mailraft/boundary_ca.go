@@ -15,34 +15,22 @@ import (
 // then they get certificates from the new CA, and at last the administrator ends the trust in the old CA.
 func boundaryCACommand() *cli.Command {
 	change := func(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
-		return &cli.Command{
-			Name:  string(op),
-			Usage: usage,
-			Flags: memberChangeFlags(own...),
-			Action: askMember(noArguments, func(s *session) error {
-				return s.sendChange(apiPath("ca", string(op)), nil, api.CAOrder{Order: s.newOrder(), Now: s.Bool("now")})
-			}),
-		}
-	}
-	return &cli.Command{
-		Name:  "ca",
-		Usage: "show or replace the certificate authority",
-		Subcommands: []*cli.Command{
-			{
-				Name:   "show",
-				Usage:  "show the CA and the progress of its replacement",
-				Flags:  memberFlags(),
-				Action: askMember(noArguments, showCA),
+		return newChange(string(op), usage,
+			noArguments, func(s *session) error {
+				return s.sendChange(apiPath("ca", string(op)), nil, &api.CAOrder{Now: s.Bool("now")})
 			},
-			change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
-			change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
-				nowFlag("members that are behind; they must join again")),
-		},
+			own...)
 	}
+	return newGroup("ca", "show or replace the certificate authority",
+		newQuery("show", "show the CA and the progress of its replacement", noArguments, showCA),
+		change(ops.Rotate, "create a new CA; all members start to trust it, and then renew their certificates"),
+		change(ops.Finish, "stop trusting the old CA, after all members have renewed their certificates",
+			nowFlag("members that are behind; they must join again")),
+	)
 }
 
 func showCA(s *session) error {
-	ca, err := get[api.CAInfo](s, apiPath("ca"), nil)
+	ca, err := get[api.CAInfo](s, "/v1/ca", nil)
 	if err != nil {
 		return err
 	}

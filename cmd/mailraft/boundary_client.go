@@ -88,22 +88,9 @@ func identityDir(c *cli.Context) (string, error) {
 // boundaryEnrollCommand gets a certificate for the command line of this user.
 func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
-	return &cli.Command{
-		Name:        "enroll",
-		Usage:       "get a certificate for the command line on this host, for use with --addr",
-		ArgsUsage:   "HOST:PORT",
-		Description: joinDescription,
-		Flags: []cli.Flag{
-			tokenFlag,
-			&cli.StringFlag{
-				Name:        "name",
-				Value:       currentUser() + "@" + host,
-				DefaultText: "USER@HOST",
-				Usage:       "`NAME` that is recorded with your changes",
-			},
-			stringFlag("identity", "`DIR` for the certificate"),
-		},
-		Action: func(c *cli.Context) error {
+	return newCommand("enroll HOST:PORT",
+		"get a certificate for the command line on this host, for use with --addr\n"+joinDescription,
+		func(c *cli.Context) error {
 			token, err := readToken(c)
 			if err != nil {
 				return err
@@ -120,41 +107,33 @@ func boundaryEnrollCommand() *cli.Command {
 				c.String("name"), dir, c.Args().First())
 			return nil
 		},
-	}
+		tokenFlag,
+		&cli.StringFlag{
+			Name:        "name",
+			Value:       currentUser() + "@" + host,
+			DefaultText: "USER@HOST",
+			Usage:       "`NAME` that is recorded with your changes",
+		},
+		stringFlag("identity", "`DIR` for the certificate"))
 }
 
 // boundaryClientCommand lists clients of the API and ends their access.
 func boundaryClientCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "client",
-		Usage: "list command line clients, or end their access",
-		Subcommands: []*cli.Command{
-			{
-				Name:   "list",
-				Usage:  "list command line clients that have access",
-				Flags:  memberFlags(),
-				Action: askMember(noArguments, listClients),
+	return newGroup("client", "list command line clients, or end their access",
+		newQuery("list", "list command line clients that have access", noArguments, listClients),
+		newChange("remove NAME", "end the access of a command line client immediately; it needs a new token to return",
+			oneArgument, func(s *session) error {
+				order := api.PeerOrder{Stolen: s.Bool("stolen")}
+				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &order)
 			},
-			{
-				Name:      "remove",
-				Usage:     "end the access of a command line client immediately; it needs a new token to return",
-				ArgsUsage: "NAME",
-				Flags: memberChangeFlags(
-					boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role")),
-				Action: askMember(oneArgument, func(s *session) error {
-					order := api.PeerOrder{Order: s.newOrder(), Stolen: s.Bool("stolen")}
-					return s.sendChange(apiPath("clients", s.Args().First(), "remove"), nil, order)
-				}),
-			},
-		},
-	}
+			boolFlag("stolen", "if it has the role client, also remove all tokens and all other clients of this role")),
+	)
 }
 
 func listClients(s *session) error {
-	return printList(s, apiPath("clients"), nil, listing[api.ClientInfo]{
+	return printList(s, "/v1/clients", nil, listing[api.ClientInfo]{
 		noun:   "client",
 		header: "client\trole\tjoined\tserial number\tinvited by",
-		id:     func(c api.ClientInfo) string { return c.Name },
 		row: func(now mail.Time, c api.ClientInfo) []string {
 			return []string{c.Name, string(c.Role), formatAge(now, c.Joined), c.Serial, orDash(c.InvitedBy)}
 		},

@@ -14,14 +14,11 @@ import (
 // boundaryEventsCommand lists the history of the boundary, so that an administrator can find out afterwards what
 // failed, and who changed what.
 func boundaryEventsCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "events",
-		Usage: "list what happened to the boundary, and what administrators changed",
-		Description: "Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n" +
+	return newQuery("events",
+		"list what happened to the boundary, and what administrators changed\n"+
+			"Events are kept for a year. If members or database copies fail and return very often, only the latest of these events are kept.\n"+
 			example("mailraft boundary events --kind change --made-by anna --newer 30d"),
-		Flags:  memberFlags(newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)...),
-		Action: askMember(noArguments, listBoundaryEvents),
-	}
+		noArguments, listBoundaryEvents, newFilterFlags(api.EventFilterNames, api.BoundaryEventKinds)...)
 }
 
 func listBoundaryEvents(s *session) error {
@@ -34,7 +31,7 @@ func listBoundaryEvents(s *session) error {
 
 func printEvents(s *session, q url.Values) error {
 	s.limitTable(q)
-	return printList(s, apiPath("events"), q, listing[api.BoundaryEvent]{
+	return printList(s, "/v1/events", q, listing[api.BoundaryEvent]{
 		// The API begins with the newest event, so that a limit keeps the latest events.
 		compare: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
 		noun:    "event",

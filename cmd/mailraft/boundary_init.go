@@ -14,15 +14,12 @@ import (
 // boundaryInitCommand is the first command of an installation. It creates a boundary in an empty data directory. With
 // systemd, it also starts the member and prints how the other hosts join.
 func boundaryInitCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "init",
-		Usage:       "create a boundary with this host as its first member",
-		Description: setupDescription,
-		Flags: append(setupFlags(), &cli.StringFlag{Name: "name", Value: "mailraft", Usage: "`NAME` of the boundary"},
+	return newCommand("init",
+		"create a boundary with this host as its first member\n"+setupDescription,
+		expect(noArguments, initBoundary),
+		append(setupFlags(), presetFlag("name", "mailraft", "`NAME` of the boundary"),
 			boolFlag("with-witness", "invite one member and a witness, instead of two members"),
-			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated")),
-		Action: expect(noArguments, initBoundary),
-	}
+			listFlag("set", "initial value of a parameter, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
 func initBoundary(c *cli.Context) error {
@@ -65,8 +62,8 @@ func (s *setup) inviteMembers() error {
 		return err
 	}
 	defer client.Close()
+	s.printMembership(st)
 	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
-		s.printMembership(st)
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}
@@ -74,11 +71,10 @@ func (s *setup) inviteMembers() error {
 	if s.Bool("with-witness") {
 		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
 	}
-	s.printMembership(st)
 	for _, invited := range invitations {
 		var t api.Token
 		invited.order.By = currentUser()
-		if err := client.Post(s.Context.Context, apiPath("tokens"), nil, invited.order, &t); err != nil {
+		if err := client.Post(s.Context.Context, "/v1/tokens", nil, invited.order, &t); err != nil {
 			return fmt.Errorf("the boundary was created, but not the token for %s; repeat this command: %w", invited.hosts, err)
 		}
 		fmt.Fprintf(s.App.Writer, "Run this command on %s. It asks for the token, which is valid for %s:\n\n  %s\n\n%s\n\n",

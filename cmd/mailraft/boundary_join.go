@@ -18,14 +18,9 @@ const joinDescription = "HOST:PORT is the cluster port of any member. You are as
 // boundaryJoinCommand adds this host to an existing boundary. The host needs an empty data directory, and proves its
 // right to join with a token from "boundary token".
 func boundaryJoinCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "join",
-		Usage:       "make this host a member of a boundary",
-		ArgsUsage:   "HOST:PORT",
-		Description: joinDescription + "\n" + setupDescription,
-		Flags:       append(setupFlags(), tokenFlag),
-		Action:      joinBoundary,
-	}
+	return newCommand("join HOST:PORT",
+		"make this host a member of a boundary\n"+joinDescription+"\n"+setupDescription,
+		joinBoundary, append(setupFlags(), tokenFlag)...)
 }
 
 func joinBoundary(c *cli.Context) error {

@@ -22,32 +22,27 @@ import (
 // operation; the flags of the other operations read as not set.
 func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	takesTime := op == ops.Drain || op == ops.Remove
-	return &cli.Command{
-		Name:      string(op),
-		Usage:     usage,
-		ArgsUsage: "NAME",
-		Flags:     memberChangeFlags(own...),
-		Action: askMember(oneArgument, func(s *session) error {
+	return newChange(string(op)+" NAME", usage,
+		oneArgument, func(s *session) error {
 			order := api.MemberOrder{
-				Order:   s.newOrder(),
 				Now:     s.Bool("now"),
 				Stolen:  s.Bool("stolen"),
 				Dead:    s.Bool("dead"),
 				Consent: s.String("consent"),
 				Address: s.String("address"),
 			}
-			err := s.sendChange(apiPath("members", s.Args().First(), string(op)), nil, order)
+			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &order)
 			hasBegun := err == nil && takesTime && !s.Bool("dry-run")
 			if hasBegun && s.output == outputTable {
 				fmt.Fprintln(s.out, "this continues in the background; see: mailraft boundary members")
 			}
 			return err
-		}),
-	}
+		},
+		own...)
 }
 
 func transferLeader(s *session) error {
-	l, err := post[api.Leader](s, apiPath("leader"), api.LeaderOrder{Order: s.newOrder(), Member: s.Args().First()})
+	l, err := post[api.Leader](s, "/v1/leader", nil, &api.LeaderOrder{Member: s.argument})
 	if err != nil {
 		return err
 	}
@@ -61,7 +56,7 @@ func transferLeader(s *session) error {
 }
 
 func listFormerMembers(s *session) error {
-	return printList(s, apiPath("members/former"), nil, listing[api.Former]{
+	return printList(s, "/v1/members/former", nil, listing[api.Former]{
 		noun:   "former member",
 		header: "member\thow\tsince\tqueue database id\tby\treason",
 		id:     func(f api.Former) string { return f.ID.String() },

@@ -4,27 +4,25 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
+	"github.com/urfave/cli/v2"
+
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"net/url"
-
-	"github.com/urfave/cli/v2"
 )
 
 // boundaryRatesCommand shows the mail traffic of all members over time, for administrators without a monitoring system.
 func boundaryRatesCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "rates",
-		Usage:       "show how much mail was accepted, delivered, deferred and rejected",
-		Description: "All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
-		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "last", Value: "24h", Usage: "`TIME` until now, at most 7d"},
-		}, append(connectionFlags(), outputFlag(outputTable, outputJSON))...),
-		Action: askMember(noArguments, showRates),
-	}
+	last := presetFlag("last", "24h", "`TIME` until now, at most 7d")
+	return newCommand("rates",
+		"show how much mail was accepted, delivered, deferred and rejected\n"+
+			"All members are counted together. Rejected are refused recipients and messages, deferred are failed attempts for a recipient.",
+		askMember(noArguments, showRates),
+		slices.Concat([]cli.Flag{last}, connectionFlags(), []cli.Flag{outputFlag(outputTable, outputJSON)})...)
 }
 
 func showRates(s *session) error {
@@ -33,7 +31,7 @@ func showRates(s *session) error {
 		return usageError("--last %q: want a time up to 7d, such as 12h", s.String("last"))
 	}
 	minutes := int(math.Ceil(last.Minutes()))
-	r, err := get[api.Rates](s, apiPath("rates"), url.Values{"minutes": {strconv.Itoa(minutes)}})
+	r, err := get[api.Rates](s, "/v1/rates", url.Values{"minutes": {strconv.Itoa(minutes)}})
 	if err != nil {
 		return err
 	}

@@ -18,19 +18,17 @@ import (
 // nothing. It makes this stopped member the only member. That can lose mail which only the lost members had, so the
 // command shows what is at risk, and acts only with --consent. Package recovery does the work.
 func boundaryRecoverCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "recover",
-		Usage: "continue with this member alone, after a majority of the voters was lost permanently",
-		Description: `Stop the member first. The command shows what may be lost, and changes nothing without --consent.
-If several members have survived, run it on each with --dry-run. ` +
+	return newCommand("recover",
+		"continue with this member alone, after a majority of the voters was lost permanently\n"+
+			`Stop the member first. The command shows what may be lost, and changes nothing without --consent.
+If several members have survived, run it on each with --dry-run. `+
 			`Continue with the member whose log ends at the highest term, then at the highest entry.
 All other members must join again, including those that have survived. docs/repair.md describes all steps.`,
-		Flags: append(changeFlags(), configFlag(),
+		withMemberConfig(recoverBoundary),
+		append(changeFlags(), configFlag(),
 			consentFlag("boundary", "the mail and the changes are lost that this member lacks"),
 			forceFlag("a program answers at the address of a lost member; you also need --consent"),
-			outputFlag(outputTable, outputJSON)),
-		Action: withMemberConfig(recoverBoundary),
-	}
+			outputFlag(outputTable, outputJSON))...)
 }
 
 func recoverBoundary(c *cli.Context, cfg config.Config) error {

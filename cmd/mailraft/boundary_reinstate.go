@@ -14,14 +14,12 @@ import (
 // learns that the boundary continues without it, and then does not start. This command undoes
 // that decision if it was a mistake.
 func boundaryReinstateCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "reinstate",
-		Usage: "use the data of a member again that was put out of use",
-		Description: `Use this if the member stopped or waits by mistake, ` +
+	return newCommand("reinstate",
+		"use the data of a member again that was put out of use\n"+
+			`Use this if the member stopped or waits by mistake, `+
 			`for example because another one was recovered although it was not needed.
 Stop this member and the recovered one first. Otherwise this member finds out again that the boundary continues without it.`,
-		Flags: []cli.Flag{configFlag()},
-		Action: withMemberConfig(func(c *cli.Context, cfg config.Config) error {
+		withMemberConfig(func(c *cli.Context, cfg config.Config) error {
 			reasons, err := recovery.Reinstate(cfg)
 			if err != nil {
 				return err
@@ -35,5 +33,5 @@ Stop this member and the recovered one first. Otherwise this member finds out ag
 			fmt.Fprintf(c.App.Writer, "The data can be used again. Start the member:\n\n  %s\n", startCommand(c.String("config")))
 			return nil
 		}),
-	}
+		configFlag())
 }

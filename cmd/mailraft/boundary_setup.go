@@ -172,7 +172,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 		cmd.Stdout = s.App.Writer
 	}
 	err = cmd.Run()
-	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) && failed.Exited() {
+	if failed, ok := errors.AsType[*exec.ExitError](err); ok && failed.Exited() {
 		return exit{code: failed.ExitCode()} // the child has printed the reason
 	}
 	return err
@@ -196,7 +196,7 @@ func (s *setup) startService() (client *api.Client, st api.Status, err error) {
 	}
 	client = api.NewClient(s.cfg.Socket)
 	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		err = client.Get(s.Context.Context, apiPath("status"), nil, &st)
+		err = client.Get(s.Context.Context, "/v1/status", nil, &st)
 		isVoter := findCheck(st, api.CheckQuorum).OK && findCheck(st, api.CheckVoter).OK
 		if err == nil && isVoter {
 			return client, st, nil

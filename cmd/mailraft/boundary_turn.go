@@ -15,16 +15,12 @@ import (
 // boundaryTurnCommand staggers restarts. Automatic upgrades may reach all hosts at the same time, and the boundary would
 // accept no mail if its members restarted together. Each host therefore waits for its turn before it restarts.
 func boundaryTurnCommand() *cli.Command {
-	return &cli.Command{
-		Name:   "await-turn",
-		Hidden: true,
-		Usage:  "wait until this member can be restarted while the others accept mail",
-		Description: "You can run this on all members at the same time, because each gets a turn of its own. If the others cannot accept mail alone, it takes its turn after ten minutes. Without a quorum, it does not wait.\n" +
-			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n" +
+	return hide(newQuery("await-turn",
+		"wait until this member can be restarted while the others accept mail\n"+
+			"You can run this on all members at the same time, because each gets a turn of its own. If the others cannot accept mail alone, it takes its turn after ten minutes. Without a quorum, it does not wait.\n"+
+			"If another member fails meanwhile, or has failed within the last day, the exit code is 1, and this member should not be restarted.\n"+
 			example("mailraft boundary await-turn && systemctl restart mailraft"),
-		Flags:  memberFlags(),
-		Action: askMember(noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }),
-	}
+		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }
 
 // The time of the boundary is divided into turns. The members get them in the order of their ids.

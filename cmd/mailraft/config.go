@@ -20,58 +20,30 @@ import (
 // configuration file of this host. The subcommands for the file need no running member.
 func configCommand() *cli.Command {
 	consent := consentFlag("boundary", "a shorter time deletes or returns mail at once")
-	return &cli.Command{
-		Name:  "config",
-		Usage: "manage the shared parameters, and check the file of this host",
-		Description: "Parameters are the same on all members, and take effect at once: see show and set.\n" +
+	return newGroup("config",
+		"manage the shared parameters, and check the file of this host\n"+
+			"Parameters are the same on all members, and take effect at once: see show and set.\n"+
 			"The configuration file belongs to one member, and you edit it yourself: see check and dkim-record.",
-		Subcommands: []*cli.Command{
-			{
-				Name:      "show",
-				Usage:     "show parameters, which all members share",
-				ArgsUsage: "[NAME…]",
-				Flags:     memberFlags(),
-				Action:    askMember(anyArguments, showConfig),
+		newQuery("show [NAME…]", "show parameters, which all members share", anyArguments, showConfig),
+		newChange("set NAME=VALUE…",
+			"set parameters; NAME= restores the default\n"+
+				"If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
+			someArguments, setConfig, consent),
+		hide(newChange("preset exchange",
+			"set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
+			oneArgument, func(s *session) error {
+				return s.sendParameters(api.ParameterOrder{Preset: s.argument})
 			},
-			{
-				Name:        "set",
-				Usage:       "set parameters; NAME= restores the default",
-				ArgsUsage:   "NAME=VALUE…",
-				Description: "If one value is invalid, nothing is changed. Names and values of Exchange Server are accepted too, such as SafetyNetHoldTime=2.00:00:00.",
-				Flags:       memberChangeFlags(consent),
-				Action:      askMember(someArguments, setConfig),
-			},
-			{
-				Name:      "preset",
-				Hidden:    true,
-				Usage:     "set the parameters to the defaults of Exchange Server, except reject-message-on-shadow-failure",
-				ArgsUsage: "exchange",
-				Flags:     memberChangeFlags(consent),
-				Action: askMember(oneArgument, func(s *session) error {
-					return s.sendParameters(api.ParameterOrder{Preset: s.Args().First()})
-				}),
-			},
-			{
-				Name:        "test-alert",
-				Usage:       "send a test alert to alert-address and alert-command, and print the replies",
-				Description: "The member that you ask sends it, with the present status. Exit code: 1 if an alert cannot be sent.",
-				Flags:       memberChangeFlags(),
-				Action:      askMember(noArguments, testAlert),
-			},
-			{
-				Name:   "check",
-				Usage:  "check a member's configuration file, and the files that it names",
-				Flags:  []cli.Flag{configFlag()},
-				Action: withMemberConfig(checkConfig),
-			},
-			{
-				Name:   "dkim-record",
-				Usage:  "print the DNS record for the DKIM key of a member's configuration file",
-				Flags:  []cli.Flag{configFlag()},
-				Action: withMemberConfig(printDKIMRecord),
-			},
-		},
-	}
+			consent)),
+		newChange("test-alert",
+			"send a test alert to alert-address and alert-command, and print the replies\n"+
+				"The member that you ask sends it, with the present status. Exit code: 1 if an alert cannot be sent.",
+			noArguments, testAlert),
+		newCommand("check", "check a member's configuration file, and the files that it names",
+			withMemberConfig(checkConfig), configFlag()),
+		newCommand("dkim-record", "print the DNS record for the DKIM key of a member's configuration file",
+			withMemberConfig(printDKIMRecord), configFlag()),
+	)
 }
 
 func checkConfig(c *cli.Context, cfg config.Config) error {
@@ -106,7 +78,7 @@ func showConfig(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printList(s, apiPath("parameters"), url.Values{"name": names}, listing[api.Parameter]{
+	return printList(s, "/v1/parameters", url.Values{"name": names}, listing[api.Parameter]{
 		noun:   "parameter",
 		header: "parameter\tvalue\tdefault\texchange\tmeaning",
 		id:     func(p api.Parameter) string { return p.Name + "=" + p.Value },
@@ -121,7 +93,7 @@ func showConfig(s *session) error {
 }
 
 func testAlert(s *session) error {
-	t, err := post[api.AlertTest](s, apiPath("alerts", "test"), s.newOrder())
+	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.Order{})
 	if err != nil {
 		return err
 	}
@@ -158,8 +130,8 @@ func setConfig(s *session) error {
 }
 
 func (s *session) sendParameters(order api.ParameterOrder) error {
-	order.Order, order.Consent = s.newOrder(), s.String("consent")
-	return s.sendChange(apiPath("parameters"), nil, order)
+	order.Consent = s.String("consent")
+	return s.sendChange("/v1/parameters", nil, &order)
 }
 
 // parseSettings reads NAME=VALUE from each argument.

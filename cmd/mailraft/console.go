@@ -20,20 +20,18 @@ import (
 // of the API, with the rights of the user who runs the command, so that members need no web login of their own. As a
 // service, it leaves the login to the site's reverse proxy.
 func consoleCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "console",
-		Usage: "see and control the boundary in a browser",
-		Description: "It prints an address for your browser, and runs until Ctrl-C. Each address works once; then it prints the next one.\n" +
-			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n" +
-			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n" +
+	return newCommand("console",
+		"see and control the boundary in a browser\n"+
+			"It prints an address for your browser, and runs until Ctrl-C. Each address works once; then it prints the next one.\n"+
+			"The pages have your rights. Only this computer can open them. If a member dies, the console continues with another one.\n"+
+			"To use it on your own computer, run it there with --addr. It also works through a tunnel to the host of a member:\n"+
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		Flags: append([]cli.Flag{
+		askMember(noArguments, runConsole),
+		append([]cli.Flag{
 			intFlag("port", "`PORT` on the loopback interface; default: the system chooses a free one"),
 			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, for a reverse proxy with HTTPS that logs users in, "+
 				"and names them in the header Remote-User; all of them have the role of the certificate"),
-		}, connectionFlags()...),
-		Action: askMember(noArguments, runConsole),
-	}
+		}, connectionFlags()...)...)
 }
 
 func runConsole(s *session) error {
@@ -70,8 +68,8 @@ func listenForConsole(s *session) (net.Listener, error) {
 // see the pages. It ignores other errors, because the console should start and show these problems.
 func findMembers(ctx context.Context, client *api.Client) ([]api.MemberInfo, error) {
 	var members api.List[api.MemberInfo]
-	err := client.Get(ctx, apiPath("members"), nil, &members)
-	if problem := (*api.Problem)(nil); errors.As(err, &problem) && problem.Status != http.StatusForbidden {
+	err := client.Get(ctx, "/v1/members", nil, &members)
+	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status != http.StatusForbidden {
 		return nil, nil
 	}
 	return members.Items, err

@@ -3,15 +3,14 @@ package main
 import (
 	"fmt"
 	"math"
-	"slices"
+	"net/url"
 	"strings"
+
+	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
-	"net/url"
-
-	"github.com/urfave/cli/v2"
 )
 
 // databaseCommand tells the boundary where mail is delivered. Its subcommands manage the databases and their copies.
@@ -23,87 +22,41 @@ func databaseCommand() *cli.Command {
 		"ask the active copy whether recipients exist that the directory does not list, for all domains of the database")
 	testMailbox := stringFlag("test-mailbox",
 		"`ADDRESS` of a mailbox that no person uses; it gets a test message if a copy seems to store no mail; '' removes it")
-	return &cli.Command{
-		Name:  "database",
-		Usage: "manage mailbox databases, their copies and failover",
-		Subcommands: append([]*cli.Command{
-			{
-				Name:      "add",
-				Usage:     "add a database; its first copy becomes the active one",
-				ArgsUsage: "NAME",
-				Description: "--replication and --replication-slack apply to all copies. " +
-					"If there are several, set their other properties with \"database copy set\".\n" +
-					example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
-				Flags:  memberChangeFlags(slices.Concat([]cli.Flag{copies, verify, testMailbox}, copyFlags())...),
-				Action: askMember(oneArgument, addDatabase),
-			},
-			{
-				Name:        "set",
-				Usage:       "set the test mailbox, or whether the server is asked about recipients",
-				ArgsUsage:   "NAME",
-				Description: example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
-				Flags:       memberChangeFlags(verify, testMailbox),
-				Action:      askMember(oneArgument, setDatabase),
-			},
-			{
-				Name:  "list",
-				Usage: "list databases and their copies",
-				Flags: memberFlags(),
-				Action: askMember(noArguments, func(s *session) error {
-					return printList(s, apiPath("databases"), nil, databaseListing())
-				}),
-			},
-			{
-				Name:      "show",
-				Usage:     "show a database and the health of its copies",
-				ArgsUsage: "NAME",
-				Flags:     memberFlags(),
-				Action:    askMember(oneArgument, showDatabase),
-			},
-			verifyDatabaseCommand(),
-			{
-				Name:      "remove",
-				Usage:     "remove a database that no domain and no mailbox uses",
-				ArgsUsage: "NAME",
-				Flags:     memberChangeFlags(),
-				Action:    askMember(oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove, nil) }),
-			},
-			{
-				Name:  "copy",
-				Usage: "add, change or remove copies of a database",
-				Subcommands: []*cli.Command{
-					{
-						Name:      "add",
-						Usage:     "add a copy",
-						ArgsUsage: "DATABASE COPY=ADDRESS",
-						Flags:     memberChangeFlags(copyFlags()...),
-						Action:    askMember(arity{least: 2, most: 3}, addCopy),
-					},
-					{
-						Name:      "set",
-						Usage:     "change the given properties of a copy",
-						ArgsUsage: "DATABASE COPY",
-						Flags:     memberChangeFlags(slices.Concat([]cli.Flag{address}, copyFlags())...),
-						Action:    askMember(arity{least: 2, most: 2}, setCopy),
-					},
-					{
-						Name:      "remove",
-						Usage:     "remove copies that are not active",
-						ArgsUsage: "DATABASE COPY…",
-						Flags:     memberChangeFlags(),
-						Action:    askMember(arity{least: 2, most: math.MaxInt}, removeCopies),
-					},
-				},
-			},
-		}, activationCommands()...),
+	commands := []*cli.Command{
+		newChange("add NAME",
+			"add a database; its first copy becomes the active one\n"+
+				"--replication and --replication-slack apply to all copies. "+
+				"If there are several, set their other properties with \"database copy set\".\n"+
+				example("mailraft database add DB1 --copy a=lmtp://mbx1:24 --copy b=lmtp://mbx2:24 --replication live"),
+			oneArgument, addDatabase, copyFlags(copies, verify, testMailbox)...),
+		newChange("set NAME",
+			"set the test mailbox, or whether the server is asked about recipients\n"+
+				example("mailraft database set DB1 --test-mailbox mailraft-test@example.org"),
+			oneArgument, setDatabase, verify, testMailbox),
+		newQuery("list", "list databases and their copies",
+			noArguments, func(s *session) error {
+				return printList(s, "/v1/databases", nil, databaseListing)
+			}),
+		newQuery("show NAME", "show a database and the health of its copies", oneArgument, showDatabase),
+		verifyDatabaseCommand(),
+		newChange("remove NAME", "remove a database that no domain and no mailbox uses",
+			oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove) }),
+		newGroup("copy", "add, change or remove copies of a database",
+			newChange("add DATABASE COPY=ADDRESS", "add a copy", arity{least: 2, most: 3}, addCopy, copyFlags()...),
+			newChange("set DATABASE COPY", "change the given properties of a copy",
+				arity{least: 2, most: 2}, setCopy, copyFlags(address)...),
+			newChange("remove DATABASE COPY…", "remove copies that are not active",
+				arity{least: 2, most: math.MaxInt}, removeCopies),
+		),
 	}
+	return newGroup("database", "manage mailbox databases, their copies and failover", append(commands, activationCommands()...)...)
 }
 
 const dataThroughUsage = "the copy has all mail delivered before `TIME`, such as 2026-03-01T12:00:00Z, or 2h for two hours ago"
 
-// copyFlags describe one copy.
-func copyFlags() []cli.Flag {
-	return []cli.Flag{
+// copyFlags returns the own flags of a command, followed by those that describe one copy.
+func copyFlags(own ...cli.Flag) []cli.Flag {
+	return append(own,
 		stringFlag("imap", "`ADDRESS` at which members ask the copy which mail it has, such as imaps://mbx1; \"\" removes it"),
 		stringFlag("site", "`SITE` of the copy"),
 		stringFlag("lag", "replay lag of the copy: `TIME`, at most 14d"),
@@ -112,7 +65,7 @@ func copyFlags() []cli.Flag {
 			"safety margin `TIME` for mail that may not have been replicated; 0 uses the parameter replication-slack"),
 		stringFlag("data-through", dataThroughUsage),
 		stringFlag("replication", "`MODE`: live if the copy has all mail while it is healthy, otherwise none"),
-	}
+	)
 }
 
 // fillCopy changes the properties of a copy for which flags are set.
@@ -151,7 +104,7 @@ func (s *session) parseTime(name string) (mail.Time, error) {
 	if err != nil || !m.Relative() {
 		return m.Of(0), err
 	}
-	now, err := get[api.List[api.Database]](s, apiPath("databases"), url.Values{"limit": {"1"}})
+	now, err := get[api.List[api.Database]](s, "/v1/databases", url.Values{"limit": {"1"}})
 	return m.Of(now.Time), err
 }
 
@@ -166,22 +119,22 @@ func readCopy(s *session, text string) (api.Copy, error) {
 	return c, err
 }
 
-func changeDatabase(s *session, op ops.Op, copies []api.Copy) error {
-	order := api.DatabaseOrder{Order: s.newOrder(), Op: op, Name: s.Args().First(), Copies: copies}
+func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
+	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies}
 	if s.IsSet("verify") {
 		order.Verify = new(s.Bool("verify"))
 	}
 	if s.IsSet("test-mailbox") {
 		order.TestMailbox = new(s.String("test-mailbox"))
 	}
-	return s.sendChange(apiPath("databases"), nil, order)
+	return s.sendChange("/v1/databases", nil, &order)
 }
 
 func setDatabase(s *session) error {
 	if !s.IsSet("verify") && !s.IsSet("test-mailbox") {
 		return usageError("want --test-mailbox ADDRESS, --verify or --verify=false")
 	}
-	return changeDatabase(s, ops.Set, nil)
+	return changeDatabase(s, ops.Set)
 }
 
 func addDatabase(s *session) error {
@@ -202,7 +155,7 @@ func addDatabase(s *session) error {
 			}
 		}
 	}
-	return changeDatabase(s, ops.Add, copies)
+	return changeDatabase(s, ops.Add, copies...)
 }
 
 func addCopy(s *session) error {
@@ -211,7 +164,7 @@ func addCopy(s *session) error {
 	if err != nil {
 		return err
 	}
-	return changeDatabase(s, ops.CopyAdd, []api.Copy{c})
+	return changeDatabase(s, ops.CopyAdd, c)
 }
 
 // setCopy changes a copy. The API replaces the whole copy, so the request begins with its present properties.
@@ -220,16 +173,13 @@ func setCopy(s *session) error {
 	if err != nil {
 		return err
 	}
-	c := api.Copy{Name: s.Args().Get(1)}
-	for _, present := range d.Item.Copies {
-		if present.Name == c.Name {
-			c = present.Copy
-		}
-	}
+	name := s.Args().Get(1)
+	c := d.Item.FindCopy(name).Copy
+	c.Name = name // the member refuses an unknown copy
 	if err := fillCopy(s, &c); err != nil {
 		return err
 	}
-	return changeDatabase(s, ops.CopySet, []api.Copy{c})
+	return changeDatabase(s, ops.CopySet, c)
 }
 
 func removeCopies(s *session) error {
@@ -241,23 +191,20 @@ func removeCopies(s *session) error {
 	for _, n := range names {
 		copies = append(copies, api.Copy{Name: n})
 	}
-	return changeDatabase(s, ops.CopyRemove, copies)
+	return changeDatabase(s, ops.CopyRemove, copies...)
 }
 
-func databaseListing() listing[api.Database] {
-	return listing[api.Database]{
-		noun:   "database",
-		header: "database\tactive\tactivation\tsince\thealth\tcopies",
-		id:     func(d api.Database) string { return d.Name },
-		row: func(now mail.Time, d api.Database) []string {
-			var copies []string
-			for _, c := range d.Copies {
-				copies = append(copies, c.Name+"="+c.Addr)
-			}
-			since := formatAge(now, d.Since)
-			return []string{d.Name, orDash(d.Active), fmt.Sprint(d.Activation), since, healthText(d), strings.Join(copies, " ")}
-		},
-	}
+var databaseListing = listing[api.Database]{
+	noun:   "database",
+	header: "database\tactive\tactivation\tsince\thealth\tcopies",
+	row: func(now mail.Time, d api.Database) []string {
+		var copies []string
+		for _, c := range d.Copies {
+			copies = append(copies, c.Name+"="+c.Addr)
+		}
+		since := formatAge(now, d.Since)
+		return []string{d.Name, orDash(d.Active), fmt.Sprint(d.Activation), since, healthText(d), strings.Join(copies, " ")}
+	},
 }
 
 // healthText summarizes the health of a database's copies.
@@ -285,7 +232,7 @@ func healthText(d api.Database) string {
 
 // getDatabase returns the database that the first argument names.
 func getDatabase(s *session) (api.One[api.Database], error) {
-	return get[api.One[api.Database]](s, apiPath("databases", s.Args().First()), nil)
+	return get[api.One[api.Database]](s, apiPath("databases", s.argument), nil)
 }
 
 func showDatabase(s *session) error {
@@ -335,14 +282,7 @@ func showDatabase(s *session) error {
 
 // suspensionText returns the time, operator and reason of a suspension of automatic activation.
 func suspensionText(now mail.Time, stop *api.Stop) string {
-	text := fmt.Sprintf("suspended %s ago", formatAge(now, stop.At))
-	if stop.By != "" {
-		text += " by " + stop.By
-	}
-	if stop.Reason != "" {
-		text += ": " + stop.Reason
-	}
-	return text
+	return "suspended " + formatAge(now, stop.At) + " ago" + mail.Prefix(" by ", stop.By) + mail.Prefix(": ", stop.Reason)
 }
 
 func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) []string {

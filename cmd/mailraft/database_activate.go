@@ -20,38 +20,38 @@ func activateCopy(s *session) error {
 		return changeHost(s, away, ops.Vacate)
 	case back != "":
 		return changeHost(s, back, ops.Return)
-	case s.Args().Len() == 0 || s.String("copy") == "":
+	case s.NArg() == 0 || s.String("copy") == "":
 		return usageError("name a database and --copy, or use --away-from or --back-to")
 	}
-	o := api.ActivateOrder{Order: s.newOrder(), Copy: s.String("copy"), Force: s.Bool("force")}
+	o := api.ActivateOrder{Copy: s.String("copy"), Force: s.Bool("force")}
 	var err error
 	if o.DataThrough, err = s.parseMoment("data-through"); err != nil {
 		return err
 	}
-	a, err := post[api.Activation](s, apiPath("databases", s.Args().First(), "activate"), o)
+	a, err := post[api.Activation](s, apiPath("databases", s.argument, "activate"), nil, &o)
 	if err != nil {
 		return err
 	}
-	s.printWarnings(a.Warnings)
+	s.printWarnings(a.Warnings...)
 	return printDocument(s, a, a.Request, func(w io.Writer) { printActivation(w, &a) })
 }
 
 // changeHost moves all databases away from a mailbox server, or back to it. It returns an error if a
 // database could not be moved, so that a script does not stop the server.
 func changeHost(s *session, host string, op ops.Op) error {
-	if s.Args().Len() > 0 || s.String("copy") != "" {
+	if s.NArg() > 0 || s.String("copy") != "" {
 		return usageError("a host applies to all its databases; omit the database and --copy")
 	}
 	if s.IsSet("data-through") {
 		return usageError("--data-through describes one copy; use it with a database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, api.HostOrder{Order: s.newOrder(), Force: s.Bool("force")})
+	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostOrder{Force: s.Bool("force")})
 	if err != nil {
 		return err
 	}
 	for _, item := range c.Items {
 		if item.Action == ops.Skip {
-			return exit{exitFailed, fmt.Errorf("database %s %s", item.Name, item.Reason)}
+			return fmt.Errorf("database %s %s", item.Name, item.Reason)
 		}
 	}
 	return nil

@@ -15,67 +15,42 @@ func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` from which the databases were moved away; they stay where they are")
 	dataThrough := stringFlag("data-through", dataThroughUsage)
-	requiredDataThrough := &cli.StringFlag{Name: "data-through", Usage: dataThroughUsage, Required: true}
+	requiredDataThrough := requiredFlag("data-through", dataThroughUsage)
 	return []*cli.Command{
-		{
-			Name:      "activate",
-			Usage:     "activate another copy, and send it the mail that it lacks",
-			ArgsUsage: "[DATABASE]",
-			Flags: memberChangeFlags(
-				stringFlag("copy", "`NAME` of the copy"),
-				dataThrough,
-				stringFlag("away-from",
-					"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
-				stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
-				boolFlag("force", "continue even if the service of a Dovecot pair has not copied the last changes of the users"),
-			),
-			Action: askMember(optionalArgument, activateCopy),
-			Description: "Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n" +
-				"If that time is unknown, everything in the Safety Net is sent again.\n" +
-				"If mailraft synchronizes two Dovecots and the active one runs, the users' sessions end first, and their last changes are copied.\n" +
-				"After you have restored the active copy from a backup, activate it again with --data-through.\n" +
-				"--dry-run shows how much would be sent, from which time, and why.\n" +
+		newChange("activate [DATABASE]",
+			"activate another copy, and send it the mail that it lacks\n"+
+				"Mail is sent again from the time up to which the copy is known to be complete, minus its replay lag and replication slack.\n"+
+				"If that time is unknown, everything in the Safety Net is sent again.\n"+
+				"If mailraft synchronizes two Dovecots and the active one runs, the users' sessions end first, and their last changes are copied.\n"+
+				"After you have restored the active copy from a backup, activate it again with --data-through.\n"+
+				"--dry-run shows how much would be sent, from which time, and why.\n"+
 				example("mailraft database activate DB1 --copy b --dry-run"),
-		},
-		{
-			Name:      "report",
-			Hidden:    true,
-			Usage:     "record up to which time a copy is complete",
-			ArgsUsage: "DATABASE",
-			Description: "Call this from the program that replicates the mailboxes, with the time at which its run began.\n" +
-				"A failover then sends less mail again. A copy never counts as more complete than its source.\n" +
-				"If the database has only two copies, --copy and --from may be left out.\n" +
+			optionalArgument, activateCopy,
+			stringFlag("copy", "`NAME` of the copy"),
+			dataThrough,
+			stringFlag("away-from",
+				"move all databases away from the mailbox server `HOST`, and activate no copy there automatically until they return"),
+			stringFlag("back-to", "move the databases back that have left `HOST`, also after a failover"),
+			boolFlag("force", "continue even if the service of a Dovecot pair has not copied the last changes of the users")),
+		hide(newChange("report DATABASE",
+			"record up to which time a copy is complete\n"+
+				"Call this from the program that replicates the mailboxes, with the time at which its run began.\n"+
+				"A failover then sends less mail again. A copy never counts as more complete than its source.\n"+
+				"If the database has only two copies, --copy and --from may be left out.\n"+
 				example("mailraft database report DB1 --copy b --from a --data-through 2026-03-01T09:00:00Z"),
-			Flags: memberChangeFlags(
-				stringFlag("copy", "`NAME` of the copy that was filled"),
-				stringFlag("from", "`NAME` of the copy that it was filled from"),
-				requiredDataThrough,
-			),
-			Action: askMember(oneArgument, reportCopy),
-		},
-		{
-			Name:      "suspend-activation",
-			Usage:     "suspend the automatic activation of another copy when the active one fails",
-			ArgsUsage: "DATABASE",
-			Flags:     memberChangeFlags(copyFlag),
-			Action:    askMember(oneArgument, activationChange(ops.SuspendActivation)),
-		},
-		{
-			Name:      "resume-activation",
-			Usage:     "resume the automatic activation of copies",
-			ArgsUsage: "[DATABASE]",
-			Flags:     memberChangeFlags(copyFlag, hostFlag),
-			Action:    askMember(optionalArgument, resumeActivation),
-		},
-		{
-			Name:      "history",
-			Usage:     "list the events of a database, with the reasoning of each activation",
-			ArgsUsage: "DATABASE",
-			Description: "Use it to find out why a failover has sent mail again from a certain time.\n" +
+			oneArgument, reportCopy,
+			stringFlag("copy", "`NAME` of the copy that was filled"),
+			stringFlag("from", "`NAME` of the copy that it was filled from"),
+			requiredDataThrough)),
+		newChange("suspend-activation DATABASE", "suspend the automatic activation of another copy when the active one fails",
+			oneArgument, suspendActivation, copyFlag),
+		newChange("resume-activation [DATABASE]", "resume the automatic activation of copies",
+			optionalArgument, resumeActivation, copyFlag, hostFlag),
+		newQuery("history DATABASE",
+			"list the events of a database, with the reasoning of each activation\n"+
+				"Use it to find out why a failover has sent mail again from a certain time.\n"+
 				"It is short for: boundary events --database DATABASE",
-			Flags:  memberFlags(),
-			Action: askMember(oneArgument, databaseHistory),
-		},
+			oneArgument, databaseHistory),
 	}
 }
 
@@ -84,37 +59,36 @@ func reportCopy(s *session) error {
 	if err != nil {
 		return err
 	}
-	path := apiPath("databases", s.Args().First(), "report")
-	report := api.CopyReport{Order: s.newOrder(), Copy: s.String("copy"), From: s.String("from"), DataThrough: through}
+	path := apiPath("databases", s.argument, "report")
+	report := api.CopyReport{Copy: s.String("copy"), From: s.String("from"), DataThrough: through}
 	if report.From == "" {
-		return s.sendChange(path, nil, report)
+		return s.sendChange(path, nil, &report)
 	}
 	// A tool reports both directions without knowing the active copy, so a skipped report is no error.
-	_, err = s.change(path, nil, report)
+	_, err = s.change(path, nil, &report)
 	return err
 }
 
-// activationChange returns an action that suspends or resumes the automatic activation of a database, or of one copy.
-func activationChange(op ops.Op) func(*session) error {
-	return func(s *session) error {
-		var copies []api.Copy
-		if name := s.String("copy"); name != "" {
-			copies = []api.Copy{{Name: name}}
-		}
-		return changeDatabase(s, op, copies)
+// changeActivation suspends or resumes the automatic activation of a database, or of one copy.
+func changeActivation(s *session, op ops.Op) error {
+	if name := s.String("copy"); name != "" {
+		return changeDatabase(s, op, api.Copy{Name: name})
 	}
+	return changeDatabase(s, op)
 }
+
+func suspendActivation(s *session) error { return changeActivation(s, ops.SuspendActivation) }
 
 func resumeActivation(s *session) error {
 	if host := s.String("host"); host != "" {
 		return changeHost(s, host, ops.Resume)
 	}
-	if s.Args().Len() == 0 {
+	if s.NArg() == 0 {
 		return usageError("name a database, or use --host")
 	}
-	return activationChange(ops.ResumeActivation)(s)
+	return changeActivation(s, ops.ResumeActivation)
 }
 
 func databaseHistory(s *session) error {
-	return printEvents(s, url.Values{"database": {s.Args().First()}})
+	return printEvents(s, url.Values{"database": {s.argument}})
 }

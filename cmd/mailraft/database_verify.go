@@ -23,16 +23,12 @@ func verifyDatabaseCommand() *cli.Command {
 		reasonFlag,
 		outputFlag(outputTable, outputLines),
 	}
-	return &cli.Command{
-		Name:      "verify",
-		Usage:     "check whether the mailboxes have the mail in the Safety Net",
-		ArgsUsage: "NAME",
-		Description: "The copy must be a Maildir, or have an IMAP address. Nothing is changed without --restore.\n" +
-			"The exit code is 1 if a message is not found, or if a mailbox cannot be read.\n" +
+	return newCommand("verify NAME",
+		"check whether the mailboxes have the mail in the Safety Net\n"+
+			"The copy must be a Maildir, or have an IMAP address. Nothing is changed without --restore.\n"+
+			"The exit code is 1 if a message is not found, or if a mailbox cannot be read.\n"+
 			example("mailraft database verify DB1 --copy b --start 6h"),
-		Flags:  append(flags, connectionFlags()...),
-		Action: askMember(oneArgument, verifyDatabase),
-	}
+		askMember(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
 }
 
 // verdict sums up the checks of mailboxes.
@@ -112,7 +108,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 	}
 	q.Set("copy", copy)
 	printed := time.Now()
-	err = api.Each(s.ctx, s.client, apiPath("databases", s.Args().First(), "verify"), q, func(c api.MailboxCheck) error {
+	err = api.Each(s.ctx, s.client, apiPath("databases", s.argument, "verify"), q, func(c api.MailboxCheck) error {
 		v.add(c)
 		if time.Since(printed) >= progressInterval {
 			printed = time.Now()
@@ -153,12 +149,12 @@ func printVerdict(w io.Writer, v verdict, database, copy string) {
 // restoreMail adds a resubmit request for the time in which messages were not found. The request asks the
 // mailboxes again, and sends only what they lack.
 func restoreMail(s *session, w io.Writer, v verdict) error {
-	order := api.AddRequestOrder{Order: s.newOrder(), Database: s.Args().First(), Recipient: s.String("recipient")}
+	order := api.AddRequestOrder{Database: s.argument, Recipient: s.String("recipient")}
 	order.Start = api.MomentAt(v.first)
 	order.End = api.MomentAt(v.last + 1) // the end is exclusive
-	added, err := post[api.AddedRequest](s, apiPath("requests"), order)
+	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &order)
 	if err == nil {
-		s.printWarnings(added.Warnings)
+		s.printWarnings(added.Warnings...)
 		printRequestAdded(w, added.ID)
 	}
 	return err

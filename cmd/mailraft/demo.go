@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-
 	"path/filepath"
 	"strings"
 	"sync"
@@ -14,12 +13,12 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/urfave/cli/v2"
+
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
-
-	"github.com/urfave/cli/v2"
 )
 
 const (
@@ -30,16 +29,14 @@ const (
 // demoCommand shows a newcomer that failures lose no mail. It runs three real members on this host, sends mail, and breaks
 // one thing after the other. A ledger records each accepted message, and is compared with the mailboxes at the end.
 func demoCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "demo",
-		Usage:       "break a boundary on this host, and count lost mail",
-		Description: "It starts three members, kills the leader, wipes a disk, and fails over a mailbox database.",
-		Action: func(c *cli.Context) error {
+	return newCommand("demo",
+		"break a boundary on this host, and count lost mail\n"+
+			"It starts three members, kills the leader, wipes a disk, and fails over a mailbox database.",
+		func(c *cli.Context) error {
 			ctx, cancel := context.WithTimeout(c.Context, demoTimeout)
 			defer cancel()
 			return runDemo(ctx, c.App.Writer)
-		},
-	}
+		})
 }
 
 // demo is the state of one run.
@@ -53,10 +50,11 @@ type demo struct {
 	mu sync.Mutex // protects out, because the progress bar is drawn in the background
 
 	// How long the boundary needed to recover from each failure.
-	leader   time.Duration // from the kill until there was a new leader
-	takeover time.Duration // from the kill until other members had taken over the messages of the killed one
-	refill   time.Duration // from the wipe until the member had all content again
-	fail     failover
+	leader    time.Duration // from the kill until there was a new leader
+	takeover  time.Duration // from the kill until other members had taken over the messages of the killed one
+	refill    time.Duration // from the wipe until the member had all content again
+	activated time.Duration // from the failure of copy a until copy b was active
+	complete  time.Duration // from the failure of copy a until copy b had all mail
 }
 
 func runDemo(ctx context.Context, out io.Writer) (err error) {
@@ -64,13 +62,9 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	exe, err := os.Executable()
-	if err != nil {
-		return err
-	}
 	began := time.Now()
 	fmt.Fprintf(out, "Starting three members on this host, in %s …\n", dir)
-	b, err := loopback.Start(ctx, loopback.Options{Exe: exe, Dir: dir, Members: 3, Domain: "example.test", Params: devParams})
+	b, err := loopback.Start(ctx, loopback.Options{Dir: dir, Members: 3, Domain: "example.test", Params: devParams})
 	if err != nil {
 		return err
 	}
@@ -84,14 +78,10 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	}()
 	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
 	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), d.addressText())
-	if err := d.sendMail(ctx); err != nil {
-		return err
-	}
-	if err := d.wipeMember(ctx); err != nil {
-		return err
-	}
-	if err := d.failDatabase(ctx); err != nil {
-		return err
+	for _, step := range []func(context.Context) error{d.sendMail, d.wipeMember, d.failDatabase} {
+		if err := step(ctx); err != nil {
+			return err
+		}
 	}
 	return d.printResult()
 }
@@ -121,13 +111,10 @@ func (d *demo) sendMail(ctx context.Context) error {
 	for _, m := range d.cluster.Members {
 		sender.Targets = append(sender.Targets, m.SMTP)
 	}
-	done := make(chan struct{})
-	go func() {
-		sender.Run(ctx)
-		close(done)
-	}()
+	var sending sync.WaitGroup
+	sending.Go(func() { sender.Run(ctx) })
 	err := d.killLeader(ctx)
-	<-done
+	sending.Wait()
 	fmt.Fprintln(d.out)
 	return err
 }
@@ -215,7 +202,7 @@ func (d *demo) waitAccepted(ctx context.Context, n int) error {
 }
 
 func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
-	err := pollUntil(ctx, func() (bool, error) {
+	return waitUntil(ctx, "for a new leader", func() (bool, error) {
 		l, err := d.cluster.Leader(ctx)
 		if err != nil {
 			return false, nil
@@ -224,10 +211,6 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 		d.printLine("  %s leads after %s", l.Name, formatSeconds(d.leader))
 		return true, nil
 	})
-	if err != nil {
-		return fmt.Errorf("wait for a new leader: %w", err)
-	}
-	return nil
 }
 
 // waitTakeover waits until other members have taken over all messages of the killed one.
@@ -240,12 +223,12 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 	if err != nil {
 		return err
 	}
-	err = pollUntil(ctx, func() (bool, error) {
+	err = waitUntil(ctx, "for the takeover", func() (bool, error) {
 		n, err := countOwned()
 		return n == 0, err
 	})
 	if err != nil {
-		return fmt.Errorf("wait for the takeover: %w", err)
+		return err
 	}
 	d.takeover = time.Since(killed)
 	d.printLine("  the others have taken over its %d messages after %s", owned, formatSeconds(d.takeover))
@@ -266,7 +249,7 @@ func (d *demo) wipeMember(ctx context.Context) error {
 	if err := d.cluster.Replace(ctx, victim); err != nil {
 		return err
 	}
-	err := pollUntil(ctx, func() (bool, error) {
+	return waitUntil(ctx, "until "+victim.Name+" has all content", func() (bool, error) {
 		if victim.Ready(ctx) != nil { // it still replays log entries about the member that it replaces
 			return false, nil
 		}
@@ -287,10 +270,6 @@ func (d *demo) wipeMember(ctx context.Context) error {
 		}
 		return false, nil
 	})
-	if err != nil {
-		return fmt.Errorf("wait until %s has all content: %w", victim.Name, err)
-	}
-	return nil
 }
 
 // printResult compares the mailboxes of the active copy with the accepted messages.
@@ -305,7 +284,7 @@ func (d *demo) printResult() error {
 	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
 		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Damaged), audit.Duplicates,
 		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
-		formatSeconds(d.fail.activated), formatSeconds(d.fail.complete))
+		formatSeconds(d.activated), formatSeconds(d.complete))
 	if err := w.Flush(); err != nil {
 		return err
 	}
@@ -319,9 +298,17 @@ func (d *demo) printResult() error {
 	return nil
 }
 
-func pollUntil(ctx context.Context, f func() (bool, error)) error {
+// waitUntil is like pollUntil, and names the wait in its error.
+func waitUntil(ctx context.Context, what string, isDone func() (bool, error)) error {
+	if err := pollUntil(ctx, isDone); err != nil {
+		return fmt.Errorf("wait %s: %w", what, err)
+	}
+	return nil
+}
+
+func pollUntil(ctx context.Context, isDone func() (bool, error)) error {
 	for {
-		if done, err := f(); done || err != nil {
+		if done, err := isDone(); done || err != nil {
 			return err
 		}
 		select {

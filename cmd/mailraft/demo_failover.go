@@ -19,13 +19,6 @@ import (
 // It can be short, because the demo knows exactly when it made the copy.
 const demoSlack = "2s"
 
-// failover has the results of the failover from copy a to copy b, which lacks mail.
-type failover struct {
-	activated time.Duration // until b was active
-	complete  time.Duration // until b had all mail
-	request   api.OneRequest
-}
-
 func (d *demo) copyDir(name string) string { return filepath.Join(d.mail, "DB1", name) }
 
 // copyDatabase creates copy b from copy a, like a backup. Deliveries to the database
@@ -48,8 +41,8 @@ func (d *demo) copyDatabase(ctx context.Context) error {
 // failDatabase destroys the active copy, and waits until the other one is active and
 // has all mail.
 func (d *demo) failDatabase(ctx context.Context) error {
-	if err := d.waitDelivered(ctx, d.copyDir("a")); err != nil {
-		return fmt.Errorf("wait until all mail is in copy a: %w", err)
+	if err := d.waitDelivered(ctx, "a"); err != nil {
+		return err
 	}
 	behind, err := d.ledger.Audit(d.copyDir("b"))
 	if err != nil {
@@ -60,22 +53,32 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	}
 	died := time.Now()
 	d.printLine("\nThe disk of copy a fails. Copy b lacks %d messages.", len(behind.Lost))
-	if err := d.waitActivated(ctx); err != nil {
-		return fmt.Errorf("wait until copy b is active: %w", err)
+	var db api.One[api.Database]
+	err = waitUntil(ctx, "until copy b is active", func() (bool, error) {
+		err := d.queryJSON(ctx, &db, "database", "show", "DB1")
+		return db.Item.Active == "b", err
+	})
+	if err != nil {
+		return err
 	}
-	d.fail.activated = time.Since(died)
+	d.activated = time.Since(died)
 	d.printLine("  the Active Manager has activated copy b after %s, and requested the missing mail",
-		formatSeconds(d.fail.activated))
-	if err := d.waitResubmitted(ctx); err != nil {
-		return fmt.Errorf("wait for the resubmit request: %w", err)
+		formatSeconds(d.activated))
+	var request api.OneRequest
+	err = waitUntil(ctx, "for the resubmit request", func() (bool, error) {
+		err := d.queryJSON(ctx, &request, "resubmit", "show", db.Item.Request)
+		return !request.Ended.IsZero(), err
+	})
+	if err != nil {
+		return err
 	}
-	if err := d.waitDelivered(ctx, d.copyDir("b")); err != nil {
-		return fmt.Errorf("wait until all mail is in copy b: %w", err)
+	if err := d.waitDelivered(ctx, "b"); err != nil {
+		return err
 	}
-	d.fail.complete = time.Since(died)
-	t := d.fail.request.Total
+	d.complete = time.Since(died)
+
 	d.printLine("  request %s is %s: %d messages sent again, %d of them discarded because b already had them",
-		d.fail.request.ID, d.fail.request.State, t.Sent, t.Duplicates)
+		request.ID, request.State, request.Total.Sent, request.Total.Duplicates)
 	return nil
 }
 
@@ -89,31 +92,11 @@ func (d *demo) destroyCopy(name string) error {
 	return os.WriteFile(dir, nil, 0o600)
 }
 
-// waitDelivered waits until dir has all accepted messages.
-func (d *demo) waitDelivered(ctx context.Context, dir string) error {
-	return pollUntil(ctx, func() (bool, error) {
-		a, err := d.ledger.Audit(dir)
+// waitDelivered waits until a copy has all accepted messages.
+func (d *demo) waitDelivered(ctx context.Context, name string) error {
+	return waitUntil(ctx, "until all mail is in copy "+name, func() (bool, error) {
+		a, err := d.ledger.Audit(d.copyDir(name))
 		return len(a.Lost) == 0, err
-	})
-}
-
-func (d *demo) waitActivated(ctx context.Context) error {
-	return pollUntil(ctx, func() (bool, error) {
-		var db api.One[api.Database]
-		err := d.queryJSON(ctx, &db, "database", "show", "DB1")
-		return db.Item.Active == "b", err
-	})
-}
-
-// waitResubmitted waits until the resubmit request of the activation has ended.
-func (d *demo) waitResubmitted(ctx context.Context) error {
-	var db api.One[api.Database]
-	if err := d.queryJSON(ctx, &db, "database", "show", "DB1"); err != nil {
-		return err
-	}
-	return pollUntil(ctx, func() (bool, error) {
-		err := d.queryJSON(ctx, &d.fail.request, "resubmit", "show", db.Item.Request)
-		return !d.fail.request.Ended.IsZero(), err
 	})
 }
 

@@ -4,15 +4,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
 	"mailraft/admin/console"
 	"mailraft/cmd/mailraft/loopback"
-
-	"github.com/urfave/cli/v2"
 )
 
 // devParams shorten timeouts, so that takeover and failover can be seen in seconds.
@@ -21,27 +20,23 @@ var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-a
 // devCommand runs a cluster of real members and a web console on one host, without any setup, so that users can try
 // mailraft and scripts can test against it. Package loopback starts the processes.
 func devCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "dev",
-		Usage: "run a complete boundary on this host, for experiments",
-		Description: "The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n" +
+	return newCommand("dev",
+		"run a complete boundary on this host, for experiments\n"+
+			"The members listen on the loopback interface until SIGINT or SIGTERM. Every address of the domain is a mailbox, and mail is delivered to\n"+
 			"Maildirs in DIR/mail. If you start it again with the same DIR, it continues with the old data.",
-		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` for data, mail and logs"},
-			&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
-			&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided"},
-			boolFlag("witness", "run a witness too"),
-			boolFlag("front-end", "run a front end too, on the port after those of the members"),
-			&cli.IntFlag{
-				Name:  "smtp-port",
-				Value: 2525,
-				Usage: "SMTP `PORT` of the first member; the others use the following ports",
-			},
-			&cli.StringFlag{Name: "domain", Value: "example.test", Usage: "`DOMAIN` for which mail is accepted"},
-			outputFlag(outputTable, outputJSON),
+		runDev,
+		requiredFlag("dir", "`DIR` for data, mail and logs"),
+		&cli.IntFlag{Name: "members", Value: 3, Usage: "number `N` of members, without the witness"},
+		&cli.IntFlag{Name: "shards", Value: 1, Usage: "number `N` of shards, among which the members are divided"},
+		boolFlag("witness", "run a witness too"),
+		boolFlag("front-end", "run a front end too, on the port after those of the members"),
+		&cli.IntFlag{
+			Name:  "smtp-port",
+			Value: 2525,
+			Usage: "SMTP `PORT` of the first member; the others use the following ports",
 		},
-		Action: runDev,
-	}
+		presetFlag("domain", "example.test", "`DOMAIN` for which mail is accepted"),
+		outputFlag(outputTable, outputJSON))
 }
 
 func runDev(c *cli.Context) error {
@@ -53,12 +48,8 @@ func runDev(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	exe, err := os.Executable()
-	if err != nil {
-		return err
-	}
 	b, err := loopback.Start(c.Context, loopback.Options{
-		Exe:      exe,
+
 		Dir:      dir,
 		Members:  n,
 		Shards:   shards,

@@ -1,49 +1,36 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/url"
 	"slices"
 	"strings"
 
+	"github.com/urfave/cli/v2"
+
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
-
-	"github.com/urfave/cli/v2"
 )
 
 // directoryCommand manages the directory, which decides for which recipients mail is accepted and where it is delivered.
 // Its four kinds of objects have the same subcommands (add, set, list, remove), which objectCommand builds from an objectKind.
 func directoryCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "directory",
-		Usage: "manage domains, mail addresses, groups and next hops",
-		Subcommands: []*cli.Command{
-			objectCommand(domainKind()),
-			objectCommand(mailboxKind()),
-			objectCommand(groupKind()),
-			objectCommand(nextHopKind()),
-			{
-				Name:      "resolve",
-				Usage:     "show where mail for addresses would be delivered",
-				ArgsUsage: "ADDRESS…|-",
-				Flags:     memberFlags(),
-				Action:    askMember(someArguments, resolveAddresses),
-			},
-			{
-				Name:        "forget",
-				Usage:       "discard the remembered answers of mailbox servers about recipients",
-				ArgsUsage:   "ADDRESS…|-",
-				Description: "If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
-				Flags:       memberChangeFlags(),
-				Action:      askMember(someArguments, forgetRecipients),
-			},
-			directoryExportCommand(),
-			directoryImportCommand(),
-		},
-	}
+	return newGroup("directory", "manage domains, mail addresses, groups and next hops",
+		objectCommand(domainKind()),
+		objectCommand(mailboxKind()),
+		objectCommand(groupKind()),
+		objectCommand(nextHopKind()),
+		newQuery("resolve ADDRESS…|-", "show where mail for addresses would be delivered", someArguments, resolveAddresses),
+		newChange("forget ADDRESS…|-",
+			"discard the remembered answers of mailbox servers about recipients\n"+
+				"If a domain is verified, its mailbox server is asked again when mail for the recipient arrives.",
+			someArguments, forgetRecipients),
+		directoryExportCommand(),
+		directoryImportCommand(),
+	)
 }
 
 // objectKind describes one kind of object in the directory. All kinds have the same
@@ -55,56 +42,34 @@ type objectKind[T any] struct {
 	argument     string // names an object in the help, such as ADDRESS
 	example      string // arguments of "add"
 	flags        []cli.Flag
-	fill         func(s *session, name string, object *T) error // changes the properties for which flags are set
 	list         listing[T]
-	into         func(*api.DirectoryOrder, T) // adds an object to a request
+	// put adds an object to an order, with the properties for which flags are set. A new object is zero before that.
+	put func(s *session, order *api.DirectoryOrder, object T) error
 }
 
 func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	put := func(mode ops.Op) func(*session) error {
 		return func(s *session) error { return putObject(s, kind, mode) }
 	}
-	return &cli.Command{
-		Name:        kind.name,
-		Usage:       "manage " + kind.plural,
-		Description: kind.usage,
-		Subcommands: []*cli.Command{
-			{
-				Name:        "add",
-				Usage:       "add a " + kind.list.noun,
-				ArgsUsage:   kind.argument,
-				Description: example("mailraft directory " + kind.name + " add " + kind.example),
-				Flags:       memberChangeFlags(kind.flags...),
-				Action:      askMember(oneArgument, put(ops.Add)),
-			},
-			{
-				Name:      "set",
-				Usage:     "change the given properties of a " + kind.list.noun,
-				ArgsUsage: kind.argument,
-				Flags:     memberChangeFlags(slices.Concat(kind.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
-				Action:    askMember(oneArgument, put(ops.Set)),
-			},
-			{
-				Name:      "list",
-				Usage:     "list " + kind.plural + ", or only the given one",
-				ArgsUsage: "[" + kind.argument + "]",
-				Flags:     memberFlags(limitFlag("")),
-				Action:    askMember(optionalArgument, func(s *session) error { return listObjects(s, kind) }),
-			},
-			{
-				Name:      "remove",
-				Usage:     "remove " + kind.plural,
-				ArgsUsage: kind.argument + "…|-",
-				Flags:     memberChangeFlags(forceFlag("they are in use")),
-				Action:    askMember(someArguments, func(s *session) error { return removeObjects(s, ops.Object(kind.name)) }),
-			},
-		},
-	}
+	return newGroup(kind.name,
+		"manage "+kind.plural+"\n"+kind.usage,
+		newChange("add "+kind.argument,
+			"add a "+kind.list.noun+"\n"+
+				example("mailraft directory "+kind.name+" add "+kind.example),
+			oneArgument, put(ops.Add), kind.flags...),
+		newChange("set "+kind.argument, "change the given properties of a "+kind.list.noun,
+			oneArgument, put(ops.Set),
+			slices.Concat(kind.flags, []cli.Flag{forceFlag("addresses would get no more mail")})...),
+		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or only the given one",
+			optionalArgument, func(s *session) error { return listObjects(s, kind) }, limitFlag("")),
+		newChange("remove "+kind.argument+"…|-", "remove "+kind.plural,
+			someArguments, func(s *session) error { return removeObjects(s, ops.Object(kind.name)) },
+			forceFlag("they are in use")),
+	)
 }
 
 // putObject adds an object, or changes the given properties of an existing one.
 func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
-	name := s.Args().First()
 	var one api.One[T]
 	if mode == ops.Set {
 		var err error
@@ -112,24 +77,23 @@ func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 			return err
 		}
 	}
-	if err := kind.fill(s, name, &one.Item); err != nil {
+	o := api.DirectoryOrder{Mode: mode, Force: s.Bool("force")}
+	if err := kind.put(s, &o, one.Item); err != nil {
 		return err
 	}
-	o := api.DirectoryOrder{Order: s.newOrder(), Mode: mode, Force: s.Bool("force")}
-	kind.into(&o, one.Item)
-	return s.sendChange(apiPath("directory"), nil, o)
+	return s.sendChange("/v1/directory", nil, &o)
 }
 
 // getObject returns the object that the first argument names.
 func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
-	return get[api.One[T]](s, apiPath(kind.api, url.PathEscape(s.Args().First())), nil)
+	return get[api.One[T]](s, apiPath(kind.api, url.PathEscape(s.argument)), nil)
 }
 
 func listObjects[T any](s *session, kind objectKind[T]) error {
 	if !s.Args().Present() {
-		q := url.Values{}
-		if s.IsSet("limit") {
-			q.Set("limit", formatInt(s.Int("limit")))
+		q, err := s.readQuery("limit")
+		if err != nil {
+			return err
 		}
 		return printList(s, apiPath(kind.api), q, kind.list)
 	}
@@ -141,7 +105,7 @@ func listObjects[T any](s *session, kind objectKind[T]) error {
 		return mail.NewJSONEncoder(s.out).Encode(one.Item)
 	}
 	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}
-	return printDocument(s, list, kind.list.id(one.Item), func(w io.Writer) { kind.list.printTable(w, list) })
+	return printDocument(s, list, kind.list.idOf(one.Item), func(w io.Writer) { kind.list.printTable(w, list) })
 }
 
 func removeObjects(s *session, kind ops.Object) error {
@@ -149,11 +113,11 @@ func removeObjects(s *session, kind ops.Object) error {
 	if err != nil {
 		return err
 	}
-	o := api.DirectoryOrder{Order: s.newOrder(), Force: s.Bool("force")}
+	o := api.DirectoryOrder{Force: s.Bool("force")}
 	for _, n := range names {
 		o.Remove = append(o.Remove, api.ObjectName{Kind: kind, Name: n})
 	}
-	return s.sendChange(apiPath("directory"), nil, o)
+	return s.sendChange("/v1/directory", nil, &o)
 }
 
 func domainKind() objectKind[api.Domain] {
@@ -173,9 +137,9 @@ func domainKind() objectKind[api.Domain] {
 			stringFlag("next-hop",
 				"`URL` of another mail system: smtp://HOST:PORT, or mx: for the MX records of the recipient's domain, or mx:DOMAIN for those of another domain"),
 		},
-		fill: func(s *session, name string, d *api.Domain) error {
+		put: func(s *session, o *api.DirectoryOrder, d api.Domain) error {
 			if d.Name == "" {
-				d.Name, d.Kind = name, api.Accepted
+				d.Name, d.Kind = s.argument, api.Accepted
 			}
 			if s.IsSet("next-hop") {
 				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
@@ -194,12 +158,12 @@ func domainKind() objectKind[api.Domain] {
 			if s.IsSet("next-hop") && hasMailboxes {
 				return usageError("--next-hop is for domains of other mail systems, and cannot be combined with --database or --any-mailbox")
 			}
+			o.Domains = []api.Domain{d}
 			return nil
 		},
 		list: listing[api.Domain]{
 			noun:   "domain",
 			header: "domain\tkind\tdatabase\tmailboxes\tnext hop",
-			id:     func(d api.Domain) string { return d.Name },
 			row: func(_ mail.Time, d api.Domain) []string {
 				boxes := "listed"
 				if d.AnyMailbox {
@@ -214,7 +178,6 @@ func domainKind() objectKind[api.Domain] {
 				return []string{d.Name, d.Kind.String(), orDash(d.Database), boxes, orDash(d.NextHop)}
 			},
 		},
-		into: func(o *api.DirectoryOrder, d api.Domain) { o.Domains = append(o.Domains, d) },
 	}
 }
 
@@ -231,23 +194,20 @@ func mailboxKind() objectKind[api.Mailbox] {
 			listFlag("add-alias", "`ADDRESS` of an additional alias"),
 			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),
 		},
-		fill: func(s *session, name string, m *api.Mailbox) error {
-			if m.Address == "" {
-				m.Address = name
-			}
+		put: func(s *session, o *api.DirectoryOrder, m api.Mailbox) error {
+			m.Address = cmp.Or(m.Address, s.argument)
 			setFromFlag(s, "database", &m.Database)
 			m.Aliases = editAddresses(s, m.Aliases, "alias")
+			o.Mailboxes = []api.Mailbox{m}
 			return nil
 		},
 		list: listing[api.Mailbox]{
 			noun:   "mailbox",
 			header: "mailbox\tdatabase\taliases",
-			id:     func(m api.Mailbox) string { return m.Address },
 			row: func(_ mail.Time, m api.Mailbox) []string {
 				return []string{m.Address, orDash(m.Database), truncateText(strings.Join(m.Aliases, " "), 80)}
 			},
 		},
-		into: func(o *api.DirectoryOrder, m api.Mailbox) { o.Mailboxes = append(o.Mailboxes, m) },
 	}
 }
 
@@ -266,22 +226,19 @@ func groupKind() objectKind[api.AddressGroup] {
 			listFlag("add-member", "`ADDRESS` of an additional member"),
 			listFlag("remove-member", "`ADDRESS` of a member to remove"),
 		},
-		fill: func(s *session, name string, g *api.AddressGroup) error {
-			if g.Address == "" {
-				g.Address = name
-			}
+		put: func(s *session, o *api.DirectoryOrder, g api.AddressGroup) error {
+			g.Address = cmp.Or(g.Address, s.argument)
 			g.Members = editAddresses(s, g.Members, "member")
+			o.Groups = []api.AddressGroup{g}
 			return nil
 		},
 		list: listing[api.AddressGroup]{
 			noun:   "group",
 			header: "group\tmembers\tfirst",
-			id:     func(g api.AddressGroup) string { return g.Address },
 			row: func(_ mail.Time, g api.AddressGroup) []string {
 				return []string{g.Address, formatInt(len(g.Members)), truncateText(strings.Join(g.Members, " "), 80)}
 			},
 		},
-		into: func(o *api.DirectoryOrder, g api.AddressGroup) { o.Groups = append(o.Groups, g) },
 	}
 }
 
@@ -315,7 +272,7 @@ func resolveAddresses(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printList(s, apiPath("resolve"), url.Values{"address": names}, listing[api.Resolution]{
+	return printList(s, "/v1/resolve", url.Values{"address": names}, listing[api.Resolution]{
 		noun:   "recipient",
 		header: "recipient\tdelivered to\tkind\tdestination\tvia",
 		id:     func(r api.Resolution) string { return r.Address },
@@ -350,5 +307,5 @@ func forgetRecipients(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.sendChange(apiPath("recipients", "forget"), nil, api.RecipientsOrder{Order: s.newOrder(), Addresses: names})
+	return s.sendChange("/v1/recipients/forget", nil, &api.RecipientsOrder{Addresses: names})
 }

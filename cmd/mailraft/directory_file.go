@@ -14,21 +14,16 @@ import (
 // directoryExportCommand writes the parameters, databases, domains and addresses as one JSON document. An administrator can keep
 // or edit the document, and load it again with "directory import".
 func directoryExportCommand() *cli.Command {
-	return &cli.Command{
-		Name:      "export",
-		Usage:     "write the parameters, the databases and the directory to a file",
-		ArgsUsage: "[FILE|-]",
-		Flags:     memberFlags(),
-		Action:    askMember(optionalArgument, exportDirectory),
-	}
+	return newQuery("export [FILE|-]", "write the parameters, the databases and the directory to a file",
+		optionalArgument, exportDirectory)
 }
 
 func exportDirectory(s *session) error {
-	d, err := get[api.ExportedDocument](s, apiPath("directory"), nil)
+	d, err := get[api.ExportedDocument](s, "/v1/directory", nil)
 	if err != nil {
 		return err
 	}
-	name := s.Args().First()
+	name := s.argument
 	if name == "" || name == "-" {
 		return writeJSON(s.out, d.Document)
 	}

@@ -18,34 +18,26 @@ import (
 // directoryImportCommand keeps the directory in step with a list of addresses that is maintained elsewhere, such as a
 // table of Postfix. The command parses the file, and the member decides what to add, change and remove.
 func directoryImportCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "import",
-		Usage: "add, change and remove addresses or settings so that they match a file",
-		Description: "The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, " +
-			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n" +
-			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. " +
-			"An import that would remove more than 5 % of its addresses changes nothing without --force.\n" +
-			"The output of \"directory export\" can also change routes and parameters, so it needs a name that ends in .json, or --format json. " +
-			"The import names what that file lacks, and --prune removes it.\n" +
+	return newChange("import FILE|-",
+		"add, change and remove addresses or settings so that they match a file\n"+
+			"The file can be a Postfix table of recipients (relay_recipient_maps, virtual_mailbox_maps) or of virtual aliases, "+
+			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n"+
+			"If you import a file again, addresses that are no longer in it are removed. Addresses that an administrator or another import has added stay. "+
+			"An import that would remove more than 5 % of its addresses changes nothing without --force.\n"+
+			"The output of \"directory export\" can also change routes and parameters, so it needs a name that ends in .json, or --format json. "+
+			"The import names what that file lacks, and --prune removes it.\n"+
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
-		ArgsUsage: "FILE|-",
-		Flags: memberChangeFlags(
-			&cli.StringFlag{
-				Name: "format",
-				Usage: "`FORMAT` of the file: " + strings.Join(addressfile.Formats(), ", ") +
-					" or json, if its name and content are not clear",
-			},
-			stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
-			stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
-			boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as programs and addresses in other domains"),
-			stringFlag("source",
-				"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
-			boolFlag("prune", "remove what the output of \"directory export\" lacks"),
-			consentFlag("boundary", "a shorter time deletes or returns mail at once"),
-			forceFlag("many addresses or members of groups would be removed, or settings of others replaced"),
-		),
-		Action: askMember(oneArgument, importFile),
-	}
+		oneArgument, importFile,
+		stringFlag("format", "`FORMAT` of the file: "+strings.Join(addressfile.Formats(), ", ")+
+			" or json, if its name and content are not clear"),
+		stringFlag("database", "`NAME` of the database for new mailboxes, if not that of their domain"),
+		stringFlag("domain", "`DOMAIN` for names without one, as in /etc/aliases"),
+		boolFlag("skip-unsupported", "leave out entries that mailraft cannot have, such as programs and addresses in other domains"),
+		stringFlag("source",
+			"`NAME` of the list, by which the next import finds the addresses of this one; the name of the file if not set"),
+		boolFlag("prune", "remove what the output of \"directory export\" lacks"),
+		consentFlag("boundary", "a shorter time deletes or returns mail at once"),
+		forceFlag("many addresses or members of groups would be removed, or settings of others replaced"))
 }
 
 const noLDIF = `mailraft does not import LDIF, because the same entry means different things in different directories.
@@ -54,13 +46,12 @@ If your recipients are in LDAP, keep your Postfix in front of mailraft. There ar
   Export a virtual table, which cannot restrict who sends to a group: mailraft directory import virtual`
 
 func importFile(s *session) error {
-	name := s.Args().First()
+	name := s.argument
 	content, err := readFile(s, name)
 	if err != nil {
 		return err
 	}
 	order := api.ImportOrder{
-		Order:    s.newOrder(),
 		Source:   s.String("source"),
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
@@ -85,7 +76,7 @@ func importFile(s *session) error {
 		if order.Document, err = parseDocument(name, content); err != nil {
 			return err
 		}
-		return s.sendChange(apiPath("import"), nil, order)
+		return s.sendChange("/v1/import", nil, &order)
 	}
 	if order.Source == "" {
 		if name == "-" {
@@ -109,20 +100,20 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 		Skip:   s.Bool("skip-unsupported"),
 	})
 	for _, p := range file.Skipped {
-		s.printWarnings([]string{fmt.Sprintf("%s: %v; left out", name, p)})
+		s.printWarnings(fmt.Sprintf("%s: %v; left out", name, p))
 	}
 	for _, p := range file.Warnings {
-		s.printWarnings([]string{fmt.Sprintf("%s: %v", name, p)})
+		s.printWarnings(fmt.Sprintf("%s: %v", name, p))
 	}
 	order.Document = file.Document
 	order.ListsRecipients = format == addressfile.Recipients
 	order.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
-		return explainProblems(name, file, s.sendChange(apiPath("import"), nil, order))
+		return explainProblems(name, file, s.sendChange("/v1/import", nil, &order))
 	}
 	// The rest of the file may have more problems, which only the boundary can find.
-	order.DryRun = true
-	err := s.client.Post(s.ctx, apiPath("import"), nil, order, new(api.Change))
+	order.Order = api.Order{DryRun: true, Reason: s.String("reason"), By: currentUser()}
+	err := s.client.Post(s.ctx, "/v1/import", nil, order, new(api.Change))
 	var p *api.Problem
 	if errors.As(err, &p) && !p.Forceable {
 		file.Problems = append(file.Problems, locateProblems(file, p)...)
@@ -140,7 +131,7 @@ func explainProblems(name string, file *addressfile.File, err error) error {
 	if p.Forceable {
 		result = "nothing was changed; to import the file anyway, use --force:"
 	}
-	return exit{exitFailed, newFileError(name, result, locateProblems(file, p))}
+	return newFileError(name, result, locateProblems(file, p))
 }
 
 // locateProblems finds the line of the file for each object that the boundary has rejected.

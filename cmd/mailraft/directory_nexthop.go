@@ -1,12 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"os"
+
+	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-
-	"github.com/urfave/cli/v2"
 )
 
 // nextHopKind defines the commands "directory next-hop". A next hop is a server to which members deliver mail. It needs an
@@ -33,23 +34,19 @@ func nextHopKind() objectKind[api.NextHop] {
 			stringFlag("hello", "`NAME` in EHLO; empty for the name in each member's configuration"),
 			boolFlag("no-dsn", "never use the DSN extension of the server"),
 		},
-		fill: fillNextHop,
+		put: putNextHop,
 		list: listing[api.NextHop]{
 			noun:   "next hop",
 			header: "next hop\tsettings",
-			id:     func(h api.NextHop) string { return h.Address },
 			row:    func(_ mail.Time, h api.NextHop) []string { return []string{h.Address, h.Settings()} },
 		},
-		into: func(o *api.DirectoryOrder, h api.NextHop) { o.NextHops = append(o.NextHops, h) },
 	}
 }
 
-// fillNextHop changes the properties of a next hop for which flags are set. The file of --ca is read here and stored with
-// the next hop, so that the members need no copy of it.
-func fillNextHop(s *session, address string, h *api.NextHop) error {
-	if h.Address == "" {
-		h.Address = address
-	}
+// putNextHop adds a next hop to an order, with the properties for which flags are set. The file of --ca is read here and
+// stored with the next hop, so that the members need no copy of it.
+func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
+	h.Address = cmp.Or(h.Address, s.argument)
 	if s.IsSet("tls") {
 		h.TLS = 0
 		if t := s.String("tls"); t != "default" {
@@ -76,5 +73,6 @@ func fillNextHop(s *session, address string, h *api.NextHop) error {
 	setFromFlag(s, "messages-max", &h.MessagesMax)
 	setFromFlag(s, "hello", &h.Hello)
 	setFromFlag(s, "no-dsn", &h.NoDSN)
+	o.NextHops = []api.NextHop{h}
 	return nil
 }

@@ -10,16 +10,12 @@ import (
 
 // diskCommand checks the files of a member without starting it, for example after a disk error or a power failure.
 func diskCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "disk",
-		Usage: "look for damage in a data directory",
-		Subcommands: []*cli.Command{{
-			Name:   "check",
-			Usage:  "check the data directory of a stopped member for damage, without changing it",
-			Flags:  []cli.Flag{&cli.StringFlag{Name: "dir", Usage: "data `DIR` of the member", Required: true}},
-			Action: expect(noArguments, checkDisk),
-		}},
-	}
+	return newGroup("disk", "look for damage in a data directory",
+		newCommand("check",
+			"check the data directory of a stopped member for damage, without changing it",
+			expect(noArguments, checkDisk),
+			requiredFlag("dir", "data `DIR` of the member")),
+	)
 }
 
 func checkDisk(c *cli.Context) error {

@@ -14,8 +14,10 @@ import (
 // A filter, such as --sender or --older, selects messages or events. Package api defines the filters and their help. This
 // file turns them into flags, and the flags back into a query, so that a filter means the same in every command.
 
-// filterFlags select messages.
-func filterFlags() []cli.Flag { return newFilterFlags(api.FilterNames, api.States()) }
+// filterFlags returns the own flags of a command, followed by those that select messages.
+func filterFlags(own ...cli.Flag) []cli.Flag {
+	return slices.Concat(own, newFilterFlags(api.FilterNames, api.States()))
+}
 
 // newFilterFlags returns the flags for filters of the API. choices are the values of --state or --kind.
 func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag) {
@@ -108,7 +110,7 @@ func (s *session) limitTable(q url.Values) {
 func (s *session) warnOfPatterns(names ...string) {
 	for _, name := range names {
 		if strings.Contains(s.String(name), "*") {
-			s.printWarnings([]string{"--" + name + " takes one complete address here; * matches only itself"})
+			s.printWarnings("--" + name + " takes one complete address here; * matches only itself")
 		}
 	}
 }

@@ -10,14 +10,12 @@ import (
 
 // frontendCommand runs a front end, which passes the connections of SMTP clients to the members.
 func frontendCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "frontend",
-		Usage: "run a front end, which passes SMTP connections to the members",
-		Description: "It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration, and interrupts no session.\n" +
+	return newCommand("frontend",
+		"run a front end, which passes SMTP connections to the members\n"+
+			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration, and interrupts no session.\n"+
 			example("mailraft frontend --config /etc/mailraft-frontend/frontend.toml"),
-		Flags:  []cli.Flag{&cli.StringFlag{Name: "config", Usage: "configuration `FILE`", TakesFile: true, Required: true}},
-		Action: expect(noArguments, runFrontend),
-	}
+		expect(noArguments, runFrontend),
+		&cli.StringFlag{Name: "config", Usage: "configuration `FILE`", TakesFile: true, Required: true})
 }
 
 // frontendStopTime is how long open sessions can continue when a front end stops. It is short, because the ports are closed.

@@ -15,22 +15,14 @@ import (
 // mailboxCommand runs a minimal LMTP server that writes to Maildirs. Members can deliver to it on another host, and fail
 // over between two of them, without a mailbox server such as Dovecot.
 func mailboxCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "mailbox",
-		Usage: "run a small mailbox server that stores mail in Maildirs",
-		Description: "The server is a copy of a mailbox database, with the address lmtp://ADDR.\n" +
-			"There is no authentication: only members must be able to connect to ADDR.\n" +
+	return newCommand("mailbox",
+		"run a small mailbox server that stores mail in Maildirs\n"+
+			"The server is a copy of a mailbox database, with the address lmtp://ADDR.\n"+
+			"There is no authentication: only members must be able to connect to ADDR.\n"+
 			"To add the address of a user, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
-		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "listen", Value: "127.0.0.1:2424", Usage: "`ADDR` on which the server listens"},
-			&cli.StringFlag{
-				Name:     "dir",
-				Required: true,
-				Usage:    "`DIR` with a Maildir for each mailbox; missing ones are created",
-			},
-		},
-		Action: serveMailbox,
-	}
+		serveMailbox,
+		presetFlag("listen", "127.0.0.1:2424", "`ADDR` on which the server listens"),
+		requiredFlag("dir", "`DIR` with a Maildir for each mailbox; missing ones are created"))
 }
 
 func serveMailbox(c *cli.Context) error {

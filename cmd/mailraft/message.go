@@ -22,47 +22,48 @@ import (
 // queue or, after its delivery, in the Safety Net, which keeps it for some time so that it can be sent again.
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the content as it is stored, without the fields that are added at delivery")
-	return &cli.Command{
-		Name:  "message",
-		Usage: "manage single messages, in the queue and in the Safety Net",
-		Subcommands: []*cli.Command{
-			{
-				Name:      "list",
-				Usage:     "list messages",
-				ArgsUsage: "[ID…|-]",
-				Description: "Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n" +
-					example("mailraft message list --state deferred --older 1h"),
-				Flags:  memberFlags(filterFlags()...),
-				Action: askMember(anyArguments, listMessages),
-			},
-			{
-				Name:      "show",
-				Usage:     "show the envelope, recipients and holders of stored messages",
-				ArgsUsage: "[ID…|-]",
-				Flags:     memberFlags(filterFlags()...),
-				Action:    askMember(anyArguments, showMessages),
-			},
-			{
-				Name:      "cat",
-				Usage:     "print the content of a message as it is delivered",
-				ArgsUsage: "ID",
-				Flags:     memberFlags(raw),
-				Action:    askMember(oneArgument, catMessage),
-			},
-			trackCommand(),
-			messageExportCommand(),
-			messageChange(ops.Retry, "try to deliver messages now"),
-			messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
-			messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
-			messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
-				stringFlag("text",
-					"explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
-			messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
-				stringFlag("to-database", "`NAME` of another mailbox database that has the same mailboxes"),
-				stringFlag("to", "`ADDRESS` of one mailbox, or of a recipient in another mail system")),
-			messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender"),
-		},
-	}
+	remove := messageChange(ops.Remove, "remove messages for all pending recipients, without a notice to the sender")
+	remove.Aliases = []string{"delete"}
+	return newGroup("message", "manage single messages, in the queue and in the Safety Net",
+		newQuery("list [ID…|-]",
+			"list messages\n"+
+				"Without ids, --state, --message-id, --request, --start or --end, it lists undelivered messages.\n"+
+				example("mailraft message list --state deferred --older 1h"),
+			anyArguments, listMessages, filterFlags()...),
+		newQuery("show [ID…|-]", "show the envelope, recipients and holders of stored messages",
+			anyArguments, showMessages, filterFlags()...),
+		newQuery("cat ID", "print the content of a message as it is delivered", oneArgument, catMessage, raw),
+		trackCommand(),
+		messageExportCommand(),
+		messageChange(ops.Retry, "try to deliver messages now"),
+		messageChange(ops.Suspend, "suspend the delivery of messages; attempts in progress continue, and suspended messages do not expire"),
+		messageChange(ops.Resume, "resume the delivery of messages that are suspended or set aside as poison"),
+		messageChange(ops.Bounce, "return messages to their senders, for all pending recipients",
+			stringFlag("text",
+				"explanation that the sender gets; without it, the notice says only that an administrator has returned the message")),
+		messageChange(ops.Redirect, "deliver messages to another database or address, for the pending recipients that the filter selects",
+			stringFlag("to-database", "`NAME` of another mailbox database that has the same mailboxes"),
+			stringFlag("to", "`ADDRESS` of one mailbox, or of a recipient in another mail system")),
+		remove,
+	)
+}
+
+var messageListing = listing[api.Message]{
+	noun:   "message",
+	header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
+	fit:    true,
+	row: func(now mail.Time, m api.Message) []string {
+		next := "-"
+		isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
+		if m.NextAttempt != 0 && !isSuspended {
+			next = formatDue(now, m.NextAttempt)
+		}
+		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
+		return []string{
+			m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
+		}
+	},
 }
 
 func listMessages(s *session) error {
@@ -71,32 +72,14 @@ func listMessages(s *session) error {
 		return err
 	}
 	s.limitTable(q)
-	l := listing[api.Message]{
-		noun:   "message",
-		header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
-		fit:    true,
-		id:     func(m api.Message) string { return m.ID.String() },
-		row: func(now mail.Time, m api.Message) []string {
-			next := "-"
-			isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
-			if m.NextAttempt != 0 && !isSuspended {
-				next = formatDue(now, m.NextAttempt)
-			}
-			recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
-			return []string{
-				m.ID.String(), string(m.State), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
-				recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
-			}
-		},
-	}
 	if s.output != outputTable {
-		return printList(s, apiPath("messages"), q, l)
+		return printList(s, "/v1/messages", q, messageListing)
 	}
-	doc, err := get[api.List[api.Message]](s, apiPath("messages"), q)
+	doc, err := get[api.List[api.Message]](s, "/v1/messages", q)
 	if err != nil {
 		return err
 	}
-	l.printTable(s.out, doc)
+	messageListing.printTable(s.out, doc)
 	s.mentionFinished(q, len(doc.Items))
 	return nil
 }
@@ -118,7 +101,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	ctx, cancel := context.WithTimeout(s.ctx, countTime)
 	defer cancel()
 	var finished api.List[api.Message]
-	err = s.client.Get(ctx, apiPath("messages"), q, &finished)
+	err = s.client.Get(ctx, "/v1/messages", q, &finished)
 	text := countItems(len(finished.Items), "finished message")
 	switch {
 	case err != nil: // probably too many messages to search in time
@@ -150,10 +133,10 @@ func showMessages(s *session) error {
 	}
 	q.Set("detail", "true")
 	if s.output != outputTable {
-		return printList(s, apiPath("messages"), q, listing[api.Message]{id: func(m api.Message) string { return m.ID.String() }})
+		return printList(s, "/v1/messages", q, messageListing)
 	}
 	shown := 0
-	err = api.Each(s.ctx, s.client, apiPath("messages"), q, func(m api.Message) error {
+	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
 		printMessage(terminalFilter{s.out}, &m)
 		fmt.Fprintln(s.out)
 		shown++
@@ -178,10 +161,7 @@ func printMessage(w io.Writer, m *api.Message) {
 	line("Sender", senderText(m.Sender))
 	line("Quarantine", truncateText(detail.Quarantine, 100))
 	line("Size", fmt.Sprintf("%s (%d bytes)", formatSize(m.Size), m.Size))
-	from := orDash(detail.Client)
-	if detail.User != "" {
-		from += ", authenticated as " + detail.User
-	}
+	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
 	line("Accepted", fmt.Sprintf("%s from %s", formatTime(m.Accepted), from))
 	line("Earlier id", detail.ForwardedID)
 	line("Finished", formatTime(m.Finished))
@@ -248,14 +228,14 @@ func eventRow(_ mail.Time, e api.Event) []string {
 }
 
 func catMessage(s *session) error {
-	if _, err := mail.ParseID(s.Args().First()); err != nil {
+	if _, err := mail.ParseID(s.argument); err != nil {
 		return usageError("%w", err)
 	}
 	q := url.Values{}
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}
-	body, err := s.client.Open(s.ctx, apiPath("messages", s.Args().First(), "content"), q, "*/*")
+	body, err := s.client.Open(s.ctx, apiPath("messages", s.argument, "content"), q, "*/*")
 	if err != nil {
 		return err
 	}
@@ -270,27 +250,17 @@ func allMessagesFlag() *cli.BoolFlag {
 
 // messageChange returns a command that changes the messages which ids or filters select. own are the flags of this operation.
 func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
-	var aliases []string
-	if op == ops.Remove {
-		aliases = []string{"delete"}
-	}
 	all := allMessagesFlag()
 	if op == ops.Redirect {
 		all.Usage += "; with --to, redirect all pending recipients of the selected messages"
 	}
-	return &cli.Command{
-		Name:      string(op),
-		Aliases:   aliases,
-		Usage:     usage,
-		ArgsUsage: "[ID…|-]",
-		Flags:     memberChangeFlags(slices.Concat(own, []cli.Flag{all}, filterFlags())...),
-		Action: askMember(anyArguments, func(s *session) error {
+	return newChange(string(op)+" [ID…|-]", usage,
+		anyArguments, func(s *session) error {
 			q, err := s.readFilter("id")
 			if err != nil {
 				return err
 			}
 			o := api.MessageOrder{
-				Order:    s.newOrder(),
 				All:      s.Bool("all"),
 				Database: s.String("to-database"),
 				To:       s.String("to"),
@@ -304,7 +274,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				o.IDs = append(o.IDs, id)
 			}
 			q.Del("id") // ids are sent in the body, because a URL has a limited length
-			return s.sendChange(apiPath("messages", string(op)), q, o)
-		}),
-	}
+			return s.sendChange(apiPath("messages", string(op)), q, &o)
+		},
+		filterFlags(append(own, all)...)...)
 }

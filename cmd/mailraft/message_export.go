@@ -7,28 +7,21 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
+
+	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
 	"mailraft/internal/files"
-
-	"github.com/urfave/cli/v2"
 )
 
 // messageExportCommand saves messages as files, so that an administrator can examine them, or keep them before removing them
 // from the queue.
 func messageExportCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "export",
-		Usage:       "write messages to files",
-		Description: "ID.eml has the content of a message as it is delivered, and ID.json its envelope, recipients and history.\nThe messages stay in the queue. Suspend them first if they must not change meanwhile.",
-		ArgsUsage:   "[ID…|-]",
-		Flags: memberFlags(slices.Concat([]cli.Flag{
-			allMessagesFlag(),
-			&cli.StringFlag{Name: "dir", Value: ".", Usage: "`DIR` for the files; it is created if it is missing"},
-		}, filterFlags())...),
-		Action: askMember(anyArguments, exportMessages),
-	}
+	return newQuery("export [ID…|-]",
+		"write messages to files\n"+
+			"ID.eml has the content of a message as it is delivered, and ID.json its envelope, recipients and history.\nThe messages stay in the queue. Suspend them first if they must not change meanwhile.",
+		anyArguments, exportMessages,
+		filterFlags(allMessagesFlag(), presetFlag("dir", ".", "`DIR` for the files; it is created if it is missing"))...)
 }
 
 func exportMessages(s *session) error {
@@ -45,7 +38,7 @@ func exportMessages(s *session) error {
 	}
 	q.Set("detail", "true")
 	n := 0
-	err = api.Each(s.ctx, s.client, apiPath("messages"), q, func(m api.Message) error {
+	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
 		n++
 		if err := exportMessage(s, dir, m); err != nil {
 			return fmt.Errorf("export %s: %w", m.ID, err)

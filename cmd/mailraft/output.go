@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"net/url"
@@ -10,12 +11,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
-
-	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 )
 
 // Commands print the answers of a member in the form that --output selects: a table for people, or json, jsonl or id
@@ -35,7 +36,7 @@ type listing[T any] struct {
 	noun   string                               // singular
 	header string                               // columns, separated by tabs
 	row    func(now mail.Time, item T) []string // now is the time of the member's answer
-	id     func(T) string                       // the line that "-o id" prints
+	id     func(T) string                       // the line that "-o id" prints; nil if that is the first column
 	fit    bool                                 // shorten the last column to the width of the terminal
 
 	// compare sorts the rows of the table. It is nil if the API has the right order already.
@@ -59,7 +60,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		return err
 	case outputID:
 		return api.Each(s.ctx, s.client, route, q, func(item T) error {
-			_, err := fmt.Fprintln(s.out, l.id(item))
+			_, err := fmt.Fprintln(s.out, l.idOf(item))
 			return err
 		})
 	}
@@ -68,6 +69,13 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		l.printTable(s.out, doc)
 	}
 	return err
+}
+
+func (l listing[T]) idOf(item T) string {
+	if l.id != nil {
+		return l.id(item)
+	}
+	return l.row(0, item)[0]
 }
 
 func (l listing[T]) printTable(w io.Writer, doc api.List[T]) {
@@ -126,29 +134,35 @@ const changesShown = 50
 
 // sendChange sends a request for a change and prints the result. It returns an error
 // if everything that the user has selected was skipped.
-func (s *session) sendChange(route string, q url.Values, body any) error {
-	c, err := s.change(route, q, body)
+func (s *session) sendChange(route string, q url.Values, order anyOrder) error {
+	c, err := s.change(route, q, order)
 	if err != nil {
 		return err
 	}
 	for _, item := range c.Items {
 		if c.Count == 0 && item.Action == ops.Skip {
-			return exit{exitFailed, fmt.Errorf("nothing was changed: %s %s: %s", item.Kind, item.Name, item.Reason)}
+			return fmt.Errorf("nothing was changed: %s %s: %s", item.Kind, item.Name, item.Reason)
 		}
 	}
 	return nil
 }
 
+// sendEmptyOrder returns a function that requests a change which has no options.
+func sendEmptyOrder(route string) func(*session) error {
+	return func(s *session) error { return s.sendChange(route, nil, &api.Order{}) }
+}
+
 // change sends a request for a change, and prints and returns the result.
-func (s *session) change(route string, q url.Values, body any) (c api.Change, err error) {
-	if err := s.client.Post(s.ctx, route, q, body, &c); err != nil {
+func (s *session) change(route string, q url.Values, order anyOrder) (api.Change, error) {
+	c, err := post[api.Change](s, route, q, order)
+	if err != nil {
 		return c, err
 	}
-	s.printWarnings(c.Warnings)
+	s.printWarnings(c.Warnings...)
 	return c, s.printChange(c)
 }
 
-func (s *session) printWarnings(warnings []string) {
+func (s *session) printWarnings(warnings ...string) {
 	for _, w := range warnings {
 		fmt.Fprintln(terminalFilter{s.App.ErrWriter}, "warning: "+localizeSentence(w))
 	}
@@ -273,9 +287,4 @@ func truncateText(s string, n int) string {
 	return mail.Truncate(joinLines(s), n)
 }
 
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
-}
+func orDash(s string) string { return cmp.Or(s, "-") }

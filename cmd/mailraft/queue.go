@@ -14,31 +14,22 @@ import (
 // queueCommand shows where mail waits and why, and stops or restarts deliveries. A queue is all pending mail for one
 // destination: a mailbox database or another mail system.
 func queueCommand() *cli.Command {
-	summaryFlags := []cli.Flag{
-		&cli.StringFlag{Name: "by", Value: "destination", Usage: "`KEY` to group by: " + ops.List(api.Groupings())},
-		boolFlag("ages", "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes"),
-	}
-	return &cli.Command{
-		Name:  "queue",
-		Usage: "manage pending mail by destination",
-		Description: "Name a queue as \"queue list\" shows it, such as db/DB1 or relay/smtp://host:25, or by its database.\n" +
+	by := presetFlag("by", "destination", "`KEY` to group by: "+ops.List(api.Groupings()))
+	ages := boolFlag("ages", "count the recipients of each group by the age of their mail; 15m is the column for 5 to 15 minutes")
+	return newGroup("queue",
+		"manage pending mail by destination\n"+
+			"Name a queue as \"queue list\" shows it, such as db/DB1 or relay/smtp://host:25, or by its database.\n"+
 			example("mailraft queue suspend DB1 --reason upgrade"),
-		Subcommands: []*cli.Command{
-			{
-				Name:      "list",
-				Usage:     "list destinations with pending mail, and suspended destinations",
-				ArgsUsage: "[QUEUE…|-]",
-				Description: "With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n" +
-					"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n" +
-					example("mailraft queue list --by error"),
-				Flags:  memberFlags(slices.Concat(summaryFlags, filterFlags())...),
-				Action: askMember(anyArguments, listQueues),
-			},
-			queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
-			queueChange(ops.Resume, "resume deliveries to suspended destinations"),
-			queueChange(ops.Retry, "try to deliver deferred messages now"),
-		},
-	}
+		newQuery("list [QUEUE…|-]",
+			"list destinations with pending mail, and suspended destinations\n"+
+				"With another --by, or with --ages, it counts the mail in groups, and prints the largest group first.\n"+
+				"The group of an error has all errors that differ only in addresses, times, numbers or ids.\n"+
+				example("mailraft queue list --by error"),
+			anyArguments, listQueues, filterFlags(by, ages)...),
+		queueChange(ops.Suspend, "stop deliveries to destinations; new mail for them is accepted, and does not expire meanwhile"),
+		queueChange(ops.Resume, "resume deliveries to suspended destinations"),
+		queueChange(ops.Retry, "try to deliver deferred messages now"),
+	)
 }
 
 func listQueues(s *session) error {
@@ -49,11 +40,10 @@ func listQueues(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printList(s, apiPath("queues"), q, listing[api.Queue]{
+	return printList(s, "/v1/queues", q, listing[api.Queue]{
 		noun:   "queue",
 		header: "queue\tstate\t" + groupColumns + "\tlast error",
 		fit:    true,
-		id:     func(queue api.Queue) string { return queue.Name },
 		row: func(now mail.Time, queue api.Queue) []string {
 			state, last := "active", queue.LastError
 			if queue.Suspended {
@@ -102,7 +92,7 @@ func summarizeQueues(s *session) error {
 			return append(append([]string{truncateText(group.Name, 60)}, groupRow(now, &group)...), joinLines(group.LastError))
 		}
 	}
-	return printList(s, apiPath("queues/summary"), q, l)
+	return printList(s, "/v1/queues/summary", q, l)
 }
 
 // agesHeader has a column for each of api.QueueGroup.Ages, with the upper limit of the age.
@@ -125,12 +115,8 @@ func agesRow(_ mail.Time, group api.QueueGroup) []string {
 // queueChange returns a command that changes the queues of some destinations.
 func queueChange(op ops.Op, usage string) *cli.Command {
 	all := boolFlag("all", "select all destinations")
-	return &cli.Command{
-		Name:      string(op),
-		Usage:     usage,
-		ArgsUsage: "QUEUE…|-",
-		Flags:     memberChangeFlags(all),
-		Action: askMember(anyArguments, func(s *session) error {
+	return newChange(string(op)+" QUEUE…|-", usage,
+		anyArguments, func(s *session) error {
 			keys, err := s.readNames(0)
 			if err != nil {
 				return err
@@ -138,13 +124,13 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 			if err := s.checkSelection(len(keys) > 0); err != nil {
 				return err
 			}
-			order := api.QueueOrder{Order: s.newOrder(), All: s.Bool("all")}
+			order := api.QueueOrder{All: s.Bool("all")}
 			for _, key := range keys {
 				order.Keys = append(order.Keys, mail.QueueKey(key))
 			}
-			return s.sendChange(apiPath("queues", string(op)), nil, order)
-		}),
-	}
+			return s.sendChange(apiPath("queues", string(op)), nil, &order)
+		},
+		all)
 }
 
 // checkSelection returns an error unless the user has either selected something or

@@ -18,47 +18,30 @@ import (
 // resubmit request sends a selection of it again. The members work on a request in the background, so there are commands
 // to follow, pause and cancel it.
 func resubmitCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "resubmit",
-		Usage:       "send delivered mail again from the Safety Net",
-		Description: "If you name several requests and one of them does not exist, none is changed.",
-		Subcommands: []*cli.Command{
-			{
-				Name:   "add",
-				Usage:  "request that delivered mail is sent again",
-				Flags:  memberChangeFlags(requestFlags()...),
-				Action: askMember(noArguments, addRequest),
-				Description: "The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n" +
-					"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n" +
-					"Mail that users have deleted for good comes back.\n" +
-					"--dry-run counts the messages, and shows which are left out and why.\n" +
-					example("mailraft resubmit add --database DB1 --start 12h --dry-run"),
-			},
-			{
-				Name:  "list",
-				Usage: "list open requests",
-				Flags: memberFlags(
-					boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
-					stringFlag("database", "only requests for the mailbox database `NAME`"),
-					limitFlag(""),
-				),
-				Action: askMember(noArguments, listRequests),
-			},
-			{
-				Name:      "show",
-				Usage:     "show one request",
-				ArgsUsage: "ID",
-				Flags: memberFlags(
-					boolFlag("watch", "show the progress until the request has ended"),
-				),
-				Action:      askMember(oneArgument, showRequest),
-				Description: "With --watch, the exit code is 0 if the request was completed, and otherwise 1.",
-			},
-			requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
-			requestChange(ops.Resume, "continue suspended requests"),
-			requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
-		},
-	}
+	return newGroup("resubmit",
+		"send delivered mail again from the Safety Net\n"+
+			"If you name several requests and one of them does not exist, none is changed.",
+		newChange("add",
+			"request that delivered mail is sent again\n"+
+				"The flags select deliveries to mailboxes. Each message is sent only to the recipients whose deliveries match.\n"+
+				"A message that the mailbox has is skipped, if the copy has an IMAP address or recognizes duplicates itself.\n"+
+				"Mail that users have deleted for good comes back.\n"+
+				"--dry-run counts the messages, and shows which are left out and why.\n"+
+				example("mailraft resubmit add --database DB1 --start 12h --dry-run"),
+			noArguments, addRequest, requestFlags()...),
+		newQuery("list", "list open requests",
+			noArguments, listRequests,
+			boolFlag("all", "include requests that have ended; they are kept for the time set by request-retention"),
+			stringFlag("database", "only requests for the mailbox database `NAME`"),
+			limitFlag("")),
+		newQuery("show ID",
+			"show one request\n"+
+				"With --watch, the exit code is 0 if the request was completed, and otherwise 1.",
+			oneArgument, showRequest, boolFlag("watch", "show the progress until the request has ended")),
+		requestChange(ops.Suspend, "pause requests; messages that were already created are still delivered"),
+		requestChange(ops.Resume, "continue suspended requests"),
+		requestChange(ops.Cancel, "end requests; messages that were already created are still delivered"),
+	)
 }
 
 func requestFlags() []cli.Flag {
@@ -79,7 +62,6 @@ func requestFlags() []cli.Flag {
 
 func addRequest(s *session) error {
 	order := api.AddRequestOrder{
-		Order:         s.newOrder(),
 		Database:      s.String("database"),
 		Recipient:     s.String("recipient"),
 		Sender:        s.String("sender"),
@@ -105,11 +87,11 @@ func addRequest(s *session) error {
 			return usageError("--rate %s: want N/s, such as 100/s", text)
 		}
 	}
-	added, err := post[api.AddedRequest](s, apiPath("requests"), order)
+	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &order)
 	if err != nil {
 		return err
 	}
-	s.printWarnings(added.Warnings)
+	s.printWarnings(added.Warnings...)
 	return printDocument(s, added, added.ID, func(w io.Writer) {
 		if added.Plan != nil {
 			printPlan(w, added.Plan)
@@ -128,29 +110,26 @@ func listRequests(s *session) error {
 	if err != nil {
 		return err
 	}
-	l := requestListing()
+	l := requestListing
 	if s.Bool("all") {
 		q.Set("all", "true")
 	} else {
 		l.noun = "open request" // reminds the user that ended requests are not listed
 	}
-	return printList(s, apiPath("requests"), q, l)
+	return printList(s, "/v1/requests", q, l)
 }
 
-func requestListing() listing[api.Request] {
-	return listing[api.Request]{
-		noun:   "request",
-		header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
-		id:     func(r api.Request) string { return r.ID },
-		row: func(now mail.Time, r api.Request) []string {
-			return []string{
-				r.ID, string(r.State), truncateText(filterText(r.RequestFilter), 60),
-				orDash(formatTime(r.Start)), formatTime(r.End), formatPercent(r.Progress),
-				formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
-				formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
-			}
-		},
-	}
+var requestListing = listing[api.Request]{
+	noun:   "request",
+	header: "id\tstate\tselection\tfrom\tto\tprogress\tmatched\tsent\tdelivered\tfailed\tleft out\tage\tcreated by",
+	row: func(now mail.Time, r api.Request) []string {
+		return []string{
+			r.ID, string(r.State), truncateText(filterText(r.RequestFilter), 60),
+			orDash(formatTime(r.Start)), formatTime(r.End), formatPercent(r.Progress),
+			formatCount(r.Matched), formatCount(r.Sent), formatCount(r.Delivered), formatCount(r.Failed),
+			formatCount(r.CountLeftOut()), formatAge(now, r.Created), truncateText(originText(&r), 60),
+		}
+	},
 }
 
 // filterText describes the deliveries that a request selects, except their time.
@@ -177,27 +156,19 @@ func originText(r *api.Request) string {
 	case r.Activation != 0:
 		origin = fmt.Sprintf("activation %d", r.Activation)
 	}
-	if r.Reason != "" {
-		origin += ": " + r.Reason
-	}
-	return strings.TrimPrefix(origin, ": ")
+	return strings.TrimPrefix(origin+mail.Prefix(": ", r.Reason), ": ")
 }
 
 func formatPercent(share float64) string { return fmt.Sprintf("%d%%", int(100*share)) }
 
 // requestChange returns a command that changes requests.
 func requestChange(op ops.Op, usage string) *cli.Command {
-	return &cli.Command{
-		Name:      string(op),
-		Usage:     usage,
-		ArgsUsage: "ID…|-",
-		Flags:     memberChangeFlags(),
-		Action: askMember(someArguments, func(s *session) error {
+	return newChange(string(op)+" ID…|-", usage,
+		someArguments, func(s *session) error {
 			ids, err := s.readNames(0)
 			if err != nil {
 				return err
 			}
-			return s.sendChange(apiPath("requests", string(op)), nil, api.ChangeRequestsOrder{Order: s.newOrder(), IDs: ids})
-		}),
-	}
+			return s.sendChange(apiPath("requests", string(op)), nil, &api.ChangeRequestsOrder{IDs: ids})
+		})
 }

@@ -27,78 +27,60 @@ func showRequest(s *session) error {
 
 // getRequest returns the request that the first argument names.
 func getRequest(s *session) (api.OneRequest, error) {
-	return get[api.OneRequest](s, apiPath("requests", s.Args().First()), nil)
+	return get[api.OneRequest](s, apiPath("requests", s.argument), nil)
 }
 
 // watchInterval is the time between two updates.
 const watchInterval = time.Second
 
-// watchRequest shows the progress of a request until it has ended: as a progress bar
-// on a terminal, and otherwise as a line for each change.
+// watchRequest follows a request, and then prints it. It returns an error if the request has ended without being completed.
 func watchRequest(s *session) error {
-	watch := watcher{s: s, bar: s.output == outputTable && isTerminal(s.out)}
-	ticks := time.NewTicker(watchInterval)
-	defer ticks.Stop()
-	for {
-		request, err := getRequest(s)
-		if err != nil {
-			watch.endBar()
-			return err
-		}
-		if err := watch.update(request); err != nil || request.Ended != 0 {
-			return err
-		}
-		select {
-		case <-ticks.C:
-		case <-s.ctx.Done():
-			watch.endBar()
-			return exit{code: exitFailed}
-		}
-	}
-}
-
-// watcher prints the progress of one request for --watch.
-type watcher struct {
-	s    *session
-	bar  bool   // draw a progress bar
-	last string // last line that was printed
-}
-
-// update prints the progress of a request. It returns an error if the request has
-// ended without being completed.
-func (watch *watcher) update(request api.OneRequest) error {
-	line := progressText(&request)
-	switch {
-	case watch.s.output == outputLines && line != watch.last:
-		if err := mail.NewJSONEncoder(watch.s.out).Encode(request); err != nil {
-			return err
-		}
-	case watch.bar:
-		fmt.Fprintf(watch.s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
-	case watch.s.output == outputTable && line != watch.last:
-		fmt.Fprintf(watch.s.out, "%s %s\n", formatTime(request.Time), line)
-	}
-	watch.last = line
-	if request.Ended == 0 {
-		return nil
-	}
-	watch.endBar()
-	var err error
-	if watch.s.output != outputLines {
-		err = printDocument(watch.s, request, request.ID, func(w io.Writer) {
+	request, err := followRequest(s)
+	if err == nil && s.output != outputLines {
+		err = printDocument(s, request, request.ID, func(w io.Writer) {
 			fmt.Fprintln(w)
 			printRequest(w, &request)
 		})
 	}
 	if err == nil && request.State != api.RequestCompleted {
-		err = exit{code: exitFailed}
+		return exit{code: exitFailed}
 	}
 	return err
 }
 
-func (watch *watcher) endBar() {
-	if watch.bar {
-		fmt.Fprintln(watch.s.out)
+// followRequest prints the progress of a request, and returns the request when it has ended. It draws a progress bar
+// on a terminal, and otherwise prints a line for each change.
+func followRequest(s *session) (api.OneRequest, error) {
+	hasBar := s.output == outputTable && isTerminal(s.out)
+	if hasBar {
+		defer fmt.Fprintln(s.out)
+	}
+	ticks := time.Tick(watchInterval)
+	last := ""
+	for {
+		request, err := getRequest(s)
+		if err != nil {
+			return request, err
+		}
+		line := progressText(&request)
+		switch {
+		case hasBar:
+			fmt.Fprintf(s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
+		case line == last:
+		case s.output == outputLines:
+			err = mail.NewJSONEncoder(s.out).Encode(request)
+		case s.output == outputTable:
+			fmt.Fprintf(s.out, "%s %s\n", formatTime(request.Time), line)
+		}
+		if err != nil || request.Ended != 0 {
+			return request, err
+		}
+		last = line
+		select {
+		case <-ticks:
+		case <-s.ctx.Done():
+			return request, exit{code: exitFailed}
+		}
 	}
 }
 
@@ -181,16 +163,11 @@ func printRequest(w io.Writer, request *api.OneRequest) {
 
 // stateText returns the state of a request, and the user and reason behind it.
 func stateText(request *api.Request) string {
-	text := string(request.State)
+	by := request.StateBy
 	if request.BackPressure {
-		text += " by back pressure"
-	} else if request.StateBy != "" {
-		text += " by " + request.StateBy
+		by = "back pressure"
 	}
-	if request.StateReason != "" {
-		text += ": " + request.StateReason
-	}
-	return text
+	return string(request.State) + mail.Prefix(" by ", by) + mail.Prefix(": ", request.StateReason)
 }
 
 func intervalText(f api.RequestFilter) string {
@@ -219,7 +196,7 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 		fmt.Fprintln(w)
 		t := newTable(w, "left out\treason")
 		for _, x := range c.LeftOut {
-			t.addRow(formatCount(x.Count), leftOutText(x.Reason))
+			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", leftOutTexts[x.Reason]))
 		}
 		t.Flush()
 	}
@@ -231,29 +208,18 @@ func printCounts(w io.Writer, c *api.RequestCounts) {
 	}
 }
 
-// leftOutText explains the reason for which recipients are left out.
-func leftOutText(reason api.LeftOutReason) string {
-	switch reason {
-	case api.LeftOutAlready:
-		return "already: this request sends the message for another delivery to the same mailbox"
-	case api.LeftOutUnderway:
-		return "underway: another request is sending the message"
-	case api.LeftOutMoved:
-		return "moved: the mailbox is in another database now"
-	case api.LeftOutGone:
-		return "gone: the mailbox does not exist any more"
-	case api.LeftOutOutside:
-		return "outside: the recipient is not a mailbox of this boundary"
-	}
-	return string(reason)
+// leftOutTexts explain the reasons for which recipients are left out.
+var leftOutTexts = map[api.LeftOutReason]string{
+	api.LeftOutAlready:  "this request sends the message for another delivery to the same mailbox",
+	api.LeftOutUnderway: "another request is sending the message",
+	api.LeftOutMoved:    "the mailbox is in another database now",
+	api.LeftOutGone:     "the mailbox does not exist any more",
+	api.LeftOutOutside:  "the recipient is not a mailbox of this boundary",
 }
 
 // gapText describes a period of time whose mail cannot be sent again.
 func gapText(g api.RequestGap) string {
-	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End))
-	if g.Member != "" {
-		text += ", primary safety net of " + g.Member
-	}
+	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", primary safety net of ", g.Member)
 	if g.Count > 0 {
 		return text + fmt.Sprintf(": no member has the content of %s", countItems(g.Count, "delivery"))
 	}

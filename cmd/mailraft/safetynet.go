@@ -14,32 +14,23 @@ import (
 // safetynetCommand shows the Safety Net, and purges mail from it. It answers how much a failover would send, and how
 // much disk space the mail needs.
 func safetynetCommand() *cli.Command {
-	flags := []cli.Flag{
-		boolFlag("disk", "show the disk space on each member; this reads all messages"),
-		boolFlag("hours", "show the deliveries of each hour"),
-	}
+	disk := boolFlag("disk", "show the disk space on each member; this reads all messages")
+	hours := boolFlag("hours", "show the deliveries of each hour")
 	consent := consentFlag("boundary", "this mail cannot be sent again")
 	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), consent)
-	return &cli.Command{
-		Name:  "safetynet",
-		Usage: "show or purge delivered mail that can be sent again",
-		Subcommands: []*cli.Command{{
-			Name:  "summary",
-			Usage: "show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now",
-			Description: "SIZE is the amount of mail that is sent again. DISK counts content only once, even if it belongs to several databases.\n" +
-				"PROJECTED is the space needed for a full hold time at the rate of the last hour.\n" +
+	return newGroup("safetynet", "show or purge delivered mail that can be sent again",
+		newQuery("summary",
+			"show how much mail the Safety Net holds, and how much each passive copy would get if it were activated now\n"+
+				"SIZE is the amount of mail that is sent again. DISK counts content only once, even if it belongs to several databases.\n"+
+				"PROJECTED is the space needed for a full hold time at the rate of the last hour.\n"+
 				"To list the messages, use \"mailraft message list --start TIME\".",
-			Flags:  memberFlags(flags...),
-			Action: askMember(noArguments, summarizeSafetyNet),
-		}, {
-			Name:  "purge",
-			Usage: "delete the delivered mail of a client or sender now, to free disk space",
-			Description: "Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --consent.\n" +
+			noArguments, summarizeSafetyNet, disk, hours),
+		newChange("purge",
+			"delete the delivered mail of a client or sender now, to free disk space\n"+
+				"Queued mail, and mail that a resubmit request needs, stays. Nothing is changed without --consent.\n"+
 				example("mailraft safetynet purge --client 192.0.2.0/24 --dry-run"),
-			Flags:  memberChangeFlags(purgeFlags...),
-			Action: askMember(noArguments, purgeMail),
-		}},
-	}
+			noArguments, purgeMail, purgeFlags...),
+	)
 }
 
 func purgeMail(s *session) error {
@@ -47,8 +38,8 @@ func purgeMail(s *session) error {
 	if err != nil {
 		return err
 	}
-	order := api.PurgeOrder{Order: s.newOrder(), Consent: s.String("consent")}
-	return s.sendChange(apiPath("safetynet", "purge"), q, order)
+	order := api.PurgeOrder{Consent: s.String("consent")}
+	return s.sendChange("/v1/safetynet/purge", q, &order)
 }
 
 func summarizeSafetyNet(s *session) error {
@@ -63,7 +54,7 @@ func summarizeSafetyNet(s *session) error {
 	case s.Bool("hours"):
 		printTable = printHours
 	}
-	list, err := get[api.CoverageList](s, apiPath("safetynet"), q)
+	list, err := get[api.CoverageList](s, "/v1/safetynet", q)
 	if err != nil {
 		return err
 	}

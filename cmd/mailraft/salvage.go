@@ -17,20 +17,17 @@ import (
 // disk may have accepted messages that the running boundary does not know. The command reads the directory, asks a member
 // which messages are unknown, and submits these again.
 func salvageCommand() *cli.Command {
-	return &cli.Command{
-		Name:      "salvage",
-		ArgsUsage: "DIR",
-		Usage:     "send the undelivered mail of a data directory that is out of use",
-		Description: `The command shows the messages that the boundary has never received, or whose content it lacks.
+	return newCommand("salvage DIR",
+		"send the undelivered mail of a data directory that is out of use\n"+
+			`The command shows the messages that the boundary has never received, or whose content it lacks.
 It sends them only with --consent.
 The member of DIR must not be running. DIR is not changed, and can also be an image of a disk, even an old one.
 Each message is accepted only once, so you can interrupt and repeat the command, and use the directories of several members.
 Begin with the directory whose log ends last, because it shows which messages are delivered.`,
-		Flags: append(connectionFlags(), outputFlag(outputTable, outputJSON),
+		askMember(oneArgument, salvageMessages),
+		append(connectionFlags(), outputFlag(outputTable, outputJSON),
 			consentFlag("boundary", "messages are sent that may have been delivered before"),
-			forceFlag("the state in DIR is damaged; messages that it cannot list are given up")),
-		Action: askMember(oneArgument, salvageMessages),
-	}
+			forceFlag("the state in DIR is damaged; messages that it cannot list are given up"))...)
 }
 
 // salvageReport is the JSON output of the command.
@@ -44,7 +41,7 @@ type salvageReport struct {
 }
 
 func salvageMessages(s *session) error {
-	dir, err := recovery.OpenSalvage(s.Args().First(), newWarningLog(s.Context))
+	dir, err := recovery.OpenSalvage(s.argument, newWarningLog(s.Context))
 	if err != nil {
 		return err
 	}

@@ -15,18 +15,16 @@ import (
 
 // serveCommand runs a member in the foreground. It is the command that the systemd unit starts.
 func serveCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "serve",
-		Usage:       "run a member",
-		Description: "It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
-		Flags:       []cli.Flag{configFlag()},
-		Action: func(c *cli.Context) error {
+	return newCommand("serve",
+		"run a member\n"+
+			"It runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
+		func(c *cli.Context) error {
 			path := c.String("config")
 			load := func() (config.Config, error) { return loadMember(path) }
 			reload := func() (config.Config, error) { return reloadMember(path) }
 			return runDaemon(c.Context, load, reload, startMember)
 		},
-	}
+		configFlag())
 }
 
 // loadMember reads a member's configuration file. If the file is invalid, the member starts

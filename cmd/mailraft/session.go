@@ -93,31 +93,37 @@ var reasonFlag = &cli.StringFlag{
 	Usage:    "`TEXT` that is recorded with your name and the time",
 }
 
-// memberChangeFlags is memberFlags for a command that changes the boundary.
-func memberChangeFlags(own ...cli.Flag) []cli.Flag {
-	return memberFlags(slices.Concat(own, changeFlags())...)
-}
-
 // These functions define the many flags that have only a name and a help text. A word in backquotes
 // in the help text names the value of the flag.
 
 func stringFlag(name, usage string) *cli.StringFlag { return &cli.StringFlag{Name: name, Usage: usage} }
-func boolFlag(name, usage string) *cli.BoolFlag     { return &cli.BoolFlag{Name: name, Usage: usage} }
-func intFlag(name, usage string) cli.Flag           { return &cli.IntFlag{Name: name, Usage: usage} }
-func listFlag(name, usage string) cli.Flag          { return &cli.StringSliceFlag{Name: name, Usage: usage} }
+
+// presetFlag defines a flag whose value is preset unless the user gives another one.
+func presetFlag(name, preset, usage string) cli.Flag {
+	return &cli.StringFlag{Name: name, Value: preset, Usage: usage}
+}
+
+func requiredFlag(name, usage string) cli.Flag {
+	return &cli.StringFlag{Name: name, Required: true, Usage: usage}
+}
+
+func boolFlag(name, usage string) *cli.BoolFlag { return &cli.BoolFlag{Name: name, Usage: usage} }
+func intFlag(name, usage string) cli.Flag       { return &cli.IntFlag{Name: name, Usage: usage} }
+func listFlag(name, usage string) cli.Flag      { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
 // session is one run of a command that sends requests to a member.
 type session struct {
 	*cli.Context // has the flags and the arguments
 
-	ctx    context.Context // ends when the user interrupts the command
-	client *api.Client
-	output string // value of --output
-	out    io.Writer
+	ctx      context.Context // ends when the user interrupts the command
+	argument string          // the first argument, which most commands have as their only one
+	client   *api.Client
+	output   string // value of --output
+	out      io.Writer
 }
 
 func newSession(c *cli.Context, client *api.Client) *session {
-	return &session{Context: c, ctx: c.Context, client: client, output: c.String("output"), out: c.App.Writer}
+	return &session{Context: c, ctx: c.Context, argument: c.Args().First(), client: client, output: c.String("output"), out: c.App.Writer}
 }
 
 // askMember returns the action of a command that sends requests to a member. The action checks the number of
@@ -139,15 +145,14 @@ func get[T any](s *session, route string, q url.Values) (doc T, err error) {
 	return doc, err
 }
 
-// post sends a request to the API that may change something.
-func post[T any](s *session, route string, body any) (answer T, err error) {
-	err = s.client.Post(s.ctx, route, nil, body, &answer)
-	return answer, err
-}
+// anyOrder is a pointer to the body of a request for a change.
+type anyOrder interface{ Common() *api.Order }
 
-// newOrder returns the part that all requests for a change share: who asks, why, and whether it is a dry run.
-func (s *session) newOrder() api.Order {
-	return api.Order{DryRun: s.Bool("dry-run"), Reason: s.String("reason"), By: currentUser()}
+// post sends an order to the API. It adds what all orders share: who asks, why, and whether it is a dry run.
+func post[T any](s *session, route string, q url.Values, order anyOrder) (answer T, err error) {
+	*order.Common() = api.Order{DryRun: s.Bool("dry-run"), Reason: s.String("reason"), By: currentUser()}
+	err = s.client.Post(s.ctx, route, q, order, &answer)
+	return answer, err
 }
 
 // currentUser returns the name of the user who typed the command, also with sudo.

@@ -22,46 +22,29 @@ import (
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "print no progress"}
 	output := outputFlag(outputTable, outputJSON)
-	return &cli.Command{
-		Name:  "snapshot",
-		Usage: "back up a boundary, and restore it",
-		Subcommands: []*cli.Command{
-			{
-				Name:      "save",
-				ArgsUsage: "FILE|-",
-				Usage:     "write the state and all mail to a file, or to standard output; with several shards, only undelivered mail",
-				Description: `Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
+	return newGroup("snapshot", "back up a boundary, and restore it",
+		newCommand("save FILE|-",
+			"write the state and all mail to a file, or to standard output; with several shards, only undelivered mail\n"+
+				`Mail continues meanwhile. The file is neither compressed nor encrypted, but only its owner can read it.
 Exit code: 0 if the backup is complete, 1 if it failed or if no member had the content of some messages.
-` + example("mailraft snapshot save - | age -R backup.pub > backup.age"),
-				Flags: append(connectionFlags(), quiet, output,
-					forceFlag("there is no quorum; the backup may then lack the latest mail")),
-				Action: askMember(oneArgument, saveBackup),
-			},
-			{
-				Name:      "inspect",
-				ArgsUsage: "FILE|-",
-				Usage:     "check a backup and show its contents",
-				Flags:     []cli.Flag{quiet, output},
-				Action:    expect(oneArgument, inspectBackup),
-			},
-			{
-				Name:      "restore",
-				ArgsUsage: "FILE|-",
-				Usage:     "create a boundary from a backup, with this host as its first member",
-				Description: `The other members join with new tokens and empty data directories. ` +
-					`Nothing is delivered before you run "mailraft queue resume --all",
+`+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
+			askMember(oneArgument, saveBackup),
+			append(connectionFlags(), quiet, output,
+				forceFlag("there is no quorum; the backup may then lack the latest mail"))...),
+		newCommand("inspect FILE|-", "check a backup and show its contents",
+			expect(oneArgument, inspectBackup), quiet, output),
+		newCommand("restore FILE|-",
+			"create a boundary from a backup, with this host as its first member\n"+
+				`The other members join with new tokens and empty data directories. `+
+				`Nothing is delivered before you run "mailraft queue resume --all",
 because mail that was delivered after the backup would be delivered again. docs/repair.md describes all steps.`,
-				Flags: []cli.Flag{
-					configFlag(),
-					quiet,
-					output,
-					reasonFlag,
-					stringFlag("name", "`NAME` of the new boundary; default: the old name"),
-				},
-				Action: expect(oneArgument, restoreBackup),
-			},
-		},
-	}
+			expect(oneArgument, restoreBackup),
+			configFlag(),
+			quiet,
+			output,
+			reasonFlag,
+			stringFlag("name", "`NAME` of the new boundary; default: the old name")),
+	)
 }
 
 // reportProgress returns a function that prints the progress of a backup from time to
@@ -90,7 +73,7 @@ func saveBackup(s *session) error {
 	var head backup.Head
 	var tail backup.Tail
 	summary := s.out
-	if file := s.Args().First(); file == "-" {
+	if file := s.argument; file == "-" {
 		summary = s.App.ErrWriter
 		head, tail, err = copyBackup(s.Context, body, s.out)
 	} else {

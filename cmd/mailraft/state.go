@@ -13,24 +13,16 @@ import (
 // stateCommand checks that replication works. All members apply the same Raft log, so their states must be equal at the same
 // log entry. Different hashes reveal a bug or a damaged disk.
 func stateCommand() *cli.Command {
-	return &cli.Command{
-		Name:   "state",
-		Hidden: true,
-		Usage:  "compare the replicated state of the members",
-		Subcommands: []*cli.Command{
-			{
-				Name:        "hash",
-				Usage:       "print the hash of each member's state at the same log entry",
-				Description: "Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",
-				Flags:       memberFlags(),
-				Action:      askMember(noArguments, compareStateHashes),
-			},
-		},
-	}
+	return hide(newGroup("state", "compare the replicated state of the members",
+		newQuery("hash",
+			"print the hash of each member's state at the same log entry\n"+
+				"Exit code: 0 if all members have the same state, 1 if they differ or a member did not answer.",
+			noArguments, compareStateHashes),
+	))
 }
 
 func compareStateHashes(s *session) error {
-	h, err := post[api.Hashes](s, apiPath("state/hash"), s.newOrder())
+	h, err := post[api.Hashes](s, "/v1/state/hash", nil, &api.Order{})
 	if err != nil {
 		return err
 	}
@@ -50,7 +42,7 @@ func compareStateHashes(s *session) error {
 		t.Flush()
 	})
 	if err == nil && !h.Equal {
-		err = exit{exitFailed, errors.New("the states differ, or a member did not answer")}
+		err = errors.New("the states differ, or a member did not answer")
 	}
 	return err
 }

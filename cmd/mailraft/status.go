@@ -22,41 +22,33 @@ const statusTimeout = 10 * time.Second
 // statusCommand answers the first question of an administrator: does mail flow, and if not, what is to be done? The member
 // judges the health. This file prints the result, for people ("status") and for monitoring programs ("check").
 func statusCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "status",
-		Usage: "show the health of the boundary and of one member",
-		Description: "Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n" +
+	return newQuery("status",
+		"show the health of the boundary and of one member\n"+
+			"Exit code: 0 healthy, 1 degraded (it works, but another failure may stop it), 2 critical, 3 unknown.\n"+
 			"For Nagios and similar programs, \"mailraft check\" prints the same in one line.",
-		Flags:  memberFlags(),
-		Action: healthAction(printStatus),
-	}
+		noArguments, showHealth(printStatus))
 }
 
 const checkName = "check"
 
 func checkCommand() *cli.Command {
-	return &cli.Command{
-		Name:        checkName,
-		Hidden:      true,
-		Usage:       "print the health in one line, for Nagios and similar programs",
-		Description: "Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
-		Flags:       memberFlags(),
-		Action:      healthAction(printCheck),
-	}
+	return hide(newQuery(checkName,
+		"print the health in one line, for Nagios and similar programs\n"+
+			"Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows after the vertical bar.",
+		noArguments, showHealth(printCheck)))
 }
 
 // fetchStatus returns the status of the member, or an error after statusTimeout.
 func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	err = s.client.Get(ctx, apiPath("status"), nil, &status)
+	err = s.client.Get(ctx, "/v1/status", nil, &status)
 	return status, err
 }
 
-// healthAction returns an action that prints the status and returns its health as the
-// exit code.
-func healthAction(printText func(io.Writer, api.Status)) cli.ActionFunc {
-	return askMember(noArguments, func(s *session) error {
+// showHealth returns a function that prints the status and returns its health as the exit code.
+func showHealth(printText func(io.Writer, api.Status)) func(*session) error {
+	return func(s *session) error {
 		st, err := s.fetchStatus(s.ctx)
 		if err != nil {
 			return exit{api.Unknown, fmt.Errorf("unknown: %w", err)}
@@ -68,7 +60,7 @@ func healthAction(printText func(io.Writer, api.Status)) cli.ActionFunc {
 			return exit{code: code}
 		}
 		return nil
-	})
+	}
 }
 
 func printStatus(w io.Writer, st api.Status) {
@@ -205,7 +197,7 @@ func reportCheckFailure(w io.Writer, reason string) int {
 
 // formatForPlugin returns a text as one line without the bar, which separates the performance data.
 func formatForPlugin(text string) string {
-	return localizeSentence(strings.Join(strings.Fields(strings.ReplaceAll(text, "|", "/")), " "))
+	return localizeSentence(joinLines(strings.ReplaceAll(text, "|", "/")))
 }
 
 // performanceData returns numbers in the format of Nagios. Without a leader, the member's view of the queue and the
@@ -231,16 +223,12 @@ func performanceData(st api.Status) string {
 }
 
 func versionCommand() *cli.Command {
-	return &cli.Command{
-		Name:   "version",
-		Hidden: true,
-		Usage:  "print the version of this binary",
-		Flags:  []cli.Flag{outputFlag()},
-		Action: expect(noArguments, func(c *cli.Context) error {
+	return hide(newCommand("version", "print the version of this binary",
+		expect(noArguments, func(c *cli.Context) error {
 			doc := map[string]string{"version": member.Version}
 			return printDocument(newSession(c, nil), doc, member.Version, func(w io.Writer) {
 				fmt.Fprintln(w, "mailraft "+member.Version)
 			})
 		}),
-	}
+		outputFlag()))
 }

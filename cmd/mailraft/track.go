@@ -9,24 +9,21 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/admin/api"
-
 	"github.com/urfave/cli/v2"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // trackCommand answers a user's question "where is my mail?". The members keep records of messages after the messages
 // themselves are gone, and also of mail that they rejected.
 func trackCommand() *cli.Command {
-	return &cli.Command{
-		Name:      "track",
-		Usage:     "find out what became of messages, also weeks later, and of rejected mail",
-		ArgsUsage: "[WORD...|ID|<MESSAGE-ID>]",
-		Description: "With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n" +
-			"A word is an address, or a part of an address or of the subject. \"since\" and \"before\" take a time.\n" +
+	return newQuery("track [WORD...|ID|<MESSAGE-ID>]",
+		"find out what became of messages, also weeks later, and of rejected mail\n"+
+			"With only an ID, it prints the events of this message. Otherwise it prints the latest messages that match.\n"+
+			"A word is an address, or a part of an address or of the subject. \"since\" and \"before\" take a time.\n"+
 			example("mailraft message track anna@example.org invoice since friday"),
-		Flags:  memberFlags(filterFlags()...),
-		Action: askMember(anyArguments, trackMessages),
-	}
+		anyArguments, trackMessages, filterFlags()...)
 }
 
 func trackMessages(s *session) error {
@@ -48,7 +45,7 @@ func trackMessages(s *session) error {
 	default:
 		return searchTracking(s, q)
 	}
-	return printList(s, apiPath("track"), q, listing[api.Event]{
+	return printList(s, "/v1/track", q, listing[api.Event]{
 		noun:   "event",
 		header: eventHeader,
 		row:    eventRow,
@@ -58,7 +55,7 @@ func trackMessages(s *session) error {
 
 // searchTracking prints a row for each message that matches, the oldest first.
 func searchTracking(s *session, q url.Values) error {
-	found, err := get[api.Tracked](s, apiPath("tracking"), q)
+	found, err := get[api.Tracked](s, "/v1/tracking", q)
 	if err != nil {
 		return err
 	}
@@ -117,9 +114,7 @@ func trackingRow(m api.Message, q url.Values) []string {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
-	if r.SentAgain != "" {
-		result += ", again: " + string(r.SentAgain)
-	}
+	result += mail.Prefix(", again: ", string(r.SentAgain))
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}

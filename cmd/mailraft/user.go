@@ -21,47 +21,35 @@ import (
 func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "`FILE` of the setting smtp.auth.users"}
 	userSubcommand := func(name, usage string, run func(c *cli.Context, file string) error, own ...cli.Flag) *cli.Command {
-		return &cli.Command{
-			Name:      name,
-			Usage:     usage,
-			ArgsUsage: "NAME",
-			Flags:     append([]cli.Flag{file}, own...),
-			Action: expect(oneArgument, func(c *cli.Context) error {
+		return newCommand(name+" NAME", usage,
+			expect(oneArgument, func(c *cli.Context) error {
 				err := run(c, c.String("file"))
 				if errors.Is(err, users.ErrNoUser) {
 					return exit{exitNotFound, fmt.Errorf("%s: %w", c.Args().First(), err)}
 				}
 				return err
 			}),
-		}
+			append([]cli.Flag{file}, own...)...)
 	}
-	return &cli.Command{
-		Name:  "user",
-		Usage: "manage the logins for sending mail",
-		Description: "You are asked for passwords, or they are read from the first line of standard input.\n" +
+	return newGroup("user",
+		"manage the logins for sending mail\n"+
+			"You are asked for passwords, or they are read from the first line of standard input.\n"+
 			"FILE is the file of the setting smtp.auth.users, with argon2id hashes. Running members read it again when it changes.",
-		Subcommands: []*cli.Command{
-			userSubcommand("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
-				"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
-			userSubcommand("passwd", "change the password of a user", func(c *cli.Context, file string) error {
-				password, err := newPassword(c)
-				if err != nil {
-					return err
-				}
-				return users.SetPassword(file, c.Args().First(), password)
-			}),
-			userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error {
-				return users.Remove(file, c.Args().First())
-			}),
-			{
-				Name:   "list",
-				Usage:  "list users and their sender addresses",
-				Flags:  []cli.Flag{file, outputFlag()},
-				Action: expect(noArguments, listUsers),
-			},
-			userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
-		},
-	}
+		userSubcommand("add", "add a user; creates the file if it is missing", addUser, listFlag("sender",
+			"`ADDRESS` from which the user may send, in addition to its own; also @DOMAIN, or * for all; can be repeated")),
+		userSubcommand("passwd", "change the password of a user", func(c *cli.Context, file string) error {
+			password, err := newPassword(c)
+			if err != nil {
+				return err
+			}
+			return users.SetPassword(file, c.Args().First(), password)
+		}),
+		userSubcommand("remove", "remove a user", func(c *cli.Context, file string) error {
+			return users.Remove(file, c.Args().First())
+		}),
+		newCommand("list", "list users and their sender addresses", expect(noArguments, listUsers), file, outputFlag()),
+		userSubcommand("test-password", "test a password; exit code 0 if it is right, 77 if not", testPassword),
+	)
 }
 
 func addUser(c *cli.Context, file string) error {
