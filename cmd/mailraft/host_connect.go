@@ -56,7 +56,7 @@ func (h *host) findTransports() error {
 		if err != nil {
 			return err
 		}
-		ways, err := postfix.FindWays(h.ctx, users)
+		ways, err := postfix.FindWays(h.ctx, users, h.setup.ListLMTPPorts())
 		if err == nil {
 			err = h.checkRecipients(ways.Samples)
 		}

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"os/exec"
 	"os/user"
 	"regexp"
@@ -67,8 +68,8 @@ const (
 )
 
 // FindWays returns the ways to the mailboxes of these users of Dovecot. It returns an error if their mail takes a way that
-// no parameter controls, or one that does more than store it.
-func FindWays(ctx context.Context, users []string) (w Ways, err error) {
+// no parameter controls, or one that does more than store it. lmtpPorts are the ports of Dovecot's LMTP on this host.
+func FindWays(ctx context.Context, users, lmtpPorts []string) (w Ways, err error) {
 	all, err := readSettings(ctx, "-x")
 	own, failure := readSettings(ctx, "-n")
 	if err := cmp.Or(err, failure); err != nil {
@@ -90,9 +91,11 @@ func FindWays(ctx context.Context, users []string) (w Ways, err error) {
 				"run that program as a milter or a content filter", name)
 		case directAgent:
 			w.Samples = append(w.Samples, all.listSamples(users, name != "mailbox_transport")...)
-			fallthrough
-		case lmtpAgent:
 			w.Settings[name] = own[name]
+		case lmtpAgent:
+			if leadsHere(all[name], lmtpPorts) {
+				w.Settings[name] = own[name]
+			}
 		}
 	}
 	for _, name := range users {
@@ -118,6 +121,24 @@ func (all Settings) findAgent(ctx context.Context, transport string) agent {
 	}
 	_, command, _ := strings.Cut(entry, "argv=")
 	return classifyCommand(command)
+}
+
+// leadsHere reports whether an LMTP transport names a Unix socket, or one of some ports of this host (see lmtp(8)).
+func leadsHere(transport string, ports []string) bool {
+	_, hop, _ := strings.Cut(transport, ":")
+	if strings.HasPrefix(hop, "unix:") {
+		return true
+	}
+	hop = strings.TrimPrefix(hop, "inet:")
+	host, port, err := net.SplitHostPort(hop)
+	if err != nil {
+		host, port = strings.Trim(hop, "[]"), "24"
+	}
+	probe, err := net.ListenPacket("udp", net.JoinHostPort(cmp.Or(host, "localhost"), "0")) // only a local address can be bound
+	if err == nil {
+		probe.Close()
+	}
+	return err == nil && slices.Contains(ports, port)
 }
 
 func classifyCommand(command string) agent {

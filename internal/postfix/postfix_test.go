@@ -38,15 +38,18 @@ func useConfig(t *testing.T, text string) {
 func TestEachWayToDovecotIsFound(t *testing.T) {
 	for text, want := range map[string]Settings{
 		"": {},
-		"virtual_transport = lmtp:unix:private/dovecot-lmtp": {"virtual_transport": "lmtp:unix:private/dovecot-lmtp"},
-		"virtual_transport = dovecot":                        {"virtual_transport": "dovecot"},
-		"virtual_mailbox_maps = static:x":                    {"virtual_transport": ""},
-		"mailbox_command = /usr/lib/dovecot/dovecot-lda":     {"mailbox_transport": ""},
-		"mailbox_transport = $ours\nours = lmtp:[::1]:24":    {"mailbox_transport": "$ours"},
-		"transport_maps = inline:{other.example=lmtp:x}":     {},
+		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp"},
+		"virtual_transport = dovecot":                           {"virtual_transport": "dovecot"},
+		"virtual_mailbox_maps = static:x":                       {"virtual_transport": ""},
+		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": ""},
+		"mailbox_transport = $ours\nours = lmtp:[127.0.0.1]:24": {"mailbox_transport": "$ours"},
+		"virtual_transport = lmtp:inet:127.0.0.1":               {"virtual_transport": "lmtp:inet:127.0.0.1"},
+		"relay_transport = lmtp:inet:192.0.2.99:24":             {},
+		"relay_transport = lmtp:[127.0.0.1]:8024":               {},
+		"transport_maps = inline:{other.example=lmtp:x}":        {},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := FindWays(t.Context(), []string{"anna@example.org"}); err != nil || !maps.Equal(ways.Settings, want) {
+		if ways, err := FindWays(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Settings, want) {
 			t.Errorf("%s: found %q, want %q: %v", text, ways.Settings, want, err)
 		}
 	}
@@ -71,7 +74,7 @@ func TestAWayThatMailraftCannotReplaceIsRefused(t *testing.T) {
 		"home_mailbox = Maildir/": "root",
 	} {
 		useConfig(t, text+"\n")
-		if _, err := FindWays(t.Context(), []string{"anna@example.org", "root"}); err == nil || !strings.Contains(err.Error(), cause) {
+		if _, err := FindWays(t.Context(), []string{"anna@example.org", "root"}, nil); err == nil || !strings.Contains(err.Error(), cause) {
 			t.Errorf("%s: got %v, want an error that names %s", text, err, cause)
 		}
 	}
@@ -84,7 +87,7 @@ func TestSamplesHaveTheFormsThatOnlyTheOldAgentMayKnow(t *testing.T) {
 		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"no-account@mx.example.org"},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}); err != nil || !slices.Equal(ways.Samples, want) {
+		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
 			t.Errorf("%s: got %q, want %q: %v", text, ways.Samples, want, err)
 		}
 	}

@@ -94,6 +94,14 @@ func (s Server) NewSetup(ctx context.Context) (*Setup, error) {
 	return setup, nil
 }
 
+// ListLMTPPorts returns the ports on which Dovecot serves LMTP now.
+func (s *Setup) ListLMTPPorts() (ports []string) {
+	for _, port := range s.current.find("service lmtp/inet_listener*/port") {
+		ports = append(ports, port.value)
+	}
+	return ports
+}
+
 // readOwnSettings reads the settings without includeLine. The temporary file is beside the main one,
 // because includes are relative.
 func (s *Setup) readOwnSettings(ctx context.Context) error {
