@@ -86,7 +86,7 @@ func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 
 // getObject returns the object that the first argument names.
 func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
-	return get[api.One[T]](s, apiPath(kind.api, url.PathEscape(s.argument)), nil)
+	return get[api.One[T]](s, apiPath(kind.api, s.argument), nil)
 }
 
 func listObjects[T any](s *session, kind objectKind[T]) error {

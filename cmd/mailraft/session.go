@@ -191,8 +191,14 @@ func (s *session) readNames(skip int) ([]string, error) {
 	return names, nil
 }
 
-// apiPath returns the path of an API resource. It is not escaped yet; api.Client does that.
-func apiPath(parts ...string) string { return "/v1/" + strings.Join(parts, "/") }
+// apiPath returns the escaped path of an API resource.
+func apiPath(parts ...string) string {
+	path := "/v1"
+	for _, part := range parts {
+		path += "/" + url.PathEscape(part)
+	}
+	return path
+}
 
 // example returns the end of a command's description. The manual page prints the
 // command line as code.
