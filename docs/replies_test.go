@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"go/ast"
-	"go/token"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -42,9 +41,16 @@ func checkGenerated(t *testing.T, path, text string) {
 	}
 }
 
+// stages contains the stages in the order of a dialogue.
+var stages = []reply.Stage{
+	reply.Connect, reply.Any, reply.Hello, reply.StartTLS, reply.Auth, reply.MailFrom,
+	reply.RcptTo, reply.Data, reply.Chunk, reply.Message, reply.Other,
+}
+
 func TestRepliesDocument(t *testing.T) {
+	definitions := readDefinitions(t)
 	var b strings.Builder
-	for _, stage := range reply.Stages {
+	for _, stage := range stages {
 		fmt.Fprintf(&b, "\n## %s\n\n| reply | text | when | limit |\n|---|---|---|---|\n", stage)
 		var rows []*reply.Entry
 		for _, e := range reply.All() {
@@ -61,18 +67,20 @@ func TestRepliesDocument(t *testing.T) {
 				limit = "`" + e.Limit + "`"
 			}
 			text := strings.NewReplacer("%s", "…", "%v", "…", "%d", "n", "<", "&lt;", "|", `\|`).Replace(e.Text)
-			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced)), text, e.When, limit)
+			when := definitions[e.Text+e.Enhanced].when
+			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", strings.TrimSpace(fmt.Sprint(e.Code, " ", e.Enhanced)), text, when, limit)
 		}
 	}
 	checkGenerated(t, "docs/smtp.md", b.String())
 }
 
 func TestRepliesAreValid(t *testing.T) {
+	definitions := readDefinitions(t)
 	seen := map[string]bool{}
 	for _, e := range reply.All() {
 		line := e.Reply(make([]any, strings.Count(e.Text, "%"))...).String()
 		switch {
-		case e.Text == "" || e.When == "" || !slices.Contains(reply.Stages, e.At):
+		case e.Text == "" || definitions[e.Text+e.Enhanced].when == "" || !slices.Contains(stages, e.At):
 			t.Errorf("%s: text, stage or condition is missing", line)
 		case e.Enhanced == "" && e.Code >= 400, e.Enhanced != "" && e.Enhanced[0] != line[0]:
 			t.Errorf("%s: the enhanced status code does not match the code (RFC 3463 §2)", line)
@@ -123,22 +131,19 @@ func TestRepliesAreTested(t *testing.T) {
 	findTestedReplies(t, tested)
 	named := map[string]bool{}
 	use := regexp.MustCompile(`\breply\.([A-Z]\w*)\b`)
-	names := map[string]string{} // variable names by text and enhanced code
+	names := readDefinitions(t)
 	for _, f := range structure.ReadTree(t) {
 		if f.IsTest {
 			for _, m := range use.FindAllStringSubmatch(f.Text, -1) {
 				named[m[1]] = true
 			}
 		}
-		if f.Dir == "internal/mail/reply" {
-			entryNames(f.Syntax, names)
-		}
 	}
 	if len(names) < len(reply.All()) {
 		t.Errorf("%d names for %d replies", len(names), len(reply.All()))
 	}
 	for _, e := range reply.All() {
-		if name := names[e.Text+e.Enhanced]; !tested[e] && !named[name] {
+		if name := names[e.Text+e.Enhanced].name; !tested[e] && !named[name] {
 			t.Errorf("no test produces %s: %d %s %s", name, e.Code, e.Enhanced, e.Text)
 		}
 	}
@@ -189,32 +194,35 @@ func findUnique(text string) (one *reply.Entry) {
 	return one
 }
 
-// entryNames collects the names of the variables in internal/mail/reply.
-func entryNames(f *ast.File, names map[string]string) {
-	ast.Inspect(f, func(n ast.Node) bool {
-		v, ok := n.(*ast.ValueSpec)
-		if !ok || len(v.Values) != 1 {
-			return true
+// definition is what the source of internal/mail/reply says about a reply.
+type definition struct {
+	name string // of the variable
+	when string // condition, from the doc comment; empty if the comment has another form
+}
+
+var (
+	definitionText = regexp.MustCompile(`((?:\t//.*\n)*)\t(\w+) += define\(\w+, \d+, "([\d.]*)",\s+("(?:\\.|[^"\\])*")`)
+	conditionText  = regexp.MustCompile(`^(\w+) is sent (?:when|for) (.+)\.$`)
+)
+
+// readDefinitions returns the definitions of all replies by their text and enhanced code.
+func readDefinitions(t *testing.T) map[string]definition {
+	all := map[string]definition{}
+	for _, f := range structure.ReadTree(t) {
+		if f.Dir != "internal/mail/reply" {
+			continue
 		}
-		call, ok := v.Values[0].(*ast.CallExpr)
-		if !ok || len(call.Args) != 1 {
-			return true
-		}
-		lit, ok := call.Args[0].(*ast.CompositeLit)
-		if !ok {
-			return true
-		}
-		fields := map[string]string{}
-		for _, el := range lit.Elts {
-			if kv, ok := el.(*ast.KeyValueExpr); ok {
-				if s, ok := kv.Value.(*ast.BasicLit); ok && s.Kind == token.STRING {
-					fields[kv.Key.(*ast.Ident).Name], _ = strconv.Unquote(s.Value)
-				}
+		for _, m := range definitionText.FindAllStringSubmatch(f.Text, -1) {
+			comment := strings.Join(strings.Fields(strings.ReplaceAll(m[1], "\t//", "")), " ")
+			d := definition{name: m[2]}
+			if condition := conditionText.FindStringSubmatch(comment); condition != nil && condition[1] == d.name {
+				d.when = condition[2]
 			}
+			text, _ := strconv.Unquote(m[4])
+			all[text+m[3]] = d
 		}
-		names[fields["Text"]+fields["Enhanced"]] = v.Names[0].Name
-		return true
-	})
+	}
+	return all
 }
 
 var libraryReply = regexp.MustCompile(`(?:writeResponse|protocolError)\((\d{3}), (?:EnhancedCode\{[\d, ]+\}|NoEnhancedCode), (?:fmt\.Sprintf\()?"([^"]+)"`)

@@ -11,19 +11,20 @@ import (
 
 // Entry defines a reply that the SMTP server can send. All replies are entries of one table, so that
 // docs/smtp.md can list them all, and so that a reply that was sent can be traced back to its entry.
+//
+// The doc comment of an entry has the form "Name is sent when ..." or "Name is sent for ...". Its
+// remainder is the condition in docs/smtp.md.
 type Entry struct {
 	Code     int    // RFC 5321 §4.2
 	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354
 	Text     string // format for fmt.Sprintf
 	At       Stage  // of the dialogue
-	When     string // condition, for docs/smtp.md
 
 	// Limit is the setting that this reply enforces, or empty. The metrics count replies by
 	// this name.
 	Limit string
 	// Library lists the replies of the SMTP library (go-smtp) that this reply replaces, each by the
 	// beginning of its text. If the library uses another code, that code comes first: "502 Missing".
-	Library []string
 }
 
 // Stage is the step of the dialogue at which a reply is sent.
@@ -44,14 +45,33 @@ const (
 	Other    Stage = "other commands"
 )
 
-// Stages contains all stages in order.
-var Stages = []Stage{Connect, Any, Hello, StartTLS, Auth, MailFrom, RcptTo, Data, Chunk, Message, Other}
-
 var table []*Entry
 
-func define(e Entry) *Entry {
-	table = append(table, &e)
-	return &e
+// define adds a reply to the table.
+func define(at Stage, code int, enhanced, text string) *Entry {
+	e := &Entry{At: at, Code: code, Enhanced: enhanced, Text: text}
+	table = append(table, e)
+	return e
+}
+
+// enforcing records the setting that the reply enforces.
+func (e *Entry) enforcing(limit string) *Entry {
+	e.Limit = limit
+	return e
+}
+
+// replacing records the replies of the SMTP library (go-smtp) that this reply replaces, each by the
+// beginning of its text. If the library uses another code, that code comes first: "502 Missing".
+func (e *Entry) replacing(texts ...string) *Entry {
+	for _, text := range texts {
+		code := e.Code
+		first, rest, _ := strings.Cut(text, " ")
+		if n, err := strconv.Atoi(first); err == nil {
+			code, text = n, rest
+		}
+		libraryTexts[code] = append(libraryTexts[code], libraryText{text: text, entry: e})
+	}
+	return e
 }
 
 // All returns all entries, in no particular order.
@@ -107,7 +127,7 @@ var patterns = sync.OnceValue(func() map[int][]pattern {
 // FindLibrary returns the entry that replaces a reply of the SMTP library, or nil if the reply is
 // not one of the library. The text does not include the enhanced code.
 func FindLibrary(code int, text string) *Entry {
-	for _, l := range libraryTexts()[code] {
+	for _, l := range libraryTexts[code] {
 		if strings.HasPrefix(text, l.text) {
 			return l.entry
 		}
@@ -120,19 +140,5 @@ type libraryText struct {
 	entry *Entry
 }
 
-// libraryTexts returns the texts of the library by their codes.
-var libraryTexts = sync.OnceValue(func() map[int][]libraryText {
-	all := map[int][]libraryText{}
-	for _, e := range table {
-		for _, l := range e.Library {
-			code, text := e.Code, l
-			if c, rest, ok := strings.Cut(l, " "); ok && len(c) == 3 {
-				if n, err := strconv.Atoi(c); err == nil {
-					code, text = n, rest
-				}
-			}
-			all[code] = append(all[code], libraryText{text: text, entry: e})
-		}
-	}
-	return all
-})
+// libraryTexts contains the texts of the library by their codes.
+var libraryTexts = map[int][]libraryText{}
