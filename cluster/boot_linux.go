@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"fmt"
 	"time"
 
@@ -28,7 +27,7 @@ type systemClock struct{}
 func (systemClock) Boot() time.Duration { return BootTime() }
 
 // Wall implements Clock.
-func (systemClock) Wall() mail.Time { return mail.At(WallTime()) }
+func (systemClock) Wall() mail.Time { return WallNow() }
 
 // BootTime returns the time since the host was started.
 func BootTime() time.Duration {
@@ -43,14 +42,5 @@ func BootTime() time.Duration {
 // function of its own so that tests can change the clock of one process.
 func WallTime() time.Time { return time.Now() }
 
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
+// WallNow returns WallTime in the form in which it is stored.
+func WallNow() mail.Time { return mail.At(WallTime()) }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"mailraft/internal/await"
 )
 
 const (
@@ -19,7 +21,7 @@ const (
 // entries, but the size of an entry depends on the mail. So when the log has too many bytes,
 // limitLog lowers that number and takes a snapshot, after which Raft deletes the older entries.
 func (n *Node) limitLog() {
-	for Sleep(n.ctx, logCheckEvery) {
+	for await.Sleep(n.ctx, logCheckEvery) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot shorten the raft log, will retry", "error", err)
 		}

@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"mailraft/internal/await"
 )
 
 // A leader that was paused or cut off may have been replaced without knowing it. So before it
@@ -56,10 +58,7 @@ func (c *confirmations) join(l *leadership) (*confirmation, error) {
 	if c.next.lead != l {
 		return nil, fmt.Errorf("confirm leadership: %w", ErrNotLeader)
 	}
-	select {
-	case c.kick <- struct{}{}:
-	default:
-	}
+	await.Signal(c.kick)
 	return c.next, nil
 }
 

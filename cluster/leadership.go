@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -166,10 +167,7 @@ func (n *Node) openTerm(l *leadership) {
 			return
 		}
 		n.log.Debug("term not opened yet", "term", l.term, "error", err)
-		select {
-		case <-time.After(retryMin):
-		case <-l.ctx.Done():
-		}
+		await.Sleep(l.ctx, retryMin)
 	}
 }
 

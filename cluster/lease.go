@@ -10,6 +10,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -156,12 +157,7 @@ func (n *Node) keepLease() {
 			n.log.Debug("cannot get a lease, will retry", "leader", e.leader, "error", err)
 			pause = askMin
 		}
-		next := time.NewTimer(pause)
-		select {
-		case <-next.C:
-		case <-e.ctx.Done():
-			next.Stop()
-		}
+		await.Sleep(e.ctx, pause)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -108,7 +109,7 @@ func (n *Node) probeLeader(e *epoch) error {
 	latest := due + probeInterval
 	// The follower sleeps in steps, so that it probes early if the leader falls silent.
 	pause := probePause
-	for pause > 0 && Sleep(e.ctx, pause) {
+	for pause > 0 && await.Sleep(e.ctx, pause) {
 		due += pause
 		pause = min(n.untilSilent(), latest-due)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // followersOf returns all hosts except the leader.
@@ -23,7 +25,7 @@ func (w *world) proposeFor(d time.Duration, hosts ...*host) (applied int) {
 	for _, h := range hosts {
 		go func() {
 			count := 0
-			for Sleep(ctx, 200*time.Millisecond) {
+			for await.Sleep(ctx, 200*time.Millisecond) {
 				if _, err := h.node.Propose(ctx, testEntry(kindAdd, 1)); err == nil {
 					count++
 				}
@@ -132,7 +134,7 @@ func TestLimpingLeaderDoesNotWinItsRoleBack(t *testing.T) {
 		for _, h := range w.followersOf(lead) {
 			h.mute.Store(true)
 		}
-		for ctx := w.timeout(time.Minute); lead.node.IsLeader() && Sleep(ctx, 100*time.Millisecond); {
+		for ctx := w.timeout(time.Minute); lead.node.IsLeader() && await.Sleep(ctx, 100*time.Millisecond); {
 		}
 		time.Sleep(patience - time.Second)
 		if got := lead.node.raft.CurrentTerm(); got > term+1 || lead.node.IsLeader() {
@@ -165,7 +167,7 @@ func TestUnreachableLeaderDoesNotBlameTheMajority(t *testing.T) {
 		lead := w.leader()
 		w.proposeFor(time.Second, lead)
 		lead.deaf.Store(true)
-		for ctx := w.timeout(2 * patience); Sleep(ctx, 100*time.Millisecond); {
+		for ctx := w.timeout(2 * patience); await.Sleep(ctx, 100*time.Millisecond); {
 			if overdue := lead.node.Overdue(span); len(overdue) > 0 {
 				w.t.Fatalf("members %v would be declared down", overdue)
 			}

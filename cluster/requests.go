@@ -8,6 +8,7 @@ import (
 
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -45,7 +46,7 @@ func (n *Node) AskCommitIndex(ctx context.Context) (uint64, error) {
 		if err == nil {
 			return index, nil
 		}
-		if !Sleep(ctx, leaderRetry) {
+		if !await.Sleep(ctx, leaderRetry) {
 			return 0, errors.Join(ctx.Err(), err)
 		}
 	}
@@ -84,7 +85,7 @@ func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID
 		if leader, _ := n.Leader(); leader != noMember && leader != previous {
 			return leader, nil
 		}
-		if !Sleep(ctx, leaderRetry) {
+		if !await.Sleep(ctx, leaderRetry) {
 			return 0, fmt.Errorf("transfer leadership: %w", ctx.Err())
 		}
 	}

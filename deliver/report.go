@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -60,14 +61,7 @@ func (r *reporter) add(p *pending) {
 	r.mu.Lock()
 	r.queue = append(r.queue, p)
 	r.mu.Unlock()
-	r.wakeUp()
-}
-
-func (r *reporter) wakeUp() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	await.Signal(r.wake)
 }
 
 // stop passes on the remaining reports, and gives up after a time.
@@ -75,7 +69,7 @@ func (r *reporter) stop(within time.Duration) {
 	r.mu.Lock()
 	r.closing = true
 	r.mu.Unlock()
-	r.wakeUp()
+	await.Signal(r.wake)
 	timer := time.AfterFunc(within, r.cancel)
 	<-r.done
 	timer.Stop()
@@ -113,12 +107,10 @@ func (r *reporter) run() {
 		}
 		r.log.Warn("cannot report outcomes, will retry", "reports", len(batch), "in", wait, "error", err)
 		limit = r.putBack(batch)
-		select {
-		case <-time.After(wait):
-			wait = min(2*wait, reportWaitMax)
-		case <-r.ctx.Done():
+		if !await.Sleep(r.ctx, wait) {
 			return
 		}
+		wait = min(2*wait, reportWaitMax)
 	}
 }
 

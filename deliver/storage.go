@@ -115,7 +115,7 @@ const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %
 // sender, so it is never repeated or returned.
 func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) RecipientResult {
 	now := d.Now()
-	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.Std().Format(time.RFC1123Z), rand.Text())
+	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.HeaderDate(), rand.Text())
 	a := &Attempt{IsTest: true, Final: ctx.Err}
 	a.Job = Job{
 		ID:          mail.NewID(now, 0, int(d.Self)),

@@ -50,7 +50,7 @@ func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	f := &FSM{db: db, fatal: fatal, log: log, starts: tables.Starts{}, changed: make(chan struct{})}
 	v := f.View()
 	defer v.Close()
-	f.applied = v.Tables.Applied()
+	f.applied = v.Applied()
 	f.settings.Store(v.Settings())
 	f.coverage = coverage.New(f.applied.Index == 0)
 	return f

@@ -25,7 +25,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.settings.Store(nil) // so that no view combines new rows with old settings
 	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.fault)
 	v := f.View()
-	at := v.Tables.Applied()
+	at := v.Applied()
 	f.settings.Store(v.Settings())
 	v.Close()
 	if err != nil {

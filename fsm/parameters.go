@@ -107,7 +107,7 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 		if t.Now() < b.SpanChanged.Add(tables.SpanMemory) { // it was changed before, and even older leases may be valid
 			span = max(span, b.PreviousSpan.Std())
 		}
-		b.PreviousSpan, b.SpanChanged = mail.Duration(span.Milliseconds()), t.Now()
+		b.PreviousSpan, b.SpanChanged = mail.DurationOf(span), t.Now()
 	}
 	if was.SafetyNetHoldTime < p.SafetyNetHoldTime {
 		b.HeldFrom = safetynet.HeldSince(t.Tables, t.Now())

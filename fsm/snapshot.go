@@ -60,7 +60,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 // snapshotMeta describes a view as a snapshot. It returns false if the state is
 // empty.
 func snapshotMeta(v *tables.View) (raft.SnapshotMeta, bool) {
-	a := v.Tables.Applied()
+	a := v.Applied()
 	b, ok := v.Boundary()
 	if !ok || a.Index == 0 || b.Config == nil {
 		return raft.SnapshotMeta{}, false

@@ -6,6 +6,7 @@ import (
 
 	"mailraft/admin"
 	"mailraft/admin/api"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/alert"
 )
@@ -46,7 +47,7 @@ const observeInterval = 10 * time.Second
 // observeStatus evaluates the status regularly and discards the result. The status shows since when each of
 // its answers holds, but it notices a change only when it is evaluated.
 func (m *Member) observeStatus() {
-	for m.pause(observeInterval) {
+	for await.Sleep(m.ctx, observeInterval) {
 		m.alerter.Status(m.ctx)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // opened now are tried again later.
 func (m *Member) openPorts() error {
 	m.faults.Update()
-	m.work.Go(func() { m.faults.Run(m.ctx) })
+	m.run(m.faults.Run)
 	if err := datadir.SaveConfig(&m.cfg); err != nil {
 		m.log.Warn("cannot save a copy of the configuration; if the file becomes invalid, the next start fails", "error", err)
 	}

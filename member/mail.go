@@ -65,7 +65,7 @@ func (m *Member) openMail() error {
 	if m.id.Witness {
 		settings = new(ingress.Config) // without listeners, filters and users
 	} else {
-		m.work.Go(func() { m.inventories.ProbeIMAP(m.ctx) })
+		m.run(m.inventories.ProbeIMAP)
 	}
 	if err := m.openMilters(settings); err != nil {
 		return err
@@ -157,7 +157,7 @@ func (m *Member) isOwnName(host string) bool {
 func (m *Member) openMilters(settings *ingress.Config) (err error) {
 	m.milters, err = settings.Filters(m.log)
 	for _, f := range m.milters {
-		m.work.Go(func() { f.KeepProbing(m.ctx) })
+		m.run(f.KeepProbing)
 	}
 	return err
 }

@@ -20,6 +20,7 @@ import (
 	"mailraft/deliver/mx"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
@@ -263,10 +264,10 @@ func (m *Member) startServices() {
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
 	m.work.Go(m.authority.MaintainCertificate)
 	m.work.Go(m.introduce)
-	m.work.Go(func() { m.stores.CountDeliveries(m.ctx) })
+	m.run(m.stores.CountDeliveries)
 	m.work.Go(m.awaitReady)
 	m.startRates()
-	m.work.Go(func() { m.alerter.Run(m.ctx) })
+	m.run(m.alerter.Run)
 	m.work.Go(m.observeStatus)
 	m.work.Go(m.serveMembers)
 	m.work.Go(func() {
@@ -285,7 +286,7 @@ func (m *Member) awaitReady() {
 	defer close(m.ready)
 	const interval = 50 * time.Millisecond
 	for !m.node.Lease().Valid() || m.isDown(m.id.ID) {
-		if !m.pause(interval) {
+		if !await.Sleep(m.ctx, interval) {
 			return
 		}
 	}

@@ -45,7 +45,7 @@ func (m *Member) ratesTime() mail.Time {
 	if m.node.Lease().Valid() {
 		return m.now()
 	}
-	return max(m.now(), mail.At(cluster.WallTime()))
+	return max(m.now(), cluster.WallNow())
 }
 
 func (m *Member) countMail() rates.Totals {

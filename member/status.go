@@ -52,7 +52,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		CommitIndex:     number("commit_index"),
 		AppliedIndex:    applied,
 		Lag:             last - min(last, max(applied, number("applied_index"))),
-		LeaseLeft:       mail.Duration(max(m.node.Lease().Left(), 0).Milliseconds()),
+		LeaseLeft:       mail.DurationOf(max(m.node.Lease().Left(), 0)),
 		DiskFree:        disk.Free,
 		DiskTotal:       report.DiskTotal(m.cfg.Dir),
 		ContentBytes:    disk.Bytes,
@@ -67,7 +67,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		CertNotAfter:    mail.At(m.id.Credentials().Cert.Leaf.NotAfter),
 		Pressure:        report.Pressure(m.Pressure()),
 		Sessions:        m.smtp.Counts().Open,
-		Uptime:          mail.Duration(time.Since(m.started).Milliseconds()),
+		Uptime:          mail.DurationOf(time.Since(m.started)),
 		Draining:        m.queue.Stopping(),
 		Milters:         report.Milters(m.milters),
 		Unusable:        report.UnusableDestinations(m.fsm, m.id.ID, destinations, m.resolver.FailingSince()),
@@ -75,7 +75,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		Notices:         m.greeter.Notices(),
 	}
 	if leader == 0 { // the state does not advance, so say how old it is
-		s.StateAge = mail.Duration(max(mail.At(cluster.WallTime()).Sub(appliedAt), 0).Milliseconds())
+		s.StateAge = mail.DurationOf(max(cluster.WallNow().Sub(appliedAt), 0))
 	}
 	return s
 }
@@ -123,7 +123,7 @@ func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
 	away := map[mail.MemberID]mail.Duration{}
 	for _, p := range m.replica.Stats().Peers {
 		if !p.Connected {
-			away[p.ID] = mail.Duration(p.Away.Milliseconds())
+			away[p.ID] = mail.DurationOf(p.Away)
 		}
 	}
 	return away
@@ -154,7 +154,7 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 		before, _ := stored.(silence)
 		s := before.extend(time.Now())
 		m.unanswered.Store(id, s)
-		own.Unanswered[id] = mail.Duration(s.last.Sub(s.first).Milliseconds())
+		own.Unanswered[id] = mail.DurationOf(s.last.Sub(s.first))
 	}
 	all[m.id.ID] = own
 	return all

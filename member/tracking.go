@@ -33,7 +33,7 @@ func (m *Member) openTracker() (err error) {
 	if err != nil {
 		return err
 	}
-	m.work.Go(func() { m.tracker.Run(m.ctx) })
+	m.run(m.tracker.Run)
 	return nil
 }
 
@@ -73,5 +73,5 @@ func (m *Member) trackingSpace(used int64) int64 {
 // recordRejection implements smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
 	rejection := tracker.Rejection{Client: client, Envelope: e, Reply: reply, Attempts: 1}
-	m.tracker.Reject(mail.At(cluster.WallTime()), rejection)
+	m.tracker.Reject(cluster.WallNow(), rejection)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -127,10 +128,7 @@ func (d *Driver) Run(ctx context.Context, r Requests) {
 		if pause <= 0 {
 			continue
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, pause)
 	}
 }
 

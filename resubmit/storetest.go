@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -109,10 +110,7 @@ func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) 
 			}
 			wait = max(wait, min(time.Since(begun)/8, testWaitMax))
 		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, wait)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -201,10 +202,7 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 		if failed {
 			interval = min(interval, intervalFailing)
 		}
-		select {
-		case <-time.After(max(interval-took, Interval(failoverAfter)/4)):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, max(interval-took, Interval(failoverAfter)/4))
 	}
 }
 
@@ -259,10 +257,7 @@ func (w *Watch) SendNow() {
 // requestSend never blocks, not even before Run has created the channel. The caller
 // holds mu.
 func (w *Watch) requestSend() {
-	select {
-	case w.sendNow <- struct{}{}:
-	default:
-	}
+	await.Signal(w.sendNow)
 }
 
 // Findings returns the current findings of this member, sorted by database and copy.
@@ -305,4 +300,4 @@ func (w *Watch) Findings() []Finding {
 	return found
 }
 
-func durationSince(t time.Time) mail.Duration { return mail.Duration(time.Since(t).Milliseconds()) }
+func durationSince(t time.Time) mail.Duration { return mail.DurationOf(time.Since(t)) }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/emersion/go-sasl"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -146,22 +147,12 @@ func (s *Server) authenticate(remote net.Addr, cl *client, name, password string
 	}
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, heloMax))
-	s.waitFor(time.Duration(attempt.delays) * s.cfg.GuessDelay)
+	await.Sleep(s.ctx, time.Duration(attempt.delays)*s.cfg.GuessDelay)
 	cl.denied++
 	if cl.denied >= deniedMax {
 		return reply.AuthDeniedRepeatedly.Reply()
 	}
 	return reply.AuthDenied.Reply()
-}
-
-// waitFor returns after d, or when the server is closed.
-func (s *Server) waitFor(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-s.ctx.Done():
-	}
 }
 
 // maySendAs reports whether the user may use address as the reverse-path. Allowed are the

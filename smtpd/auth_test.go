@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -230,7 +231,7 @@ func TestGuessingIsSlow(t *testing.T) {
 		}
 		go func() { time.Sleep(time.Minute); s.cancel() }()
 		begun = time.Now()
-		s.waitFor(time.Hour)
+		await.Sleep(s.ctx, time.Hour)
 		if took := time.Since(begun); took != time.Minute {
 			t.Errorf("the wait ended after %s, want 1m, when the server was closed", took)
 		}

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
@@ -317,7 +318,7 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 		// The connection may lose its place during the delay. Otherwise clients could fill all
 		// places by naming unknown recipients.
 		c.Place.SetServing(false)
-		s.waitFor(wait)
+		await.Sleep(s.ctx, wait)
 		c.Place.SetServing(true)
 	}
 	return err

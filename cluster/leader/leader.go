@@ -21,6 +21,7 @@ import (
 	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -95,7 +96,7 @@ func (d *Duties) Run(ctx context.Context, term uint64) {
 			case <-ctx.Done():
 			}
 		}
-		cluster.Sleep(ctx, roundInterval-time.Since(began))
+		await.Sleep(ctx, roundInterval-time.Since(began))
 	}
 }
 

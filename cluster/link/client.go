@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/await"
 )
 
 const (
@@ -157,12 +159,7 @@ func (c *Client) pauseAfter(err error, addr string, p *peer, dialled chan struct
 		p.err, p.pausing = err, true
 		p.pause = min(max(2*p.pause, pauseMin), pauseMax)
 	})
-	t := time.NewTimer(p.pause)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-c.ctx.Done():
-	}
+	await.Sleep(c.ctx, p.pause)
 	c.updatePeer(p, dialled, func() { p.pausing = false })
 }
 

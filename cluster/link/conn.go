@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 const (
@@ -109,10 +111,7 @@ func (c *frameConn) send(mode sendMode, add func([]byte) []byte) (write uint64, 
 		return 0, c.endErr
 	}
 	c.queue = add(c.queue)
-	select {
-	case c.queued <- struct{}{}:
-	default:
-	}
+	await.Signal(c.queued)
 	return c.writes, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/cluster/replica"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -116,7 +117,7 @@ func (r *Repairer) fetchQueued() {
 func (r *Repairer) awaitNext() *missingContent {
 	r.looking <- struct{}{}
 	defer func() { <-r.looking }()
-	for ; r.ctx.Err() == nil; r.sleep(idleTime) {
+	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, idleTime) {
 		if !r.isInState() { // the other members are unknown, so each try would fail
 			continue
 		}

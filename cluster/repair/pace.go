@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/cluster"
+	"mailraft/internal/await"
 )
 
 // Repair shares the disk, the network and the processors with the mail that is being accepted and
@@ -34,7 +34,7 @@ func (l *rateLimiter) wait(ctx context.Context, n int64) bool {
 	if pause <= 0 {
 		return ctx.Err() == nil
 	}
-	return cluster.Sleep(ctx, pause)
+	return await.Sleep(ctx, pause)
 }
 
 // throttle keeps background work from slowing down mail. After a few milliseconds of
@@ -58,6 +58,6 @@ func (t *throttle) pause() {
 	if worked < throttleAfter {
 		return
 	}
-	cluster.Sleep(t.ctx, 2*min(worked, throttleMax))
+	await.Sleep(t.ctx, 2*min(worked, throttleMax))
 	t.begun = time.Now()
 }

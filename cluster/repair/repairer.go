@@ -20,7 +20,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/link"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -126,7 +125,7 @@ func New(ctx context.Context, c Config) *Repairer {
 	}
 	v := c.State.View()
 	defer v.Close()
-	r.startIndex = v.Tables.Applied().Index
+	r.startIndex = v.Applied().Index
 	r.scrub = newScrub(r)
 	return r
 }
@@ -181,6 +180,3 @@ func (r *Repairer) keeps(p tables.Placement) bool {
 	self := r.State.Settings().Member(r.Self)
 	return self != nil && p.KeptBy(self)
 }
-
-// sleep waits for d. It returns false if the member stops first.
-func (r *Repairer) sleep(d time.Duration) bool { return cluster.Sleep(r.ctx, d) }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
@@ -88,12 +89,12 @@ func (r *Repairer) hasAllContent(v *tables.View) bool {
 // runScan scans for missing content until the member stops.
 func (r *Repairer) runScan() {
 	for !r.isInState() { // until then, this member does not know its shard
-		if !r.sleep(scanEvery) {
+		if !await.Sleep(r.ctx, scanEvery) {
 			return
 		}
 	}
 	r.addBacklog()
-	for r.sleep(scanEvery) {
+	for await.Sleep(r.ctx, scanEvery) {
 		changed := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
 			r.updateProgress()
@@ -148,7 +149,7 @@ func (r *Repairer) scanSome() (more bool) {
 func (r *Repairer) scanNew() (more bool) {
 	v := r.State.View()
 	defer v.Close()
-	at := v.Tables.Applied().Index
+	at := v.Applied().Index
 	if at == r.scan.seenIndex {
 		return false
 	}

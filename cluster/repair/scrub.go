@@ -8,6 +8,7 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/raft"
@@ -80,7 +81,7 @@ func (s *scrub) run() {
 	if s.r.ScrubRate == 0 {
 		return
 	}
-	for s.r.sleep(min(scrubCheck, s.r.ScrubEvery)) {
+	for await.Sleep(s.r.ctx, min(scrubCheck, s.r.ScrubEvery)) {
 		if s.endedRecently() {
 			continue
 		}
@@ -94,7 +95,7 @@ func (s *scrub) run() {
 // future, because the clock was wrong then.
 func (s *scrub) endedRecently() bool {
 	row := s.row()
-	age := mail.At(cluster.WallTime()).Sub(row.Done)
+	age := cluster.WallNow().Sub(row.Done)
 	return row.Done != 0 && age >= 0 && age < s.r.ScrubEvery
 }
 
@@ -127,7 +128,7 @@ func (s *scrub) readAll() error {
 		return nil // the member is stopping
 	}
 	s.r.Rescan()
-	s.updateRow(func(r *savedScrub) { r.Done = mail.At(cluster.WallTime()) })
+	s.updateRow(func(r *savedScrub) { r.Done = cluster.WallNow() })
 	s.r.Logger.Info("checked everything stored for damage", "pass", s.row().Pass, "bytes", s.row().Bytes)
 	return nil
 }
@@ -158,7 +159,7 @@ func (s *scrub) reportDamage(c mail.Content, err error) {
 func (s *scrub) recordDamage(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.out.LastDamage, s.out.LastDamageTime = err.Error(), mail.At(cluster.WallTime())
+	s.out.LastDamage, s.out.LastDamageTime = err.Error(), cluster.WallNow()
 }
 
 // readLog reads the entries that are in the log when it is called. The store stops

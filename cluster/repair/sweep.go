@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/store/content"
 )
@@ -29,7 +30,7 @@ func (r *Repairer) runSweeps() {
 	var freedBefore int64 // State.Freed before the last sweep
 	ended := time.Now()
 	var took time.Duration
-	for r.sleep(checkEvery) {
+	for await.Sleep(r.ctx, checkEvery) {
 		freed := r.State.Freed() // before the sweep, so that content given up meanwhile is swept next time
 		idle := time.Since(ended)
 		pause := max(sweepEvery, sweepShare*took)
@@ -59,7 +60,7 @@ func (r *Repairer) runSweeps() {
 func (r *Repairer) sweepNow() (content.SweepStats, error) {
 	v := r.State.View() // time and messages must be from the same state
 	defer v.Close()
-	return r.Sweep(v, v.Tables.Applied().Time)
+	return r.Sweep(v, v.Applied().Time)
 }
 
 // Sweep deletes content that is not needed in the state v at the given time. Start calls

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -150,7 +151,7 @@ func (u *Upload) recordOwnCommit(err error) {
 	u.stored, u.ownErr = err == nil, err
 	u.mu.Unlock()
 	u.r.endClaim(u.id)
-	wake(u.wake)
+	await.Signal(u.wake)
 }
 
 // recheckTime is how often an upload is checked again while its holders do not satisfy

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -122,10 +123,7 @@ func (l *link) run() {
 		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", pause)
 		// The jitter prevents members that lost each other from dialling at the same
 		// moments.
-		select {
-		case <-time.After(pause/2 + rand.N(pause/2+1)):
-		case <-l.ctx.Done():
-		}
+		await.Sleep(l.ctx, pause/2+rand.N(pause/2+1))
 		pause = min(2*pause, l.r.BackoffMost)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -35,10 +36,7 @@ func (r *Replica) Serve(l net.Listener) {
 			return
 		default: // a temporary error, for example too many open files
 			r.log.Warn("cannot accept a content connection, will retry", "error", err)
-			select {
-			case <-time.After(100 * time.Millisecond):
-			case <-r.ctx.Done():
-			}
+			await.Sleep(r.ctx, 100*time.Millisecond)
 		}
 	}
 }
@@ -388,7 +386,7 @@ func (rc *receiver) queueAnswer(f frame) {
 		return
 	}
 	rc.answers = f.append(rc.answers)
-	wake(rc.queued)
+	await.Signal(rc.queued)
 }
 
 // writeAnswers writes all queued answers in one call, and a ping when there were

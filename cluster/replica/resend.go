@@ -7,6 +7,8 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // resends keeps a short interruption of a connection from making a message fail. If an upload
@@ -63,15 +65,12 @@ func (rs *resends) run(i int) {
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
 		rs.u.r.log.Debug("cannot send content again", "content", rs.u.id, "error", err)
-		select { // the peer is probably still busy with an earlier attempt
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with an earlier attempt
 	}
 	rs.u.mu.Lock()
 	delete(rs.running, i)
 	rs.u.mu.Unlock()
-	wake(rs.u.wake)
+	await.Signal(rs.u.wake)
 }
 
 // resend replaces the i-th target by a new one that uses the current session, and

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -61,14 +62,6 @@ func newSession(l *link, conn net.Conn, dec *decoder) *session {
 	}
 }
 
-// wake signals a channel that has room for one element. It never blocks.
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // run serves the connection until it ends or ctx does, and returns the reason.
 func (s *session) run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { s.end(ErrClosed) })
@@ -106,7 +99,7 @@ func (s *session) end(err error) {
 		t.upload.connectionLost(t, err)
 	}
 	for _, t := range blocked {
-		wake(t.wake)
+		await.Signal(t.wake)
 	}
 	s.conn.Close()
 }
@@ -167,7 +160,7 @@ func (s *session) enqueue(it item) {
 	it.b.retain()
 	s.bytes += it.b.memorySize()
 	s.queue = append(s.queue, it)
-	wake(s.queued)
+	await.Signal(s.queued)
 }
 
 // keepsUp reports whether the queue of the peer and the share of the upload are at
@@ -231,7 +224,7 @@ func (s *session) freeItems(items []item) {
 	}
 	for _, t := range s.blocked {
 		t.blocked = false
-		wake(t.wake)
+		await.Signal(t.wake)
 	}
 	clear(s.blocked)
 	s.blocked = s.blocked[:0]

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -273,8 +274,8 @@ func (u *Upload) connectionLost(t *target, reason error) {
 		u.r.count.leftOut.Add(1)
 	}
 	t.skipData.Store(true)
-	wake(t.wake)
-	wake(u.wake)
+	await.Signal(t.wake)
+	await.Signal(u.wake)
 }
 
 // recordAnswer records the ACK or NACK of a peer. An ACK only counts if its size
@@ -295,8 +296,8 @@ func (u *Upload) recordAnswer(t *target, f frame) {
 		}
 	}
 	t.skipData.Store(true) // the peer ignores data after its answer
-	wake(t.wake)
-	wake(u.wake)
+	await.Signal(t.wake)
+	await.Signal(u.wake)
 }
 
 func stateAfterNack(reason byte) (targetState, error) {

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/emersion/go-message"
 
@@ -69,7 +68,7 @@ func (n *Notice) Write(w io.Writer) (Written, error) {
 	out := Written{UTF8: n.isInternational()}
 	out.Fields = mail.Fields{
 		MessageID: "<" + n.ID.String() + "." + n.hashRecipients() + "@" + n.Host + ">",
-		Date:      n.Now.Std().Format(time.RFC1123Z),
+		Date:      n.Now.HeaderDate(),
 		Subject:   n.chooseSubject(),
 	}
 	var h message.Header // Set adds each field above the previous ones

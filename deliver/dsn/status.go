@@ -3,7 +3,6 @@ package dsn
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"mailraft/internal/mail"
 )
@@ -18,7 +17,7 @@ func (n *Notice) formatStatus() []byte {
 	}
 	fmt.Fprintf(&b, "Reporting-MTA: dns; %s\r\n", n.Host)
 	fmt.Fprintf(&b, "X-Mailraft-Queue-ID: %s\r\n", n.ID)
-	fmt.Fprintf(&b, "Arrival-Date: %s\r\n", n.Arrival.Std().Format(time.RFC1123Z))
+	fmt.Fprintf(&b, "Arrival-Date: %s\r\n", n.Arrival.HeaderDate())
 	for i := range n.Recipients {
 		b.WriteString("\r\n")
 		n.writeRecipient(&b, &n.Recipients[i])
@@ -47,10 +46,10 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 		fmt.Fprintf(b, "Diagnostic-Code: %s; %s\r\n", kind, foldValue(toASCII(r.Reply.String())))
 	}
 	if r.Tried && r.LastAttempt != 0 {
-		fmt.Fprintf(b, "Last-Attempt-Date: %s\r\n", r.LastAttempt.Std().Format(time.RFC1123Z))
+		fmt.Fprintf(b, "Last-Attempt-Date: %s\r\n", r.LastAttempt.HeaderDate())
 	}
 	if r.Action == Delayed && n.Expires != 0 {
-		fmt.Fprintf(b, "Will-Retry-Until: %s\r\n", n.Expires.Std().Format(time.RFC1123Z))
+		fmt.Fprintf(b, "Will-Retry-Until: %s\r\n", n.Expires.HeaderDate())
 	}
 }
 

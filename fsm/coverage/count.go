@@ -29,7 +29,7 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 		s.Reset()
 		return err
 	}
-	index := v.Tables.Applied().Index
+	index := v.Applied().Index
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.count != c { // Reset was called

@@ -72,7 +72,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			continue
 		}
 		switch {
-		case o.Result == mail.Delivered || o.Result == mail.Relayed:
+		case o.Result.IsSuccess():
 			applyDelivery(t, e.Message, o, by)
 		case !owner: // any other outcome counts only from the owner
 		case o.Result == mail.Deferred:
@@ -100,9 +100,8 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 // isFailure reports whether the outcome ends the delivery to a pending recipient without
 // success.
 func isFailure(m *tables.Message, o mail.Outcome) bool {
-	hasFailed := o.Result == mail.Failed || o.Result == mail.Expired
 	isRecipient := o.Recipient >= 0 && o.Recipient < len(m.Recipients)
-	return hasFailed && isRecipient && m.Recipients[o.Recipient].State == tables.Pending
+	return o.Result.IsFailure() && isRecipient && m.Recipients[o.Recipient].State == tables.Pending
 }
 
 // admitFailures decides whether the failures in a report can be recorded. They are recorded
@@ -125,7 +124,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 		return a, nil
 	}
 	for _, o := range r.Outcomes {
-		if (o.Result == mail.Failed || o.Result == mail.Expired) && !isFailure(m, o) {
+		if o.Result.IsFailure() && !isFailure(m, o) {
 			return a, mail.Replyf(451, "4.3.0", "the DSN names a recipient that has an outcome already")
 		}
 	}

@@ -116,8 +116,7 @@ func isDatabaseChosen(m *tables.Message, i int) bool {
 func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
-		isSuccess := o.Result == mail.Delivered || o.Result == mail.Relayed
-		if isSuccess || o.Recipient < 0 || o.Recipient >= len(m.Recipients) {
+		if o.Result.IsSuccess() || o.Recipient < 0 || o.Recipient >= len(m.Recipients) {
 			continue
 		}
 		if o.Queue == "" {

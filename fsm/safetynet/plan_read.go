@@ -1,7 +1,6 @@
 package safetynet
 
 import (
-	"bytes"
 	"slices"
 	"sync"
 
@@ -17,7 +16,7 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	for i := range byID {
 		byID[i] = i
 	}
-	slices.SortFunc(byID, func(a, b int) int { return bytes.Compare(found[a].id[:], found[b].id[:]) })
+	slices.SortFunc(byID, func(a, b int) int { return found[a].id.Compare(found[b].id) })
 	keys := make([][]byte, len(found))
 	for i, at := range byID {
 		keys[i] = tables.Tab(tables.TabMessage).Id(found[at].id)

@@ -98,7 +98,7 @@ type resubmittedIDs struct {
 // message up again when asked twice, because it may have been resubmitted in
 // between.
 func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
-	between := bytes.Compare(s.last[:], id[:]) < 0 && bytes.Compare(id[:], s.next[:]) < 0
+	between := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
 	if !between {
 		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // after all IDs, in case no resubmitted message follows
 		for k := range t.Scan(tables.Tab(tables.TabOrigin).Id(id), tables.Tab(tables.TabOrigin).End()) {

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // Sender sends test messages in several concurrent SMTP sessions, and records in a Ledger which of them were
@@ -65,7 +67,7 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 		began := time.Now()
 		c = s.sendUntilAccepted(ctx, c, n, &target)
 		if left := s.Every - time.Since(began); left > 0 {
-			sleep(ctx, left)
+			await.Sleep(ctx, left)
 		}
 	}
 }
@@ -98,7 +100,7 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 		c.close()
 		c = nil
 		*target++
-		sleep(ctx, s.Pause)
+		await.Sleep(ctx, s.Pause)
 	}
 	return c
 }
@@ -224,12 +226,5 @@ func command(t *textproto.Conn, want int, verb string) error {
 func (c *conn) close() {
 	if c != nil {
 		c.nc.Close()
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

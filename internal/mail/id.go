@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"bytes"
 	"encoding/base32"
 	"encoding/binary"
 	"errors"
@@ -68,6 +69,9 @@ func (id ID) Index() uint64 {
 // IsZero reports whether no id is set.
 func (id ID) IsZero() bool { return id == ID{} }
 
+// Compare returns -1, 0 or 1, depending on whether id sorts before other, like it, or after it.
+func (id ID) Compare(other ID) int { return bytes.Compare(id[:], other[:]) }
+
 // String returns the id as 24 letters and digits, as used in replies, logs and commands.
 func (id ID) String() string { return encoding.EncodeToString(id[:]) }
 
@@ -121,6 +125,9 @@ func ParseContentID(s string) (ContentID, error) {
 
 // IsZero reports whether no id is set.
 func (id ContentID) IsZero() bool { return id == ContentID{} }
+
+// Compare returns -1, 0 or 1, depending on whether id sorts before other, like it, or after it.
+func (id ContentID) Compare(other ContentID) int { return bytes.Compare(id[:], other[:]) }
 
 // String returns the id as 26 letters and digits.
 func (id ContentID) String() string { return encoding.EncodeToString(id[:]) }

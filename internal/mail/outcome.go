@@ -41,6 +41,12 @@ func (r Result) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 // Final reports whether the recipient will not be tried again.
 func (r Result) Final() bool { return r != Deferred }
 
+// IsSuccess reports whether a mailbox or the next hop has taken the message.
+func (r Result) IsSuccess() bool { return r == Delivered || r == Relayed }
+
+// IsFailure reports whether delivery was given up.
+func (r Result) IsFailure() bool { return r == Failed || r == Expired }
+
 // Outcome is the result of one attempt for one recipient.
 type Outcome struct {
 	Recipient  int    `cbor:"1,keyasint"` // position in the message

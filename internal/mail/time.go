@@ -38,6 +38,9 @@ func (t Time) String() string {
 	return t.Std().Format("2006-01-02T15:04:05.000Z07:00")
 }
 
+// HeaderDate returns t in the form of dates in header fields (RFC 5322 §3.3).
+func (t Time) HeaderDate() string { return t.Std().Format(time.RFC1123Z) }
+
 // MarshalText implements encoding.TextMarshaler.
 func (t Time) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
@@ -79,6 +82,9 @@ func LocalizeTimes(text string, zone *time.Location) string {
 // Duration is a duration in milliseconds.
 type Duration int64
 
+// DurationOf converts d, and drops fractions of a millisecond.
+func DurationOf(d time.Duration) Duration { return Duration(d.Milliseconds()) }
+
 // Std returns d as a time.Duration.
 func (d Duration) Std() time.Duration { return time.Duration(d) * time.Millisecond }
 
@@ -88,7 +94,7 @@ func (d Duration) MarshalText() ([]byte, error) { return []byte(FormatDuration(d
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(b []byte) error {
 	v, err := ParseDuration(string(b))
-	*d = Duration(v.Milliseconds())
+	*d = DurationOf(v)
 	return err
 }
 

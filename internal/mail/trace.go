@@ -3,7 +3,6 @@ package mail
 import (
 	"cmp"
 	"strings"
-	"time"
 )
 
 // Received returns the Received field (RFC 5321 §4.4), with CRLF, that records how a member got the message.
@@ -24,7 +23,7 @@ func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	if len(recipients) == 1 {
 		b.WriteString("\r\n\tfor <" + recipients[0] + ">")
 	}
-	b.WriteString(";\r\n\t" + at.Std().Format(time.RFC1123Z) + "\r\n")
+	b.WriteString(";\r\n\t" + at.HeaderDate() + "\r\n")
 	return []byte(b.String())
 }
 

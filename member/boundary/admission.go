@@ -202,7 +202,7 @@ func (auth *Authority) waitForCA(ctx context.Context) (tables.Boundary, mail.Tim
 		changed := auth.State.Changed()
 		v := auth.State.View()
 		b, _ := v.Boundary()
-		now := v.Tables.Applied().Time
+		now := v.Applied().Time
 		v.Close()
 		if b.CA != nil {
 			return b, now, nil

@@ -128,7 +128,7 @@ func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
 	v := auth.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	return b, v.Tables.Applied().Index
+	return b, v.Applied().Index
 }
 
 // isStateOutdated reports whether the state is older than the CA certificates on

@@ -9,11 +9,11 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 )
 
 // This file keeps the certificate of this member valid. It must be renewed before it expires, and when an operator
@@ -43,9 +43,9 @@ func (auth *Authority) MaintainCertificate() {
 		}
 		if err := auth.followCA(); err != nil && auth.ctx.Err() == nil {
 			auth.Logger.Warn("cannot follow the rotation of the CA, will retry", "error", err)
-			cluster.Sleep(auth.ctx, renewPause)
+			await.Sleep(auth.ctx, renewPause)
 		}
-		if !cluster.Sleep(auth.ctx, caEvery) {
+		if !await.Sleep(auth.ctx, caEvery) {
 			return
 		}
 	}

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -96,7 +96,7 @@ func replaceFlag(f tables.FormerMember) string {
 // Allow refuses their handshakes.
 func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	const interval = 100 * time.Millisecond
-	for cluster.Sleep(ctx, interval) {
+	for await.Sleep(ctx, interval) {
 		changed := p.state.Changed()
 		refused := map[pki.Identity]bool{} // a peer may have many connections
 		conns.Drop(func(peer pki.Identity) bool {

@@ -58,7 +58,7 @@ func (auth *Authority) renewedLately(peer pki.Identity) bool {
 	v := auth.State.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	return ok && f.PreviousSerial == peer.Serial && v.Tables.Applied().Time < f.Renewed.Add(renewAgain)
+	return ok && f.PreviousSerial == peer.Serial && v.Applied().Time < f.Renewed.Add(renewAgain)
 }
 
 // renewAgain is how long a client must wait before it renews the same certificate

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/deliver/inventory"
 	"mailraft/deliver/maildir"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -45,7 +45,7 @@ const (
 // The result has no influence on the health of the copy.
 func (in *Inventories) ProbeIMAP(ctx context.Context) {
 	succeeded := map[string]time.Time{} // by address
-	for cluster.Sleep(ctx, imapRetryInterval) {
+	for await.Sleep(ctx, imapRetryInterval) {
 		for _, c := range in.findIMAPCopies() {
 			if time.Since(succeeded[c.IMAP]) < imapProbeInterval && in.Reader.Failure(c.IMAP) == nil {
 				continue

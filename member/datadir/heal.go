@@ -74,7 +74,7 @@ func (id *Identity) LastHealing() (h Healing, err error) {
 
 // isRecent reports whether the healing is less than a time ago. It is not if the clock was wrong by more than that.
 func (h Healing) isRecent(within time.Duration) bool {
-	return h.At != 0 && mail.At(cluster.WallTime()).Sub(h.At).Abs() < within
+	return h.At != 0 && cluster.WallNow().Sub(h.At).Abs() < within
 }
 
 // MayHeal returns why the member must not put its log and its state aside, or nil.
@@ -92,7 +92,7 @@ func (id *Identity) MayHeal() error {
 // Heal puts the log and the state aside. The stores must be closed. If the process ends meanwhile, either nothing
 // has moved, or FinishHealing moves the rest.
 func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
-	h.At, h.Start = mail.At(cluster.WallTime()), id.Starts
+	h.At, h.Start = cluster.WallNow(), id.Starts
 	text, err := marshalChecked(h)
 	if err != nil {
 		return err

@@ -154,7 +154,7 @@ func (s *Stores) UseLog(log *raftlog.Store) error {
 // the recovery of the boundary.
 func (s *Stores) reconcile() error {
 	v := s.FSM.View()
-	at := v.Tables.Applied()
+	at := v.Applied()
 	v.Close()
 	if _, err := s.Reconcile(s.Log, at.Index, at.Term, s.FSM.Installing()); err != nil {
 		return err

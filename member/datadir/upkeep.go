@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"mailraft/cluster"
+	"mailraft/internal/await"
 	"mailraft/store/raftlog"
 )
 
@@ -18,7 +18,7 @@ func (s *Stores) SyncState(ctx context.Context) {
 	const seriesGap = 2500 * time.Millisecond // entries that come sooner after each other are a series
 	var index uint64
 	var changed, synced time.Time
-	for cluster.Sleep(ctx, time.Second) {
+	for await.Sleep(ctx, time.Second) {
 		isDue := time.Since(synced) >= time.Minute
 		if applied, _ := s.FSM.Applied(); applied != index {
 			isDue = isDue || time.Since(changed) < seriesGap
@@ -36,13 +36,13 @@ func (s *Stores) SyncState(ctx context.Context) {
 // once after the start, and after a snapshot was installed. Because mail is more urgent, counting uses at most a fifth
 // of one processor.
 func (s *Stores) CountDeliveries(ctx context.Context) {
-	for cluster.Sleep(ctx, time.Second) {
+	for await.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {
 			continue
 		}
 		began := time.Now()
 		err := s.FSM.Coverage().Count(s.FSM.View, func() error {
-			cluster.Sleep(ctx, 4*time.Since(began))
+			await.Sleep(ctx, 4*time.Since(began))
 			began = time.Now()
 			return ctx.Err()
 		})
@@ -60,7 +60,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 		share    = 256 // bytes that may be rewritten for each content that has lost its last message
 	)
 	var compacted int64 // value of freed at the last compaction
-	for cluster.Sleep(ctx, interval) {
+	for await.Sleep(ctx, interval) {
 		freed := s.FSM.Freed()
 		// Freed counts the contents that have lost their last message, which stands for the number of deleted
 		// messages.
@@ -83,12 +83,12 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 		passesKept  = 4  // a log entry is kept for so many passes, which makes a day
 	)
 	interval := s.config.Log.EraseEvery
-	for pause := s.firstErasePause(); cluster.Sleep(ctx, pause); pause = interval {
+	for pause := s.firstErasePause(); await.Sleep(ctx, pause); pause = interval {
 		s.Content.Roll()
 		deleteErr := deleteEntries(passesKept * interval)
 		err := s.Log.EraseDeleted()
 		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy); n++ {
-			if !cluster.Sleep(ctx, time.Second) {
+			if !await.Sleep(ctx, time.Second) {
 				break
 			}
 			err = s.Log.EraseDeleted()

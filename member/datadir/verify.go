@@ -116,7 +116,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	}
 	view := machine.View()
 	defer view.Close()
-	applied = view.Tables.Applied()
+	applied = view.Applied()
 	messages := view.Verify(bad)
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {

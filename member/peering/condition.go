@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/port"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 
@@ -221,7 +221,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		if leader != 0 {
 			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
 		}
-		if !cluster.Sleep(ctx, surveyInterval) {
+		if !await.Sleep(ctx, surveyInterval) {
 			return
 		}
 	}

@@ -186,7 +186,7 @@ func (g *Greeter) newGreeting() greeting {
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	at := v.Tables.Applied()
+	at := v.Applied()
 	own.Generation = b.Generation
 	for _, id := range b.Voters {
 		if id != g.Identity.ID {
@@ -272,7 +272,7 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	// Raft replaces unapplied entries of earlier terms. Those of later terms could win an election, and then replace
 	// entries that this member has applied.
 	for _, t := range theirs.Unapplied {
-		if fork == 0 && t.Term >= v.Tables.Applied().Term {
+		if fork == 0 && t.Term >= v.Applied().Term {
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}

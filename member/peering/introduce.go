@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/member/proposal"
 )
 
@@ -16,7 +16,7 @@ import (
 // of the site keep their shadow servers.
 func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) {
 	const introduceEvery = time.Second
-	for !g.updateOwnRow(ctx, p, settings) && cluster.Sleep(ctx, introduceEvery) {
+	for !g.updateOwnRow(ctx, p, settings) && await.Sleep(ctx, introduceEvery) {
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/cluster"
+	"mailraft/internal/await"
 	"mailraft/member/config"
 	"mailraft/resubmit"
 
@@ -90,7 +90,7 @@ func (g *Gauge) Run(ctx context.Context) {
 		} else if now.Level < was.Level {
 			g.Logger.Info("back pressure has fallen", "level", now.Level, "reason", now.Reason())
 		}
-		if !cluster.Sleep(ctx, interval) {
+		if !await.Sleep(ctx, interval) {
 			return
 		}
 	}

@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/deliver"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
@@ -96,7 +96,7 @@ func (q *Queue) DetourCause(key mail.QueueKey) error {
 
 // WatchDestinations looks for detours to the destinations that fail, until the member stops.
 func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
-	for cluster.Sleep(q.ctx, detourInterval) {
+	for await.Sleep(q.ctx, detourInterval) {
 		var looks sync.WaitGroup
 		for _, to := range d.Status().Destinations {
 			if strings.HasPrefix(to.Addr, directory.MX+":") {
@@ -136,7 +136,7 @@ func (q *Queue) listMovable(key mail.QueueKey) (addr string, ids []mail.ID) {
 	v := q.State.View()
 	defer v.Close()
 	to, _ := ResolveDestination(v, key)
-	now := v.Tables.Applied().Time
+	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourStay }
 	for w := range v.Due(q.Self, key) {
 		if w.Next.Sub(now) > detourLead || len(ids) == detourMax {

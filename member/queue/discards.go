@@ -3,8 +3,8 @@ package queue
 import (
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/fsm/command"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -17,7 +17,7 @@ import (
 // day, and a new value must take effect at once.
 func (q *Queue) runShadowHeartbeat() {
 	last := time.Now()
-	for cluster.Sleep(q.ctx, time.Second) {
+	for await.Sleep(q.ctx, time.Second) {
 		if time.Since(last) >= q.State.Settings().Params.ShadowHeartbeatFrequency {
 			q.acknowledgeDiscards()
 			last = time.Now()
@@ -52,7 +52,7 @@ func (q *Queue) acknowledgeDiscards() {
 		}
 		// Pause for as long as the command took, so that new mail gets its turn.
 		hasMore := a.More || len(ids) == idsMax
-		if !hasMore || !cluster.Sleep(q.ctx, time.Since(began)) {
+		if !hasMore || !await.Sleep(q.ctx, time.Since(began)) {
 			return
 		}
 	}

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/proposal"
 )
@@ -50,7 +50,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 		}
 		switch self, fresh := q.ownRow(lease); {
 		case !fresh && paused:
-			if !cluster.Sleep(q.ctx, checkInterval) {
+			if !await.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
@@ -68,7 +68,7 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 			case <-changed:
 			case <-q.ctx.Done():
 			}
-			if !cluster.Sleep(q.ctx, checkInterval) { // so that the state is not read after each change
+			if !await.Sleep(q.ctx, checkInterval) { // so that the state is not read after each change
 				return
 			}
 			continue
@@ -81,13 +81,13 @@ func (q *Queue) DrainSelf(lease Lease, d Deliverer) {
 			} else if left > 0 && q.voidHandOvers(lease) {
 				paused = false
 				d.Pause(false) // no other member can take the remaining messages, so deliver them here
-				if !cluster.Sleep(q.ctx, finishTime) {
+				if !await.Sleep(q.ctx, finishTime) {
 					return
 				}
 				continue
 			}
 		}
-		if !cluster.Sleep(q.ctx, drainInterval) {
+		if !await.Sleep(q.ctx, drainInterval) {
 			return
 		}
 	}

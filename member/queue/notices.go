@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/deliver"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -57,7 +57,7 @@ const (
 func (q *Queue) reportDelays() {
 	var from mail.ID
 	_, began := q.State.Applied()
-	for cluster.Sleep(q.ctx, delaysInterval) {
+	for await.Sleep(q.ctx, delaysInterval) {
 		if _, now := q.State.Applied(); now.Sub(began) > delaysRescan {
 			from, began = mail.ID{}, now
 		}
@@ -76,7 +76,7 @@ func (q *Queue) reportDelays() {
 func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
 	v := q.State.View()
 	defer v.Close()
-	p, now := v.Params(), v.Tables.Applied().Time
+	p, now := v.Params(), v.Applied().Time
 	next = from
 	for m := range v.ActiveFrom(q.Self, from) {
 		isTooYoung := m.ID.Time() > now.Add(-p.DelayNotificationTimeout)

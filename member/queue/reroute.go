@@ -3,9 +3,9 @@ package queue
 import (
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/queue"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/member/proposal"
 )
@@ -40,7 +40,7 @@ func (q *Queue) rerouteMoved() {
 			batches := v.Batches(ids, len(ids))
 			v.Close()
 			for _, batch := range batches {
-				for !q.proposeReroute(batch) && cluster.Sleep(q.ctx, rerouteInterval) {
+				for !q.proposeReroute(batch) && await.Sleep(q.ctx, rerouteInterval) {
 				}
 			}
 		case <-q.ctx.Done():
@@ -56,7 +56,7 @@ func (q *Queue) followDirectory() {
 	const never = -1
 	done := int64(never) // number of changes of the directory at the last complete search
 	pause := rerouteInterval
-	for cluster.Sleep(q.ctx, pause) {
+	for await.Sleep(q.ctx, pause) {
 		changes := q.State.DirectoryChanges()
 		began := time.Now()
 		if changes == done || !q.Lease.Valid() {

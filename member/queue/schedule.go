@@ -68,7 +68,7 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	v := s.state.View()
 	defer v.Close()
 	if s.since == 0 {
-		s.since = v.Tables.Applied().Time
+		s.since = v.Applied().Time
 	}
 	s.addScheduled(v, scheduled)
 	if limits.Recheck || now >= s.wakeAt {

@@ -74,7 +74,7 @@ func (q *Queue) shortageReply(resource string) *mail.Reply {
 
 // beginUpload starts an upload without checking back pressure.
 func (q *Queue) beginUpload() (*upload, error) {
-	id, err := mail.NewContentID(mail.At(cluster.WallTime()), rand.Reader)
+	id, err := mail.NewContentID(cluster.WallNow(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/cluster"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -84,7 +84,7 @@ func (r *Recorder) awaitNextMinute(ctx context.Context) bool {
 			return true
 		}
 		left := r.minute.Add(time.Minute).Sub(now)
-		if !cluster.Sleep(ctx, max(left, clockPause)) {
+		if !await.Sleep(ctx, max(left, clockPause)) {
 			return false
 		}
 	}

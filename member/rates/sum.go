@@ -40,7 +40,7 @@ func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.D
 	}
 	end := minuteOf(now.Add(-settleTime))
 	begin := end.Add(-span).Truncate(step)
-	rates := api.Rates{Start: begin, Step: mail.Duration(step.Milliseconds())}
+	rates := api.Rates{Start: begin, Step: mail.DurationOf(step)}
 	for at := begin; at < end; at = at.Add(step) {
 		s := sumMinutes(t, at, min(at.Add(step), end))
 		s.step = step

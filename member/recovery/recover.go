@@ -108,7 +108,7 @@ type recoveryPlan struct {
 // written.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
-	at := v.Tables.Applied()
+	at := v.Applied()
 	v.Close()
 	last, err := dir.Log.LastIndex()
 	if err != nil {

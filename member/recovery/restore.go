@@ -195,7 +195,7 @@ func (rs *restorer) checkRestored(h backup.Head) error {
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	at := v.Tables.Applied()
+	at := v.Applied()
 	if at.Index != h.Index || at.Term != h.Term || b.Boundary != h.Boundary {
 		return errInconsistent("its state is of entry %d of term %d of boundary %s, and should be of entry %d of term %d of %s",
 			at.Index, at.Term, b.Boundary, h.Index, h.Term, h.Boundary)
@@ -242,7 +242,7 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	}
 	r.Boundary, r.Name = b.Boundary, b.Name
 	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
-	f.Identity.CAIndex = v.Tables.Applied().Index
+	f.Identity.CAIndex = v.Applied().Index
 	return f, nil
 }
 

@@ -138,7 +138,7 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 		}
 		order.Messages = append(order.Messages, e)
 	}
-	slices.SortFunc(order.Messages, func(a, b api.StrandedEntry) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	slices.SortFunc(order.Messages, func(a, b api.StrandedEntry) int { return a.ID.Compare(b.ID) })
 	var reply api.Salvage
 	if err := c.Post(ctx, "/v1/salvage", nil, order, &reply); err != nil {
 		return "", nil, err
@@ -171,7 +171,7 @@ func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []Salva
 	return list
 }
 
-func compareIDs(a, b SalvagedMessage) int { return bytes.Compare(a.ID[:], b.ID[:]) }
+func compareIDs(a, b SalvagedMessage) int { return a.ID.Compare(b.ID) }
 
 func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := sv.archive.Content == nil

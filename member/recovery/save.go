@@ -51,7 +51,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	if !ok || b.Boundary == "" {
 		return errors.New("this member has not received the state of the boundary yet: run the backup on another member")
 	}
-	at := v.Tables.Applied()
+	at := v.Applied()
 	head := backup.Head{
 		Boundary:         b.Boundary,
 		Name:             b.Name,

@@ -16,8 +16,8 @@ import (
 func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	// The time in the log is trusted if the clocks of a majority agree. ahead is how far it is ahead of these clocks.
 	ahead, trusted := node.Trusted()
-	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.Duration(max(ahead, 0).Milliseconds())}
-	lv.TimeBehind = mail.Duration(max(-ahead, 0).Milliseconds())
+	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
+	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
 	for _, x := range manager.Stuck() {
 		lv.Stuck = append(lv.Stuck, stuckView(x))
 	}
@@ -30,11 +30,11 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	for _, r := range node.Heartbeats() {
 		p := api.MemberProgress{ID: r.Member, AppliedIndex: r.Applied, CompleteIndex: r.Complete, Format: r.Format}
 		if at, ok := node.LastGrant(r.Member); ok {
-			p.LastLease = mail.Duration((now - at).Milliseconds())
+			p.LastLease = mail.DurationOf(now - at)
 		}
 		memberClock := r.Wall.Add(now - r.At) // advanced by the time since the heartbeat
-		offset := memberClock.Sub(mail.At(cluster.WallTime()))
-		p.ClockOffset = mail.Duration(max(offset, -offset).Milliseconds())
+		offset := memberClock.Sub(cluster.WallNow())
+		p.ClockOffset = mail.DurationOf(max(offset, -offset))
 		lv.Progress = append(lv.Progress, p)
 	}
 	slices.SortFunc(lv.Progress, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })

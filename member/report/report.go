@@ -60,7 +60,7 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 			Verdicts:    s.Verdicts,
 		}
 		if s.Away {
-			v.AwayFor = mail.Duration(time.Since(s.Since).Milliseconds())
+			v.AwayFor = mail.DurationOf(time.Since(s.Since))
 		}
 		views = append(views, v)
 	}

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 )
@@ -71,7 +71,7 @@ func (t *Tracker) copyMissing(ctx context.Context) {
 		if t.MayCopy() {
 			t.copyGap(ctx, &c)
 		}
-		if !cluster.Sleep(ctx, copyEvery) {
+		if !await.Sleep(ctx, copyEvery) {
 			return
 		}
 	}

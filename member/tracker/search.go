@@ -1,7 +1,6 @@
 package tracker
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -42,7 +41,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	}
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
-	now := v.Tables.Applied().Time
+	now := v.Applied().Time
 	s.start = q.Newer.Of(now)
 	if len(q.IDs) > 0 {
 		s.id = q.IDs[0]
@@ -72,9 +71,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 // endOfTime is later than all messages, and still a day that the store can name.
 const endOfTime mail.Time = 1 << 42
 
-func compareIDs(a, b mail.ID) int { return bytes.Compare(a[:], b[:]) }
-
-func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, compareIDs) }
+func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, mail.ID.Compare) }
 
 // searcher collects one page.
 type searcher struct {
@@ -102,7 +99,7 @@ func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 			s.complete = max(s.complete, id.Time()+1)
 			return false
 		}
-		if compareIDs(id, before) < 0 {
+		if id.Compare(before) < 0 {
 			lastRead = id.Time()
 		}
 		return true
@@ -111,7 +108,7 @@ func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 
 // readState adds the matches among the messages of the state whose IDs are between after and before.
 func (s *searcher) readState(after, before mail.ID) {
-	if compareIDs(after, before) >= 0 {
+	if after.Compare(before) >= 0 {
 		return
 	}
 	mayRead := s.beginSource(before)
@@ -136,7 +133,7 @@ func (s *searcher) readRecords(before mail.ID) error {
 			return false
 		}
 		// A record has its texts as they are, so most records need not be decoded.
-		if compareIDs(r.ID, before) >= 0 || !s.selection.HasParts(r.Body) {
+		if r.ID.Compare(before) >= 0 || !s.selection.HasParts(r.Body) {
 			return true
 		}
 		m, ok := s.view.Message(r.ID) // prefer the state, because the record may be older
@@ -169,7 +166,7 @@ func (s *searcher) selects(m *tables.Message) bool {
 // finishPage merges the matches of the sources.
 func (s *searcher) finishPage() (p Page) {
 	found := slices.DeleteFunc(s.found, func(m *tables.Message) bool { return m.ID.Time() < s.complete })
-	slices.SortFunc(found, func(a, b *tables.Message) int { return compareIDs(b.ID, a.ID) })
+	slices.SortFunc(found, func(a, b *tables.Message) int { return b.ID.Compare(a.ID) })
 	found = slices.CompactFunc(found, func(a, b *tables.Message) bool { return a.ID == b.ID })
 	p.Next = mail.NewID(s.complete, 0, 0)
 	if limit := s.query.Limit; len(found) > limit {

@@ -90,14 +90,14 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 	}
 	for _, reply := range replies {
 		found.Items = append(found.Items, reply.Items...)
-		found.Next = slices.MaxFunc([]mail.ID{found.Next, reply.Next}, compareIDs)
+		found.Next = slices.MaxFunc([]mail.ID{found.Next, reply.Next}, mail.ID.Compare)
 		if reply.Since != 0 && (found.Since == 0 || reply.Since < found.Since) {
 			found.Since = reply.Since
 		}
 	}
 	// The page ends where the first member has stopped. Older results are left for the next page, because the list
 	// would have holes there.
-	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return compareIDs(m.ID, found.Next) < 0 })
+	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return m.ID.Compare(found.Next) < 0 })
 	return found
 }
 
@@ -105,7 +105,7 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 // keeps one that has finished.
 func mergeTracked(all []api.Message) []api.Message {
 	slices.SortStableFunc(all, func(a, b api.Message) int {
-		if byID := compareIDs(b.ID, a.ID); byID != 0 {
+		if byID := b.ID.Compare(a.ID); byID != 0 {
 			return byID
 		}
 		return int(b.Finished - a.Finished)
@@ -141,7 +141,7 @@ func (t *Tracker) SearchHere(ctx context.Context, q api.Filter) (found api.Track
 	}
 	v := t.State.View()
 	defer v.Close()
-	names, now := view.NamesOf(v), v.Tables.Applied().Time
+	names, now := view.NamesOf(v), v.Applied().Time
 	for _, x := range page.Messages {
 		doc := view.Message(x, names, now)
 		doc.Detail = view.Detail(v, x, names)

@@ -10,17 +10,16 @@
 package tracker
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
 
-	"mailraft/cluster"
 	"mailraft/cluster/link"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/store/tracking"
 
@@ -125,7 +124,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil {
 			t.Logger.Warn("cannot record what became of messages, will retry", "error", err, "in", errorPause)
-			cluster.Sleep(ctx, errorPause)
+			await.Sleep(ctx, errorPause)
 		}
 	}
 }
@@ -133,7 +132,7 @@ func (t *Tracker) Run(ctx context.Context) {
 // flushRegularly limits what a crash loses, until ctx ends. It is not part of the loop in Run, because Follow can take
 // minutes after a downtime, and because that loop pauses after an error.
 func (t *Tracker) flushRegularly(ctx context.Context) {
-	for cluster.Sleep(ctx, flushEvery) {
+	for await.Sleep(ctx, flushEvery) {
 		if err := t.flush(changedRecords); err != nil {
 			t.Logger.Warn("cannot write the tracking records to disk, will retry", "error", err, "in", flushEvery)
 		}
@@ -179,7 +178,7 @@ func (t *Tracker) renew() error {
 // trim deletes expired records, and the oldest ones if the store is too large.
 func (t *Tracker) trim() error {
 	v := t.State.View()
-	now, keep := v.Tables.Applied().Time, v.Params().TrackingHoldTime
+	now, keep := v.Applied().Time, v.Params().TrackingHoldTime
 	v.Close()
 	if keep == 0 { // tracking is switched off, so today's records are deleted too
 		t.rejected.forget()
@@ -235,7 +234,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	if p.TrackingHoldTime == 0 || !hasShard {
 		return nil
 	}
-	now := v.Tables.Applied().Time
+	now := v.Applied().Time
 	t.mu.Lock()
 	isBehind := now < t.at.Seen // the state is applied again, for example after damage, and must not replace newer records
 	t.mu.Unlock()
@@ -250,7 +249,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, began: time.Now()}
 	for id := range v.FinishedBetween(at.Seen, now) {
-		if bytes.Compare(id[:], at.Created[:]) > 0 {
+		if id.Compare(at.Created) > 0 {
 			continue // addCreated adds it
 		}
 		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
@@ -281,7 +280,7 @@ func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 // yieldProcessor waits four times as long as the work since began has taken. So recording uses at most
 // a fifth of one processor, because mail is more urgent.
 func yieldProcessor(ctx context.Context, began time.Time) error {
-	cluster.Sleep(ctx, 4*time.Since(began))
+	await.Sleep(ctx, 4*time.Since(began))
 	return ctx.Err()
 }
 

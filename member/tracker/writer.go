@@ -1,7 +1,6 @@
 package tracker
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"time"
@@ -106,7 +105,7 @@ func (w *writer) addPinned(at position, now mail.Time) {
 	}
 	for d := range v.Databases() {
 		for x := range v.SafetyNet(d.Name, at.Seen, now+1) {
-			if bytes.Compare(x.ID[:], at.Created[:]) <= 0 { // otherwise addCreated adds it
+			if x.ID.Compare(at.Created) <= 0 { // otherwise addCreated adds it
 				w.addOnce(x.ID, at)
 			}
 		}

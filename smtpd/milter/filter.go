@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/await"
 )
 
 // Policy decides what happens to a message if a filter is away: the filter cannot
@@ -297,9 +299,7 @@ const (
 func (f *Filter) KeepProbing(ctx context.Context) {
 	for {
 		f.Probe(ctx, probeQuiet)
-		select {
-		case <-time.After(probeInterval):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, probeInterval) {
 			return
 		}
 	}

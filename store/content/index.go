@@ -1,7 +1,6 @@
 package content
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -71,7 +70,7 @@ func newSegment(segID segmentID, end int64, entries []entry) *segment {
 }
 
 func sortEntries(entries []entry) {
-	slices.SortStableFunc(entries, func(a, b entry) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	slices.SortStableFunc(entries, func(a, b entry) int { return a.ID.Compare(b.ID) })
 }
 
 func appendEntry(b []byte, e entry) []byte {
@@ -261,8 +260,8 @@ const blocksMax = 1000
 // findInSegment searches for an id in one segment. It returns an error if the index cannot
 // be read.
 func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache) (entry, bool, error) {
-	i := sort.Search(len(seg.fences), func(i int) bool { return bytes.Compare(seg.fences[i][:], id[:]) > 0 }) - 1
-	if i < 0 || bytes.Compare(id[:], seg.max[:]) > 0 {
+	i := sort.Search(len(seg.fences), func(i int) bool { return seg.fences[i].Compare(id) > 0 }) - 1
+	if i < 0 || id.Compare(seg.max) > 0 {
 		return entry{}, false, nil
 	}
 	entries, err := s.readBlock(seg, i, cache)
@@ -270,7 +269,7 @@ func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache)
 		return entry{}, false, err
 	}
 	k, ok := slices.BinarySearchFunc(entries, id, func(e entry, id mail.ContentID) int {
-		return bytes.Compare(e.ID[:], id[:])
+		return e.ID.Compare(id)
 	})
 	if !ok {
 		return entry{}, false, nil
