@@ -374,7 +374,7 @@ func (s *script) dumpHeld(v *tables.View, _ args) string {
 func (s *script) dumpParams(v *tables.View, _ args) (out string) {
 	p := v.Params()
 	for _, d := range params.Parameters {
-		if t := d.Text(p); t != d.Text(params.Defaults()) {
+		if t := d.Text(p); t != d.Text(params.Standard) {
 			out += d.Name + " " + t + "\n"
 		}
 	}

@@ -10,16 +10,14 @@ import (
 
 // A member that lacks more entries than the leader's log has gets a snapshot of the whole state instead.
 // This file installs such a snapshot. The state and the Raft log are stored separately and cannot be
-// replaced in one step, so keyInstalling marks the time in which they may not fit together.
+// replaced in one step, so rowInstalling marks the time in which they may not fit together.
 
 // Restore implements raft.FSM. It replaces all replicated rows with those of a
 // received snapshot, or none. The state never goes back to an earlier index. The leader's permission to deliver (a
 // lease) may rely on this member having applied an entry, such as one that gave its messages to another member.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
-	b := f.db.NewBatch()
-	b.Set(keyInstalling, nil)
-	b.Commit()
+	f.SetOwn(rowInstalling, nil)
 	f.db.Sync()
 	s := &streamReader{r: r, position: f.checkNotOlder}
 	f.settings.Store(nil) // so that no view combines new rows with old settings
@@ -66,10 +64,10 @@ func (f *FSM) checkNotOlder(v []byte) error {
 // the leader did not get an answer and sends it again.
 var ErrOlder = errors.New("the snapshot is older than the state")
 
-// keyInstalling is a row that is not replicated. It exists from before a snapshot is installed until the
+// rowInstalling is a row that is not replicated. It exists from before a snapshot is installed until the
 // log fits to the new state. If the process stops in between, the log lacks the last entry of the state.
 // The row tells the next start that this is no damage.
-var keyInstalling = []byte(ownPrefix + "installing")
+const rowInstalling = "installing"
 
 // OnInstall sets the function that makes the log fit to a newly installed snapshot,
 // raftlog.MatchState. It must be called before Raft is started.
@@ -77,16 +75,14 @@ func (f *FSM) OnInstall(settle func(index, term uint64) error) { f.install = set
 
 // Installing reports whether the last process stopped while it installed a snapshot.
 func (f *FSM) Installing() bool {
-	v := f.View()
-	defer v.Close()
-	_, ok := v.Get(keyInstalling)
+	_, ok := f.Own(rowInstalling)
 	return ok
 }
 
 // Settled records that the log fits to the state again, so that no installation is in progress.
 func (f *FSM) Settled() {
 	b := f.db.NewBatch()
-	b.Delete(keyInstalling)
+	b.Delete([]byte(ownPrefix + rowInstalling))
 	b.Commit()
 	f.db.Sync()
 }

@@ -175,7 +175,7 @@ var sentences = []struct {
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m3 acked")
 	}},
 	{"requires shadow redundancy, enabled by default", func(n *net) {
-		if !params.Defaults().ShadowRedundancyEnabled || !n.params().ShadowRedundancyEnabled {
+		if !params.Standard.ShadowRedundancyEnabled || !n.params().ShadowRedundancyEnabled {
 			n.t.Error("it is not enabled")
 		}
 		n.run("configure shadow-redundancy-enabled=false", "accept A holders=m1", "report m1 A 0=delivered")

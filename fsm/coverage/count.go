@@ -50,7 +50,7 @@ func (s *Sums) Count(open func() *tables.View, pause func() error) error {
 // times, because a series can only divide deliveries into small intervals (spans) if it gets them in that order.
 func (s *Sums) countDeliveries(v *tables.View, pause func() error) error {
 	n := 0
-	for k := range v.Scan(tables.Tab(tables.TabSafetyNet), tables.Tab(tables.TabSafetyNet).End()) {
+	for k := range v.ScanPrefix(tables.Tab(tables.TabSafetyNet)) {
 		s.apply(change{database: databaseOf(k), at: tables.DeliveryOf(k).At, n: 1})
 		if n++; n%countRows == 0 {
 			if err := pause(); err != nil {

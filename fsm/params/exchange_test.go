@@ -25,7 +25,7 @@ func TestExchangeDefaultsAreValid(t *testing.T) {
 		if d.Exchange == "" {
 			continue
 		}
-		p := Defaults()
+		p := Standard
 		if err := d.Set(&p, d.Exchange); err != nil {
 			t.Error(err)
 		}

@@ -59,11 +59,11 @@ type Parameter struct {
 	Name         string
 	SinceFormat  uint64 // first format of log entries in which it can be set, see fsm.Format; required
 	Default      string
-	Unit         string            // follows a whole number, such as "/s"; optional in input
-	ExchangeName string            // parameter of Exchange Server with this meaning; empty if there is none
-	Exchange     string            // value in a new installation of Exchange Server; empty if it has nothing similar
-	Doc          string            // shown by the command line and in docs/parameters.md
-	Field        func(*Params) any // pointer to the field
+	Unit         string              // follows a whole number, such as "/s"; optional in input
+	ExchangeName string              // parameter of Exchange Server with this meaning; empty if there is none
+	Exchange     string              // value in a new installation of Exchange Server; empty if it has nothing similar
+	Doc          string              // shown by the command line and in docs/parameters.md
+	field        reflect.StructField // of Params
 	limit        limit
 }
 
@@ -84,7 +84,7 @@ func (d Parameter) Choices() []string { return d.limit.choices }
 const Day = 24 * time.Hour
 
 // Parameters lists all parameters in the order in which they are shown.
-var Parameters = []Parameter{
+var Parameters = bindFields([]Parameter{
 	{
 		Name:         "safety-net-hold-time",
 		SinceFormat:  1,
@@ -92,7 +92,6 @@ var Parameters = []Parameter{
 		ExchangeName: "SafetyNetHoldTime",
 		Exchange:     "2d",
 		Doc:          "how long delivered mail is kept, so that it can be sent again",
-		Field:        func(p *Params) any { return &p.SafetyNetHoldTime },
 		limit:        between(time.Second, 90*Day),
 	},
 	{
@@ -102,7 +101,6 @@ var Parameters = []Parameter{
 		ExchangeName: "MessageExpirationTimeout",
 		Exchange:     "2d",
 		Doc:          "how long delivery is tried before a message is returned to its sender",
-		Field:        func(p *Params) any { return &p.MessageExpirationTimeout },
 		limit:        between(time.Second, 90*Day),
 	},
 	{
@@ -112,7 +110,6 @@ var Parameters = []Parameter{
 		ExchangeName: "ShadowRedundancyEnabled",
 		Exchange:     "true",
 		Doc:          "whether other members store a message before it is accepted",
-		Field:        func(p *Params) any { return &p.ShadowRedundancyEnabled },
 		limit:        trueOrFalse,
 	},
 	{
@@ -122,7 +119,6 @@ var Parameters = []Parameter{
 		ExchangeName: "ShadowMessagePreferenceSetting",
 		Exchange:     "prefer-remote",
 		Doc:          "site of the shadow server, relative to the primary server",
-		Field:        func(p *Params) any { return &p.ShadowMessagePreference },
 		limit:        oneOf(PreferRemote, RemoteOnly, LocalOnly),
 	},
 	{
@@ -132,7 +128,6 @@ var Parameters = []Parameter{
 		ExchangeName: "RejectMessageOnShadowFailure",
 		Exchange:     "false",
 		Doc:          "whether clients get 451 if too few members can store a message",
-		Field:        func(p *Params) any { return &p.RejectMessageOnShadowFailure },
 		limit:        trueOrFalse,
 	},
 	{
@@ -142,7 +137,6 @@ var Parameters = []Parameter{
 		ExchangeName: "ShadowHeartbeatFrequency",
 		Exchange:     "2m",
 		Doc:          "interval at which shadow servers ask whether messages were delivered",
-		Field:        func(p *Params) any { return &p.ShadowHeartbeatFrequency },
 		limit:        between(time.Second, Day),
 	},
 	{
@@ -152,7 +146,6 @@ var Parameters = []Parameter{
 		ExchangeName: "ShadowResubmitTimeSpan",
 		Exchange:     "3h",
 		Doc:          "how long a member must be unreachable before others take over its messages",
-		Field:        func(p *Params) any { return &p.ShadowResubmitTimeSpan },
 		limit:        between(3*time.Second, 7*Day),
 	},
 	{
@@ -161,7 +154,6 @@ var Parameters = []Parameter{
 		Default:     "2m",
 		Exchange:    "12h",
 		Doc:         "how long a resubmit request waits for a member that is down before it uses the shadow servers",
-		Field:       func(p *Params) any { return &p.UnresponsivePrimaryTimeout },
 		limit:       between(time.Second, 7*Day),
 	},
 	{
@@ -170,7 +162,6 @@ var Parameters = []Parameter{
 		Default:     "resolved",
 		Exchange:    "original",
 		Doc:         "whether shadow servers send messages again to the mailboxes that got them, or to the original addresses",
-		Field:       func(p *Params) any { return &p.ShadowResubmitRecipients },
 		limit:       oneOf(ResolvedRecipients, OriginalRecipients),
 	},
 	{
@@ -180,7 +171,6 @@ var Parameters = []Parameter{
 		ExchangeName: "DelayNotificationTimeout",
 		Exchange:     "4h",
 		Doc:          "how long a message waits before its sender gets a notice",
-		Field:        func(p *Params) any { return &p.DelayNotificationTimeout },
 		limit:        between(time.Minute, 30*Day),
 	},
 	{
@@ -188,7 +178,6 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "30s",
 		Doc:         "how long a client waits for a majority of the members before it gets 421; a message gets 1s more for each MiB",
-		Field:       func(p *Params) any { return &p.CommitTimeout },
 		limit:       between(time.Second, 5*time.Minute),
 	},
 	{
@@ -196,7 +185,6 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "3",
 		Doc:         "number of voters that a new boundary needs before it accepts mail",
-		Field:       func(p *Params) any { return &p.MinVoters },
 		limit:       intBetween(1, 17),
 	},
 	{
@@ -204,7 +192,6 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "30s",
 		Doc:         "how long the active copy of a database must be unreachable before another one is activated",
-		Field:       func(p *Params) any { return &p.FailoverAfter },
 		limit:       between(time.Second, Day),
 	},
 	{
@@ -212,7 +199,6 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "1h",
 		Doc:         "safety margin for mail that may not have been replicated to a copy before its activation",
-		Field:       func(p *Params) any { return &p.ReplicationSlack },
 		limit:       between(0, 14*Day),
 	},
 	{
@@ -222,7 +208,6 @@ var Parameters = []Parameter{
 		ExchangeName: "MaxReceiveSize",
 		Exchange:     "10MiB",
 		Doc:          "size of the largest message that is accepted",
-		Field:        func(p *Params) any { return &p.MessageSizeMax },
 		limit:        sizeBetween(1<<10, 2<<30),
 	},
 	{
@@ -231,7 +216,6 @@ var Parameters = []Parameter{
 		Default:     "2000/s",
 		Unit:        "/s",
 		Doc:         "maximum number of messages per second that all resubmit requests send again",
-		Field:       func(p *Params) any { return &p.ResubmitRate },
 		limit:       intBetween(1, 1_000_000),
 	},
 	{
@@ -239,7 +223,6 @@ var Parameters = []Parameter{
 		SinceFormat: 1,
 		Default:     "30d",
 		Doc:         "how long ended resubmit requests are listed",
-		Field:       func(p *Params) any { return &p.RequestRetention },
 		limit:       between(time.Hour, 365*Day),
 	},
 	{
@@ -248,21 +231,18 @@ var Parameters = []Parameter{
 		Default:     "5s,15s,1m,5m,15m",
 		Exchange:    "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m",
 		Doc:         "times between delivery attempts; the last one is repeated",
-		Field:       func(p *Params) any { return &p.RetrySchedule },
 		limit:       limit{text: fmt.Sprintf("1s to 1d each, at most %d", scheduleMax), check: isSchedule},
 	},
 	{
 		Name:        "alert-address",
 		SinceFormat: 1,
 		Doc:         "address that gets a message when the boundary becomes degraded or critical, and when it is healthy again",
-		Field:       func(p *Params) any { return &p.AlertAddress },
 		limit:       limit{text: "a mail address, or nothing", check: isAddress},
 	},
 	{
 		Name:        "notice-next-hop",
 		SinceFormat: 1,
 		Doc:         "server that gets all bounces, other notices and alerts, whatever their recipient",
-		Field:       func(p *Params) any { return &p.NoticeNextHop },
 		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or nothing", check: isNextHop},
 	},
 	{
@@ -272,7 +252,6 @@ var Parameters = []Parameter{
 		ExchangeName: "MessageTrackingLogMaxAge",
 		Exchange:     "30d",
 		Doc:          "how long each member keeps records of what became of messages; 0 deletes them, and records nothing",
-		Field:        func(p *Params) any { return &p.TrackingHoldTime },
 		limit:        between(0, 3650*Day),
 	},
 	{
@@ -282,10 +261,9 @@ var Parameters = []Parameter{
 		ExchangeName: "MessageTrackingLogSubjectLoggingEnabled",
 		Exchange:     "true",
 		Doc:          "whether these records have the subjects of messages",
-		Field:        func(p *Params) any { return &p.TrackingSubjects },
 		limit:        trueOrFalse,
 	},
-}
+})
 
 // FindParameter returns the parameter with a name, or false if there is none.
 func FindParameter(name string) (Parameter, bool) {
@@ -294,6 +272,20 @@ func FindParameter(name string) (Parameter, bool) {
 		return Parameter{}, false
 	}
 	return Parameters[i], true
+}
+
+// bindFields finds for each parameter the field of Params that has its name: MinVoters for min-voters.
+func bindFields(list []Parameter) []Parameter {
+	for i, d := range list {
+		name := strings.ReplaceAll(d.Name, "-", "")
+		list[i].field, _ = reflect.TypeFor[Params]().FieldByNameFunc(func(field string) bool { return strings.EqualFold(field, name) })
+	}
+	return list
+}
+
+// Field returns a pointer to the parameter's field in p.
+func (d Parameter) Field(p *Params) any {
+	return reflect.ValueOf(p).Elem().FieldByIndex(d.field.Index).Addr().Interface()
 }
 
 // Text returns the value of the parameter in p, in the form that Set accepts.
@@ -350,9 +342,6 @@ func (d Parameter) parse(text string) (any, error) {
 		return text, nil
 	}
 }
-
-// Defaults returns the parameters of a new boundary.
-func Defaults() Params { return Standard }
 
 // Standard has the default of every parameter. It must not be changed.
 var Standard = func() Params {

@@ -147,7 +147,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Holders, e.Risks = s.Holders, a.lacks
 	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin = origin
-	e.Note(tables.Event{Kind: tables.EventReceive, At: t.Now(), Member: s.Primary, Text: describeClient(s.Trace)})
+	e.NoteBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
 	NoteShadow(t, e.Message)
 	ReopenDrain(t, a.shadow)
 	addFilterResults(t, e.Message, s)
@@ -190,13 +190,13 @@ const filterEventsMax = 8
 // message if a filter asked for quarantine.
 func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 	for _, text := range s.Filtered[:min(len(s.Filtered), filterEventsMax)] {
-		m.Note(tables.Event{Kind: tables.EventFilter, At: t.Now(), Member: m.Primary, Text: text})
+		m.NoteBy(m.Primary, t.Now(), tables.EventFilter, text)
 	}
 	if s.Quarantine == "" {
 		return
 	}
 	m.Suspension = &tables.MessageSuspension{Cause: tables.ByFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
-	m.Note(tables.Event{Kind: tables.EventQuarantine, At: t.Now(), Member: m.Primary, Text: s.Quarantine})
+	m.NoteBy(m.Primary, t.Now(), tables.EventQuarantine, s.Quarantine)
 }
 
 // recipientEventsMax is the largest number of recipients that get an event each in the history of a

@@ -73,7 +73,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
-	piece.Note(tables.Event{Kind: kind, At: t.Now(), Member: e.Primary, Text: "piece of " + e.ID.String()})
+	piece.NoteBy(e.Primary, t.Now(), kind, "piece of "+e.ID.String())
 	addRecipients(t, piece.Message, found)
 	// The piece does not repeat the whole envelope, but only the requests for notifications that its recipients use.
 	piece.Envelope.DSNParams = copyAsked(piece.Message)

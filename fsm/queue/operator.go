@@ -112,13 +112,17 @@ func describeOrder(c command.MessageChange) string {
 
 // retryMessage makes pending recipients due now.
 func retryMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
-	for i := range e.Recipients {
-		r := &e.Recipients[i]
-		if r.State == tables.Pending && (c.Queue == "" || r.Destination() == c.Queue) {
+	retryPending(t, e.Message, c.Queue)
+	return true
+}
+
+// retryPending makes the pending recipients in a queue due now. An empty key stands for all queues.
+func retryPending(t *tables.Tx, m *tables.Message, queue mail.QueueKey) {
+	for i := range m.Recipients {
+		if r := &m.Recipients[i]; r.State == tables.Pending && (queue == "" || r.Destination() == queue) {
 			r.Next = t.Now()
 		}
 	}
-	return true
 }
 
 // deleteMessage deletes the pending recipients of a message. If its large groups are still being expanded, the

@@ -28,7 +28,7 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 	if m.Faults < faultsMax || m.IsSuspended(tables.AsPoison) {
 		return
 	}
-	m.Note(tables.Event{Kind: tables.EventPoison, At: t.Now(), Member: by, Text: f.Text})
+	m.NoteBy(by, t.Now(), tables.EventPoison, f.Text)
 	if m.Active() && m.Suspension == nil {
 		m.Suspension = &tables.MessageSuspension{Cause: tables.AsPoison, At: t.Now(), Text: tables.Short(f.Text)}
 		return

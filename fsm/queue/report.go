@@ -147,7 +147,7 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply
 // createDSN creates the message of an admitted DSN about m.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, s, a, m.ID)
-	m.Note(tables.Event{Kind: tables.EventDSN, At: t.Now(), Member: s.Primary, Text: id.String()})
+	m.NoteBy(s.Primary, t.Now(), tables.EventDSN, id.String())
 }
 
 // isOutdated reports whether an outcome is from a database copy that is no longer the active
@@ -312,7 +312,7 @@ func Discard(t *tables.Tx, c command.Discard) (a command.Answer) {
 			continue
 		}
 		e.Status = tables.StatusAcknowledged
-		e.Note(tables.Event{Kind: tables.EventDiscard, At: t.Now(), Member: c.Member})
+		e.NoteBy(c.Member, t.Now(), tables.EventDiscard, "")
 		t.Save(e)
 		a.Count++
 	}

@@ -73,10 +73,10 @@ func replaceShadow(t *tables.Tx, m *tables.Message) {
 // none.
 func NoteShadow(t *tables.Tx, m *tables.Message) {
 	if m.Shadow == 0 {
-		m.Note(tables.Event{Kind: tables.EventUnshadowed, At: t.Now(), Member: m.Primary})
+		m.NoteBy(m.Primary, t.Now(), tables.EventUnshadowed, "")
 		return
 	}
 	// As in the message tracking of Exchange, one event is for sending the message, and one for receiving it.
-	m.Note(tables.Event{Kind: tables.EventRedirect, At: t.Now(), Member: m.Primary})
-	m.Note(tables.Event{Kind: tables.EventShadow, At: t.Now(), Member: m.Shadow})
+	m.NoteBy(m.Primary, t.Now(), tables.EventRedirect, "")
+	m.NoteBy(m.Shadow, t.Now(), tables.EventShadow, "")
 }

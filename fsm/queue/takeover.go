@@ -144,17 +144,13 @@ func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 // due, or all of them if queue is empty.
 func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.QueueKey) {
 	m.Risks.NoOwner = false
-	m.Note(tables.Event{Kind: tables.EventTakeover, At: t.Now(), Member: next, Text: "from " + m.Primary.String()})
+	m.NoteBy(next, t.Now(), tables.EventTakeover, "from "+m.Primary.String())
 	m.Primary = next
 	if m.Shadow == next || m.Shadow == 0 {
 		m.Shadow = 0
 		replaceShadow(t, m)
 	}
-	for i := range m.Recipients {
-		if r := &m.Recipients[i]; r.State == tables.Pending && (queue == "" || r.Destination() == queue) {
-			r.Next = t.Now()
-		}
-	}
+	retryPending(t, m, queue)
 }
 
 // findPrimary returns the member that takes over an active message: its shadow server if

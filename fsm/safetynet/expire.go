@@ -101,7 +101,7 @@ func expireMessage(t *tables.Tx, e *tables.Edit, pinning []*tables.RequestEdit) 
 		// The message expires on the member that delivered it. The shadow server has not confirmed the delivery,
 		// so it counts the message as queued until message-expiration-timeout is over. Only then does the
 		// hold time of the shadow server begin, and it covers all deliveries again.
-		e.Note(tables.Event{Kind: tables.EventExpire, At: t.Now(), Member: e.Primary})
+		e.NoteBy(e.Primary, t.Now(), tables.EventExpire, "")
 		e.Status = tables.StatusShadowOnly
 		e.ShadowHoldStart = e.Finished.Add(p.MessageExpirationTimeout)
 		for i := range e.Recipients {

@@ -130,7 +130,7 @@ func firstUnsent(t tables.Tables, r *tables.Request, gap mail.Time) mail.Time {
 	first := r.Position()
 	for _, w := range r.Waiting {
 		base := tables.WaitingKey(r.ID, w)
-		for k := range t.Scan(base, base.End()) {
+		for k := range t.ScanPrefix(base) {
 			first = min(first, tables.DeliveryOf(k).At)
 			break
 		}

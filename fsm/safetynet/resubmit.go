@@ -243,7 +243,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Risks.FewHolders = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
 	// The event needs no text: the row has the request and the original message.
-	e.Note(tables.Event{Kind: tables.EventResubmit, At: t.Now(), Member: e.Primary})
+	e.NoteBy(e.Primary, t.Now(), tables.EventResubmit, "")
 	queue.NoteShadow(t, e.Message)
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)

@@ -65,7 +65,7 @@ func fetchDeadline(s *tables.Settings, w tables.RequestWait, m *tables.Member) m
 // removed meanwhile.
 func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*tables.Message, bool) {
 	base := tables.WaitingKey(r.ID, w)
-	for k := range t.Scan(base, base.End()) {
+	for k := range t.ScanPrefix(base) {
 		return t.Message(tables.DeliveryOf(k).ID)
 	}
 	return nil, false

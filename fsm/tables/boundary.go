@@ -76,9 +76,8 @@ type Theft struct {
 
 // Boundary returns the row about the boundary. ok is false before the boundary was
 // created.
-func (t Tables) Boundary() (b Boundary, ok bool) {
-	ok = t.Load(BoundaryKey, &b)
-	return b, ok
+func (t Tables) Boundary() (Boundary, bool) {
+	return load[Boundary](t, BoundaryKey)
 }
 
 // PutBoundary writes the row about the boundary.

@@ -155,7 +155,7 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 // limit log entries. It returns their number.
 func (t *Tx) DeleteExpiredEvents(before mail.Time, limit int) int {
 	var old []uint64
-	for k, b := range t.Scan(Tab(tabEvents), Tab(tabEvents).End()) {
+	for k, b := range t.ScanPrefix(Tab(tabEvents)) {
 		var e BoundaryEvents
 		t.Decode(k, b, &e)
 		if e.At >= before || len(old) == limit {

@@ -1,10 +1,6 @@
 package tables
 
-import (
-	"strings"
-
-	"mailraft/internal/mail"
-)
+import "mailraft/internal/mail"
 
 // CopyRecord is the health of one copy of a mailbox database, as a majority of the members has found it.
 // It is replicated because failovers depend on it: whether the active copy may be replaced, and how much
@@ -29,7 +25,7 @@ type CopyRecord struct {
 
 // Health returns the records of the copies of a database, by name of the copy.
 func (t Tables) Health(database string) (records []CopyRecord) {
-	t.Load(Tab(tabHealth).Text(strings.ToLower(database)), &records)
+	t.Load(Tab(tabHealth).Name(database), &records)
 	return records
 }
 
@@ -45,7 +41,7 @@ func (t Tables) HealthOf(d Database, copy string) CopyRecord {
 
 // PutHealth replaces the records of the copies of a database.
 func (t *Tx) PutHealth(database string, records []CopyRecord) {
-	k := Tab(tabHealth).Text(strings.ToLower(database))
+	k := Tab(tabHealth).Name(database)
 	if len(records) == 0 {
 		t.Delete(k)
 		return

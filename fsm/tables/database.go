@@ -3,7 +3,6 @@ package tables
 import (
 	"iter"
 	"strconv"
-	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -110,9 +109,8 @@ func (d *Database) Copy(name string) *Copy {
 func (d *Database) ActiveCopy() *Copy { return d.Copy(d.Active) }
 
 // Database returns a mailbox database. The case of the name does not matter.
-func (t Tables) Database(name string) (d Database, ok bool) {
-	ok = t.Load(Tab(tabDatabase).Text(strings.ToLower(name)), &d)
-	return d, ok
+func (t Tables) Database(name string) (Database, bool) {
+	return load[Database](t, Tab(tabDatabase).Name(name))
 }
 
 // SharedDatabase is like Database, but usually reads no row. All callers share the result, and must not change it.
@@ -121,7 +119,7 @@ func (t Tables) SharedDatabase(name string) (d Database, ok bool) {
 		return t.Database(name)
 	}
 	read := func() (Database, bool) { return t.Database(name) }
-	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Databases, name, read)
+	return t.CachedSettings.Names.Databases.get(name, read)
 }
 
 // Databases iterates over the mailbox databases by name.
@@ -132,13 +130,13 @@ func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
 		t.DirectoryChanged = true
 	}
-	t.Put(Tab(tabDatabase).Text(strings.ToLower(d.Name)), d)
+	t.Put(Tab(tabDatabase).Name(d.Name), d)
 }
 
 // DeleteDatabase deletes a database, and keeps its activation number.
 func (t *Tx) DeleteDatabase(d Database) {
-	t.Delete(Tab(tabDatabase).Text(strings.ToLower(d.Name)))
-	t.Put(Tab(tabRemoved).Text(strings.ToLower(d.Name)), d.Activation)
+	t.Delete(Tab(tabDatabase).Name(d.Name))
+	t.Put(Tab(tabRemoved).Name(d.Name), d.Activation)
 }
 
 // LastActivation returns the last activation number of a database, even if it was removed. existed is false if there
@@ -148,6 +146,6 @@ func (t Tables) LastActivation(name string) (number uint64, existed bool) {
 	if d, ok := t.Database(name); ok {
 		return d.Activation, true
 	}
-	existed = t.Load(Tab(tabRemoved).Text(strings.ToLower(name)), &number)
+	existed = t.Load(Tab(tabRemoved).Name(name), &number)
 	return number, existed
 }

@@ -39,7 +39,7 @@ func (t Tables) Domain(name string) (d directory.Domain, ok bool) {
 	if t.CachedSettings == nil {
 		return read()
 	}
-	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Domains, name, read)
+	return t.CachedSettings.Names.Domains.get(name, read)
 }
 
 // NoticeDirectory returns the directory for the notices and alerts that members write.
@@ -51,37 +51,36 @@ func (t Tables) NoticeDirectory() directory.Lookup {
 }
 
 // StoredDomain returns a domain with its own settings, without those of its database.
-func (t Tables) StoredDomain(name string) (d directory.Domain, ok bool) {
-	ok = t.Load(directoryKey(dirDomain).Text(name), &d)
-	return d, ok
+func (t Tables) StoredDomain(name string) (directory.Domain, bool) {
+	return load[directory.Domain](t, directoryKey(dirDomain).Text(name))
 }
 
 // Mailbox implements directory.Lookup.
 func (t Tables) Mailbox(k string) (m directory.Mailbox, ok bool) {
-	read := func() (m directory.Mailbox, ok bool) {
-		ok = t.Load(directoryKey(dirMailbox).Text(k), &m)
-		return m, ok
-	}
+	read := func() (directory.Mailbox, bool) { return load[directory.Mailbox](t, directoryKey(dirMailbox).Text(k)) }
 	if t.CachedSettings == nil {
 		return read()
 	}
-	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.Mailboxes, k, read)
+	return t.CachedSettings.Names.Mailboxes.get(k, read)
 }
 
 // Group implements directory.Lookup; version 0 is the current one.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
-	if version == 0 && t.CachedSettings != nil && t.CachedSettings.Names.isKnownNoGroup(k) {
-		return g, false
-	}
-	if version == 0 && !t.Load(directoryKey(dirGroup).Text(k), &version) {
-		if t.CachedSettings != nil {
-			t.CachedSettings.Names.rememberNoGroup(k)
+	if version == 0 {
+		if version, ok = t.currentGroupVersion(k); !ok {
+			return g, false
 		}
-		return g, false
 	}
-	var row GroupRow
-	ok = t.Load(directoryKey(dirGroupVersion).Str(k).U64(version), &row)
+	row, ok := load[GroupRow](t, directoryKey(dirGroupVersion).Str(k).U64(version))
 	return row.Group, ok
+}
+
+func (t Tables) currentGroupVersion(k string) (uint64, bool) {
+	read := func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) }
+	if t.CachedSettings == nil {
+		return read()
+	}
+	return t.CachedSettings.Names.Groups.get(k, read)
 }
 
 // GroupRow is one version of a group. Old versions are kept for the expansions that
@@ -183,14 +182,13 @@ func (t Tables) Groups() iter.Seq[directory.Group] {
 
 // NextHop returns the settings for exactly this address, or false if it has none.
 func (t Tables) NextHop(address string) (h directory.NextHop, ok bool) {
-	read := func() (h directory.NextHop, ok bool) {
-		ok = t.Load(directoryKey(dirNextHop).Text(directory.NextHopKey(address)), &h)
-		return h, ok
+	read := func() (directory.NextHop, bool) {
+		return load[directory.NextHop](t, directoryKey(dirNextHop).Text(directory.NextHopKey(address)))
 	}
 	if t.CachedSettings == nil {
 		return read()
 	}
-	return lookUp(&t.CachedSettings.Names, &t.CachedSettings.Names.NextHops, address, read)
+	return t.CachedSettings.Names.NextHops.get(address, read)
 }
 
 // PutNextHop writes the settings of a next hop.

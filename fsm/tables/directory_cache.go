@@ -8,17 +8,26 @@ import (
 
 // directoryCache remembers the results of lookups in the directory of domains, mailboxes and groups. Each
 // recipient needs several lookups, and most mail is for few domains, and for addresses that had mail
-// before. For groups the cache only remembers which addresses are none. Each delivery also needs its database
+// before. For groups the cache only remembers the current version. Each delivery also needs its database
 // and its next hop.
 //
 // The cache is part of Settings, which are replaced when one of these rows changes, so it is never stale.
 type directoryCache struct {
-	Mu        sync.Mutex
-	Domains   map[string]cached[directory.Domain]
-	Mailboxes map[string]cached[directory.Mailbox]
-	Groups    map[string]struct{} // addresses that are not groups
-	Databases map[string]cached[Database]
-	NextHops  map[string]cached[directory.NextHop]
+	Domains   cache[directory.Domain]
+	Mailboxes cache[directory.Mailbox]
+	Groups    cache[uint64]
+	Databases cache[Database]
+	NextHops  cache[directory.NextHop]
+}
+
+// cacheMax limits the size of each cache. Lookups of unknown addresses are remembered,
+// too, so anyone who sends mail can make a cache grow.
+const cacheMax = 10_000
+
+// cache remembers the results of one kind of lookup, by name.
+type cache[T any] struct {
+	Mu      sync.Mutex
+	Results map[string]cached[T]
 }
 
 type cached[T any] struct {
@@ -26,15 +35,10 @@ type cached[T any] struct {
 	Ok  bool
 }
 
-// cacheMax limits each of the maps. Lookups of unknown addresses are remembered,
-// too, so anyone who sends mail can make the maps grow.
-const cacheMax = 10_000
-
-// lookUp returns a result from one of the maps of the cache, or calls read and
-// remembers its result.
-func lookUp[T any](c *directoryCache, results *map[string]cached[T], name string, read func() (T, bool)) (T, bool) {
+// get returns the result for a name. If it is not known yet, get calls read and remembers its result.
+func (c *cache[T]) get(name string, read func() (T, bool)) (T, bool) {
 	c.Mu.Lock()
-	result, known := (*results)[name]
+	result, known := c.Results[name]
 	c.Mu.Unlock()
 	if known {
 		return result.Row, result.Ok
@@ -42,25 +46,9 @@ func lookUp[T any](c *directoryCache, results *map[string]cached[T], name string
 	result.Row, result.Ok = read()
 	c.Mu.Lock()
 	defer c.Mu.Unlock()
-	if *results == nil || len(*results) >= cacheMax {
-		*results = map[string]cached[T]{}
+	if c.Results == nil || len(c.Results) >= cacheMax {
+		c.Results = map[string]cached[T]{}
 	}
-	(*results)[name] = result
+	c.Results[name] = result
 	return result.Row, result.Ok
-}
-
-func (c *directoryCache) isKnownNoGroup(name string) bool {
-	c.Mu.Lock()
-	defer c.Mu.Unlock()
-	_, ok := c.Groups[name]
-	return ok
-}
-
-func (c *directoryCache) rememberNoGroup(name string) {
-	c.Mu.Lock()
-	defer c.Mu.Unlock()
-	if c.Groups == nil || len(c.Groups) >= cacheMax {
-		c.Groups = map[string]struct{}{}
-	}
-	c.Groups[name] = struct{}{}
 }

@@ -112,5 +112,10 @@ func (m *Message) Note(e Event) {
 	m.Events = append(m.Events, e)
 }
 
+// NoteBy notes an event of a member that concerns the whole message.
+func (m *Message) NoteBy(member mail.MemberID, at mail.Time, kind EventKind, text string) {
+	m.Note(Event{Kind: kind, At: at, Member: member, Text: text})
+}
+
 // Short turns text from outside into one short line before it is stored, so that rows stay small and are safe to print.
 func Short(s string) string { return mail.CleanText(s, eventTextMax) }

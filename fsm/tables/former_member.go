@@ -57,9 +57,8 @@ const (
 )
 
 // Former returns a former member by its ID.
-func (t Tables) Former(id mail.MemberID) (f FormerMember, ok bool) {
-	ok = t.Load(Tab(tabFormer).Mem(id), &f)
-	return f, ok
+func (t Tables) Former(id mail.MemberID) (FormerMember, bool) {
+	return load[FormerMember](t, Tab(tabFormer).Mem(id))
 }
 
 // PutFormer writes a former member.

@@ -48,9 +48,8 @@ func (t Tables) Position() Position {
 func (t Tables) Terms() iter.Seq[Term] { return Rows[Term](t, Tab(tabTerm)) }
 
 // Term returns how a term began, if that is recorded.
-func (t Tables) Term(term uint64) (n Term, ok bool) {
-	ok = t.Load(Tab(tabTerm).U64(term), &n)
-	return n, ok
+func (t Tables) Term(term uint64) (Term, bool) {
+	return load[Term](t, Tab(tabTerm).U64(term))
 }
 
 // PutTerm records how a term began. It keeps the first record of a term, because a leader

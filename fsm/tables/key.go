@@ -3,6 +3,7 @@ package tables
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -99,6 +100,9 @@ func (k Key) Str(s string) Key { return append(append(k, s...), 0) }
 func (k Key) Queue(q mail.QueueKey) Key { return k.Str(string(q)) }
 
 func (k Key) Text(s string) Key { return append(k, s...) }
+
+// Name appends a name in which case does not matter, as Text does.
+func (k Key) Name(name string) Key { return k.Text(strings.ToLower(name)) }
 
 func (k Key) Byte(b byte) Key { return append(k, b) }
 

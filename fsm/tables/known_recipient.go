@@ -28,9 +28,8 @@ func recipientRow(key string) Key {
 
 // KnownRecipient returns the row of a verified recipient with the given
 // directory.RecipientKey.
-func (t Tables) KnownRecipient(key string) (r directory.Recipient, ok bool) {
-	ok = t.Load(recipientRow(key), &r)
-	return r, ok
+func (t Tables) KnownRecipient(key string) (directory.Recipient, bool) {
+	return load[directory.Recipient](t, recipientRow(key))
 }
 
 // KnownRecipients iterates over the remembered recipients of a domain. If after is not empty, it begins

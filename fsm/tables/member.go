@@ -113,9 +113,8 @@ func (m *Member) Settings() MemberSettings {
 }
 
 // Member returns a member. A retired one has a row as long as anything refers to it.
-func (t Tables) Member(id mail.MemberID) (m Member, ok bool) {
-	ok = t.Load(Tab(tabMember).Mem(id), &m)
-	return m, ok
+func (t Tables) Member(id mail.MemberID) (Member, bool) {
+	return load[Member](t, Tab(tabMember).Mem(id))
 }
 
 // Members iterates over the members, including retired ones, by ID.

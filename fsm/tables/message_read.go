@@ -76,7 +76,7 @@ func (t Tables) AllActive() iter.Seq[*Message] { return t.messagesWithPrefix(Tab
 // CountActive returns the number of active messages in the boundary, but at most the
 // given one.
 func (t Tables) CountActive(most int64) (n int64) {
-	for range t.Scan(Tab(TabOwner), Tab(TabOwner).End()) {
+	for range t.ScanPrefix(Tab(TabOwner)) {
 		if n++; n >= most {
 			break
 		}

@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"iter"
 	"slices"
-	"strings"
 
 	"mailraft/internal/mail"
 )
@@ -65,26 +64,25 @@ func (p *Peer) HasSerial(serial string) bool {
 
 // Peer returns an API client. The case of the name does not
 // matter.
-func (t Tables) Peer(name string) (f Peer, ok bool) {
-	ok = t.Load(Tab(tabPeer).Text(strings.ToLower(name)), &f)
-	return f, ok
+func (t Tables) Peer(name string) (Peer, bool) {
+	return load[Peer](t, Tab(tabPeer).Name(name))
 }
 
 // Peers iterates over the API clients by name.
 func (t Tables) Peers() iter.Seq[Peer] { return Rows[Peer](t, Tab(tabPeer)) }
 
 // PutPeer writes an API client.
-func (t *Tx) PutPeer(f Peer) { t.Put(Tab(tabPeer).Text(strings.ToLower(f.Name)), f) }
+func (t *Tx) PutPeer(f Peer) { t.Put(Tab(tabPeer).Name(f.Name), f) }
 
 // DeletePeer deletes an API client.
-func (t *Tx) DeletePeer(f Peer) { t.Delete(Tab(tabPeer).Text(strings.ToLower(f.Name))) }
+func (t *Tx) DeletePeer(f Peer) { t.Delete(Tab(tabPeer).Name(f.Name)) }
 
 // DeletePeers deletes all API clients.
 func (t *Tx) DeletePeers() { t.DeleteRange(Tab(tabPeer), Tab(tabPeer).End()) }
 
 // CountPeers returns the number of API clients.
 func (t Tables) CountPeers() (n int) {
-	for range t.Scan(Tab(tabPeer), Tab(tabPeer).End()) {
+	for range t.ScanPrefix(Tab(tabPeer)) {
 		n++
 	}
 	return n
@@ -107,9 +105,8 @@ type Token struct {
 func (k *Token) ID() string { return hex.EncodeToString(k.Hash[:6]) }
 
 // Token returns a token by the hash of its secret.
-func (t Tables) Token(hash [32]byte) (k Token, ok bool) {
-	ok = t.Load(Tab(tabToken).Bytes(hash[:]), &k)
-	return k, ok
+func (t Tables) Token(hash [32]byte) (Token, bool) {
+	return load[Token](t, Tab(tabToken).Bytes(hash[:]))
 }
 
 // Tokens iterates over the tokens.

@@ -216,9 +216,8 @@ func (r *Request) ReduceWaiting(w RequestWait, n int) {
 }
 
 // Request returns a resubmit request.
-func (t Tables) Request(id uint64) (r Request, ok bool) {
-	ok = t.Load(Tab(tabRequest).U64(id), &r)
-	return r, ok
+func (t Tables) Request(id uint64) (Request, bool) {
+	return load[Request](t, Tab(tabRequest).U64(id))
 }
 
 // Requests iterates over all requests with a number of at least from.
@@ -239,7 +238,7 @@ func (t Tables) OpenRequests() iter.Seq[Request] {
 
 // OpenIDs iterates over the numbers of the requests that have not ended.
 func (t Tables) OpenIDs() iter.Seq[uint64] {
-	return convertRows(t.Scan(Tab(tabRequestOpen), Tab(tabRequestOpen).End()), func(k, _ []byte) uint64 { return LastU64(k) })
+	return convertRows(t.ScanPrefix(Tab(tabRequestOpen)), func(k, _ []byte) uint64 { return LastU64(k) })
 }
 
 // Indexes returns the index keys of a request. They must depend on nothing but the

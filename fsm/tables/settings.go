@@ -92,7 +92,7 @@ func (t Tables) Params() params.Params {
 func (t Tables) readParams() params.Params {
 	p := params.Standard
 	k := Tab(tabParam)
-	for pk, v := range t.Scan(k, k.End()) {
+	for pk, v := range t.ScanPrefix(k) {
 		d, ok := params.FindParameter(string(pk[len(k):]))
 		if !ok {
 			continue // a newer version has set it

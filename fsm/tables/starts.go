@@ -52,7 +52,7 @@ func (t *Tx) Before(table byte, cut mail.Time, limit int) (old []Key) {
 // First returns the time of the first key of an index that is sorted by time. It
 // returns false if the index is empty.
 func (t Tables) First(table byte) (at mail.Time, ok bool) {
-	for k := range t.Scan(Tab(table), Tab(table).End()) {
+	for k := range t.ScanPrefix(Tab(table)) {
 		return timeAt(k, 2), true
 	}
 	return 0, false

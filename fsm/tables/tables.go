@@ -39,6 +39,12 @@ func (t Tables) Load(k Key, v any) bool {
 	return true
 }
 
+// load returns the row with key k, and whether there is one.
+func load[T any](t Tables, k Key) (row T, ok bool) {
+	ok = t.Load(k, &row)
+	return row, ok
+}
+
 // Decode decodes the row b with key k into v. This package has encoded every row, so
 // a row that does not decode is damaged in a way that no checksum found. That stops
 // the process.
@@ -47,6 +53,9 @@ func (t Tables) Decode(k, b []byte, v any) {
 		t.Fatal(fmt.Errorf("decode state row %q: %w", k, err))
 	}
 }
+
+// ScanPrefix iterates over the keys that begin with k, and their values, in key order.
+func (t Tables) ScanPrefix(k Key) iter.Seq2[[]byte, []byte] { return t.Scan(k, k.End()) }
 
 // Rows iterates over the rows whose keys begin with k, in key order.
 func Rows[T any](t Tables, k Key) iter.Seq[T] { return rowsBetween[T](t, k, k.End()) }
@@ -78,7 +87,7 @@ func (t Tables) Has(k Key) bool {
 
 // Any reports whether any key begins with k.
 func (t Tables) Any(k Key) bool {
-	for range t.Scan(k, k.End()) {
+	for range t.ScanPrefix(k) {
 		return true
 	}
 	return false
@@ -86,7 +95,7 @@ func (t Tables) Any(k Key) bool {
 
 // texts iterates over what follows the prefix in the keys that begin with it.
 func (t Tables) texts(prefix Key) iter.Seq[string] {
-	return convertRows(t.Scan(prefix, prefix.End()), func(k, _ []byte) string { return string(k[len(prefix):]) })
+	return convertRows(t.ScanPrefix(prefix), func(k, _ []byte) string { return string(k[len(prefix):]) })
 }
 
 // Ids iterates over the message IDs at the end of the keys that begin with k.

@@ -29,7 +29,7 @@ func (t Tables) Verify(bad func(error)) (messages int) {
 	}
 	for _, table := range IndexTables {
 		n := 0
-		for range t.Scan(Tab(table), Tab(table).End()) {
+		for range t.ScanPrefix(Tab(table)) {
 			n++
 		}
 		if n != keys[table] {

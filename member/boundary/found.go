@@ -105,7 +105,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 // checkParameters returns an error if the state machine would reject the parameters.
 // Without this check, the error would appear only when the member starts.
 func checkParameters(set map[string]string) error {
-	p := params.Defaults()
+	p := params.Standard
 	for name, text := range set {
 		d, ok := params.FindParameter(name)
 		if !ok {
