@@ -3,7 +3,6 @@ package smtpd
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -46,12 +45,7 @@ func (p AuthPolicy) String() string { return authPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *AuthPolicy) UnmarshalText(b []byte) error {
-	i := slices.Index(authPolicies, string(b))
-	if i < 0 {
-		return fmt.Errorf("%q is not an AUTH policy; want off, may or required", b)
-	}
-	*p = AuthPolicy(i)
-	return nil
+	return parseChoice(p, b, authPolicies, "an AUTH policy; want off, may or required")
 }
 
 const (
@@ -170,7 +164,7 @@ func maySendAs(u *users.User, address, domain string) bool {
 // isOwnAddress reports whether the directory knows the sender as another address of the user.
 func (s *Server) isOwnAddress(u *users.User, sender mail.Address) bool {
 	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
-	return err == nil && s.cfg.IsOwnAddress != nil && s.cfg.IsOwnAddress(own, sender)
+	return err == nil && s.cfg.IsOwnAddress(own, sender)
 }
 
 // addressOf returns the name of a user, with domain appended if the name contains none.

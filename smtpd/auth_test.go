@@ -209,7 +209,7 @@ func TestGuessingIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := testConfig(q)
 		cfg.GuessDelay = 0
-		s := New(cfg)
+		s := newServer(cfg)
 		defer s.Close()
 		cl := &client{}
 		from := &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 25}

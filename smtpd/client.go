@@ -123,9 +123,6 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 // reportRejection calls Config.Rejected with the client and the known parts of its envelope,
 // so that an administrator can search for rejected mail.
 func (s *Server) reportRejection(cl *client, stage, command, line string) {
-	if s.cfg.Rejected == nil {
-		return
-	}
 	var env mail.Envelope
 	if cl.envelope != nil {
 		env.ReversePath, env.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients

@@ -3,6 +3,7 @@ package smtpd
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -22,6 +23,8 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // message is a message that the fake queue has accepted.
@@ -194,10 +197,43 @@ func startTLS(t testing.TB, cfg Config) (s *Server, plain, implicit string) {
 	return s, addrs[0], addrs[1]
 }
 
+// newServer creates a server. What the test has not set gets the default of package ingress, or does nothing.
+func newServer(cfg Config) *Server {
+	l, times := &cfg.Limits, &cfg.Limits.Times
+	l.Sessions = cmp.Or(l.Sessions, 4096)
+	l.Commands = cmp.Or(l.Commands, 100)
+	l.Errors = cmp.Or(l.Errors, 50)
+	l.Recipients = cmp.Or(l.Recipients, 1000)
+	l.Hops = cmp.Or(l.Hops, 50)
+	l.OwnHops = cmp.Or(l.OwnHops, 5)
+	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
+	l.Messages = cmp.Or(l.Messages, 1000)
+	l.RateMin = cmp.Or(l.RateMin, 100)
+	times.Command = cmp.Or(times.Command, 5*time.Minute)
+	times.Block = cmp.Or(times.Block, 3*time.Minute)
+	times.Message = cmp.Or(times.Message, time.Hour)
+	times.Handshake = cmp.Or(times.Handshake, 30*time.Second)
+	times.Proxy = cmp.Or(times.Proxy, 5*time.Second)
+	cfg.Logger = cmp.Or(cfg.Logger, hclog.NewNullLogger())
+	if cfg.SizeMax == nil {
+		cfg.SizeMax = func() int64 { return 0 }
+	}
+	if cfg.UserOfDetail == nil {
+		cfg.UserOfDetail = func(mail.Address) string { return "" }
+	}
+	if cfg.IsOwnAddress == nil {
+		cfg.IsOwnAddress = func(_, _ mail.Address) bool { return false }
+	}
+	if cfg.Rejected == nil {
+		cfg.Rejected = func(mail.Trace, mail.Envelope, string) {}
+	}
+	return New(cfg)
+}
+
 // serve runs a server on loopback with a port for each of the listeners.
 func serve(t testing.TB, cfg Config, listeners ...Listener) (s *Server, addrs []string) {
 	t.Helper()
-	s = New(cfg)
+	s = newServer(cfg)
 	for _, d := range listeners {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {

@@ -101,7 +101,7 @@ func TestHostileSessions(t *testing.T) {
 		cfg.Queue = sink{}
 		cfg.SizeMax = func() int64 { return 1 << 30 }
 		cfg.Limits.Sessions, cfg.Limits.EarlyTalkers = 2*sessions, true
-		s := New(cfg)
+		s := newServer(cfg)
 		l := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
 		served := make(chan error)
 		go func() { served <- s.Serve(l, Listener{}) }()

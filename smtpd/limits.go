@@ -1,7 +1,6 @@
 package smtpd
 
 import (
-	"cmp"
 	"errors"
 	"io"
 	"net"
@@ -19,20 +18,20 @@ import (
 // probing for valid addresses. This file checks them in the order of a session: at the
 // connection, at MAIL and at RCPT.
 //
-// 0 means the default. A negative number means no limit, except for the fields that are marked
-// "required": these must have a limit.
+// Package ingress has the defaults. A negative number means no limit, except for the fields that
+// are marked "required": these must have a limit.
 type Limits struct {
-	Sessions   int // open connections; default 4096; required
-	Commands   int // commands that do not advance a message; default 100
-	Errors     int // rejected commands since the last accepted message; default 50
-	Recipients int // recipients of a message; default 1000; required
-	Hops       int // Received fields, to stop mail loops; default 50; required
-	OwnHops    int // Received fields that servers of our own cluster wrote; default 5; required
+	Sessions   int // open connections; required
+	Commands   int // commands that do not advance a message
+	Errors     int // rejected commands since the last accepted message
+	Recipients int // recipients of a message; required
+	Hops       int // Received fields, to stop mail loops; required
+	OwnHops    int // Received fields that servers of our own cluster wrote; required
 
 	// Limits for one client, which is an IPv4 address or an IPv6 /64 network.
 
-	SessionsPerClient int        // open connections; default 100
-	Messages          int        // messages in one session; default 1000
+	SessionsPerClient int        // open connections
+	Messages          int        // messages in one session
 	ConnectionRate    limit.Rate // no limit if it is zero
 	MessageRate       limit.Rate
 	RecipientRate     limit.Rate
@@ -50,18 +49,8 @@ type Limits struct {
 	// EarlyTalkers allows clients to send before the greeting, and before the reply to EHLO.
 	EarlyTalkers bool
 
-	RateMin int64 // lowest average speed of a message, in bytes per second; default 100
+	RateMin int64 // lowest average speed of a message, in bytes per second
 	Times   wire.Timeouts
-}
-
-func (l Limits) withDefaults() Limits {
-	l.Recipients = cmp.Or(l.Recipients, 1000)
-	l.Hops = cmp.Or(l.Hops, 50)
-	l.OwnHops = cmp.Or(l.OwnHops, 5)
-	l.Sessions = cmp.Or(l.Sessions, 4096)
-	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
-	l.Messages = cmp.Or(l.Messages, 1000)
-	return l
 }
 
 // rates limit how fast each client can connect, start messages, add recipients, and name
@@ -81,38 +70,25 @@ func newRates(l Limits) rates {
 // connections without an IP address, because there is no client for which they could be
 // counted.
 func (s *Server) isExempt(addr net.Addr) bool {
-	a, ok := ipAddress(addr)
-	return !ok || containsAddr(s.cfg.Limits.Exempt, a)
+	_, isIP := ipAddress(addr)
+	return !isIP || containsAddr(s.cfg.Limits.Exempt, addr)
 }
 
 // customerNetwork returns the network that one customer of a provider may have: an IPv4 /24 or
 // an IPv6 /48.
-func customerNetwork(addr net.Addr) netip.Prefix {
-	a, _ := ipAddress(addr)
-	bits := 24
-	if a.Is6() {
-		bits = 48
-	}
-	p, err := a.Prefix(bits)
-	if err != nil {
-		return netip.Prefix{}
-	}
-	return p
-}
+func customerNetwork(addr net.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
 
 // clientNetwork returns the network to which the limits for one client apply. For IPv6
 // this is a /64, because a single host usually has all its addresses.
-func clientNetwork(addr net.Addr) netip.Prefix {
+func clientNetwork(addr net.Addr) netip.Prefix { return networkOf(addr, 32, 64) }
+
+// networkOf returns the network of a given size that contains addr. It is zero if addr is not an IP address.
+func networkOf(addr net.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	a, _ := ipAddress(addr)
-	bits := a.BitLen()
 	if a.Is6() {
-		bits = 64
+		return netip.PrefixFrom(a, bitsIPv6).Masked()
 	}
-	p, err := a.Prefix(bits)
-	if err != nil {
-		return netip.Prefix{}
-	}
-	return p
+	return netip.PrefixFrom(a, bitsIPv4).Masked()
 }
 
 // isKnown reports whether a client is known, which means that it may use the share of
@@ -121,17 +97,14 @@ func clientNetwork(addr net.Addr) netip.Prefix {
 // even before it has authenticated. That is safe, because a client that sends no mail can
 // always be disconnected to make room for another client.
 func (s *Server) isKnown(addr net.Addr, listener *Listener) bool {
-	a, ok := ipAddress(addr)
-	isOwnNetwork := ok && (containsAddr(s.cfg.Limits.Exempt, a) || containsAddr(listener.RelayNetworks, a))
-	return listener.Role != MX || isOwnNetwork
+	return listener.Role != MX || containsAddr(s.cfg.Limits.Exempt, addr) || containsAddr(listener.RelayNetworks, addr)
 }
 
 // admitConnection returns the reply for a connection that exceeds the total limit, or
 // nil. It is called before anything else is done for a connection. Load balancers count as
 // known until they have told the address of the client.
 func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
-	a, _ := ipAddress(c.RemoteAddr())
-	known := s.isKnown(c.RemoteAddr(), listener) || containsAddr(listener.ProxyFrom, a)
+	known := s.isKnown(c.RemoteAddr(), listener) || containsAddr(listener.ProxyFrom, c.RemoteAddr())
 	if !s.reservePlace(c, known) {
 		return s.rejectConnection(c.RemoteAddr(), reply.Busy)
 	}
@@ -229,12 +202,6 @@ func (s *Server) checkMessageLimits(cl *client) error {
 		return reply.MessageRate.Reply()
 	}
 	return nil
-}
-
-// countTransaction counts a transaction whose MAIL command was accepted.
-func (s *Server) countTransaction(cl *client) {
-	cl.messages++
-	s.stats.open.Add(1)
 }
 
 // Most of the memory of a session is used by its recipients: a thousand of them use half a

@@ -58,12 +58,7 @@ func (r Role) String() string { return roles[r] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (r *Role) UnmarshalText(b []byte) error {
-	i := slices.Index(roles, string(b))
-	if i < 0 {
-		return fmt.Errorf("%q is not a role; want mx, submission or internal", b)
-	}
-	*r = Role(i)
-	return nil
+	return parseChoice(r, b, roles, "a role; want mx, submission or internal")
 }
 
 // TLSPolicy says whether clients can or must use TLS. The lowest version is TLS 1.2.
@@ -84,11 +79,16 @@ func (p TLSPolicy) String() string { return tlsPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *TLSPolicy) UnmarshalText(b []byte) error {
-	i := slices.Index(tlsPolicies, string(b))
+	return parseChoice(p, b, tlsPolicies, "a TLS policy; want off, may, required or implicit")
+}
+
+// parseChoice sets v to the position of text in names. The error for any other text ends with want.
+func parseChoice[T ~int](v *T, text []byte, names []string, want string) error {
+	i := slices.Index(names, string(text))
 	if i < 0 {
-		return fmt.Errorf("%q is not a TLS policy; want off, may, required or implicit", b)
+		return fmt.Errorf("%q is not %s", text, want)
 	}
-	*p = TLSPolicy(i)
+	*v = T(i)
 	return nil
 }
 
@@ -106,12 +106,12 @@ func (cl *client) mayRelay(c *wire.Conn) bool {
 			return true
 		}
 	}
-	addr, ok := ipAddress(c.RemoteAddr())
-	return ok && containsAddr(cl.listener.RelayNetworks, addr)
+	return containsAddr(cl.listener.RelayNetworks, c.RemoteAddr())
 }
 
-// containsAddr reports whether one of the networks contains a.
-func containsAddr(networks []netip.Prefix, a netip.Addr) bool {
+// containsAddr reports whether addr is an IP address in one of the networks.
+func containsAddr(networks []netip.Prefix, addr net.Addr) bool {
+	a, _ := ipAddress(addr) // no network contains the zero address
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
@@ -145,15 +145,9 @@ func (s *Server) wireConfig(port Listener) wire.Config {
 		cfg.Mechanisms, cfg.Auth = mechanisms, s.newExchange
 	}
 	if len(port.ProxyFrom) > 0 {
-		cfg.ProxyFrom = func(addr net.Addr) bool {
-			a, ok := ipAddress(addr)
-			return ok && containsAddr(port.ProxyFrom, a)
-		}
+		cfg.ProxyFrom = func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) }
 	}
-	cfg.MayForward = func(addr net.Addr) bool {
-		a, _ := ipAddress(addr)
-		return containsAddr(port.RelayNetworks, a)
-	}
+	cfg.MayForward = func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) }
 	cfg.Admit = func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) }
 	cfg.Identify = func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) }
 	return cfg

@@ -76,7 +76,7 @@ func TestClientOfProxyGetsConfirmedName(t *testing.T) {
 
 func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := New(Config{Resolver: fakeResolver{}})
+		s := newServer(Config{Resolver: fakeResolver{}})
 		begun := time.Now()
 		lookup := s.lookUpName(netip.MustParseAddr("192.0.2.11"))
 		lookup.peek()
@@ -106,7 +106,7 @@ func (r *countingResolver) LookupAddr(ctx context.Context, addr string) ([]strin
 func TestRunningLookupsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		resolver := &countingResolver{}
-		s := New(Config{Resolver: resolver})
+		s := newServer(Config{Resolver: resolver})
 		for range lookupsMax {
 			s.lookUpName(netip.MustParseAddr("192.0.2.11"))
 		}
@@ -131,7 +131,7 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 }
 
 func TestLoopbackClientIsNotLookedUp(t *testing.T) {
-	s := New(Config{Resolver: fakeResolver{}})
+	s := newServer(Config{Resolver: fakeResolver{}})
 	for _, addr := range []string{"127.0.0.9", "::1"} {
 		if s.lookUpName(netip.MustParseAddr(addr)) != nil {
 			t.Errorf("%s is looked up", addr)

@@ -225,7 +225,7 @@ func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 	case errors.As(err, &r) && (r.Temporary() || r.Permanent()):
 		return r
 	case errors.Is(err, wire.ErrTooLarge):
-		return reply.TooLarge.Reply(s.sizeMax())
+		return reply.TooLarge.Reply(s.cfg.SizeMax())
 	case errors.Is(err, wire.ErrBare):
 		return reply.MessageFraming.Reply()
 	case errors.Is(err, wire.ErrSlow):

@@ -17,7 +17,7 @@ import (
 )
 
 func TestEveryErrorIsAReply(t *testing.T) {
-	s := New(Config{SizeMax: func() int64 { return 10 }})
+	s := newServer(Config{SizeMax: func() int64 { return 10 }})
 	for _, tt := range []struct {
 		err  error
 		want string

@@ -68,10 +68,10 @@ type Config struct {
 	Users     Users // checks passwords; may be nil if no listener offers AUTH
 
 	// UserOfDetail returns the user of a recipient user+detail if the mailbox may store a message once for each
-	// detail, and otherwise "". If it is nil, details are not limited.
+	// detail, and otherwise "".
 	UserOfDetail func(mail.Address) string
 
-	// IsOwnAddress reports whether a sender is another address of a user, such as an alias. It may be nil.
+	// IsOwnAddress reports whether a sender is another address of a user, such as an alias.
 	IsOwnAddress func(user, sender mail.Address) bool
 
 	Resolver Resolver // finds the names of clients; nil if they are not looked up
@@ -82,12 +82,12 @@ type Config struct {
 	Own func(host string) bool
 
 	// Rejected is called before each reply with a code of 400 or above. The reply
-	// waits for it. Empty fields of the envelope are unknown. It may be nil.
+	// waits for it. Empty fields of the envelope are unknown.
 	Rejected func(client mail.Trace, e mail.Envelope, reply string)
 
 	GuessDelay time.Duration // delay of the reply for each failed authentication; default 1s
 
-	SizeMax func() int64 // largest message, in bytes; no limit if it is nil or returns 0
+	SizeMax func() int64 // largest message, in bytes; no limit if it returns 0
 
 	Limits Limits
 	Bare   wire.Bare // what to do with NUL, and with CR or LF outside a CRLF pair
@@ -132,6 +132,7 @@ func New(cfg Config) *Server {
 		cfg:          cfg,
 		log:          cfg.Logger,
 		perClient:    map[netip.Prefix]int{},
+		stats:        stats{rejects: map[Reject]int64{}, auths: map[string]int64{}, limited: map[string]int64{}},
 		rates:        newRates(cfg.Limits),
 		places:       limit.NewPlaces(cfg.Limits.Sessions, reserved),
 		lookups:      make(chan struct{}, lookupsMax),
@@ -170,11 +171,7 @@ func New(cfg Config) *Server {
 
 func (cfg Config) withDefaults() Config {
 	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
-	cfg.Limits = cfg.Limits.withDefaults()
 	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
-	if cfg.Logger == nil {
-		cfg.Logger = hclog.NewNullLogger()
-	}
 	if cfg.Rand == nil {
 		cfg.Rand = rand.Reader
 	}

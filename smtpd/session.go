@@ -63,7 +63,7 @@ func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 		return smtpError(s.srv.replyFor(wire.StageMail, s.client, err))
 	}
 	s.tx, s.client.envelope = tx, &tx.env
-	s.srv.countTransaction(s.client)
+	s.client.messages++
 	return nil
 }
 
@@ -119,7 +119,7 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 	if err := s.checkMessageLimits(cl); err != nil {
 		return err
 	}
-	if limit := s.sizeMax(); limit > 0 && size > limit {
+	if limit := s.cfg.SizeMax(); limit > 0 && size > limit {
 		return reply.TooLarge.Reply(limit)
 	}
 	return nil
@@ -212,9 +212,6 @@ const detailsMax = 10
 // a message once, and make a mailbox store it a thousand times. Details are never merged instead, because a
 // server may take them for different mailboxes or folders.
 func (s *session) countDetail(addr mail.Address) error {
-	if s.srv.cfg.UserOfDetail == nil {
-		return nil
-	}
 	user := s.srv.cfg.UserOfDetail(addr)
 	switch {
 	case user == "":
@@ -231,7 +228,6 @@ func (s *session) countDetail(addr mail.Address) error {
 // Reset implements smtp.Session.
 func (s *session) Reset() {
 	if s.tx != nil {
-		s.srv.stats.open.Add(-1)
 		s.srv.freeMemory(&s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
@@ -301,14 +297,6 @@ func (p protocol) name() string {
 		name += "A"
 	}
 	return name
-}
-
-// sizeMax returns the size of the largest message, or 0 if there is no limit.
-func (s *Server) sizeMax() int64 {
-	if s.cfg.SizeMax == nil {
-		return 0
-	}
-	return s.cfg.SizeMax()
 }
 
 // copyEnvelope returns an envelope whose recipients can be changed without changing the

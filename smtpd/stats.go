@@ -2,6 +2,7 @@ package smtpd
 
 import (
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,36 +23,31 @@ type Reject struct {
 // Counts are the counters of a server since its start, and the present number of
 // connections.
 type Counts struct {
-	Open         int     // open connections
-	Transactions int     // open transactions
-	Connections  int64   // accepted connections
-	Sessions     int64   // connections with an EHLO or HELO command
-	Received     int64   // accepted messages
-	PerSecond    float64 // accepted messages per second, at present
-	Discarded    int64   // messages that got the reply 250, but were discarded because of a milter
-	Bytes        int64   // size of all accepted messages
-	Rejects      map[Reject]int64
-	Auth         map[string]int64 // authentications by result: ok, denied, away (password not checked), limited
-	ProxyErrors  int64            // connections without a valid PROXY header
-	TLSErrors    int64            // failed TLS handshakes
-	Limited      map[string]int64 // negative replies because of a limit, by the name of the limit
-	Commit       Histogram        // time from the end of a message to its commit
+	Open        int     // open connections
+	Connections int64   // accepted connections
+	Sessions    int64   // connections with an EHLO or HELO command
+	Received    int64   // accepted messages
+	PerSecond   float64 // accepted messages per second, at present
+	Discarded   int64   // messages that got the reply 250, but were discarded because of a milter
+	Bytes       int64   // size of all accepted messages
+	Rejects     map[Reject]int64
+	Auth        map[string]int64 // authentications by result: ok, denied, away (password not checked), limited
+	ProxyErrors int64            // connections without a valid PROXY header
+	TLSErrors   int64            // failed TLS handshakes
+	Limited     map[string]int64 // negative replies because of a limit, by the name of the limit
+	Commit      Histogram        // time from the end of a message to its commit
 }
 
-// Histogram counts durations by upper bound. The last count is for durations above all
-// bounds.
+// Histogram counts durations in the form that Prometheus uses.
 type Histogram struct {
-	Bounds []float64 // seconds
-	Counts []int64   // not cumulative; has one more element than Bounds
-	Sum    float64   // seconds
-	Total  int64
+	Buckets map[float64]uint64 // number of durations up to each bound, which is in seconds
+	Sum     float64            // seconds
+	Total   uint64
 }
 
 // stats are the live counters behind Counts. mu protects the maps.
 type stats struct {
 	connections, sessions, received, discarded, bytes, proxyErrors, tlsErrors atomic.Int64
-
-	open atomic.Int64 // transactions
 
 	accepting limit.Meter // accepted messages
 
@@ -74,9 +70,6 @@ const (
 func (s *stats) countAuth(result string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.auths == nil {
-		s.auths = map[string]int64{}
-	}
 	s.auths[result]++
 }
 
@@ -85,26 +78,23 @@ var commitBounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 
 
 // histogram is the form of Histogram that sessions can update without a lock.
 type histogram struct {
-	counts [len(commitBounds) + 1]atomic.Int64
+	counts [len(commitBounds) + 1]atomic.Uint64 // not cumulative; the last one is for durations above all bounds
 	nanos  atomic.Int64
 }
 
 func (h *histogram) observe(d time.Duration) {
-	i := 0
-	for i < len(commitBounds) && d.Seconds() > commitBounds[i] {
-		i++
-	}
+	i, _ := slices.BinarySearch(commitBounds[:], d.Seconds())
 	h.counts[i].Add(1)
 	h.nanos.Add(int64(d))
 }
 
 func (h *histogram) snapshot() Histogram {
-	out := Histogram{Bounds: commitBounds[:], Sum: time.Duration(h.nanos.Load()).Seconds()}
-	for i := range h.counts {
-		n := h.counts[i].Load()
-		out.Counts = append(out.Counts, n)
-		out.Total += n
+	out := Histogram{Buckets: map[float64]uint64{}, Sum: time.Duration(h.nanos.Load()).Seconds()}
+	for i, bound := range commitBounds {
+		out.Total += h.counts[i].Load()
+		out.Buckets[bound] = out.Total
 	}
+	out.Total += h.counts[len(commitBounds)].Load()
 	return out
 }
 
@@ -118,18 +108,12 @@ func (s *stats) countReceived(size int64) {
 func (s *stats) countRejection(stage string, code int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.rejects == nil {
-		s.rejects = map[Reject]int64{}
-	}
 	s.rejects[Reject{Stage: stage, Code: code}]++
 }
 
 func (s *stats) countLimit(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.limited == nil {
-		s.limited = map[string]int64{}
-	}
 	s.limited[name]++
 }
 
@@ -142,19 +126,18 @@ func (s *Server) Counts() Counts {
 	s.stats.mu.Lock()
 	defer s.stats.mu.Unlock()
 	return Counts{
-		Open:         s.places.Len(),
-		Transactions: int(s.stats.open.Load()),
-		Connections:  s.stats.connections.Load(),
-		Sessions:     s.stats.sessions.Load(),
-		Received:     s.stats.received.Load(),
-		PerSecond:    s.stats.accepting.PerSecond(),
-		Discarded:    s.stats.discarded.Load(),
-		Bytes:        s.stats.bytes.Load(),
-		Rejects:      maps.Clone(s.stats.rejects),
-		Auth:         maps.Clone(s.stats.auths),
-		ProxyErrors:  s.stats.proxyErrors.Load(),
-		TLSErrors:    s.stats.tlsErrors.Load(),
-		Limited:      maps.Clone(s.stats.limited),
-		Commit:       s.stats.commit.snapshot(),
+		Open:        s.places.Len(),
+		Connections: s.stats.connections.Load(),
+		Sessions:    s.stats.sessions.Load(),
+		Received:    s.stats.received.Load(),
+		PerSecond:   s.stats.accepting.PerSecond(),
+		Discarded:   s.stats.discarded.Load(),
+		Bytes:       s.stats.bytes.Load(),
+		Rejects:     maps.Clone(s.stats.rejects),
+		Auth:        maps.Clone(s.stats.auths),
+		ProxyErrors: s.stats.proxyErrors.Load(),
+		TLSErrors:   s.stats.tlsErrors.Load(),
+		Limited:     maps.Clone(s.stats.limited),
+		Commit:      s.stats.commit.snapshot(),
 	}
 }

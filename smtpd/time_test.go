@@ -75,7 +75,7 @@ func virtualServer(t *testing.T, cfg Config, d Listener, f func(t *testing.T, s 
 	synctest.Test(t, func(t *testing.T) {
 		l := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
 		cfg.Limits.EarlyTalkers = true
-		s := New(cfg)
+		s := newServer(cfg)
 		served := make(chan error)
 		go func() { served <- s.Serve(l, d) }()
 		f(t, s, l)

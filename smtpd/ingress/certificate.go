@@ -7,10 +7,11 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/files"
 )
 
 // Certificates are the TLS certificates of the SMTP listeners. Their files are checked before
@@ -65,41 +66,17 @@ type certificate struct {
 	until     time.Time
 }
 
-// fileState is used to detect changes of a file. A new file can have the size and the
-// modification time of the old one, so the inode is compared as well. The change time
-// shows new permissions, which can make an unreadable file readable.
-type fileState struct {
-	modified time.Time
-	changed  syscall.Timespec
-	size     int64
-	info     os.FileInfo
-}
-
-func (s fileState) same(other fileState) bool {
-	sameTimes := s.modified.Equal(other.modified) && s.changed == other.changed
-	sameInode := s.info == other.info || os.SameFile(s.info, other.info) // both are nil for a missing file
-	return sameTimes && sameInode && s.size == other.size
-}
-
 // pairState is the state of the two files of a certificate.
-type pairState struct{ cert, key fileState }
+type pairState struct{ cert, key os.FileInfo }
 
 func (c *certificate) statFiles() pairState {
 	return pairState{cert: statFile(c.certFile), key: statFile(c.keyFile)}
 }
 
-// statFile returns the state of a file, or the zero value if the file does not exist.
-func statFile(name string) fileState {
-	info, err := os.Stat(name)
-	if err != nil {
-		return fileState{}
-	}
-	return fileState{
-		modified: info.ModTime(),
-		changed:  info.Sys().(*syscall.Stat_t).Ctim,
-		size:     info.Size(),
-		info:     info,
-	}
+// statFile returns the state of a file, or nil if it cannot be found.
+func statFile(name string) os.FileInfo {
+	info, _ := os.Stat(name)
+	return info
 }
 
 // currentConfig returns the TLS configuration for the next handshake, or nil if no
@@ -116,7 +93,7 @@ func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.statFiles()
-	if now.cert.same(c.seen.cert) && now.key.same(c.seen.key) {
+	if files.IsSameVersion(now.cert, c.seen.cert) && files.IsSameVersion(now.key, c.seen.key) {
 		return c.tlsConfig, c.err
 	}
 	before := c.err

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/internal/files"
 	"mailraft/smtpd"
 
 	"github.com/BurntSushi/toml"
@@ -269,13 +270,13 @@ func TestPermissionsChangeFileState(t *testing.T) {
 	}
 	was := statFile(path)
 	time.Sleep(20 * time.Millisecond) // the kernel's clock has steps of some milliseconds
-	if !was.same(statFile(path)) {
+	if !files.IsSameVersion(was, statFile(path)) {
 		t.Error("an unchanged file counts as changed")
 	}
 	if err := os.Chmod(path, 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if was.same(statFile(path)) {
+	if files.IsSameVersion(was, statFile(path)) {
 		t.Error("chmod was not detected")
 	}
 }

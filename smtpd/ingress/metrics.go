@@ -41,12 +41,6 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 		float64(s.ProxyErrors))
 	w.Counter("smtp_tls_errors_total", "Failed TLS handshakes of SMTP clients; the log has the reasons.",
 		float64(s.TLSErrors))
-	buckets := map[float64]uint64{}
-	var sum uint64 // the buckets of Prometheus are cumulative
-	for i, bound := range s.Commit.Bounds {
-		sum += uint64(s.Commit.Counts[i])
-		buckets[bound] = sum
-	}
 	w.Histogram("smtp_commit_seconds", "Time from the end of a message to the reply.",
-		uint64(s.Commit.Total), s.Commit.Sum, buckets)
+		s.Commit.Total, s.Commit.Sum, s.Commit.Buckets)
 }

@@ -3,6 +3,7 @@ package ingress
 import (
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"mailraft/internal/metric"
@@ -11,7 +12,7 @@ import (
 
 // The metrics exist before the first connection.
 func TestMetrics(t *testing.T) {
-	server := smtpd.New(smtpd.Config{Hostname: "mx.example.test"})
+	server := smtpd.New(smtpd.Config{Hostname: "mx.example.test", Logger: hclog.NewNullLogger()})
 	t.Cleanup(func() { server.Close() })
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(metric.Collector(func(w metric.Writer) { WriteMetrics(w, server, &Certificates{}) }))

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/internal/files"
 	"mailraft/smtpd"
 	"mailraft/smtpd/users"
 
@@ -71,7 +72,7 @@ type relayClients struct {
 	log          hclog.Logger
 
 	mu   sync.Mutex
-	seen fileState      // the CA file when it was last read; zero if that failed
+	seen os.FileInfo    // the CA file when it was last read; zero if that failed
 	err  error          // why this file cannot be used; nil if it is in use
 	pool *x509.CertPool // the last valid CA
 }
@@ -144,7 +145,7 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 func (c *relayClients) refresh() (*x509.CertPool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now := statFile(c.ca); c.ca != "" && !now.same(c.seen) {
+	if now := statFile(c.ca); c.ca != "" && !files.IsSameVersion(now, c.seen) {
 		before := c.err
 		c.err = c.loadCA(now)
 		if c.err != nil && !isSameError(c.err, before) {
@@ -154,8 +155,8 @@ func (c *relayClients) refresh() (*x509.CertPool, error) {
 	return c.pool, c.err
 }
 
-func (c *relayClients) loadCA(now fileState) error {
-	c.seen = fileState{} // retry after a read error, because it can pass without a change of the file
+func (c *relayClients) loadCA(now os.FileInfo) error {
+	c.seen = nil // retry after a read error, because it can pass without a change of the file
 	text, err := os.ReadFile(c.ca)
 	if err != nil {
 		return fmt.Errorf("read client-ca: %w", err)

@@ -108,12 +108,7 @@ func formatLine(u User, password string) string {
 
 // findLine returns the index of the user's line, or -1.
 func findLine(lines []string, name string) int {
-	for i, l := range lines {
-		if strings.HasPrefix(l, name+":") {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, name+":") })
 }
 
 // editFile passes the lines of the file to change, and replaces the file atomically by the

@@ -12,10 +12,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sync/semaphore"
+
+	"mailraft/internal/files"
 )
 
 // This file checks the passwords of SMTP clients against a text file of users (type File). The
@@ -176,8 +177,7 @@ func (f *File) read() error {
 func (f *File) currentEntries() []entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	info, err := os.Stat(f.path)
-	if err == nil && f.info != nil && isSameVersion(info, f.info) {
+	if info, err := os.Stat(f.path); err == nil && files.IsSameVersion(info, f.info) {
 		return f.entries
 	}
 	before := f.err
@@ -190,13 +190,6 @@ func (f *File) currentEntries() []entry {
 		f.log.Error("cannot read the users file; the old users stay valid", "error", f.err)
 	}
 	return f.entries
-}
-
-// isSameVersion reports whether a file has not changed. It compares the time of the last
-// status change too, because a file that could not be read may only get other permissions.
-func isSameVersion(a, b os.FileInfo) bool {
-	return os.SameFile(a, b) && a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size() &&
-		a.Sys().(*syscall.Stat_t).Ctim == b.Sys().(*syscall.Stat_t).Ctim
 }
 
 // Authenticate checks a login. It returns ErrDenied if the login is wrong. An unknown name

@@ -35,25 +35,25 @@ func (c *Conn) authenticate(arg string) error {
 	}
 	switch {
 	case len(c.cfg.Mechanisms) == 0:
-		c.sendReply(reply.AuthNotOffered.Reply())
+		c.answer(reply.AuthNotOffered)
 	case c.tls == nil:
-		c.sendReply(reply.AuthNeedsTLS.Reply())
+		c.answer(reply.AuthNeedsTLS)
 	case c.helloVerb != "EHLO":
-		c.sendReply(reply.AuthNeedsEHLO.Reply())
+		c.answer(reply.AuthNeedsEHLO)
 	case c.authenticated:
-		c.sendReply(reply.AuthRepeated.Reply())
+		c.answer(reply.AuthRepeated)
 	case c.inTransaction:
-		c.sendReply(reply.AuthInTransaction.Reply())
+		c.answer(reply.AuthInTransaction)
 	case name == "" || strings.ContainsAny(rest, " \t"):
-		c.sendReply(reply.AuthSyntax.Reply())
+		c.answer(reply.AuthSyntax)
 	case !known:
-		c.sendReply(reply.AuthMechanism.Reply())
+		c.answer(reply.AuthMechanism)
 	case !hasResponse:
 		return c.runExchange(c.cfg.Auth(c, name), nil)
 	default:
 		response, ok := decodeResponse(rest)
 		if !ok {
-			c.sendReply(reply.AuthBase64.Reply())
+			c.answer(reply.AuthBase64)
 			return nil
 		}
 		return c.runExchange(c.cfg.Auth(c, name), response)
@@ -72,7 +72,7 @@ func (c *Conn) runExchange(x Exchange, response []byte) error {
 		}
 		if done {
 			c.authenticated = true
-			c.sendReply(reply.AuthOk.Reply())
+			c.answer(reply.AuthOk)
 			return nil
 		}
 		c.sendReply(reply.Challenge.Reply(base64.StdEncoding.EncodeToString(challenge)))
@@ -90,7 +90,7 @@ func (c *Conn) readResponse() (response []byte, ok bool, err error) {
 	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), idle)
 	switch {
 	case err == errLong:
-		c.sendReply(reply.AuthLineTooLong.Reply())
+		c.answer(reply.AuthLineTooLong)
 		return nil, false, nil
 	case err == errDrained || err == errRevoked:
 		c.hangUp(err.(*mail.Reply))
@@ -104,11 +104,11 @@ func (c *Conn) readResponse() (response []byte, ok bool, err error) {
 		c.hangUp(reply.CommandFraming.Reply())
 		return nil, false, nil
 	case text == "*":
-		c.sendReply(reply.AuthCancelled.Reply())
+		c.answer(reply.AuthCancelled)
 		return nil, false, nil
 	}
 	if response, ok = decodeResponse(text); !ok {
-		c.sendReply(reply.AuthBase64.Reply())
+		c.answer(reply.AuthBase64)
 	}
 	return response, ok, nil
 }
@@ -129,5 +129,5 @@ func (c *Conn) replyAuthFailed(err error) {
 		c.sendReply(r)
 		return
 	}
-	c.sendReply(reply.AuthResponse.Reply())
+	c.answer(reply.AuthResponse)
 }

@@ -85,7 +85,7 @@ func (c *Conn) readCommand() (string, error) {
 			return "", c.closeGracefully()
 		case err == errLong:
 			c.maybeSecret = true // the line may have been an AUTH command
-			c.sendReply(reply.CommandTooLong.Reply())
+			c.answer(reply.CommandTooLong)
 			if c.closing {
 				return "", c.closeGracefully()
 			}
@@ -142,11 +142,11 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 		switch {
 		case verb == proxyVerb: // the session would give a stranger the rights of the proxy's address
 			c.hangUp(reply.ProxyUnlisted.Reply())
-		case verb == "XFORWARD" && c.mayForward():
+		case verb == "XFORWARD" && c.cfg.MayForward(c.remote):
 			c.readForwarded(arg)
-			c.sendReply(reply.Forwarded.Reply())
+			c.answer(reply.Forwarded)
 		default:
-			c.sendReply(reply.CommandUnknown.Reply())
+			c.answer(reply.CommandUnknown)
 		}
 		return false, nil
 	}
@@ -156,11 +156,11 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	}
 	// BDAT is rejected by startChunk instead, because its chunk must be skipped.
 	if rules.afterHello && c.helloVerb == "" && verb != "BDAT" {
-		c.sendReply(reply.EHLORequired.Reply())
+		c.answer(reply.EHLORequired)
 		return false, nil
 	}
 	if rules.aboutMail && c.cfg.TLSRequired && c.tls == nil {
-		c.sendReply(reply.TLSRequired.Reply())
+		c.answer(reply.TLSRequired)
 		return false, nil
 	}
 	switch verb {
@@ -180,8 +180,6 @@ func (c *Conn) dispatch(text string) (passed bool, err error) {
 	c.passToLibrary(c.text)
 	return true, nil
 }
-
-func (c *Conn) mayForward() bool { return c.cfg.MayForward != nil && c.cfg.MayForward(c.remote) }
 
 // forwardedIDMax is the number of bytes that are kept of the queue ID of another server.
 const forwardedIDMax = 64
@@ -214,7 +212,7 @@ func splitVerb(text string) (verb, arg string) {
 func (c *Conn) countCommand() bool {
 	c.commands++
 	if most := c.cfg.CommandsMax; most >= 0 && c.commands > most {
-		c.sendReply(reply.TooManyCommands.Reply())
+		c.answer(reply.TooManyCommands)
 	}
 	return c.closing
 }
@@ -229,7 +227,7 @@ func (c *Conn) startChunk(arg string) (passed bool, err error) {
 	}
 	c.chunk, c.last = size, last
 	if c.helloVerb == "" {
-		c.sendReply(reply.EHLORequired.Reply())
+		c.answer(reply.EHLORequired)
 		return false, c.skipChunk()
 	}
 	c.passToLibrary("DATA")

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"cmp"
 	"crypto/tls"
 	"errors"
 	"net"
@@ -37,17 +36,16 @@ var (
 	ErrAborted  = errors.New("client has aborted the message")
 )
 
-// Timeouts limit how long the server waits. Zero means the default.
+// Timeouts limit how long the server waits.
 type Timeouts struct {
-	Command   time.Duration // for the next command; default 5m (RFC 5321 §4.5.3.2.7)
-	Block     time.Duration // for the next data of a message; default 3m (RFC 5321 §4.5.3.2.5)
-	Message   time.Duration // from MAIL to the end of the message; default 1h
-	Handshake time.Duration // for a TLS handshake; default 30s
-	Proxy     time.Duration // for a PROXY header; default 5s
-	Write     time.Duration // until the client has read the replies; default 1m
+	Command   time.Duration // for the next command (RFC 5321 §4.5.3.2.7)
+	Block     time.Duration // for the next data of a message (RFC 5321 §4.5.3.2.5)
+	Message   time.Duration // from MAIL to the end of the message
+	Handshake time.Duration // for a TLS handshake
+	Proxy     time.Duration // for a PROXY header
 }
 
-// Config applies to all connections of a server. Functions that are nil are not called.
+// Config applies to all connections of a server. Of its functions, only TLS, Auth and ProxyFrom may be nil.
 type Config struct {
 	Domain        string             // name of the server in the reply to EHLO
 	DefaultDomain string             // domain of addresses without one, such as <postmaster>
@@ -59,17 +57,17 @@ type Config struct {
 	Mechanisms []string
 	Auth       func(c *Conn, mechanism string) Exchange
 	Hide       []string     // EHLO keywords of go-smtp that are not offered
-	SizeMax    func() int64 // largest message, in bytes; no limit if it is nil or returns 0
+	SizeMax    func() int64 // largest message, in bytes; no limit if it returns 0
 	Bare       Bare
 	Timeouts   Timeouts
 	// RateMin is the lowest average speed of a message, in bytes per second. It applies
-	// after Timeouts.Block. 0 means 100, and a negative number means no limit.
+	// after Timeouts.Block. A negative number means no limit.
 	RateMin     int64
-	ErrorsMax   int // rejected commands since the last accepted message; default 50; no limit if negative
-	CommandsMax int // commands since then that do not advance a message; default 100; no limit if negative
+	ErrorsMax   int // rejected commands since the last accepted message; no limit if negative
+	CommandsMax int // commands since then that do not advance a message; no limit if negative
 
 	EarlyTalkers bool                      // clients may send before the greeting and before the reply to EHLO
-	GreetDelay   func(*Conn) time.Duration // time before the greeting in which early talkers are detected; may be nil
+	GreetDelay   func(*Conn) time.Duration // time before the greeting in which early talkers are detected
 
 	// ProxyFrom reports whether an address is that of a load balancer. Connections from
 	// there must begin with a PROXY header. No other connection can have one.
@@ -118,21 +116,8 @@ const (
 
 	lingerTime = time.Second     // for reading this input
 	closeTime  = 2 * time.Second // for sending the last replies
+	writeTime  = time.Minute     // until the client has read the replies
 )
-
-func (cfg Config) withDefaults() *Config {
-	t := &cfg.Timeouts
-	t.Command = cmp.Or(t.Command, 5*time.Minute)
-	t.Block = cmp.Or(t.Block, 3*time.Minute)
-	t.Message = cmp.Or(t.Message, time.Hour)
-	t.Handshake = cmp.Or(t.Handshake, 30*time.Second)
-	t.Proxy = cmp.Or(t.Proxy, 5*time.Second)
-	t.Write = cmp.Or(t.Write, time.Minute)
-	cfg.RateMin = cmp.Or(cfg.RateMin, 100)
-	cfg.ErrorsMax = cmp.Or(cfg.ErrorsMax, 50)
-	cfg.CommandsMax = cmp.Or(cfg.CommandsMax, 100)
-	return &cfg
-}
 
 // tls returns the present TLS configuration, or nil if TLS is not available.
 func (cfg *Config) tls() *tls.Config {
@@ -140,12 +125,4 @@ func (cfg *Config) tls() *tls.Config {
 		return nil
 	}
 	return cfg.TLS()
-}
-
-// sizeMax returns the size of the largest message, or 0 if there is no limit.
-func (cfg *Config) sizeMax() int64 {
-	if cfg.SizeMax == nil {
-		return 0
-	}
-	return cfg.SizeMax()
 }

@@ -156,13 +156,6 @@ func (c *Conn) LocalAddr() net.Addr { return c.local }
 // client is behind a load balancer.
 func (c *Conn) RemoteAddr() net.Addr { return c.remote }
 
-func (c *Conn) identify() *mail.Reply {
-	if c.cfg.Identify == nil {
-		return nil
-	}
-	return c.cfg.Identify(c)
-}
-
 // SetDeadline implements net.Conn. It does nothing, because Timeouts apply instead:
 // go-smtp sets a deadline for a command, which would then limit the whole message.
 func (c *Conn) SetDeadline(time.Time) error { return nil }

@@ -40,7 +40,7 @@ func (c *Conn) readProxy() error {
 	h, err := readProxyHeader(c.raw)
 	revoked := c.stopWaiting() != nil
 	if err != nil || revoked {
-		if c.cfg.ProxyFailed != nil && !revoked {
+		if !revoked {
 			c.cfg.ProxyFailed(c.raw.RemoteAddr(), err)
 		}
 		c.raw.Close()
@@ -55,7 +55,7 @@ func (c *Conn) readProxy() error {
 	default:
 		c.remote = unknownAddr{}
 	}
-	if r := c.identify(); r != nil {
+	if r := c.cfg.Identify(c); r != nil {
 		c.refusal = r
 	}
 	return nil
@@ -90,10 +90,7 @@ func (c *Conn) findEarlyInput() []byte {
 	if c.cfg.EarlyTalkers {
 		return nil
 	}
-	var delay time.Duration
-	if c.cfg.GreetDelay != nil {
-		delay = c.cfg.GreetDelay(c)
-	}
+	delay := c.cfg.GreetDelay(c)
 	switch {
 	case delay <= 0 && c.tls == nil:
 		return peekInput(c.raw)

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"encoding/base64"
 	"errors"
@@ -41,7 +42,18 @@ func (c *chopped) SetWriteDeadline(time.Time) error { return nil }
 
 func chop(in []byte, step int, cfg Config) (*Conn, *chopped) {
 	ch := &chopped{in: in, step: max(step, 1)}
-	c := newConn(ch, cfg.withDefaults(), false)
+	cfg.Timeouts = Timeouts{Command: 5 * time.Minute, Block: 3 * time.Minute, Message: time.Hour}
+	cfg.RateMin = cmp.Or(cfg.RateMin, 100)
+	cfg.ErrorsMax = cmp.Or(cfg.ErrorsMax, 50)
+	cfg.CommandsMax = cmp.Or(cfg.CommandsMax, 100)
+	cfg.MayForward = func(net.Addr) bool { return false }
+	if cfg.Refused == nil {
+		cfg.Refused = func(*Conn, string, int, string) {}
+	}
+	if cfg.SizeMax == nil {
+		cfg.SizeMax = func() int64 { return 0 }
+	}
+	c := newConn(ch, &cfg, false)
 	c.greeted, c.helloVerb = true, "EHLO"
 	return c, ch
 }

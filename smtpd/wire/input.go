@@ -88,7 +88,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 		return c.readErr
 	}
 	c.updatePlace(waitingFor) // first, so that the place is up to date when the client gets a reply
-	if err := c.flush(c.cfg.Timeouts.Write); err != nil {
+	if err := c.flush(writeTime); err != nil {
 		c.readErr = err
 		return err
 	}

@@ -25,7 +25,7 @@ type Listener struct {
 // Listen returns a Listener for the connections of l. If implicit is true, they begin
 // with TLS.
 func (cfg Config) Listen(l net.Listener, implicit bool) *Listener {
-	return &Listener{Listener: l, cfg: cfg.withDefaults(), implicit: implicit, conns: map[*Conn]struct{}{}}
+	return &Listener{Listener: l, cfg: &cfg, implicit: implicit, conns: map[*Conn]struct{}{}}
 }
 
 // Accept implements net.Listener.
@@ -36,17 +36,17 @@ func (l *Listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		c := newConn(nc, l.cfg, l.implicit)
-		if !l.admit(c) {
+		if r := l.cfg.Admit(c); r != nil {
+			l.reject(nc, r)
+			nc.Close()
 			continue
 		}
 		c.onClose = func() {
 			l.remove(c)
-			if l.cfg.Closed != nil {
-				l.cfg.Closed(c)
-			}
+			l.cfg.Closed(c)
 		}
 		if !c.proxied { // otherwise the client is known only after the PROXY header
-			if r := c.identify(); r != nil {
+			if r := c.cfg.Identify(c); r != nil {
 				l.reject(nc, r)
 				c.Close()
 				continue
@@ -57,21 +57,6 @@ func (l *Listener) Accept() (net.Conn, error) {
 		}
 		c.Close()
 	}
-}
-
-// admit reports whether Config.Admit accepts the connection. If not, the connection is
-// closed.
-func (l *Listener) admit(c *Conn) bool {
-	if l.cfg.Admit == nil {
-		return true
-	}
-	r := l.cfg.Admit(c)
-	if r == nil {
-		return true
-	}
-	l.reject(c.raw, r)
-	c.raw.Close()
-	return false
 }
 
 // reject sends the reply to a rejected connection. It does not need a goroutine, because

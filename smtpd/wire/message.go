@@ -37,7 +37,7 @@ type Message struct {
 // Session.Data. The reply 354, which lets the client send the content, is deferred until the
 // first call of Next. So if Session.Data fails before, its error is the reply to DATA.
 func (c *Conn) Begin() *Message {
-	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.sizeMax(), clean: Cleaner{policy: c.cfg.Bare}}
+	m := &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.SizeMax(), clean: Cleaner{policy: c.cfg.Bare}}
 	if c.verb == "BDAT" {
 		m.chunked = true
 		m.beginChunk(c.chunk, c.last)
@@ -87,7 +87,7 @@ func (m *Message) Next() ([]byte, error) {
 // message. If the client has disconnected, it returns ErrLost, and the message is not
 // accepted: the client will send it again.
 func (m *Message) flushReplies() error {
-	if m.c.flush(m.c.cfg.Timeouts.Write) != nil {
+	if m.c.flush(writeTime) != nil {
 		return ErrLost
 	}
 	return io.EOF
@@ -184,9 +184,9 @@ func (m *Message) awaitChunk() error {
 			c.dropReply = true
 			return ErrAborted
 		case "NOOP":
-			c.sendReply(reply.Noop.Reply())
+			c.answer(reply.Noop)
 		default:
-			c.sendReply(reply.ChunkSequence.Reply())
+			c.answer(reply.ChunkSequence)
 		}
 		if c.countCommand() {
 			c.dropReply = true

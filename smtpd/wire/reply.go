@@ -51,7 +51,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 		rest = rest[i+1:]
 	}
 	if len(c.out) > outMax {
-		if err := c.flush(c.cfg.Timeouts.Write); err != nil {
+		if err := c.flush(writeTime); err != nil {
 			return 0, err
 		}
 	}
@@ -82,7 +82,7 @@ func (c *Conn) handleReplyLine(line []byte) {
 		}
 	default:
 		if own := reply.FindLibrary(code, libraryText(line)); own != nil {
-			c.sendReply(own.Reply())
+			c.answer(own)
 			return
 		}
 		c.queueReply(code, final, line)
@@ -120,11 +120,9 @@ func (c *Conn) sendGreeting(line []byte) {
 		c.out = append(c.out, c.refusal.String()+"\r\n"...)
 		return
 	}
-	if c.cfg.Greet != nil {
-		if r := c.cfg.Greet(c); r != nil {
-			c.hangUp(r)
-			return
-		}
+	if r := c.cfg.Greet(c); r != nil {
+		c.hangUp(r)
+		return
 	}
 	if r := c.refuseEarlyTalker(); r != nil {
 		c.hangUp(r)
@@ -159,13 +157,13 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 	if c.tls != nil && len(c.cfg.Mechanisms) > 0 {
 		list = append(list, "AUTH "+strings.Join(c.cfg.Mechanisms, " "))
 	}
-	if c.mayForward() {
+	if c.cfg.MayForward(c.remote) {
 		list = append(list, "XFORWARD ADDR IDENT")
 	}
 	for _, k := range offered {
 		word, _, _ := strings.Cut(k, " ")
 		hidden := slices.ContainsFunc(c.cfg.Hide, func(h string) bool { return strings.EqualFold(h, word) })
-		if n := c.cfg.sizeMax(); word == "SIZE" && n > 0 {
+		if n := c.cfg.SizeMax(); word == "SIZE" && n > 0 {
 			k = fmt.Sprintf("SIZE %d", n)
 		}
 		if !hidden {
@@ -177,6 +175,9 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 
 // sendReply replies to a command that go-smtp does not get.
 func (c *Conn) sendReply(r *mail.Reply) { c.queueReply(r.Code, true, []byte(r.String()+"\r\n")) }
+
+// answer sends a reply from the catalogue that has no arguments.
+func (c *Conn) answer(e *reply.Entry) { c.sendReply(e.Reply()) }
 
 // hangUp sends a last reply. The connection is closed after it.
 func (c *Conn) hangUp(r *mail.Reply) {
@@ -208,10 +209,8 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 // countRejection reports a negative reply to the owner of the listener. It closes the connection if
 // the code is 421, if there were too many errors, or if input follows a rejected DATA.
 func (c *Conn) countRejection(code int, line []byte) {
-	if c.cfg.Refused != nil {
-		stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
-		c.cfg.Refused(c, stage, code, strings.TrimRight(string(line), "\r\n"))
-	}
+	stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
+	c.cfg.Refused(c, stage, code, strings.TrimRight(string(line), "\r\n"))
 	if code == 421 { // the server must close the connection (RFC 5321 §3.8)
 		c.closing = true
 	}

@@ -61,7 +61,7 @@ func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	silent := tc.ConnectionState().Version == 0 // no ClientHello was read
 	isHealthCheck := disconnected && silent && c.implicit
 	closedByServer := errors.Is(err, net.ErrClosed) || err == errRevoked
-	if c.cfg.HandshakeFailed == nil || closedByServer || isHealthCheck {
+	if closedByServer || isHealthCheck {
 		return
 	}
 	if disconnected {
@@ -79,21 +79,21 @@ func (c *Conn) startTLS(arg string) (passed bool, err error) {
 	cfg := c.cfg.tls()
 	switch {
 	case c.tls != nil:
-		c.sendReply(reply.TLSActive.Reply())
+		c.answer(reply.TLSActive)
 		return false, nil
 	case cfg == nil && c.cfg.TLS != nil: // TLS is offered, but has no certificate now (RFC 3207 §4)
-		c.sendReply(reply.TLSUnavailable.Reply())
+		c.answer(reply.TLSUnavailable)
 		return false, nil
 	case cfg == nil:
-		c.sendReply(reply.TLSNotOffered.Reply())
+		c.answer(reply.TLSNotOffered)
 		return false, nil
 	case arg != "":
-		c.sendReply(reply.TLSArgument.Reply())
+		c.answer(reply.TLSArgument)
 		return false, nil
 	}
 	c.r, c.w = 0, 0 // drop the unread input
-	c.sendReply(reply.TLSReady.Reply())
-	if err := c.flush(c.cfg.Timeouts.Write); err != nil {
+	c.answer(reply.TLSReady)
+	if err := c.flush(writeTime); err != nil {
 		return false, err
 	}
 	if err := c.handshake(cfg); err != nil {
