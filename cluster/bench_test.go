@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"mailraft/internal/mail"
 )
 
 // BenchmarkPropose measures the cost of this package per proposal, with many sessions, one
@@ -20,6 +22,8 @@ func BenchmarkPropose(b *testing.B) {
 		Transport: trans, Link: &host{}, Logger: hclog.NewNullLogger(),
 		Term: func(term uint64) []byte { return testEntry(kindTerm, term) },
 		Down: m.isDown, Span: func() time.Duration { return 30 * time.Second }, Complete: func() (uint64, uint64) { return 0, 0 },
+		LongestSpan: func() time.Duration { return 30 * time.Second }, FollowJumpAt: func() mail.Time { return 0 },
+		Yields: func(mail.MemberID) bool { return false }, Fatal: func(err error) { b.Error(err) },
 	})
 	if err != nil {
 		b.Fatal(err)

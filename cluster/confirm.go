@@ -91,7 +91,7 @@ func (n *Node) runConfirmations() {
 // because it also accepts answers to older requests.
 func (n *Node) confirmOnce(l *leadership) error {
 	since := n.clock.Boot()
-	ctx, cancel := context.WithTimeout(l.ctx, 2*n.cfg.Timeouts.Election)
+	ctx, cancel := context.WithTimeout(l.ctx, 2*electionTimeout)
 	defer cancel()
 	if _, err := awaitFuture(ctx, n, n.raft.VerifyLeader); err != nil {
 		return fmt.Errorf("confirm leadership: %w", errors.Join(ErrNotLeader, err))

@@ -265,7 +265,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		done <- err
 	}()
 	// The wait has two steps, because a pause of this process could use up a single timer.
-	for _, wait := range []time.Duration{2 * n.cfg.Timeouts.Election, n.cfg.Timeouts.Election} {
+	for _, wait := range []time.Duration{2 * electionTimeout, electionTimeout} {
 		select {
 		case err := <-done:
 			if err != nil {
@@ -275,7 +275,7 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		case <-time.After(wait):
 		}
 	}
-	err = fmt.Errorf("transfer leadership: no result within %v", 3*n.cfg.Timeouts.Election)
+	err = fmt.Errorf("transfer leadership: no result within %v", 3*electionTimeout)
 	n.cfg.Fatal(err)
 	return err
 }
@@ -408,7 +408,7 @@ func (t *transferGuard) checkRefusal(n *Node, refused bool) {
 		t.first = now
 	}
 	t.last = now
-	if now-t.first > 2*n.cfg.Timeouts.Election {
+	if now-t.first > 2*electionTimeout {
 		n.cfg.Fatal(fmt.Errorf("raft has refused all entries for %v because a transfer of leadership does not end", now-t.first))
 		t.first = now
 	}

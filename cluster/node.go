@@ -14,7 +14,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -56,10 +55,10 @@ type Config struct {
 	Span func() time.Duration
 	// LongestSpan returns the longest span for which leases that may still be valid were
 	// granted. It differs from Span after a change of the parameter. It is called when a
-	// term opens. If it is nil, leases of LeaseMax are assumed.
+	// term opens.
 	LongestSpan func() time.Duration
 	// FollowJumpAt returns the common time from which on the leader follows clocks that have jumped ahead, or zero
-	// if the state knows of no jump. Nil always returns zero.
+	// if the state knows of no jump.
 	FollowJumpAt func() mail.Time
 	// Complete returns the applied indexes up to which this member has all content (all),
 	// and the content of undelivered messages (active).
@@ -69,33 +68,31 @@ type Config struct {
 	// Admit is called before an entry is added to the log. To refuse the entry, it returns
 	// the answer for the proposer, otherwise nil.
 	Admit func(entry []byte) []byte
-	// Yields reports whether a member should lead only if no other can, for example because it is drained. Nil
-	// means that no member does.
+	// Yields reports whether a member should lead only if no other can, for example because it is drained.
 	Yields func(id mail.MemberID) bool
 	// Abstains reports whether another member does not vote now. Nil means that all vote.
 	Abstains func(id mail.MemberID) bool
 	// MayVote returns an error if this member must not vote for a candidate, which can be this
 	// member itself. Nil allows every vote that Raft's rules allow.
 	MayVote func(term uint64, candidate raft.ServerAddress) error
-	Fatal   func(error) // called when the process must end; nil logs the error and exits
+	Fatal   func(error) // called when the process must end
 
-	Clock             Clock    // nil is the system clock
-	Timeouts          Timeouts // zero fields take the defaults
-	TrailingLogs      uint64   // log entries to keep after a snapshot
-	SnapshotThreshold uint64   // log entries between two snapshots
+	Clock             Clock  // nil is the system clock
+	TrailingLogs      uint64 // log entries to keep after a snapshot
+	SnapshotThreshold uint64 // log entries between two snapshots
 	SnapshotInterval  time.Duration
 	// EntriesToKeep returns how many of the newest log entries to keep, and whether the log
 	// is larger than it may be. If it is nil, the size of the log is not limited.
 	EntriesToKeep func() (entries uint64, over bool)
 }
 
-// Timeouts are the timeouts of Raft. A follower answers heartbeats only between writes to
-// its log, so each timeout must be longer than the slowest write.
-type Timeouts struct {
-	Heartbeat time.Duration // 2 s
-	Election  time.Duration // 2 s
-	Lease     time.Duration // 1.5 s; Raft's own leader lease, not the lease for deliveries
-}
+// The timeouts of Raft. A follower answers heartbeats only between writes to its log, so each
+// timeout must be longer than the slowest write.
+const (
+	heartbeatTimeout   = 2 * time.Second
+	electionTimeout    = 2 * time.Second
+	leaderLeaseTimeout = 1500 * time.Millisecond // Raft's own lease, not the lease for deliveries
+)
 
 // Log entries are small, so the log can cover a day (see DeleteEntriesOlderThan). A member that was away then
 // needs no snapshot.
@@ -207,28 +204,9 @@ func (c *Config) checkAndSetDefaults() error {
 	if _, ok := c.Transport.(raft.WithPreVote); !ok {
 		return errors.New("the transport must support pre-votes; without them, a member that was disconnected would depose the leader when it returns")
 	}
-	if c.Fatal == nil {
-		logger := c.Logger
-		c.Fatal = func(err error) {
-			logger.Error("cannot continue, stopping", "error", err)
-			os.Exit(1)
-		}
-	}
-	if c.FollowJumpAt == nil {
-		c.FollowJumpAt = func() mail.Time { return 0 }
-	}
 	if c.Clock == nil {
 		c.Clock = systemClock{}
 	}
-	if c.LongestSpan == nil {
-		c.LongestSpan = func() time.Duration { return 3 * LeaseMax }
-	}
-	if c.Yields == nil {
-		c.Yields = func(mail.MemberID) bool { return false }
-	}
-	c.Timeouts.Heartbeat = cmp.Or(c.Timeouts.Heartbeat, 2*time.Second)
-	c.Timeouts.Election = cmp.Or(c.Timeouts.Election, 2*time.Second)
-	c.Timeouts.Lease = cmp.Or(c.Timeouts.Lease, 1500*time.Millisecond)
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, trailingLogs)
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, snapshotThreshold)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, snapshotInterval)
@@ -238,9 +216,9 @@ func (c *Config) checkAndSetDefaults() error {
 func (c *Config) raftConfig() *raft.Config {
 	r := raft.DefaultConfig()
 	r.LocalID = raft.ServerID(c.ID.String())
-	r.HeartbeatTimeout = c.Timeouts.Heartbeat
-	r.ElectionTimeout = c.Timeouts.Election
-	r.LeaderLeaseTimeout = c.Timeouts.Lease
+	r.HeartbeatTimeout = heartbeatTimeout
+	r.ElectionTimeout = electionTimeout
+	r.LeaderLeaseTimeout = leaderLeaseTimeout
 	// A buffer for proposals lets Raft write many entries at once. Raft never answers entries
 	// that are in the buffer during a shutdown, so each wait for an answer needs a limit.
 	r.BatchApplyCh = true
@@ -290,8 +268,8 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 	// Raft can answer pending requests only before its shutdown. A leader without a quorum
-	// answers them when it steps down, after Timeouts.Lease.
-	drain, done := context.WithTimeout(ctx, 2*n.cfg.Timeouts.Election)
+	// answers them when it steps down, after leaderLeaseTimeout.
+	drain, done := context.WithTimeout(ctx, 2*electionTimeout)
 	defer done()
 	if err := n.futures.stop(drain); err != nil {
 		n.log.Warn("raft has not answered all requests before the shutdown", "error", err)

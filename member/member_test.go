@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -440,7 +439,7 @@ func TestJoinCanBeRepeated(t *testing.T) {
 	if err = errors.Join(readErr, err); err != nil {
 		t.Fatal(err)
 	}
-	csr, err := pki.RequestFor(key, rand.Reader)
+	csr, err := pki.RequestFor(key)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,6 @@ package member
 
 import (
 	"crypto"
-	"crypto/rand"
 	"crypto/x509"
 	"errors"
 	"os"
@@ -43,7 +42,7 @@ func (h *testBoundary) certify(i int, ca *pki.CA, made time.Time) (serial string
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	csr, err := pki.RequestFor(id.Credentials().Cert.PrivateKey.(crypto.Signer), rand.Reader)
+	csr, err := pki.RequestFor(id.Credentials().Cert.PrivateKey.(crypto.Signer))
 	if err != nil {
 		h.t.Fatal(err)
 	}

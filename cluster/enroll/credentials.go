@@ -2,7 +2,6 @@ package enroll
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -65,10 +64,10 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 func pendingRequest(path string) (key, csr []byte, err error) {
 	key, _ = os.ReadFile(path) // ParseKey fails if the file is missing
 	if signer, err := pki.ParseKey(key); err == nil {
-		csr, err = pki.RequestFor(signer, rand.Reader)
+		csr, err = pki.RequestFor(signer)
 		return key, csr, err
 	}
-	if key, csr, err = pki.NewRequest(rand.Reader); err != nil {
+	if key, csr, err = pki.NewRequest(); err != nil {
 		return nil, nil, err
 	}
 	return key, csr, files.WriteFile(path, key)

@@ -2,7 +2,6 @@ package enroll
 
 import (
 	"crypto"
-	"crypto/rand"
 	"errors"
 
 	"mailraft/cluster/pki"
@@ -30,6 +29,6 @@ func NewRenewRequest(creds port.Credentials) (RenewRequest, error) {
 	if !ok {
 		return RenewRequest{}, errors.New("the key cannot sign")
 	}
-	csr, err := pki.RequestFor(key, rand.Reader)
+	csr, err := pki.RequestFor(key)
 	return RenewRequest{CSR: csr}, err
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net"
 	"testing"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // BenchmarkCall measures many concurrent callers on one TCP connection.
@@ -18,7 +20,7 @@ func BenchmarkCall(b *testing.B) {
 	c := NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
 		var d net.Dialer
 		return d.DialContext(ctx, "tcp", addr)
-	}, nil)
+	}, hclog.NewNullLogger())
 	body := make([]byte, 1000)
 	b.SetBytes(int64(len(body)))
 	b.SetParallelism(100)

@@ -50,9 +50,6 @@ type peer struct {
 
 // NewClient returns a Client.
 func NewClient(dial Dialer, logger hclog.Logger) *Client {
-	if logger == nil {
-		logger = hclog.NewNullLogger()
-	}
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Client{dial: dial, logger: logger, ctx: ctx, cancel: cancel, peers: map[string]*peer{}}
 }

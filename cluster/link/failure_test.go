@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"mailraft/cluster/pki"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // unpluggedConn loses everything that is written after unplugged was set.
@@ -70,7 +72,7 @@ func TestOutcomeIsUnknownOnlyIfTheRequestWasSent(t *testing.T) {
 				c.Close()
 			}
 		}()
-		c := NewClient(l.dial, nil)
+		c := NewClient(l.dial, hclog.NewNullLogger())
 		first := startCall(t.Context(), c, 1)
 		synctest.Wait() // the write of the first request hangs
 		second := startCall(t.Context(), c, 1)
@@ -126,7 +128,7 @@ func TestPauseAfterConnectionsThatEndAtOnce(t *testing.T) {
 				c.Close()
 			}
 		}()
-		c := NewClient(l.dial, nil)
+		c := NewClient(l.dial, hclog.NewNullLogger())
 		callRepeatedly(t, c)
 		if n := l.dials.Load(); n > 12 {
 			t.Errorf("dialled %d times in 10 s", n)
@@ -154,7 +156,7 @@ func TestLostConnectionIsReplaced(t *testing.T) {
 }
 
 func TestCallAfterClose(t *testing.T) {
-	c := NewClient(newPipeListener().dial, nil)
+	c := NewClient(newPipeListener().dial, hclog.NewNullLogger())
 	c.Close()
 	if _, err := c.Call(context.Background(), "a", 1, nil); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("the call returned %v", err)

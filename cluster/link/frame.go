@@ -128,9 +128,4 @@ func decodeError(f frame) error {
 	}
 }
 
-func truncate(s string, most int) string {
-	if len(s) > most {
-		s = s[:most]
-	}
-	return s
-}
+func truncate(s string, most int) string { return s[:min(len(s), most)] }

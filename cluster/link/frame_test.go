@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 func TestInvalidRequestsEndTheConnection(t *testing.T) {
@@ -81,7 +83,7 @@ func TestInvalidAnswersFailTheCall(t *testing.T) {
 					time.Sleep(time.Second)
 					conn.Close()
 				})
-				c := NewClient(l.dial, nil)
+				c := NewClient(l.dial, hclog.NewNullLogger())
 				if _, err := c.Call(context.Background(), "a", 1, nil); !errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, ErrUnreachable) {
 					t.Errorf("the call returned %v", err)
 				}

@@ -14,6 +14,8 @@ import (
 
 	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // pipeListener accepts in-memory connections, which work in virtual time.
@@ -70,7 +72,7 @@ func testLink(t *testing.T, h Handler, f func(t *testing.T, l *pipeListener, c *
 		ctx, cancel := context.WithCancel(t.Context())
 		served := make(chan error, 1)
 		go func() { served <- Serve(ctx, l, h) }()
-		c := NewClient(l.dial, nil)
+		c := NewClient(l.dial, hclog.NewNullLogger())
 		f(t, l, c)
 		c.Close()
 		cancel()

@@ -12,6 +12,8 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/cluster/port/porttest"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 func TestMain(m *testing.M) { porttest.Main(m) }
@@ -43,7 +45,7 @@ func TestRemovedMemberCannotCall(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	served := make(chan error, 1)
 	go func() { served <- link.Serve(ctx, server.Listener(port.Link), h) }()
-	c := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) { return caller.Dial(ctx, addr, port.Link) }, nil)
+	c := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) { return caller.Dial(ctx, addr, port.Link) }, hclog.NewNullLogger())
 
 	addr := server.Addr().String()
 	got, err := c.Call(t.Context(), addr, name, []byte("hello"))

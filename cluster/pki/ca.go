@@ -12,7 +12,6 @@ import (
 	"crypto/x509/pkix"
 	"errors"
 	"fmt"
-	"io"
 	"math/big"
 	"net/url"
 	"time"
@@ -49,20 +48,16 @@ type CA struct {
 }
 
 // NewCA creates the CA of a boundary. It is valid for CALife.
-func NewCA(boundary string, now time.Time, rand io.Reader) (*CA, error) {
+func NewCA(boundary string, now time.Time) (*CA, error) {
 	if !isValidBoundary(boundary) {
 		return nil, fmt.Errorf("make CA: %w: boundary %q", ErrIdentity, boundary)
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand)
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("make CA key: %w", err)
 	}
-	serial, err := newSerial(rand)
-	if err != nil {
-		return nil, err
-	}
 	tmpl := &x509.Certificate{
-		SerialNumber:          serial,
+		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "mailraft boundary " + boundary},
 		URIs:                  []*url.URL{{Scheme: scheme, Host: boundary, Path: "/ca"}},
 		NotBefore:             now.Add(-backdate),
@@ -72,7 +67,7 @@ func NewCA(boundary string, now time.Time, rand io.Reader) (*CA, error) {
 		MaxPathLenZero:        true, // no intermediate CAs
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 	}
-	der, err := x509.CreateCertificate(rand, tmpl, tmpl, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
 		return nil, fmt.Errorf("make CA certificate: %w", err)
 	}
@@ -116,10 +111,6 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	if !now.Before(c.cert.NotAfter) {
 		return nil, fmt.Errorf("issue certificate: the CA expired on %s; check the clock", c.cert.NotAfter.Format(time.DateOnly))
 	}
-	serial, err := newSerial(rand.Reader)
-	if err != nil {
-		return nil, err
-	}
 	start, end := now.Add(-backdate), now.Add(life)
 	if start.Before(c.cert.NotBefore) {
 		start = c.cert.NotBefore
@@ -128,7 +119,7 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 		end = c.cert.NotAfter
 	}
 	tmpl := &x509.Certificate{
-		SerialNumber: serial,
+		SerialNumber: newSerial(),
 		Subject:      pkix.Name{CommonName: id.Name},
 		URIs:         []*url.URL{id.uri()},
 		NotBefore:    start,
@@ -152,13 +143,11 @@ func keyUsage(role Role) []x509.ExtKeyUsage {
 	return []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 }
 
-func newSerial(rand io.Reader) (*big.Int, error) {
+func newSerial() *big.Int {
 	var b [16]byte
-	if _, err := io.ReadFull(rand, b[:]); err != nil {
-		return nil, fmt.Errorf("make serial number: %w", err)
-	}
+	_, _ = rand.Read(b[:])  // never fails
 	b[0] = b[0]&0x7f | 0x40 // positive, and always 16 bytes (RFC 5280 §4.1.2.2)
-	return new(big.Int).SetBytes(b[:]), nil
+	return new(big.Int).SetBytes(b[:])
 }
 
 // RenewAt returns when a certificate should be renewed: after two thirds of its lifetime.

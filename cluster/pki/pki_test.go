@@ -24,7 +24,7 @@ var (
 
 func newTestCA(t *testing.T, boundary string) *CA {
 	t.Helper()
-	ca, err := NewCA(boundary, now, rand.Reader)
+	ca, err := NewCA(boundary, now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func newTestCA(t *testing.T, boundary string) *CA {
 
 func issue(t *testing.T, ca *CA, id Identity) *x509.Certificate {
 	t.Helper()
-	_, csr, err := NewRequest(rand.Reader)
+	_, csr, err := NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestSerialNumbersAreUnique(t *testing.T) {
 
 func TestIssueRejectsInvalidRequests(t *testing.T) {
 	ca := newTestCA(t, "b")
-	_, good, err := NewRequest(rand.Reader)
+	_, good, err := NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func TestRenewalAndWarningTimes(t *testing.T) {
 
 func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 	ca := newTestCA(t, "b")
-	_, csr, _ := NewRequest(rand.Reader)
+	_, csr, _ := NewRequest()
 	for _, at := range []time.Time{now.Add(CALife - time.Hour), now.Add(-72 * time.Hour)} { // the second one is from a slow clock
 		der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, at, CertLife)
 		if err != nil {
@@ -197,7 +197,7 @@ func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 // A clock that jumps past the end of the CA must not make a member replace its certificate with a useless one.
 func TestExpiredCAIssuesNoCertificate(t *testing.T) {
 	ca := newTestCA(t, "b")
-	_, csr, _ := NewRequest(rand.Reader)
+	_, csr, _ := NewRequest()
 	_, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now.Add(2*CALife), CertLife)
 	if err == nil {
 		t.Error("the CA has issued a certificate after its end")
@@ -206,7 +206,7 @@ func TestExpiredCAIssuesNoCertificate(t *testing.T) {
 
 func TestCertificateFitsTheKeyOfTheRequest(t *testing.T) {
 	ca := newTestCA(t, "b")
-	key, csr, err := NewRequest(rand.Reader)
+	key, csr, err := NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}

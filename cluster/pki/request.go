@@ -4,12 +4,12 @@ import (
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"io"
 )
 
 // A host gets its certificate without giving away its private key: it sends the certificate
@@ -21,8 +21,8 @@ const requestMax = 4 << 10
 
 // NewRequest creates a key in PEM (PKCS #8) and a certificate request in DER. The key
 // should never leave the host.
-func NewRequest(rand io.Reader) (keyPEM, csrDER []byte, err error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand)
+func NewRequest() (keyPEM, csrDER []byte, err error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, fmt.Errorf("make key: %w", err)
 	}
@@ -30,17 +30,16 @@ func NewRequest(rand io.Reader) (keyPEM, csrDER []byte, err error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("make key: %w", err)
 	}
-	csrDER, err = x509.CreateCertificateRequest(rand, &x509.CertificateRequest{}, key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("make certificate request: %w", err)
+	if csrDER, err = RequestFor(key); err != nil {
+		return nil, nil, err
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), csrDER, nil
 }
 
 // RequestFor returns a certificate request in DER for an existing key, to renew its
 // certificate.
-func RequestFor(key crypto.Signer, rand io.Reader) (csrDER []byte, err error) {
-	csrDER, err = x509.CreateCertificateRequest(rand, &x509.CertificateRequest{}, key)
+func RequestFor(key crypto.Signer) (csrDER []byte, err error) {
+	csrDER, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
 		return nil, fmt.Errorf("make certificate request: %w", err)
 	}

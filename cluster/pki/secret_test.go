@@ -3,7 +3,6 @@ package pki
 import (
 	"bytes"
 	"crypto"
-	"crypto/rand"
 	"crypto/x509"
 	"errors"
 	"testing"
@@ -12,7 +11,7 @@ import (
 // newMemberKey returns a private key, and its public key as in Identity.Key.
 func newMemberKey(t *testing.T) (private crypto.Signer, public string) {
 	t.Helper()
-	keyPEM, _, err := NewRequest(rand.Reader)
+	keyPEM, _, err := NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -84,7 +84,7 @@ type Port struct {
 
 // Listen opens a port for both directions.
 func Listen(cfg Config) (*Port, error) {
-	p, err := newPort(cfg)
+	p, err := Dialer(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -96,9 +96,7 @@ func Listen(cfg Config) (*Port, error) {
 }
 
 // Dialer returns a port that only dials, for a client.
-func Dialer(cfg Config) (*Port, error) { return newPort(cfg) }
-
-func newPort(cfg Config) (*Port, error) {
+func Dialer(cfg Config) (*Port, error) {
 	if cfg.Credentials == nil {
 		return nil, errors.New("open cluster port: Config.Credentials is missing")
 	}

@@ -2,15 +2,18 @@ package replica
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
 	"net"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
 	"mailraft/store/content"
@@ -114,12 +117,29 @@ func newTestCluster(t testing.TB, members int, hook dialHook, options ...func(*C
 		for _, change := range options {
 			change(&cfg)
 		}
-		r := New(cfg)
+		r := newReplica(cfg)
 		tc.disks, tc.replicas = append(tc.disks, disk), append(tc.replicas, r)
 		go r.Serve(tc.listener(name))
 	}
 	t.Cleanup(tc.close)
 	return tc
+}
+
+// newReplica creates a Replica. Unless the test says otherwise, it has the default limits, and needs only a majority.
+func newReplica(c Config) *Replica {
+	c.Logger = cmp.Or(c.Logger, hclog.NewNullLogger())
+	if c.Need == nil {
+		c.Need = func(voters int) int { return voters/2 + 1 }
+	}
+	if c.Enough == nil {
+		c.Enough = func([]mail.MemberID) bool { return true }
+	}
+	for field, value := range reflect.ValueOf(&c.Limits).Elem().Fields() {
+		if value.IsZero() {
+			value.Set(reflect.ValueOf(DefaultLimits).FieldByIndex(field.Index))
+		}
+	}
+	return New(c)
 }
 
 func (tc *testCluster) listener(name string) net.Listener {

@@ -172,7 +172,7 @@ func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 }
 
 func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
-	r := &Replica{Config: Config{QueueSize: 4 * smallSize, ShareSize: 1 << 30}}
+	r := &Replica{Config: Config{Limits: Limits{QueueSize: 4 * smallSize, ShareSize: 1 << 30}}}
 	s := &session{link: &link{r: r}, queued: make(chan struct{}, 1)}
 	to := &target{wake: make(chan struct{}, 1)}
 	b := newSmallBuffer()

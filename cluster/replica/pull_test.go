@@ -311,7 +311,7 @@ func TestPullToContentStore(t *testing.T) {
 		defer s.Close()
 		tc := newTestCluster(t, 2, nil)
 		synctest.Wait()
-		r := New(Config{Self: 1, Disk: OnStore(s), Dial: tc.net.dialFrom("a"), Peers: func() []Peer { return tc.peersOf(0) }})
+		r := newReplica(Config{Self: 1, Disk: OnStore(s), Dial: tc.net.dialFrom("a"), Peers: func() []Peer { return tc.peersOf(0) }})
 		defer r.Close()
 		for _, size := range []int{0, 100, 700_000} {
 			b := randomBytes(size)

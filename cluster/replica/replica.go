@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -23,8 +22,7 @@ type Peer struct {
 	Rank  Rank
 }
 
-// Config configures a Replica. Sizes and times that are zero get the default that is given in their comment. A holder
-// is a member that has synced a content to its disk.
+// Config configures a Replica. A holder is a member that has synced a content to its disk.
 type Config struct {
 	Self   mail.MemberID
 	Disk   Disk
@@ -37,12 +35,12 @@ type Config struct {
 	PeerOf func(net.Conn) (mail.MemberID, bool)
 
 	// Need returns how many voters, including this member, must have a content
-	// before its upload succeeds. The default is a majority. Fewer are needed
+	// before its upload succeeds. That is a majority. Fewer are needed
 	// only if the operator has turned redundancy off.
 	Need func(voters int) int
 
 	// Enough is a further condition for the holders, for example that one of them can be the
-	// shadow server, which takes the message over if this member fails. The default is no condition.
+	// shadow server, which takes the message over if this member fails.
 	Enough func(holders []mail.MemberID) bool
 
 	// Suffice reports whether an upload to these voters needs no further stand-in (standin.go). It must be
@@ -51,8 +49,7 @@ type Config struct {
 
 	// Extra is a wish for the holders, for example that one is at another site.
 	// Upload.Close waits for it until ExtraWait after the own disk has synced the content.
-	Extra     func(holders []mail.MemberID) bool
-	ExtraWait time.Duration // 2 s
+	Extra func(holders []mail.MemberID) bool
 
 	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second. It may be nil.
 	IsFull func() bool
@@ -61,43 +58,41 @@ type Config struct {
 	// to a peer.
 	Damaged func(mail.ContentID, error)
 
-	QueueSize    int64         // most bytes queued for one peer, 8 MiB
-	ShareSize    int64         // most bytes of one upload in that queue, 1 MiB
-	Grace        time.Duration // total time that one upload waits for peers it does not need, 500 ms
-	WriteWait    time.Duration // longest time that one Upload.Write waits for a majority to keep up, 30 s
-	Silence      time.Duration // a connection fails if the peer sends or accepts nothing for this time, 5 s
-	OpenMax      int           // most open uploads from peers, 1,024; one connection may have half of them
-	PullsMax     int           // most pulls at once, 32
-	ConnectsMax  int           // most connections from peers, 256
-	InFlightMax  int           // most uploads per peer that wait for an answer, 8,192
-	CommitsMax   int           // most commits per connection that wait for the disk, 1,024
-	BackoffLeast time.Duration // first pause before reconnecting, 50 ms
-	BackoffMost  time.Duration // longest pause before reconnecting, 3 s
+	Limits // DefaultLimits, except in tests
 }
 
-func (c *Config) setDefaults() {
-	if c.Logger == nil {
-		c.Logger = hclog.NewNullLogger()
-	}
-	if c.Need == nil {
-		c.Need = func(voters int) int { return voters/2 + 1 }
-	}
-	if c.Enough == nil {
-		c.Enough = func([]mail.MemberID) bool { return true }
-	}
-	c.ExtraWait = cmp.Or(c.ExtraWait, 2*time.Second)
-	c.QueueSize = cmp.Or(c.QueueSize, 8<<20)
-	c.ShareSize = cmp.Or(c.ShareSize, 1<<20)
-	c.Grace = cmp.Or(c.Grace, 500*time.Millisecond)
-	c.WriteWait = cmp.Or(c.WriteWait, 30*time.Second)
-	c.Silence = cmp.Or(c.Silence, 5*time.Second)
-	c.OpenMax = cmp.Or(c.OpenMax, 1024)
-	c.PullsMax = cmp.Or(c.PullsMax, 32)
-	c.ConnectsMax = cmp.Or(c.ConnectsMax, 256)
-	c.InFlightMax = cmp.Or(c.InFlightMax, 8192)
-	c.CommitsMax = cmp.Or(c.CommitsMax, 1024)
-	c.BackoffLeast = cmp.Or(c.BackoffLeast, 50*time.Millisecond)
-	c.BackoffMost = cmp.Or(c.BackoffMost, 3*time.Second)
+// Limits bound the memory that replication uses, and how long it waits.
+type Limits struct {
+	ExtraWait    time.Duration // longest time that an upload waits for Config.Extra
+	QueueSize    int64         // most bytes queued for one peer
+	ShareSize    int64         // most bytes of one upload in that queue
+	Grace        time.Duration // total time that one upload waits for peers it does not need
+	WriteWait    time.Duration // longest time that one Upload.Write waits for a majority to keep up
+	Silence      time.Duration // a connection fails if the peer sends or accepts nothing for this time
+	OpenMax      int           // most open uploads from peers; one connection may have half of them
+	PullsMax     int           // most pulls at once
+	ConnectsMax  int           // most connections from peers
+	InFlightMax  int           // most uploads per peer that wait for an answer
+	CommitsMax   int           // most commits per connection that wait for the disk
+	BackoffLeast time.Duration // first pause before reconnecting
+	BackoffMost  time.Duration // longest pause before reconnecting
+}
+
+// DefaultLimits are the limits of a member.
+var DefaultLimits = Limits{
+	ExtraWait:    2 * time.Second,
+	QueueSize:    8 << 20,
+	ShareSize:    1 << 20,
+	Grace:        500 * time.Millisecond,
+	WriteWait:    30 * time.Second,
+	Silence:      5 * time.Second,
+	OpenMax:      1024,
+	PullsMax:     32,
+	ConnectsMax:  256,
+	InFlightMax:  8192,
+	CommitsMax:   1024,
+	BackoffLeast: 50 * time.Millisecond,
+	BackoffMost:  3 * time.Second,
 }
 
 // ErrClosed reports that the Replica was closed.
@@ -128,7 +123,6 @@ type Replica struct {
 // New returns a Replica that connects to the peers. It receives nothing before
 // Serve is called.
 func New(c Config) *Replica {
-	c.setDefaults()
 	r := &Replica{
 		Config:    c,
 		log:       c.Logger,

@@ -107,12 +107,7 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 // sendStored queues the frames of a stored content, as fast as the peer accepts
 // them. It returns nil early if the peer has answered or the connection was lost.
 func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error {
-	sendControl := func(f frame) {
-		b := newControlBuffer(f)
-		t.sess.queueControl(b)
-		b.free()
-	}
-	sendControl(frame{kind: kindBegin, id: u.id})
+	t.sess.sendControl(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {
 		b := newLargeBuffer()
 		n, err := b.readFrom(src)
@@ -127,7 +122,7 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			c := u.content
-			sendControl(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
+			t.sess.sendControl(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
 			return nil
 		case err != nil:
 			return fmt.Errorf("read own content: %w", err)

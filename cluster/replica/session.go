@@ -156,6 +156,13 @@ func (s *session) queueControl(b *buffer) {
 	}
 }
 
+// sendControl queues a frame without data for this peer alone.
+func (s *session) sendControl(f frame) {
+	b := newControlBuffer(f)
+	s.queueControl(b)
+	b.free()
+}
+
 func (s *session) enqueue(it item) {
 	it.b.retain()
 	s.bytes += it.b.memorySize()

@@ -32,8 +32,8 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 	var rs []*Replica
 	for i, d := range disks {
 		others := append(append([]Peer{}, peers[:i]...), peers[i+1:]...)
-		r := New(Config{Self: peers[i].ID, Disk: d, Peers: func() []Peer { return others },
-			BackoffLeast: time.Millisecond, BackoffMost: 20 * time.Millisecond,
+		r := newReplica(Config{Self: peers[i].ID, Disk: d, Peers: func() []Peer { return others },
+			Limits: Limits{BackoffLeast: time.Millisecond, BackoffMost: 20 * time.Millisecond},
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 				c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 				if err != nil || wrap == nil {

@@ -259,9 +259,7 @@ func (u *Upload) leaveOut(t *target, reason error) {
 	t.skipData.Store(true)
 	if t.sess != nil {
 		t.sess.leave(t)
-		b := newControlBuffer(frame{kind: kindAbort, id: u.id})
-		t.sess.queueControl(b)
-		b.free()
+		t.sess.sendControl(frame{kind: kindAbort, id: u.id})
 	}
 }
 

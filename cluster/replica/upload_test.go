@@ -62,7 +62,7 @@ func TestUploadWithContentStore(t *testing.T) {
 		tc.peers = tc.peers[:2]
 		tc.mu.Unlock()
 		tc.replicas[2].Close()
-		r := New(Config{Self: c.ID, Disk: OnStore(s), Dial: tc.net.dialFrom("c"), Peers: func() []Peer { return tc.peersOf(2) }})
+		r := newReplica(Config{Self: c.ID, Disk: OnStore(s), Dial: tc.net.dialFrom("c"), Peers: func() []Peer { return tc.peersOf(2) }})
 		defer r.Close()
 		go r.Serve(tc.listener("c"))
 		tc.mu.Lock()

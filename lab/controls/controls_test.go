@@ -49,7 +49,7 @@ var controls = []control{
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
 		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
 		[]string{"TestHeartbeatsTakeNoFastPath"}, "hashicorp/raft #695"},
-	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*n.cfg.Timeouts.Election {", New: "if false {"},
+	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*electionTimeout {", New: "if false {"},
 		[]string{"TestTransferThatDoesNotEndStopsTheProcess"}, "hashicorp/raft #696"},
 	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
 		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},

@@ -84,7 +84,7 @@ func (b *boundary) checkTokens() []string {
 	}
 	b.checkTokenRefused("an invented token", "x1", invented.String(), "unknown or used up")
 	b.checkTokenRefused("a token with a typing error", "x1", good[:len(good)-1]+"!", "typing error")
-	foreign, err := pki.NewCA("dev", time.Now(), rand.Reader)
+	foreign, err := pki.NewCA("dev", time.Now())
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -218,11 +218,11 @@ func (b *boundary) foreignCertificate(like *x509.Certificate) tls.Certificate {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	ca, err := pki.NewCA(id.Boundary, time.Now(), rand.Reader)
+	ca, err := pki.NewCA(id.Boundary, time.Now())
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	key, csr, err := pki.NewRequest(rand.Reader)
+	key, csr, err := pki.NewRequest()
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -119,7 +119,7 @@ func (b *boundary) forgeCopy(ca *pki.CA, original tls.Certificate) tls.Certifica
 func (b *boundary) forge(ca *pki.CA, who pki.Identity) tls.Certificate {
 	b.t.Helper()
 	key, keyErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	csr, requestErr := pki.RequestFor(key, rand.Reader)
+	csr, requestErr := pki.RequestFor(key)
 	der, issueErr := ca.Issue(csr, who, time.Now(), pki.CertLife)
 	leaf, leafErr := x509.ParseCertificate(der)
 	issuer, issuerErr := x509.ParseCertificate(ca.Cert())

@@ -2,7 +2,6 @@ package boundary
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -60,7 +59,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	if b.CA == nil {
 		return c, errors.New("the state has no CA yet")
 	}
-	ca, err := pki.NewCA(b.Boundary, auth.certTime(), rand.Reader)
+	ca, err := pki.NewCA(b.Boundary, auth.certTime())
 	if err != nil {
 		return c, err
 	}

@@ -78,7 +78,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, csr, err := pki.NewRequest(rand.Reader)
+	key, csr, err := pki.NewRequest()
 	if err != nil {
 		return nil, err
 	}
@@ -185,7 +185,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node Node, state *f
 // newCA creates the CA of a new boundary. It also returns the CA's key encrypted for
 // the replicated state, and the secret that decrypts it.
 func newCA(boundary string) (ca *pki.CA, sealed, secret []byte, err error) {
-	if ca, err = pki.NewCA(boundary, cluster.WallTime(), rand.Reader); err != nil {
+	if ca, err = pki.NewCA(boundary, cluster.WallTime()); err != nil {
 		return nil, nil, nil, err
 	}
 	secret = pki.NewSecret()

@@ -4,7 +4,6 @@
 package porttest
 
 import (
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -26,7 +25,7 @@ type Boundary struct {
 // New creates a boundary.
 func New(t testing.TB, name string) *Boundary {
 	t.Helper()
-	ca, err := pki.NewCA(name, time.Now(), rand.Reader)
+	ca, err := pki.NewCA(name, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +47,7 @@ func (b *Boundary) Member(n int) pki.Identity {
 // is negative, they have expired.
 func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
 	b.t.Helper()
-	keyPEM, csr, err := pki.NewRequest(rand.Reader)
+	keyPEM, csr, err := pki.NewRequest()
 	if err != nil {
 		b.t.Fatal(err)
 	}
