@@ -250,7 +250,7 @@ func TestFailuresOfOneAttemptShareANotice(t *testing.T) {
 		if n := w.results()[mail.Failed]; n != 1000 || len(w.texts) != 1 {
 			t.Errorf("%d recipients failed, and %d notices were sent; want 1000 and 1", n, len(w.texts))
 		}
-		if s := d.Status(); s.Open != 0 || s.Running != 0 {
+		if s := d.status(); s.Open != 0 || s.Running != 0 {
 			t.Errorf("%d recipients and %d deliveries are still open", s.Open, s.Running)
 		}
 	})

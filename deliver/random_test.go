@@ -119,7 +119,7 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 			w.set(func() { w.lease = c.dice.intN(3) > 0 })
 		}
 		rest(time.Duration(c.dice.intN(2000)) * time.Millisecond)
-		if s := d.Status(); s.Open > openMax || s.Running > runningMax {
+		if s := d.status(); s.Open > openMax || s.Running > runningMax {
 			t.Fatalf("limits exceeded: %+v", s)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
+	"mailraft/lab/acks"
 	"mailraft/lab/build"
 
 	"github.com/urfave/cli/v2"
@@ -110,7 +111,7 @@ func (g *gaps) measure(ctx context.Context, action func(context.Context) error) 
 	time.Sleep(2 * time.Second)
 	var longest time.Duration
 	for _, l := range g.clients {
-		longest = max(longest, l.LongestGap(began, time.Now()))
+		longest = max(longest, acks.LongestGap(l, began, time.Now()))
 	}
 	return longest, nil
 }

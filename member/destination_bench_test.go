@@ -44,7 +44,7 @@ func BenchmarkDeadDestination(b *testing.B) {
 				without = append(without, s.rate(true))
 				with = append(with, s.rate(false))
 			}
-			if s.m.deliverer.Status().Counts.Delivered == 0 || s.attempts() == 0 {
+			if s.m.deliverer.Counts().Delivered == 0 || s.attempts() == 0 {
 				b.Fatal("no delivery to the dead next hop was attempted")
 			}
 			ratios := make([]float64, len(with))
@@ -169,7 +169,7 @@ func (s *benchBoundary) accept(to string) error {
 // attempts returns how many deliveries to the dead destination are running or have
 // failed.
 func (s *benchBoundary) attempts() (n int) {
-	for _, d := range s.m.deliverer.Status().Destinations {
+	for _, d := range s.m.deliverer.Destinations() {
 		if string(d.Key) == s.bad {
 			n += d.Running + d.Failures
 		}

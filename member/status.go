@@ -85,7 +85,7 @@ const reportTime = time.Second
 
 // report describes this member to the member that builds the status of the boundary.
 func (m *Member) report() api.MemberReport {
-	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Status().Destinations)
+	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	r := api.MemberReport{
 		MemberStatus:   m.describeSelf(destinations),
 		Alert:          m.alerter.Last(),

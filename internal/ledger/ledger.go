@@ -90,33 +90,11 @@ func (l *Ledger) Accepted() int {
 	return len(l.acks)
 }
 
-// FirstAck returns the time of the first acknowledgement after t, and false if there
-// is none.
-func (l *Ledger) FirstAck(t time.Time) (time.Time, bool) {
+// Acks returns the times of all acknowledgements, in the order in which they were recorded.
+func (l *Ledger) Acks() []time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var first time.Time
-	for _, a := range l.acks {
-		if a.After(t) && (first.IsZero() || a.Before(first)) {
-			first = a
-		}
-	}
-	return first, !first.IsZero()
-}
-
-// LongestGap returns the longest time without an acknowledgement between from and to.
-func (l *Ledger) LongestGap(from, to time.Time) time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	longest, last := time.Duration(0), from
-	for _, a := range append(slices.Clone(l.acks), to) {
-		if a.Before(from) || a.After(to) {
-			continue
-		}
-		longest = max(longest, a.Sub(last))
-		last = a
-	}
-	return longest
+	return slices.Clone(l.acks)
 }
 
 // Audit is the result of comparing the mailboxes with the ledger.

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -23,24 +24,24 @@ import (
 // acknowledged, so that a test can check later that none of these is lost. Like a real mail server, it
 // retries a message at the next target until a server acknowledges it.
 type Sender struct {
-	Ledger     *Ledger
-	Targets    []string // host:port of each server; after a failure the next one is tried
-	From       string   // reverse-path
-	Recipient  func(n int) string
-	Size       func(n int) int // approximate body size of message n in bytes
-	Count      int             // number of messages; 0 sends until the context ends
-	Sessions   int             // concurrent sessions
-	PerSession int             // messages on one connection; at least perSessionMin
-	Timeout    time.Duration   // for one transaction; 0 means one minute
-	Pause      time.Duration   // before a retry
-	Every      time.Duration   // minimum interval between the messages of a session
-	Progress   func(accepted int)
+	Ledger    *Ledger
+	Targets   []string // host:port of each server; after a failure the next one is tried
+	From      string   // reverse-path
+	Recipient func(n int) string
+	Size      func(n int) int // approximate body size of message n in bytes
+	Count     int             // number of messages; 0 sends until the context ends
+	Sessions  int             // concurrent sessions
+	Timeout   time.Duration   // for one transaction; 0 means one minute
+	Pause     time.Duration   // before a retry
+	Every     time.Duration   // minimum interval between the messages of a session
+	Progress  func(accepted int)
 
 	next atomic.Int64 // number of the next message
 	run  string       // random; makes the markers of different runs differ
 }
 
-const perSessionMin = 20
+// perSession is the number of messages on one connection.
+const perSession = 20
 
 // Run sends until Count messages are acknowledged, or ctx ends. Messages without an
 // acknowledgement stay in the ledger.
@@ -80,7 +81,7 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 	for ctx.Err() == nil {
 		addr := s.Targets[*target%len(s.Targets)]
 		var err error
-		if c == nil || c.addr != addr || c.sent >= max(s.PerSession, perSessionMin) {
+		if c == nil || c.addr != addr || c.sent >= perSession {
 			c.close()
 			c, err = s.dial(ctx, addr)
 		}
@@ -154,12 +155,7 @@ func (s *Sender) compose(n int) ([]byte, *Entry) {
 	return b.Bytes(), &Entry{Marker: marker, Sum: sum, Size: b.Len()}
 }
 
-func (s *Sender) timeout() time.Duration {
-	if s.Timeout == 0 {
-		return time.Minute
-	}
-	return s.Timeout
-}
+func (s *Sender) timeout() time.Duration { return cmp.Or(s.Timeout, time.Minute) }
 
 // conn is one SMTP session.
 type conn struct {
@@ -192,7 +188,10 @@ func (s *Sender) dial(ctx context.Context, addr string) (*conn, error) {
 // net/smtp for this, because net/smtp does not return the text of the reply.
 func (c *conn) data(text []byte) (id string, err error) {
 	t := c.smtp.Text
-	if err := command(t, 354, "DATA"); err != nil {
+	if err := t.PrintfLine("DATA"); err != nil {
+		return "", err
+	}
+	if _, _, err := t.ReadResponse(354); err != nil {
 		return "", err
 	}
 	w := t.DotWriter()
@@ -210,17 +209,6 @@ func (c *conn) data(text []byte) (id string, err error) {
 		id, _, _ = strings.Cut(after, " ")
 	}
 	return id, nil
-}
-
-func command(t *textproto.Conn, want int, verb string) error {
-	n, err := t.Cmd("%s", verb)
-	if err != nil {
-		return err
-	}
-	t.StartResponse(n)
-	defer t.EndResponse(n)
-	_, _, err = t.ReadResponse(want)
-	return err
 }
 
 func (c *conn) close() {

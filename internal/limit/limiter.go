@@ -48,10 +48,7 @@ func (l *Limiter) Allow(prefix netip.Prefix, now time.Time) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := l.findNetwork(prefix)
-	n.lastSeen = now
-	l.forgetNetworks(now)
-	return n.bucket.AllowN(now, 1)
+	return l.useBucket(prefix, now).AllowN(now, 1)
 }
 
 // Delay takes a token from the network's bucket, and returns how long the client must wait
@@ -62,10 +59,7 @@ func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, most time.Duration) 
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := l.findNetwork(prefix)
-	n.lastSeen = now
-	l.forgetNetworks(now)
-	r := n.bucket.ReserveN(now, 1)
+	r := l.useBucket(prefix, now).ReserveN(now, 1)
 	if wait = r.DelayFrom(now); wait > most {
 		r.CancelAt(now)
 		return 0, false
@@ -82,6 +76,14 @@ func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
 		return 0
 	}
 	return e.Value.(*network).bucket.ReserveN(now, 0).DelayFrom(now)
+}
+
+// useBucket returns the bucket of a network, and notes that it was used. The caller holds mu.
+func (l *Limiter) useBucket(prefix netip.Prefix, now time.Time) *rate.Limiter {
+	n := l.findNetwork(prefix)
+	n.lastSeen = now
+	l.forgetNetworks(now)
+	return n.bucket
 }
 
 // findNetwork returns the network, which is added if it is new. It becomes the last seen

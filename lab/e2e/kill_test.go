@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/acks"
 )
 
 // Each member in turn is killed under load and restarted.
@@ -103,7 +104,7 @@ func TestTwentyLeadersKilled(t *testing.T) {
 		b.kill(victim)
 		b.eventually("mail is accepted again", func() error {
 			// Ignore replies that were sent before the leader died.
-			first, ok := s.Ledger.FirstAck(killed.Add(200 * time.Millisecond))
+			first, ok := acks.First(s.Ledger, killed.Add(200*time.Millisecond))
 			if !ok {
 				return errNotYet
 			}

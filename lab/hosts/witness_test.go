@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"mailraft/internal/ledger"
+	"mailraft/lab/acks"
 	"mailraft/lab/page"
 )
 
@@ -56,7 +57,7 @@ func TestTwoServersAndWitness(t *testing.T) {
 	})
 	checkTime(t, "users reached their mailboxes again", time.Since(cut), followWithin)
 	awaitAccepted(t, mail.Ledger, 20)
-	checkTime(t, "mail was accepted again", mail.Ledger.LongestGap(cut, time.Now()), acceptWithin)
+	checkTime(t, "mail was accepted again", acks.LongestGap(mail.Ledger, cut, time.Now()), acceptWithin)
 	stopSending()
 	m.checkAcceptedMail(mail.Ledger, "host2")
 	t.Logf("users had all mail again after %.0f seconds", time.Since(cut).Seconds())

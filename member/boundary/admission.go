@@ -81,17 +81,10 @@ func (auth *Authority) admitMember(req enroll.Request) (enroll.Response, error) 
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
 	add := command.MemberAdd{Member: req.Member, Token: token.Hash()}
-	a, err := auth.Proposer.Propose(ctx, command.KindMemberAdd, add)
-	if err != nil {
+	if err := auth.propose(ctx, command.KindMemberAdd, add); err != nil {
 		return enroll.Response{}, err
-	}
-	if a.Refused != nil {
-		return enroll.Response{}, errors.New(a.Refused.Text)
 	}
 	// The token decides whether the member is a witness, and only the state knows the token.
-	if err := auth.Proposer.WaitApplied(ctx, a.Index); err != nil {
-		return enroll.Response{}, err
-	}
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
@@ -137,7 +130,7 @@ func (auth *Authority) admitClient(req enroll.Request) (enroll.Response, error) 
 	ctx, cancel := context.WithTimeout(auth.ctx, enroll.Time)
 	defer cancel()
 	signer, _ := pinsOf(&b)
-	err = auth.changePeer(ctx, command.PeerChange{
+	err = auth.propose(ctx, command.KindPeer, command.PeerChange{
 		Op:        ops.Join,
 		Name:      req.Client,
 		Serial:    issued.Serial,
@@ -152,15 +145,16 @@ func (auth *Authority) admitClient(req enroll.Request) (enroll.Response, error) 
 	return newJoinResponse(&b, at, cert), nil
 }
 
-func (auth *Authority) changePeer(ctx context.Context, c command.PeerChange) error {
-	a, err := auth.Proposer.Propose(ctx, command.KindPeer, c)
+// propose proposes a command, and waits until this member has applied it. A refusal is returned as an error.
+func (auth *Authority) propose(ctx context.Context, kind command.Kind, c any) error {
+	a, err := auth.Proposer.Propose(ctx, kind, c)
 	if err != nil {
 		return err
 	}
 	if a.Refused != nil {
 		return errors.New(a.Refused.Text)
 	}
-	// The client connects with the new certificate at once, perhaps to this member.
+	// The peer connects with its new certificate at once, perhaps to this member.
 	return auth.Proposer.WaitApplied(ctx, a.Index)
 }
 

@@ -25,7 +25,7 @@ func (auth *Authority) renew(ctx context.Context, peer pki.Identity, csr []byte)
 		return r, err
 	}
 	change := command.PeerChange{Op: ops.Renew, Name: peer.Name, Serial: issued.Serial, PreviousSerial: peer.Serial}
-	if err := auth.changePeer(ctx, change); err != nil {
+	if err := auth.propose(ctx, command.KindPeer, change); err != nil {
 		return r, err
 	}
 	r = enroll.Renewal{Cert: cert, CAs: [][]byte{b.CA}}

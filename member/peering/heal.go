@@ -50,12 +50,7 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 		isSettled := time.Since(began) >= stepDownTime // the leader no longer counts on this member
 		hasWaited := time.Since(began) > candidacyMax  // no vote that this member has given counts any more
 		answers := askAll(id, dial, addrs)
-		var newest greeting // of the leader, if there is one
-		for _, a := range answers {
-			if a.Term > newest.Term || a.Term == newest.Term && a.Leads {
-				newest = a
-			}
-		}
+		newest := findLatestTerm(maps.Values(answers)) // of the leader, if there is one
 		voters := append(slices.Clone(newest.OtherVoters), newest.Address)
 		isNew := func(addr string) bool { return addr != "" && addr != id.Addr && !slices.Contains(addrs, addr) }
 		if slices.ContainsFunc(voters, isNew) {

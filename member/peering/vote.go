@@ -3,6 +3,7 @@ package peering
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"time"
 
@@ -95,13 +96,7 @@ func (g *Greeter) reviewVotes(voters []raft.Server, began time.Time, own greetin
 // reviewLeader ends the rule if this member has caught up with a leader whose term is the
 // highest that the voters know. Then no vote that this member has forgotten can matter.
 func (g *Greeter) reviewLeader(answers []greeting, own greeting) {
-	var leader greeting
-	for _, a := range answers {
-		leadsSameTerm := a.Term == leader.Term && a.Leads
-		if a.Term > leader.Term || leadsSameTerm {
-			leader = a
-		}
-	}
+	leader := findLatestTerm(slices.Values(answers))
 	if !leader.Leads || time.Since(g.started) < candidacyMax {
 		return
 	}
@@ -113,6 +108,16 @@ func (g *Greeter) reviewLeader(answers []greeting, own greeting) {
 		return
 	}
 	g.resumeVoting()
+}
+
+// findLatestTerm returns an answer from the highest term: that of its leader, if the leader has answered.
+func findLatestTerm(answers iter.Seq[greeting]) (latest greeting) {
+	for a := range answers {
+		if a.Term > latest.Term || a.Term == latest.Term && a.Leads {
+			latest = a
+		}
+	}
+	return latest
 }
 
 // reviewHealing lets a member vote that has healed itself, and has all entries again. That holds only for the process

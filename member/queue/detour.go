@@ -98,7 +98,7 @@ func (q *Queue) DetourCause(key mail.QueueKey) error {
 func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for await.Sleep(q.ctx, detourInterval) {
 		var looks sync.WaitGroup
-		for _, to := range d.Status().Destinations {
+		for _, to := range d.Destinations() {
 			if strings.HasPrefix(to.Addr, directory.MX+":") {
 				continue // domains take no detour, and thousands of them may fail
 			}

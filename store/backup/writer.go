@@ -9,6 +9,7 @@ import (
 	"hash"
 	"hash/crc32"
 	"io"
+	"slices"
 
 	"mailraft/internal/mail"
 
@@ -84,12 +85,10 @@ func (w *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
 
 // Write implements io.Writer for the rows of the state.
 func (w *Writer) Write(p []byte) (int, error) {
-	for rest := p; len(rest) > 0 && w.err == nil; {
-		n := min(len(rest), pieceMax)
-		w.writeRecord(kindState, rest[:n])
-		w.tail.State += int64(n)
-		rest = rest[n:]
+	for piece := range slices.Chunk(p, pieceMax) {
+		w.writeRecord(kindState, piece)
 	}
+	w.tail.State += int64(len(p))
 	return len(p), w.err
 }
 

@@ -150,7 +150,7 @@ func TestBackPressure(t *testing.T) {
 			result <- err
 		}()
 		synctest.Wait()
-		if q := s.Stats().Queued; q <= queuedMax || q > queuedMax+chunkMax+headerLen || w.Size() > queuedMax+2<<20 {
+		if q := queuedBytes(s); q <= queuedMax || q > queuedMax+chunkMax+headerLen || w.Size() > queuedMax+2<<20 {
 			t.Errorf("%d bytes queued, %d written", q, w.Size())
 		}
 		go s.Close()
@@ -214,7 +214,7 @@ func TestFailedChunkFailsTheContent(t *testing.T) {
 	fs.setRoom(100 << 10)
 	u := begin(s, newLedger(), 1, 900<<10)
 	u.write(600 << 10)
-	for s.Stats().Queued > 0 {
+	for queuedBytes(s) > 0 {
 		runtime.Gosched()
 	}
 	fs.setRoom(-1)
@@ -226,4 +226,11 @@ func TestFailedChunkFailsTheContent(t *testing.T) {
 	}
 	mustPut(t, s, 1, 900<<10)
 	mustGet(t, s, 1, 900<<10)
+}
+
+// queuedBytes returns the size of the records that wait for the disk.
+func queuedBytes(s *Store) int64 {
+	s.queue.mu.Lock()
+	defer s.queue.mu.Unlock()
+	return s.queue.bytes
 }

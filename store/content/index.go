@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -228,9 +229,7 @@ func (s *Store) writeIndex(seg *segment) error {
 	if _, err = f.Write(encodeIndex(seg)); err == nil {
 		err = f.Sync()
 	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
+	err = cmp.Or(err, f.Close())
 	if err == nil {
 		err = s.FS.Rename(unnamed, s.path(seg.segmentID, indexSuffix))
 	}

@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -246,24 +247,6 @@ func (r *Reader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ReadAt implements io.ReaderAt.
-func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
-	if off < 0 {
-		return 0, fmt.Errorf("content %s: read at %d", r.content.ID, off)
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	n := 0
-	for n < len(p) {
-		k, err := r.readPiece(p[n:], off+int64(n))
-		if err != nil {
-			return n, err
-		}
-		n += k
-	}
-	return n, nil
-}
-
 // Seek implements io.Seeker.
 func (r *Reader) Seek(offset int64, whence int) (int64, error) {
 	r.mu.Lock()
@@ -296,9 +279,7 @@ func (r *Reader) Close() error {
 	r.buf = nil
 	var err error
 	for _, f := range r.files { // in any order
-		if e := f.Close(); err == nil {
-			err = e
-		}
+		err = cmp.Or(err, f.Close())
 	}
 	return err
 }

@@ -187,7 +187,6 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		if gap.from < scanned.proof {
 			s.reportDamage("content segment is damaged", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
-			s.torn.Add(1)
 			s.Logger.Info("a content segment ends with an incomplete record, which was never acknowledged",
 				"segment", segID.number, "from", gap.from, "to", gap.to)
 		}

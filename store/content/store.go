@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -44,7 +45,7 @@ type Store struct {
 	queue   queue         // requests for the appender
 	stopped chan struct{} // closed when the appender has ended
 
-	records, written, syncs, damages, torn atomic.Int64 // see Stats
+	records, written, syncs, damages atomic.Int64 // see Stats
 
 	roomUntil atomic.Int64 // the value of written at which free space is checked again
 
@@ -114,10 +115,7 @@ func (s *Store) Close() error {
 	if lock == nil {
 		return nil
 	}
-	if e := lock.Close(); err == nil {
-		err = e
-	}
-	return err
+	return cmp.Or(err, lock.Close())
 }
 
 // fail stops the store after a failed write or sync. Nothing is tried again, because it is
@@ -366,12 +364,10 @@ type Stats struct {
 	Segments int   // number of files
 	Contents int   // complete ones; during a sweep, some are counted twice
 	Bytes    int64 // size of all segments
-	Queued   int64 // bytes that wait for the disk
 	Records  int64 // records written
 	Written  int64 // bytes written
 	Syncs    int64 // syncs of segments by the appender
 	Damages  int64 // damaged places that were found
-	Torn     int64 // incomplete records that were found after a crash
 	Free     int64 // free bytes on the disk, or FreeUnknown
 }
 
@@ -385,12 +381,8 @@ func (s *Store) Stats() Stats {
 		Written: s.written.Load(),
 		Syncs:   s.syncs.Load(),
 		Damages: s.damages.Load(),
-		Torn:    s.torn.Load(),
 		Free:    s.measureFree(),
 	}
-	s.queue.mu.Lock()
-	st.Queued = s.queue.bytes
-	s.queue.mu.Unlock()
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	st.Segments = len(s.sealed.segments)

@@ -160,19 +160,12 @@ func TestReader(t *testing.T) {
 	}
 	defer r.Close()
 	for _, off := range []int64{0, 5, chunkMax - 3, chunkMax, 3*chunkMax - 1, size - 7} {
-		b := make([]byte, 7)
-		if n, err := r.ReadAt(b, off); n != 7 || err != nil || !bytes.Equal(b, want[off:off+7]) {
-			t.Errorf("read at %d: %d %v", off, n, err)
-		}
 		if _, err := r.Seek(off, io.SeekStart); err != nil {
 			t.Fatal(err)
 		}
 		if b, err := io.ReadAll(r); err != nil || !bytes.Equal(b, want[off:]) {
 			t.Errorf("read from %d: %d bytes, %v", off, len(b), err)
 		}
-	}
-	if n, err := r.ReadAt(make([]byte, 10), size-4); n != 4 || err != io.EOF {
-		t.Errorf("read over the end: %d %v", n, err)
 	}
 	if n, err := r.Seek(-5, io.SeekEnd); n != size-5 || err != nil {
 		t.Errorf("seek: %d %v", n, err)

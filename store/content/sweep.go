@@ -3,6 +3,8 @@ package content
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"mailraft/internal/mail"
 )
@@ -198,11 +200,8 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 	sw.mu.RLock()
 	number := sw.Store.open.number
 	mayClose := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
-	entries := make([]entry, 0, len(sw.openIndex))
-	for _, e := range sw.openIndex { // sorted below
-		entries = append(entries, e)
-	}
-	for _, u := range sw.uploads { // in any order
+	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below
+	for _, u := range sw.uploads {                       // in any order
 		for _, x := range u.extents {
 			mayClose = mayClose && x.segment != number // an unfinished upload needs the segment
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 
@@ -191,10 +192,7 @@ func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 func (s *Store) Contents(yield func(mail.Content) bool) {
 	s.mu.RLock()
 	sealed := s.sealed
-	open := make([]entry, 0, len(s.openIndex))
-	for _, e := range s.openIndex { // sorted below
-		open = append(open, e)
-	}
+	open := slices.Collect(maps.Values(s.openIndex)) // sorted below
 	number := s.open.number
 	s.mu.RUnlock()
 	sortEntries(open)
