@@ -57,7 +57,7 @@ func (m *Member) openMail() error {
 	if err != nil {
 		return err
 	}
-	m.onClose(func() { m.logCloseError("file of deliveries in flight", m.inFlight.Close()) })
+	m.closeLater("file of deliveries in flight", m.inFlight)
 	m.Deliver(m.transports, m.node.Lease())
 
 	log := m.log.Named("smtp")
@@ -89,7 +89,7 @@ func (m *Member) openMail() error {
 		Rejected:      m.recordRejection,
 		Logger:        log,
 	})
-	m.onClose(func() { m.logCloseError("SMTP", m.smtp.Close()) })
+	m.closeLater("SMTP", m.smtp)
 	m.ports = &ingress.Ports{
 		Certificates: &ingress.Certificates{Log: log},
 		Users:        m.users,

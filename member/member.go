@@ -205,7 +205,7 @@ func (m *Member) openCluster() (err error) {
 		return fmt.Errorf("open cluster port %s: %w", m.cfg.Cluster.Listen, err)
 	}
 	close(opened)
-	m.onClose(func() { m.logCloseError("cluster port", m.port.Close()) })
+	m.closeLater("cluster port", m.port)
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
 	raftTransport, err := transport.New(m.port, m.id.ID.Contact(m.id.Addr), raftLogger,
 		transport.WithGreeter(m.greeter), transport.WithDial(m.addresses.Dial))

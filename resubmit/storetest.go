@@ -153,7 +153,7 @@ func (w *Watch) addTestResult(f *Finding, t Target, refusal *storeTest) {
 	if hasFailed || hasNotRecovered {
 		f.Healthy = false
 		f.StoresNothing = true
-		f.For = durationSince(test.since)
+		f.For = mail.DurationOf(time.Since(test.since))
 		f.Text = mail.CleanText("test message not stored: "+test.text, textMax)
 	}
 }

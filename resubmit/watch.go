@@ -278,7 +278,7 @@ func (w *Watch) Findings() []Finding {
 			Copy:     t.Copy,
 			Addr:     t.Addr,
 			Healthy:  p.healthy,
-			For:      durationSince(p.since),
+			For:      mail.DurationOf(time.Since(p.since)),
 			Text:     p.text,
 		}
 		if p.healthy {
@@ -299,5 +299,3 @@ func (w *Watch) Findings() []Finding {
 	})
 	return found
 }
-
-func durationSince(t time.Time) mail.Duration { return mail.DurationOf(time.Since(t)) }

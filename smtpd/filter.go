@@ -115,9 +115,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 			continue
 		}
 		if err := s.checkAddedRecipient(ctx, env, c.Addr); err != nil {
-			var refusal *mail.Reply
-			isPermanent := errors.As(err, &refusal) && refusal.Permanent()
-			if !isPermanent && !errors.Is(err, errTooManyRecipients) {
+			if !mail.IsPermanent(err) && !errors.Is(err, errTooManyRecipients) {
 				return err // the client will try again, and the recipient may be acceptable then
 			}
 			s.srv.log.Warn("did not add a recipient that a milter has requested",

@@ -60,7 +60,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 			next = id
 			break
 		}
-		if string(id[:]) >= string(high[:]) {
+		if id.Compare(high) >= 0 {
 			break
 		}
 		if n%throttleRows == 0 {

@@ -248,7 +248,7 @@ func (r *Repairer) addMissing(found []*missingContent) {
 		}
 	}
 	slices.SortStableFunc(r.finishedQueue, func(a, b *missingContent) int {
-		return cmp.Or(cmp.Compare(a.holders, b.holders), -slices.Compare(a.message[:], b.message[:]))
+		return cmp.Or(cmp.Compare(a.holders, b.holders), b.message.Compare(a.message))
 	})
 }
 

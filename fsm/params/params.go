@@ -377,6 +377,11 @@ func (p *Params) Schedule() []time.Duration {
 	return waits
 }
 
+// RequiresShadow reports whether a message is refused unless other members have stored it, too.
+func (p *Params) RequiresShadow() bool {
+	return p.ShadowRedundancyEnabled && p.RejectMessageOnShadowFailure
+}
+
 // scheduleMax limits how many waits a schedule has.
 const scheduleMax = 50
 

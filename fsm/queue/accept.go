@@ -118,7 +118,7 @@ func checkHolders(t *tables.Tx, s mail.Submission) (fewer bool, refusal *mail.Re
 	if settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds) {
 		return false, nil
 	}
-	if p := &settings.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	if !settings.Params.RequiresShadow() {
 		return true, nil
 	}
 	voters := settings.Boundary.Voters

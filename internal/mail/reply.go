@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -36,6 +37,12 @@ func (r *Reply) Temporary() bool { return r.Code >= 400 && r.Code < 500 }
 
 // Permanent reports whether the code is 5xx.
 func (r *Reply) Permanent() bool { return r.Code >= 500 && r.Code < 600 }
+
+// IsPermanent reports whether an error is a 5xx reply.
+func IsPermanent(err error) bool {
+	var r *Reply
+	return errors.As(err, &r) && r.Permanent()
+}
 
 // CutEnhanced separates the enhanced status code from the text of a reply (RFC 3463 §2). If the text
 // does not begin with a status code of the same class as code, it returns "", text and false.

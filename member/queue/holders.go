@@ -67,7 +67,7 @@ func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
 // parameter allows it.
 func (h *Holders) Min(int) int {
 	s := h.state.Settings()
-	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	if !s.Params.RequiresShadow() {
 		return 1
 	}
 	return s.HoldersNeeded(shardOf(s, h.self))
@@ -78,7 +78,7 @@ func (h *Holders) Min(int) int {
 // true if the parameters do not require that.
 func (h *Holders) Enough(holders []mail.MemberID) bool {
 	s := h.state.Settings()
-	if p := &s.Params; !p.ShadowRedundancyEnabled || !p.RejectMessageOnShadowFailure {
+	if !s.Params.RequiresShadow() {
 		return true
 	}
 	anyMember := func(*tables.Member) bool { return true }

@@ -10,7 +10,6 @@ package queue
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -144,7 +143,7 @@ func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error
 // not guarantee that this member knows a mailbox that was created a moment ago.
 func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
 	err := q.checkUnderLease(check)
-	if !isPermanent(err) {
+	if !mail.IsPermanent(err) {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, verifyTime)
@@ -160,19 +159,13 @@ func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
 // it reads a state that is at least as new as the lease. Most recipients exist, so most calls need only one check.
 func (q *Queue) checkUnderLease(check func() error) error {
 	err := check()
-	if !isPermanent(err) {
+	if !mail.IsPermanent(err) {
 		return err
 	}
 	if !q.Lease.Valid() {
 		return reply.Unverified.Reply()
 	}
 	return check()
-}
-
-// isPermanent reports whether an error is a 5xx reply.
-func isPermanent(err error) bool {
-	var r *mail.Reply
-	return errors.As(err, &r) && r.Permanent()
 }
 
 func (q *Queue) verifyRecipient(rcpt mail.Address, relay bool) error {

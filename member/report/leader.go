@@ -1,9 +1,6 @@
 package report
 
 import (
-	"cmp"
-	"slices"
-
 	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
@@ -34,10 +31,9 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		}
 		memberClock := r.Wall.Add(now - r.At) // advanced by the time since the heartbeat
 		offset := memberClock.Sub(cluster.WallNow())
-		p.ClockOffset = mail.DurationOf(max(offset, -offset))
+		p.ClockOffset = mail.DurationOf(offset.Abs())
 		lv.Progress = append(lv.Progress, p)
 	}
-	slices.SortFunc(lv.Progress, func(a, b api.MemberProgress) int { return cmp.Compare(a.ID, b.ID) })
 	return lv
 }
 

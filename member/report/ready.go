@@ -103,7 +103,7 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 // canBeShadowed reports whether the messages of a member can have a shadow server, or need none. They need none if
 // shadow servers are switched off, or if the operator accepts mail that has none.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
-	return !s.Params.ShadowRedundancyEnabled || !s.Params.RejectMessageOnShadowFailure ||
+	return !s.Params.RequiresShadow() ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })
 }
 

@@ -92,12 +92,9 @@ func (l *Limits) complete() error {
 		return fmt.Errorf("early-talkers: %q: want refuse or allow", l.EarlyTalkers)
 	}
 	out.EarlyTalkers = l.EarlyTalkers == "allow"
-	for _, text := range l.ExemptNetworks {
-		p, err := parseNetwork(text)
-		if err != nil {
-			return fmt.Errorf("exempt-networks: %w", err)
-		}
-		out.Exempt = append(out.Exempt, p)
+	var err error
+	if out.Exempt, err = parseNetworks(l.ExemptNetworks, ""); err != nil {
+		return fmt.Errorf("exempt-networks: %w", err)
 	}
 	if err := l.completeRates(&out); err != nil {
 		return err
@@ -156,6 +153,22 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 		*setting.value = d
 	}
 	return nil
+}
+
+// parseNetworks parses a list of networks. If danger is not empty, a network that contains all addresses is refused,
+// and danger tells why.
+func parseNetworks(texts []string, danger string) (list []netip.Prefix, err error) {
+	for _, text := range texts {
+		p, err := parseNetwork(text)
+		if err != nil {
+			return nil, err
+		}
+		if p.Bits() == 0 && danger != "" {
+			return nil, fmt.Errorf("%q contains all addresses, %s", text, danger)
+		}
+		list = append(list, p)
+	}
+	return list, nil
 }
 
 // parseNetwork parses an address or a network.

@@ -49,11 +49,11 @@ func TestLimits(t *testing.T) {
 
 func TestProxyFrom(t *testing.T) {
 	l := Listener{ProxyFrom: []string{"192.0.2.7", "10.1.0.0/16"}}
-	if err := l.completeProxyFrom(); err != nil || len(l.proxyFrom) != 2 {
+	if err := l.completeRelay(); err != nil || len(l.proxyFrom) != 2 {
 		t.Errorf("%v %v", l.proxyFrom, err)
 	}
 	l = Listener{ProxyFrom: []string{"::/0"}}
-	if err := l.completeProxyFrom(); err == nil || !strings.Contains(err.Error(), "all addresses") {
+	if err := l.completeRelay(); err == nil || !strings.Contains(err.Error(), "all addresses") {
 		t.Error(err)
 	}
 }

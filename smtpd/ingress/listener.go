@@ -169,13 +169,9 @@ func (l *Listener) completeAuth(c *Config) error {
 }
 
 // completeRelay checks the settings for clients that may relay without a password.
-func (l *Listener) completeRelay() error {
-	for _, text := range l.RelayNetworks {
-		p, err := parseTrustedNetwork(text)
-		if err != nil {
-			return fmt.Errorf("relay-networks: %w", err)
-		}
-		l.relay = append(l.relay, p)
+func (l *Listener) completeRelay() (err error) {
+	if l.relay, err = parseNetworks(l.RelayNetworks, "which would make an open relay"); err != nil {
+		return fmt.Errorf("relay-networks: %w", err)
 	}
 	hasNames := false // a client is listed by name, and not by fingerprint
 	for _, client := range l.RelayClients {
@@ -196,30 +192,8 @@ func (l *Listener) completeRelay() error {
 	case l.ClientCA != "" && !hasNames:
 		return errors.New("client-ca: want names of clients in relay-clients, too")
 	}
-	return l.completeProxyFrom()
-}
-
-// completeProxyFrom checks the networks of load balancers.
-func (l *Listener) completeProxyFrom() error {
-	for _, text := range l.ProxyFrom {
-		p, err := parseNetwork(text)
-		if err == nil && p.Bits() == 0 {
-			err = fmt.Errorf("%q contains all addresses, so any client could claim a false address", text)
-		}
-		if err != nil {
-			return fmt.Errorf("proxy-from: %w", err)
-		}
-		l.proxyFrom = append(l.proxyFrom, p)
+	if l.proxyFrom, err = parseNetworks(l.ProxyFrom, "so any client could claim a false address"); err != nil {
+		return fmt.Errorf("proxy-from: %w", err)
 	}
 	return nil
-}
-
-// parseTrustedNetwork parses a network whose clients may relay. It rejects the network of
-// all addresses.
-func parseTrustedNetwork(text string) (netip.Prefix, error) {
-	p, err := parseNetwork(text)
-	if err == nil && p.Bits() == 0 {
-		return p, fmt.Errorf("%q contains all addresses, which would make an open relay", text)
-	}
-	return p, err
 }
