@@ -11,7 +11,7 @@ RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
 FUZZTIME ?= 30s
 E2E = ./e2e/...
 
-.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
+.PHONY: build check pictures licenses lab generate test test-lab race lint e2e failover pair pair-ci scale damage matrix bench growth microbench fuzz audit packages freeze release check-release image demo sim soak torture torture-ci powercut powercut-ci endurance hosts pages mailboxes site shapes controls controls-ci ci
 
 build:
 	go build -o bin/mailraft ./cmd/mailraft
@@ -132,6 +132,10 @@ pair: | $(DOVECOT24)
 # Shares the kinds of faults between the two formats, with a fixed seed.
 pair-ci:
 	$(PAIR) -run TestPairUnder
+
+# Prints the figures for "How many mailboxes" in docs/dovecot.md. It needs 4 GB of memory for the mailboxes. Requires root.
+scale:
+	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestScale ./e2e -scale 10000
 
 # Writes the pictures of the console in the documents.
 pictures:

@@ -22,6 +22,7 @@ type Replication struct {
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
 	Unfilled bool            `json:"unfilled,omitempty"` // it is new or was emptied, and is not activated automatically
+	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
 }
 
 // Describe returns how far the copy is behind, and when a failover would begin to lose mail.
@@ -36,6 +37,9 @@ func (r *Replication) Describe(now mail.Time) string {
 		return fmt.Sprintf("it is %s behind; in %s a failover would begin to lose mail", behind, formatRounded(r.LossFrom.Sub(now)))
 	}
 }
+
+// BehindSeconds returns Behind in whole seconds.
+func (r *Replication) BehindSeconds() int { return int(r.Behind.Std().Seconds()) }
 
 func formatRounded(d time.Duration) string {
 	if d > time.Hour {

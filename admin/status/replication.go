@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"time"
 
 	"mailraft/admin/api"
 )
@@ -34,10 +35,21 @@ func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
 		})
 	}
 	if r.Unfilled {
+		key := fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name)
 		j.add(problem{
-			text:     fmt.Sprintf("database %s: copy %s is new or was emptied, and is not filled yet", d.Name, c.Name),
+			key:      key,
+			text:     fmt.Sprintf("%s; mailboxes left: %d", key, r.Waiting+r.Failures),
 			headline: fmt.Sprintf("%s would not fail over to copy %s, because the replication has not filled it yet.", d.Name, c.Name),
 			remedies: []remedy{advise("Wait for the first complete round, or read the log of the service", repair.Command)},
+		})
+	}
+	if r.Waiting > 0 && !r.Unfilled && r.Behind.Std() > time.Minute {
+		key := fmt.Sprintf("database %s: the replication to copy %s is slow", d.Name, c.Name)
+		j.add(problem{
+			key:      key,
+			text:     fmt.Sprintf("%s: %s; mailboxes that wait: %d", key, r.Describe(j.now), r.Waiting),
+			headline: fmt.Sprintf("The replication of %s to copy %s does not keep up.", d.Name, c.Name),
+			remedies: []remedy{advise("If this lasts, check the load of both mailbox servers", show.Command)},
 		})
 	}
 	if !r.Stale {

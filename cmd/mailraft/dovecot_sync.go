@@ -34,8 +34,8 @@ func dovecotSyncCommand() *cli.Command {
 			stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 			stringFlag("copy", "`NAME` of the copy on this server"),
 			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-			&cli.DurationFlag{Name: "every", Value: time.Minute, Usage: "`TIME` from the start of one round to the next"},
-			boolFlag("once", "end after one round; the exit code is 0 only if all mailboxes and the reports have succeeded"),
+			&cli.DurationFlag{Name: "every", Value: 3 * time.Second, Usage: "`TIME` from the start of one round to the next"},
+			boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
 			dovecotConfigFlag,
 		}, connectionFlags()...),
 		Action: syncDovecot,
@@ -151,7 +151,6 @@ func syncDovecot(c *cli.Context) error {
 		return errors.Join(printRound(c, "synchronized", r), err)
 	}
 	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
-	pair.Patience = 30 * time.Second
 	return pair.Run(c.Context, c.Duration("every"))
 }
 
@@ -196,6 +195,9 @@ func (b *syncBoundary) Report(ctx context.Context, r dovecot.Result) error {
 		Filled:     r.IsFilled,
 		Prepares:   !b.cli.Bool("once"),
 		Switchover: r.Switchover,
+	}
+	if report.Prepares { // a single round leaves no mailbox waiting
+		report.Waiting = r.Waiting
 	}
 	if !r.Through.IsZero() && r.Damage == dovecot.Undamaged {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))

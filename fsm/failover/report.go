@@ -114,7 +114,7 @@ const FailedMax = 10
 func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source string, c command.DatabaseChange) {
 	recordProgress(t, d) // so that the copy has a record
 	r := d.ReplicationOf(reported.Name)
-	r.Reported, r.Switchover = t.Now(), c.Run.Switchover
+	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	isFilled := c.Run.Filled || reported.DataThrough != 0
 	r.Unfilled = c.Run.Damage == tables.Emptied || r.Unfilled && !isFilled
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
@@ -146,7 +146,7 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
-			r.Failures, r.Failed, r.Unfilled = 0, nil, false
+			r.Failures, r.Failed, r.Unfilled, r.Waiting = 0, nil, false, 0
 		}
 		records = append(records, r)
 	}

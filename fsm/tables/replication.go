@@ -25,6 +25,8 @@ type Replication struct {
 	Partner string `cbor:"8,keyasint,omitempty"`
 	// Switchover is the value of Database.Switchover that the last report has answered.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
+	// Waiting is RunState.Waiting of the last report.
+	Waiting int `cbor:"10,keyasint,omitempty"`
 }
 
 // Damage says how much mail a copy lacks that it had before, or that is older than its replication.
@@ -47,6 +49,8 @@ type RunState struct {
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
 	// the run has begun after the users' sessions were ended for the switchover with this deadline
 	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`
+	// number of mailboxes that have not failed, but wait for their first copy, or for more than a minute
+	Waiting int `cbor:"5,keyasint,omitempty" json:"waiting,omitempty"`
 }
 
 // ArePartners reports whether two copies are replicated by a program that prepares switchovers.

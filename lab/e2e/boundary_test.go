@@ -48,7 +48,7 @@ type boundary struct {
 
 // scenarioTime limits how long a scenario may run. It is much longer than any scenario needs, so that
 // tests do not fail on a slow machine.
-const scenarioTime = 12 * time.Minute
+var scenarioTime = 12 * time.Minute
 
 // startBoundary runs three members. They stop when the test ends, at the latest after scenarioTime.
 func startBoundary(t *testing.T, params map[string]string) *boundary {

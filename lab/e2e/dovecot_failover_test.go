@@ -46,8 +46,9 @@ func (s *mailSite) failOverAndReturn() {
 	s.send(30)
 	s.letUsersWork(s.second, s.users)
 	s.first.restart()
-	service := s.first.startService(s.syncCommand, true)
-	service.synchronize()
+	service := s.first.startService(s.syncCommand)
+	s.awaitReport("DB2", "a")
+	service.kill()
 	s.recordSynchronization(s.users)
 	s.audit("after the return", s.second)
 	s.audit("after the return", s.first)
@@ -56,7 +57,7 @@ func (s *mailSite) failOverAndReturn() {
 	s.send(60)
 	s.letUsersWork(s.second, s.users)
 	s.judgeByPrograms("before the planned switch", s.second)
-	s.switchBack(service)
+	s.switchBack()
 	s.audit("after the planned switch", s.first)
 	s.send(30)
 	s.judgeByPrograms("after the planned switch", s.first)
@@ -239,7 +240,7 @@ func (s *mailSite) failOver() {
 }
 
 // switchBack activates the first server, as an administrator does. The service must bring it all that users have done.
-func (s *mailSite) switchBack(service *syncService) {
+func (s *mailSite) switchBack() {
 	s.checkVerification("a", s.countDeliveries(s.first))
 	s.awaitHealthyCopy("DB2", "a")
 	session, err := s.second.logIn(s.users[0].address)
@@ -247,7 +248,7 @@ func (s *mailSite) switchBack(service *syncService) {
 		s.t.Fatal(err)
 	}
 	defer session.Close()
-	service.letRun()
+	s.first.startService(s.syncCommand)
 	s.cli("database", "activate", "DB2", "--copy", "a")
 	if session.Noop().Wait() == nil {
 		s.t.Error("a session on the old server has survived the planned switch")

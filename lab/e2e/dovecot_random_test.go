@@ -127,7 +127,7 @@ func startRandomPair(t *testing.T, format string, random *rand.Rand) *randomPair
 	p.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
 	p.command = []string{exe, "dovecot", "sync", "--dovecot-config", a.config(), "--peer", b.doveadm,
 		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", p.Members[0].Socket}
-	p.service = a.startService(p.command, false)
+	p.service = a.startService(p.command)
 	p.work()
 	p.settle()
 	return p
@@ -144,7 +144,7 @@ func (p *randomPair) listFaults() []fault {
 			time.Sleep(time.Duration(p.random.IntN(1000)) * time.Millisecond)
 			p.service.kill()
 			p.work()
-			p.service = p.servers[0].startService(p.command, false)
+			p.service = p.servers[0].startService(p.command)
 		}},
 		{name: "planned switch", happen: p.switchOver},
 		{name: "failover", happen: func() { p.failOver(func(int) {}) }},
@@ -198,7 +198,7 @@ func (p *randomPair) stop(server int) {
 func (p *randomPair) start(server int) {
 	p.servers[server].restart()
 	if p.service.cmd.ProcessState != nil {
-		p.service = p.servers[0].startService(p.command, false)
+		p.service = p.servers[0].startService(p.command)
 	}
 }
 

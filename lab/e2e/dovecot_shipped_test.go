@@ -240,40 +240,22 @@ func (d *shippedDovecot) cleanUp() {
 	os.RemoveAll(d.dir)
 }
 
-// syncService is a running "mailraft dovecot sync". A test can make it wait before each round.
+// syncService is a running "mailraft dovecot sync".
 type syncService struct {
-	d    *shippedDovecot
-	cmd  *exec.Cmd
-	hold string // while this file exists, the service waits before each round
-	gate string // a file that exists while the service waits
-	log  string
+	cmd *exec.Cmd
+	log string
 }
 
-// gatedDoveadm holds the service up when it lists the users, which is the first step of a round.
-const gatedDoveadm = `#!/bin/sh
-case "$*" in *" user *")
-	touch GATE
-	while [ -e GATE ] && [ -e HOLD ]; do sleep 0.2; done
-esac
-exec /usr/bin/doveadm "$@"
-`
-
-// startService runs the command of the service until the test ends. With isHeld, it waits before each round.
-func (d *shippedDovecot) startService(command []string, isHeld bool) *syncService {
+// startService runs the command of the service until the test ends. Unless the command says otherwise, a round begins each second.
+func (d *shippedDovecot) startService(command []string) *syncService {
 	d.t.Helper()
-	dir := d.t.TempDir()
-	s := &syncService{d: d, hold: filepath.Join(dir, "hold"), gate: filepath.Join(dir, "waiting"), log: filepath.Join(dir, "log")}
-	writeText(d.t, filepath.Join(dir, "doveadm"), strings.NewReplacer("GATE", s.gate, "HOLD", s.hold).Replace(gatedDoveadm), 0o755)
+	s := &syncService{log: filepath.Join(d.t.TempDir(), "log")}
 	log, err := os.Create(s.log)
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	defer log.Close()
-	s.cmd = d.command(slices.Concat(command, []string{"--every", "1s"})...)
-	if isHeld {
-		writeText(d.t, s.hold, "", 0o644)
-		s.cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
-	}
+	s.cmd = d.command(slices.Concat(command[:3], []string{"--every", "1s"}, command[3:])...)
 	s.cmd.Stdout, s.cmd.Stderr = log, log
 	if err := s.cmd.Start(); err != nil {
 		d.t.Fatal(err)
@@ -284,9 +266,6 @@ func (d *shippedDovecot) startService(command []string, isHeld bool) *syncServic
 			d.t.Logf("warnings of the service:\n%s", strings.Join(lastOf(warningLine.FindAllString(text, -1), 12), "\n"))
 		}
 	})
-	if isHeld {
-		s.awaitGate()
-	}
 	return s
 }
 
@@ -300,39 +279,7 @@ func (s *syncService) kill() {
 	}
 }
 
-// letRun ends the waiting before each round.
-func (s *syncService) letRun() { _ = os.Remove(s.hold) }
-
-// synchronize lets a held service run until a round has no failure. On a busy machine, a mailbox can need several rounds.
-func (s *syncService) synchronize() {
-	s.d.t.Helper()
-	for range 20 {
-		before := s.readLog()
-		if err := os.Remove(s.gate); err != nil {
-			s.d.t.Fatal(err)
-		}
-		s.awaitGate()
-		round := strings.TrimPrefix(s.readLog(), before)
-		if !strings.Contains(round, "[WARN]") {
-			return
-		}
-		s.d.t.Logf("a round of the service has failed:\n%s", strings.Join(warningLine.FindAllString(round, 10), "\n"))
-	}
-	s.d.t.Fatal("the service keeps failing")
-}
-
 var warningLine = regexp.MustCompile(`.*\[WARN\].*(\n .*)*`)
-
-func (s *syncService) awaitGate() {
-	s.d.t.Helper()
-	s.d.await("the service begins a round", func() error {
-		if _, err := os.Stat(s.gate); err != nil {
-			log := s.readLog()
-			return fmt.Errorf("%w; its log ends with:\n%s", errNotYet, log[max(0, len(log)-2000):])
-		}
-		return nil
-	})
-}
 
 func (s *syncService) readLog() string {
 	text, _ := os.ReadFile(s.log)

@@ -125,7 +125,7 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 				}
 				a.expectVisible(onA...)
 				b.expectVisible(onB...)
-				service := a.startService(a.syncCommand(b), false)
+				service := a.startService(a.syncCommand(b))
 				command := page.Read(t, "dovecot").Replace("# on mbx1", "", "mailraft ", exe+" ", "anna@example.org", "--dovecot-config "+a.config()+" ann")
 				a.run(strings.Fields(command.Section("Repair a damaged mailbox")[0])...)
 				service.kill()
@@ -151,7 +151,7 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	if kept := b.doveadm("", "fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/mail"); !strings.Contains(kept, ": 1") {
 		t.Errorf("the passive server has kept %q", kept)
 	}
-	a.startService(a.syncCommand(b), false)
+	a.startService(a.syncCommand(b))
 	a.run(exe, "dovecot", "recover", "--dovecot-config", a.config(), "ann")
 	a.expectVisible("1 INBOX", "2 INBOX")
 }

@@ -30,10 +30,11 @@ func (s side) other() side { return local + peer - s }
 // account is the mail of one user on both servers. Only one goroutine uses it at a time.
 type account struct {
 	record
-	pair     *Pair
-	user     string
-	round    round     // in which the present work has begun
-	pushedAt time.Time // of the last push
+	pair       *Pair
+	user       string
+	round      round     // in which the present work has begun
+	checkedAt  time.Time // when Dovecot was last asked for the locations
+	subscribed string    // the active server's subscriptions before the present attempt
 }
 
 func (a *account) active() side  { return a.round.roles.Source }
@@ -141,12 +142,22 @@ func (n *number) UnmarshalJSON(text []byte) error {
 }
 
 // run runs a mail command of doveadm for the user on one side.
-func (a *account) run(ctx context.Context, s side, command string, args ...string) ([]byte, error) {
-	words := append(strings.Fields(command), "-u", a.user)
+func (a *account) run(ctx context.Context, s side, name string, args ...string) ([]byte, error) {
+	return a.execute(ctx, s, Command{Name: name, Args: args})
+}
+
+// ask runs a frequent mail command for the user on one side.
+func (a *account) ask(ctx context.Context, s side, c Command) ([]byte, error) {
+	c.IsFrequent = true
+	return a.execute(ctx, s, c)
+}
+
+func (a *account) execute(ctx context.Context, s side, c Command) ([]byte, error) {
+	c.User = a.user
 	if s == peer && !a.pair.usesAgent {
-		s, words = local, append(words, "-S", a.pair.Peer)
+		s, c.Args = local, append([]string{"-S", a.pair.Peer}, c.Args...)
 	}
-	return a.pair.execute(ctx, s, Command{Args: append(words, args...)})
+	return a.pair.execute(ctx, s, c)
 }
 
 // runScript runs an operation of mailboxScript for the user on one side.
@@ -155,13 +166,17 @@ func (a *account) runScript(ctx context.Context, s side, operation string) ([]by
 }
 
 // readRows runs a mail command of doveadm, and parses the table that it prints.
-func readRows[T any](ctx context.Context, a *account, s side, command string, args ...string) (rows []T, err error) {
-	out, err := a.run(ctx, s, "-f json "+command, args...)
-	if err != nil {
-		return nil, err
+func readRows[T any](ctx context.Context, a *account, s side, name string, args ...string) ([]T, error) {
+	return parseRows[T](a.run(ctx, s, "-f json "+name, args...))
+}
+
+// parseRows parses the table that doveadm has printed, unless it has failed.
+func parseRows[T any](out []byte, failure error) (rows []T, err error) {
+	if failure != nil {
+		return nil, failure
 	}
 	if err := json.Unmarshal(out, &rows); err != nil {
-		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", command, err)
+		return nil, fmt.Errorf("cannot parse the output of doveadm: %w", err)
 	}
 	return rows, nil
 }
@@ -177,8 +192,9 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 
 // readStatus returns the folders that match some patterns.
 func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
-	args := append([]string{"guid uidvalidity uidnext messages highestmodseq"}, patterns...)
-	rows, err := readRows[folder](ctx, a, s, "mailbox status", args...)
+	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
+	command := Command{Name: "mailbox status", Args: append([]string{fields}, patterns...), Columns: "mailbox " + fields}
+	rows, err := parseRows[folder](a.ask(ctx, s, command))
 	found := status{}
 	for _, f := range rows {
 		f.IsExpunged = f.Name == a.pair.Expunged
@@ -198,11 +214,34 @@ func (a *account) fetchRecent(ctx context.Context, f folders, sides []side, age 
 	return a.fetchMessages(ctx, f, sides, messageFields, "since", time.Now().Add(-age).Format(time.DateOnly))
 }
 
-// fetchMessages returns the messages of some sides. The arguments are the fields and the query for "doveadm fetch".
-func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, args ...string) (messages copies, err error) {
+// fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
+// ones, and some before them. If mail was sent again, it returns all recent messages, because a twin may be anywhere.
+func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
+	const oldUIDs = 100
+	for name, now := range f[a.active()] {
+		old := a.Folders[a.active()][name]
+		if now == old {
+			continue
+		}
+		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
+		some, err := a.fetchMessages(ctx, f, bothSides, messageFields, "mailbox", name, "uid", uids)
+		if err != nil {
+			return nil, err
+		}
+		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
+			return a.fetchRecent(ctx, f, bothSides, lookBack)
+		}
+		latest = append(latest, some...)
+	}
+	return latest, nil
+}
+
+// fetchMessages returns the messages of some sides that match a query of "doveadm fetch".
+func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, fields string, terms ...string) (messages copies, err error) {
+	command := Command{Name: "fetch", Args: query{terms: terms}.after(fields), Columns: fields}
 	for _, s := range sides {
 		// A query that names no folder covers only the user's own folders, not shared or public ones.
-		rows, err := readRows[message](ctx, a, s, "fetch", args...)
+		rows, err := parseRows[message](a.ask(ctx, s, command))
 		if err != nil {
 			return nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/rpc"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -25,6 +26,7 @@ const (
 	secretRefused  = '-'
 
 	peerTimeout   = 20 * time.Second
+	lookTimeout   = 5 * time.Minute // after a start of the host, each file must be read from the disk
 	secretTimeout = 3 * time.Second // short, because Dovecot starts only ten agents at a time
 )
 
@@ -48,25 +50,38 @@ func (s Server) ServeAgent(ctx context.Context, conn net.Conn) error {
 	}
 	_, _ = conn.Write([]byte{secretAccepted})
 	_ = conn.SetDeadline(time.Time{})
+	if s, err = s.keepConnections(ctx); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() }) // otherwise Dovecot could not stop while the service is connected
 	server := rpc.NewServer()
-	if err := server.RegisterName("Agent", agent{ctx: ctx, server: s}); err != nil {
+	if err := server.RegisterName("Agent", &agent{ctx: ctx, server: s}); err != nil {
 		return err
 	}
 	server.ServeConn(watchedConn{Conn: conn, onEnd: cancel})
 	return nil
 }
 
-// agent has the method that net/rpc calls.
+// agent has the methods that net/rpc calls.
 type agent struct {
-	ctx    context.Context
-	server Server
+	ctx       context.Context
+	server    Server
+	locations []Location // of the last call of Look
+}
+
+// Look takes the fingerprints of mailboxes. Without locations it uses the last ones, so that they rarely cross the network.
+func (a *agent) Look(locations []Location, found *[]Fingerprint) error {
+	if locations != nil {
+		a.locations = locations
+	}
+	*found = takeFingerprints(a.locations)
+	return nil
 }
 
 // Execute runs a command. Without arguments, it only shows that the agent works.
-func (a agent) Execute(c Command, o *Outcome) error {
+func (a *agent) Execute(c Command, o *Outcome) error {
 	if len(c.Args) > 0 {
 		*o = *a.server.execute(a.ctx, c)
 	}
@@ -90,9 +105,10 @@ func (c watchedConn) Read(b []byte) (int, error) {
 
 // agentConn is the service's connection to the agent. It is safe for concurrent use.
 type agentConn struct {
-	client  *rpc.Client
-	ownHost string // the address by which the other server reaches this one
-	close   func()
+	client    *rpc.Client
+	ownHost   string // the address by which the other server reaches this one
+	close     func()
+	locations []Location // that the agent knows; only one goroutine looks
 }
 
 // dialAgent connects to the agent of the server with this doveadm port. It returns ErrSecret if the agent refuses the secret.
@@ -129,14 +145,35 @@ func CheckSecret(ctx context.Context, peer, secret string) error {
 	return err
 }
 
-// execute runs a command on the other server. If ctx ends first, it closes the connection, because only that ends the command.
-func (c *agentConn) execute(ctx context.Context, command Command) ([]byte, error) {
+// call calls a method of the agent. If ctx ends first, it closes the connection, because only that ends a command.
+func (c *agentConn) call(ctx context.Context, method string, request, reply any) error {
 	defer context.AfterFunc(ctx, c.close)()
+	if err := c.client.Call("Agent."+method, request, reply); err != nil {
+		return fmt.Errorf("the connection to the peer has failed: %w", err)
+	}
+	return nil
+}
+
+// execute runs a command on the other server.
+func (c *agentConn) execute(ctx context.Context, command Command) ([]byte, error) {
 	var o Outcome
-	if err := c.client.Call("Agent.Execute", command, &o); err != nil {
-		return nil, fmt.Errorf("the connection to the peer has failed: %w", err)
+	if err := c.call(ctx, "Execute", command, &o); err != nil {
+		return nil, err
 	}
 	return o.unpack()
+}
+
+// takeFingerprints looks at mailboxes of the other server.
+func (c *agentConn) takeFingerprints(ctx context.Context, locations []Location) (found []Fingerprint, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	changed := locations
+	if slices.Equal(locations, c.locations) {
+		changed = nil
+	}
+	c.locations = locations
+	err = c.call(ctx, "Look", changed, &found)
+	return found[:min(len(found), len(locations))], err
 }
 
 // check returns an error unless the agent answers. An open connection proves nothing, because the other host may be dead.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -16,6 +17,7 @@ import (
 // Server is the Dovecot of this host. The zero value has its usual settings.
 type Server struct {
 	Config string // main configuration file; empty: Dovecot's default
+	pool   *pool  // nil: each command starts a program
 }
 
 // mailboxScript does what doveadm cannot do: it reads and removes the marker of a used mailbox, and moves a damaged
@@ -25,9 +27,19 @@ const mailboxScript = "mailraft-mailbox"
 // Command is a call of doveadm or of our script, on either server.
 type Command struct {
 	IsScript    bool
+	Name, User  string // of a mail command, such as "mailbox status"; both are empty for other commands
 	Args        []string
 	DropsOutput bool
+	// IsFrequent lets the command use a connection. It must be short and harmless to repeat, because it cannot be interrupted there.
+	IsFrequent bool
+	Columns    string // of the table that it prints, in their order; the output is JSON then
 }
+
+// Exit codes of doveadm.
+const (
+	exitIncomplete  = 2 // a synchronization may have left something over
+	exitUnknownUser = 67
+)
 
 // Outcome is the result of a Command.
 type Outcome struct {
@@ -73,7 +85,18 @@ func (s Server) ListUsers(ctx context.Context) ([]string, error) {
 
 // execute runs a command on this host. The script needs s.Config.
 func (s Server) execute(ctx context.Context, c Command) *Outcome {
+	if c.IsFrequent && s.pool != nil {
+		if o := s.pool.execute(ctx, c); o != nil {
+			return o
+		}
+	}
 	name, args := "doveadm", c.Args
+	if c.Name != "" {
+		args = slices.Concat(strings.Fields(c.Name), []string{"-u", c.User}, args)
+	}
+	if c.Columns != "" {
+		args = append([]string{"-f", "json"}, args...)
+	}
 	if c.IsScript {
 		name = filepath.Join(ownDir(s.Config), mailboxScript)
 	} else if s.Config != "" {

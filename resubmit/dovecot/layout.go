@@ -30,6 +30,7 @@ type layout struct {
 	// Patterns match all folders of that namespace in "doveadm mailbox status". "*" does not enter a namespace with a prefix.
 	Patterns []string
 
+	hasListIndex          bool     // Dovecot keeps an index of the folder list, as it does by default
 	hasShared, hasVirtual bool     // there are such namespaces
 	separate              []string // sections of personal namespaces with a location of their own, which "doveadm sync" leaves out
 }
@@ -52,6 +53,7 @@ func (s Server) readLayout(ctx context.Context) (l layout, all settings, err err
 		l.inbox = inbox.sections[0]
 	}
 	l.prefix = all.get("imap", l.inbox+"/prefix")
+	l.hasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
 	l.Expunged = l.prefix + mail.ExpungedFolder
 	l.Patterns = []string{l.prefix + "*"}
 	if l.prefix != "" {

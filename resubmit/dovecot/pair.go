@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"os"
 	"slices"
@@ -19,16 +20,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file works on all mailboxes of two Dovecot servers, in rounds. It tells up to which time the passive server
-// has all mail, because after a failover only later mail is missing. One mailbox that hangs or fails must not hold
-// up the other mailboxes.
+// This file works on the mailboxes of two Dovecot servers, in rounds. It tells up to which time the passive server
+// has all mail, because after a failover only later mail is missing. A round looks at all mailboxes, and starts a job for each
+// that has changed. It does not wait for long jobs, so that a mailbox that is huge or hangs does not hold up the others.
 
 const (
-	parallelJobs = 4
+	// urgentJobsMax limits the jobs that run at a time. Only users' changes are urgent. Other jobs, such as a first
+	// copy, start only while fewer than otherJobsMax run.
+	urgentJobsMax, otherJobsMax = 8, 4
 	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
 	jobTimeout = 15 * time.Minute
-
-	exitUnknownUser = 67 // of doveadm
+	// patience is how long a mailbox may wait or work before a report mentions it.
+	patience = time.Minute
+	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
+	pauseMax = time.Minute
 )
 
 // Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
@@ -37,36 +42,46 @@ type Pair struct {
 	Peer     string   // HOST:PORT of the peer's doveadm; only PutTwinsAway works without it
 	Boundary Boundary // PutTwinsAway does not need it
 	Logger   hclog.Logger
-	// Patience is how long a round waits for a mailbox. The work then continues in the background,
-	// and the mailbox counts as failed until it ends. Zero waits until the end, and so does a switchover.
-	Patience time.Duration
 
 	layout
-	options     Options
-	secret      string
-	hasQuota    bool
-	usesAgent   bool // otherwise the peer may lack our settings, and is reached by "doveadm -S"
-	agent       atomic.Pointer[agentConn]
-	closedUntil [2]time.Time // until when each server keeps users out
-	running     sync.WaitGroup
+	options      Options
+	secret       string
+	hasQuota     bool
+	usesAgent    bool // otherwise the peer may lack our settings, and is reached by "doveadm -S"
+	looksAtFiles bool // otherwise no mailbox has fingerprints
+	agent        atomic.Pointer[agentConn]
+	closedUntil  [2]time.Time // until when each server keeps users out
+	running      sync.WaitGroup
+	pending      int        // number of jobs whose end runJobs has not seen yet
+	ended        chan error // gets the result of each job
+	reportedAt   time.Time  // the boundary knows the results of all jobs that have ended before
 
 	mu   sync.Mutex
 	jobs map[string]*job // by user
 }
 
-// round has what all mailboxes of a round share.
+// round has what the work on a mailbox knows of its round.
 type round struct {
-	roles     Roles
-	began     time.Time
-	mayRefill bool // the boundary has got a report about the damaged mailboxes
+	roles Roles
+	began time.Time
+	// length is the time after which the round starts no more jobs, and leaves the running ones to the next round. If it is
+	// zero, the round ends with the last job.
+	length time.Duration
+
+	seen      fingerprints // of this mailbox, taken after began
+	mayRefill bool         // the boundary has got a report about the damage of this mailbox
 }
 
-// job is the progress of one mailbox. Pair.mu protects all fields except the account.
+// job is the progress of one mailbox. Pair.mu protects the fields that the work changes, except the account.
 type job struct {
 	account   account
+	seen      fingerprints // in the present round
+	isUrgent  bool
 	isRunning bool
 	startedAt time.Time
-	last      record // that of the account when its last work ended
+	endedAt   time.Time
+	pause     time.Duration // before the next job that no change of the fingerprints has caused
+	last      record        // that of the account when its last work ended
 	err       error
 }
 
@@ -74,6 +89,7 @@ type job struct {
 type Result struct {
 	IsPeerActive bool // the other fields describe the local server, and not the peer
 	Mailboxes    int
+	Waiting      int // number of mailboxes that have not failed, but were never copied, or are behind by more than a minute
 	// Through is the time before which the passive server has all mail. It is zero unless that is known for each mailbox.
 	Through time.Time
 	Damage  Damage
@@ -82,6 +98,8 @@ type Result struct {
 	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
 	Failed     []Failure
 	Err        error // why the round could not be completed; Failed is empty then
+
+	madeAt time.Time
 }
 
 // Failure is a mailbox that has failed.
@@ -112,14 +130,15 @@ func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 func (p *Pair) readSettings(ctx context.Context) (all settings, err error) {
 	p.layout, all, err = p.Local.readLayout(ctx)
 	p.Local.Config = p.Config
+	p.ended = make(chan error, urgentJobsMax)
 	return all, err
 }
 
 // task is the work that a round does on each mailbox.
 type task func(*account, context.Context) error
 
-// listJobs returns the jobs that are not running, with the one that has waited longest first.
-func (p *Pair) listJobs(ctx context.Context) (idle []*job, err error) {
+// listJobs returns the jobs of all users, in the order of their names.
+func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	users, err := p.Local.ListUsers(ctx)
 	if err != nil {
 		return nil, err
@@ -138,92 +157,119 @@ func (p *Pair) listJobs(ctx context.Context) (idle []*job, err error) {
 	for _, user := range users {
 		if jobs[user] = p.jobs[user]; jobs[user] == nil {
 			r := load[record](p.pathOf(user, ".json"))
-			jobs[user] = &job{account: account{record: r, pair: p, user: user, pushedAt: r.Through}, last: r}
+			checkedAt := time.Now().Add(-rand.N(checkInterval)) // spreads the checks
+			jobs[user] = &job{account: account{record: r, pair: p, user: user, checkedAt: checkedAt}, last: r}
 		}
 	}
 	p.jobs = jobs
-	idle = slices.SortedFunc(maps.Values(jobs), func(a, b *job) int { return a.startedAt.Compare(b.startedAt) })
-	return slices.DeleteFunc(idle, func(j *job) bool { return j.isRunning }), nil
+	for _, user := range slices.Sorted(maps.Keys(jobs)) {
+		all = append(all, jobs[user])
+	}
+	return all, nil
 }
 
-// findJobs returns the jobs that have ended with an error.
-func (p *Pair) findJobs(err error) (found []*job) {
+// chooseJobs returns the jobs that a round must start: the urgent ones first, and then those that have waited longest. It
+// records that the unchanged mailboxes are complete.
+func (p *Pair) chooseJobs(all []*job, current round) []*job {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, j := range p.jobs {
-		if !j.isRunning && j.err == err {
-			found = append(found, j)
+	var urgent, others []*job
+	for _, j := range all {
+		isWatched := j.err == nil && j.seen.isKnown()
+		j.isUrgent = false
+		switch {
+		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
+		case isWatched && j.seen == j.last.Fingerprints:
+			j.last.Through, j.account.Through = current.began, current.began
+			if j.account.isCheckDue(current.began) && current.length > 0 {
+				others = append(others, j)
+			}
+		case isWatched && j.last.Activation != 0:
+			j.isUrgent = true
+			urgent = append(urgent, j)
+		case current.length == 0 || time.Since(j.endedAt) >= j.pause || j.account.isRecoveryRequested():
+			others = append(others, j)
 		}
 	}
-	return found
+	byStart := func(a, b *job) int { return a.startedAt.Compare(b.startedAt) }
+	slices.SortStableFunc(urgent, byStart)
+	slices.SortStableFunc(others, byStart)
+	return append(urgent, others...)
 }
 
 // runJobs runs several jobs at a time. The failure of one mailbox is kept in its job. runJobs starts no more
-// jobs, and returns an error, only if the cause is general: the peer does not answer, or many mailboxes are slow.
-func (p *Pair) runJobs(ctx context.Context, jobs []*job, current round, work task) error {
-	var (
-		ended   = make(chan error, len(jobs))
-		pending int
-		slow    int
-		err     error
-	)
-	for {
-		mayStart := len(jobs) > 0 && err == nil
-		if mayStart && pending < parallelJobs {
-			p.startJob(ctx, jobs[0], current, work, ended)
+// jobs, and returns an error, only if the peer does not answer.
+func (p *Pair) runJobs(ctx context.Context, jobs []*job, current round, work task) (err error) {
+	var roundEnd <-chan time.Time
+	if current.length > 0 {
+		roundEnd = time.After(current.length)
+	}
+	for len(jobs) > 0 || p.pending > 0 {
+		if len(jobs) > 0 && (p.pending < otherJobsMax || p.pending < urgentJobsMax && jobs[0].isUrgent) {
+			p.startJob(ctx, jobs[0], current, work)
 			jobs = jobs[1:]
-			pending++
 			continue
 		}
-		if pending == 0 {
+		select {
+		case <-roundEnd:
 			return err
+		case failure := <-p.ended:
+			p.pending--
+			if failure != nil && err == nil {
+				err = p.checkPeer(ctx)
+			}
 		}
-		failure := <-ended
-		pending--
-		if failure != nil && err == nil { // if the peer is down, all further mailboxes would fail too
-			err = p.checkPeer(ctx)
+		if err != nil { // all further mailboxes would fail too
+			jobs = nil
 		}
-		if failure == errSlow {
-			slow++
+	}
+	return err
+}
+
+// startJob starts the work on a mailbox.
+func (p *Pair) startJob(ctx context.Context, j *job, current round, work task) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pending++
+	j.isRunning, j.startedAt = true, time.Now()
+	current.seen = j.seen
+	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
+	j.account.round = current
+	p.running.Go(func() {
+		limited, cancel := context.WithTimeout(ctx, jobTimeout)
+		defer cancel()
+		err := work(&j.account, limited)
+		if err != nil && current.length > 0 && ctx.Err() == nil {
+			p.Logger.Warn("synchronization failed, will retry", "mailbox", j.account.user, "error", err)
 		}
-		if slow >= 2*parallelJobs && len(jobs) > 0 { // limits the number of processes if a disk hangs
-			tooSlow := fmt.Errorf("%d mailboxes are slow, so the others wait for the next round; check the disks of both servers", slow)
-			err = cmp.Or(err, tooSlow)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		j.isRunning, j.endedAt = false, time.Now()
+		j.last, j.err = j.account.record, err
+		j.pause = min(2*j.pause+current.length/4, pauseMax)
+		if err == nil && current.seen.isKnown() {
+			j.pause = 0
 		}
+		p.ended <- err
+	})
+}
+
+// resetPauses lets the next round try all failed mailboxes again.
+func (p *Pair) resetPauses() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, j := range p.jobs {
+		j.pause = 0
 	}
 }
 
 var errSlow = errors.New("it takes long or hangs")
 
-// startJob starts the work on a mailbox. It sends the result to ended, or errSlow if the patience ends first.
-func (p *Pair) startJob(ctx context.Context, j *job, current round, work task, ended chan<- error) {
-	p.mu.Lock()
-	j.isRunning = true
-	j.startedAt = time.Now()
-	p.mu.Unlock()
-	var once sync.Once
-	end := func(err error) { once.Do(func() { ended <- err }) }
-	p.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, jobTimeout)
-		defer cancel()
-		if p.Patience > 0 && current.roles.Switchover == 0 {
-			defer time.AfterFunc(p.Patience, func() { end(errSlow) }).Stop()
-		}
-		j.account.round = current
-		err := work(&j.account, ctx)
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		j.isRunning = false
-		j.last, j.err = j.account.record, err
-		end(err)
-	})
-}
-
 // summarize returns the result of a round. If the round has failed, it leaves out the failures of single mailboxes.
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := Result{IsPeerActive: roles.Source == peer, Mailboxes: len(p.jobs)}
+	r := Result{IsPeerActive: roles.Source == peer, Mailboxes: len(p.jobs), madeAt: time.Now()}
 	var emptied, withMail, neverCopied int
 	isFilling := false
 	for i, user := range slices.Sorted(maps.Keys(p.jobs)) {
@@ -231,10 +277,13 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		if i == 0 || j.last.Through.Before(r.Through) {
 			r.Through = j.last.Through
 		}
-		if j.isRunning {
+		switch {
+		case j.isRunning && time.Since(j.startedAt) > patience:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: errSlow})
-		} else if j.err != nil {
+		case j.err != nil:
 			r.Failed = append(r.Failed, Failure{Mailbox: user, Err: j.err})
+		case time.Since(j.last.Through) > patience+j.pause:
+			r.Waiting++
 		}
 		damage := j.last.findDamage(roles.Source.other())
 		r.Damage = max(r.Damage, min(damage, SetBack))
@@ -246,7 +295,8 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case j.last.Folders[local].countMessages() > 0:
 			withMail++
 		}
-		isFilling = isFilling || j.isRunning && (damage == Emptied || j.last.Activation == 0)
+		hasFailed := !j.isRunning && j.err != nil && j.err != errRefillPending
+		isFilling = isFilling || !hasFailed && (damage == Emptied || j.last.Activation == 0)
 	}
 	// A server that was set up anew has another secret.
 	if emptied > withMail || neverCopied == len(p.jobs) && neverCopied > 0 || errors.Is(roundErr, ErrSecret) && !r.IsPeerActive {
@@ -254,7 +304,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	}
 	r.IsFilled = roundErr == nil && r.Damage != Emptied && !isFilling && emptied+neverCopied <= max(1, len(p.jobs)/100)
 	if roundErr != nil {
-		r.Failed, r.Err = nil, roundErr
+		r.Failed, r.Waiting, r.Err = nil, 0, roundErr
 	}
 	return r
 }

@@ -9,44 +9,88 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 )
 
+const testRound = 3 * time.Second
+
 func newPairWithUsers(count int) (*Pair, []*job) {
-	p := &Pair{Patience: 30 * time.Second, jobs: map[string]*job{}}
+	p := &Pair{jobs: map[string]*job{}, ended: make(chan error, urgentJobsMax), Logger: hclog.NewNullLogger()}
 	var jobs []*job
 	for n := range count {
-		j := &job{account: account{user: fmt.Sprintf("user%02d", n)}}
+		j := &job{account: account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
 		p.jobs[j.account.user], jobs = j, append(jobs, j)
 	}
 	return p, jobs
 }
 
+// playRounds runs rounds for some time, and returns the last result.
+func playRounds(t *testing.T, p *Pair, jobs []*job, length time.Duration, work task) (r Result) {
+	for end := time.Now().Add(length); time.Now().Before(end); {
+		current := round{began: time.Now(), length: testRound}
+		r = p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(jobs, current), current, work))
+		time.Sleep(time.Until(current.began.Add(testRound)))
+	}
+	return r
+}
+
+func findEqual(a *account, _ context.Context) error {
+	a.Activation, a.Through, a.Fingerprints, a.checkedAt = 1, a.round.began, a.round.seen, a.round.began
+	return nil
+}
+
+func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(20)
+		playRounds(t, p, jobs, testRound, findEqual)
+		jobs[7].seen[peer]++
+		var started atomic.Int32
+		count := func(a *account, ctx context.Context) error {
+			started.Add(1)
+			return findEqual(a, ctx)
+		}
+		r := playRounds(t, p, jobs, time.Minute, count)
+		if started.Load() != 1 {
+			t.Errorf("%d jobs have run for one change", started.Load())
+		}
+		if time.Since(r.Through) != testRound {
+			t.Errorf("the report is %v behind", time.Since(r.Through))
+		}
+		if playRounds(t, p, jobs, checkInterval+testRound, count); started.Load() != 21 {
+			t.Errorf("%d jobs have checked 20 mailboxes in an hour", started.Load()-1)
+		}
+	})
+}
+
 func TestMailboxThatFailsOrHangsHoldsBackOnlyTheTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(20)
-		first := time.Now()
-		succeed := func(a *account, _ context.Context) error {
-			a.Through = a.round.began
-			return nil
+		first, broken := time.Now(), errors.New("broken")
+		playRounds(t, p, jobs, testRound, findEqual)
+		for _, j := range jobs {
+			j.seen[local]++
 		}
-		_ = p.runJobs(t.Context(), jobs, round{began: first}, succeed)
-		second, broken := first.Add(time.Minute), errors.New("broken")
-		err := p.runJobs(t.Context(), jobs, round{began: second}, func(a *account, ctx context.Context) error {
+		var attempts atomic.Int32
+		r := playRounds(t, p, jobs, 10*time.Minute, func(a *account, ctx context.Context) error {
 			switch a.user {
 			case "user00":
 				<-ctx.Done()
 				return ctx.Err()
 			case "user01":
+				attempts.Add(1)
 				return broken
 			}
-			return succeed(a, ctx)
+			return findEqual(a, ctx)
 		})
-		r := p.summarize(Roles{}, err)
 		if want := []Failure{{Mailbox: "user00", Err: errSlow}, {Mailbox: "user01", Err: broken}}; !slices.Equal(r.Failed, want) {
 			t.Errorf("failed: %v, want %v", r.Failed, want)
 		}
-		if !r.Through.Equal(first) || !jobs[19].last.Through.Equal(second) {
+		if !r.Through.Equal(first) || time.Since(jobs[19].last.Through) != testRound {
 			t.Errorf("all mailboxes are complete through %v, and the last one through %v", r.Through, jobs[19].last.Through)
+		}
+		if n := attempts.Load(); n < 10 || n > 20 {
+			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
 		}
 		p.running.Wait()
 		if !errors.Is(jobs[0].err, context.DeadlineExceeded) {
@@ -55,20 +99,92 @@ func TestMailboxThatFailsOrHangsHoldsBackOnlyTheTime(t *testing.T) {
 	})
 }
 
-func TestHangingDiskIsOneFailure(t *testing.T) {
+func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, jobs := newPairWithUsers(99)
-		var started atomic.Int32
-		r := p.summarize(Roles{}, p.runJobs(t.Context(), jobs, round{began: time.Now()}, func(_ *account, ctx context.Context) error {
-			started.Add(1)
-			<-ctx.Done()
-			return ctx.Err()
-		}))
-		if len(r.Failed) > 0 || r.Err == nil || !r.Through.IsZero() || started.Load() > 3*parallelJobs {
-			t.Errorf("%d mailboxes were tried, with the result %+v", started.Load(), r)
+		playRounds(t, p, jobs[98:], testRound, findEqual)
+		copySlowly := func(a *account, ctx context.Context) error {
+			if a.Activation == 0 {
+				time.Sleep(50 * time.Second)
+			}
+			return findEqual(a, ctx)
+		}
+		r := playRounds(t, p, jobs, time.Minute, copySlowly)
+		if r.Waiting != 98-otherJobsMax || r.IsFilled || !r.Through.IsZero() {
+			t.Errorf("after the first copies, the result is %+v", r)
+		}
+		jobs[98].seen[local]++
+		if playRounds(t, p, jobs, testRound, copySlowly); jobs[98].last.Fingerprints != jobs[98].seen {
+			t.Error("the changed mailbox has waited")
 		}
 		p.running.Wait()
 	})
+}
+
+func TestMailboxWithoutFingerprintsIsAskedEachMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(1)
+		jobs[0].seen[peer] = 0
+		playRounds(t, p, jobs, 5*time.Minute, findEqual)
+		count := 0
+		r := playRounds(t, p, jobs, 10*time.Minute, func(a *account, ctx context.Context) error {
+			count++
+			return findEqual(a, ctx)
+		})
+		if count != 10 {
+			t.Errorf("it was asked %d times in ten minutes", count)
+		}
+		if !r.Through.Equal(jobs[0].account.round.began) {
+			t.Errorf("it counts as complete %v after it was last asked", r.Through.Sub(jobs[0].account.round.began))
+		}
+	})
+}
+
+func TestHangingDiskStartsFewJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, jobs := newPairWithUsers(99)
+		r := playRounds(t, p, jobs, 2*time.Minute, func(_ *account, ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if len(r.Failed) != otherJobsMax || r.Waiting != 99-otherJobsMax || !r.Through.IsZero() {
+			t.Errorf("the result is %+v", r)
+		}
+		p.running.Wait()
+	})
+}
+
+func TestListIndexIsFoundInEachFormat(t *testing.T) {
+	for index, want := range map[string]string{
+		"/srv/mailboxes/ann/Maildir":                          "/srv/mailboxes/ann/Maildir",
+		"/index/ann/.INBOX":                                   "/index/ann",
+		"/index/ann/INBOX":                                    "/index/ann",
+		"/index/ann/mailboxes/INBOX":                          "/index/ann",
+		"/srv/mailboxes/ann/mdbox/mailboxes/INBOX/dbox-Mails": "/srv/mailboxes/ann/mdbox",
+	} {
+		if got := (Location{Index: index}).findListDir(); got != want {
+			t.Errorf("%s: got %s, want %s", index, got, want)
+		}
+	}
+}
+
+func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
+	const warning, failure = "\x03desync\n", "\x04broken\n"
+	for _, c := range []struct {
+		reply, log string
+		hasFailed  bool
+		exitCode   int
+	}{
+		{reply: "a\t\n+\n", log: warning},
+		{reply: "a\t\n+\n", log: failure, hasFailed: true},
+		{reply: "\n-NOUSER\n", log: failure, hasFailed: true, exitCode: exitUnknownUser},
+		{reply: "\n-TEMPFAIL\n", log: failure, hasFailed: true},
+		{reply: "\n-\n", log: warning, hasFailed: true, exitCode: exitIncomplete},
+	} {
+		if o := parseReply(Command{}, c.reply, c.log); (o.Failure != "") != c.hasFailed || o.ExitCode != c.exitCode {
+			t.Errorf("%q with the log %q: %+v", c.reply, c.log, *o)
+		}
+	}
 }
 
 func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
@@ -76,21 +192,23 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 	emptied := record{Activation: 1, Passive: peer, Damage: Emptied}
 	for name, c := range map[string]struct {
 		records  []record
+		failure  error // of each mailbox
 		err      error
 		damage   Damage
 		isFilled bool
 	}{
 		"new pair":               {records: []record{{}, {}, {}}, damage: Emptied},
 		"first copy has begun":   {records: []record{copied, {}, {}}},
-		"one mailbox fails":      {records: []record{copied, copied, {}}, isFilled: true},
-		"one mailbox is emptied": {records: []record{copied, copied, emptied}, damage: SetBack, isFilled: true},
+		"one mailbox fails":      {records: []record{copied, copied, {}}, failure: errDiffers, isFilled: true},
+		"one mailbox is left":    {records: []record{copied, copied, {}}},
+		"one mailbox is emptied": {records: []record{copied, copied, emptied}, failure: errDiffers, damage: SetBack, isFilled: true},
 		"most are emptied":       {records: []record{copied, emptied, emptied}, damage: Emptied},
 		"the other was emptied":  {records: []record{{Activation: 1, Passive: local, Damage: Emptied}}, isFilled: true},
 		"peer has a new secret":  {records: []record{copied}, err: ErrSecret, damage: Emptied},
 	} {
 		p, jobs := newPairWithUsers(len(c.records))
 		for i, r := range c.records {
-			jobs[i].last = r
+			jobs[i].last, jobs[i].err = r, c.failure
 		}
 		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsFilled != c.isFilled {
 			t.Errorf("%s: damage %d and filled %t, want %d and %t", name, r.Damage, r.IsFilled, c.damage, c.isFilled)

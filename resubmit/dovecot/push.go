@@ -15,7 +15,7 @@ import (
 var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
 
 // push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
-// recent messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
+// new messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
 func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
 	active, passive := a.active(), a.passive()
 	recent = recent.with(func(m message) bool { return m.side == active })
@@ -59,6 +59,9 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 			return err
 		}
 	}
+	if a.alignModSeqs(ctx, after) {
+		state = ""
+	}
 	mayHaveRemoved := isThorough || after[passive].countGone() != before[passive].countGone()
 	if mayHaveRemoved {
 		if err := a.limitRemovedMail(ctx); err != nil {
@@ -70,21 +73,23 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	a.recordPush(after, state)
 	if a.Claimed != a.Activation && isActiveChanged {
 		isDelivered := func(m message) bool { return m.stamp.Activation == a.Activation && a.Activation != a.FirstActivation }
-		if err := a.readClaim(ctx, recent.has(isDelivered)); err != nil {
-			return err
-		}
+		return a.readClaim(ctx, recent.has(isDelivered))
 	}
-	return a.save()
+	return nil
 }
 
-// pushUnchanged runs a push although no counter has changed, for the sake of subscriptions. If it changes any mail
-// nevertheless, the next round finds the passive mailbox changed, and compares everything.
-func (a *account) pushUnchanged(ctx context.Context) error {
-	if _, err := a.runSync(ctx, a.active(), "-1", "-s", a.State); err != nil {
-		return err
+// alignModSeqs raises HighestModSeq of the active folders that are far behind the passive ones, as after a copy of many
+// messages. The state of doveadm has one such number for both servers. If the passive server no longer has it in its log,
+// each later push would compare all messages. Mail programs see no change, and a failure only costs time.
+func (a *account) alignModSeqs(ctx context.Context, f folders) (hasRaised bool) {
+	const distanceMax = 100
+	for name, behind := range f[a.active()] {
+		if ahead := f[a.passive()][name]; ahead.GUID == behind.GUID && ahead.HighestModSeq > behind.HighestModSeq+distanceMax {
+			_, _ = a.run(ctx, a.active(), "mailbox update", "--min-highest-modseq", fmt.Sprint(ahead.HighestModSeq), "--", name)
+			hasRaised = true
+		}
 	}
-	a.Through, a.pushedAt = a.round.began, time.Now()
-	return a.save()
+	return hasRaised
 }
 
 func (a *account) recordPush(f folders, state string) {
@@ -95,7 +100,7 @@ func (a *account) recordPush(f folders, state string) {
 		}
 	}
 	a.Folders, a.State, a.Activation = f, state, a.round.roles.Activation
-	a.Through, a.pushedAt = a.round.began, time.Now()
+	a.Through, a.Subscribed = a.round.began, a.subscribed
 	a.Damage, a.NeedsMerge, a.RemovingAt = Undamaged, false, time.Time{}
 }
 

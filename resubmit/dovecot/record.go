@@ -26,6 +26,14 @@ type record struct {
 	// Deleted and Removed have the status of each server's Expunged and removedFolder. Only copies that came there
 	// later prove a deletion, because moving a message leaves a copy too.
 	Deleted, Removed [2]folder
+	Subscribed       string // the folders to which the user had subscribed before the run
+
+	// Fingerprints were taken before the last work on the mailbox. They are zero unless that has found nothing to do, because a
+	// restored backup could bring back the fingerprints from before a push.
+	//
+	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active.
+	Fingerprints fingerprints
+	Locations    [2]Location
 
 	// RemovingAt is the start of a push that removes mail from the server RemovingOn. It is zero after a push has succeeded.
 	RemovingAt time.Time

@@ -11,6 +11,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // "doveadm sync" cannot fill the holes of a damaged mailbox, because a folder never gives out a UID below its UIDNext. So
@@ -109,7 +111,7 @@ func (s Server) Recover(ctx context.Context, users []string, w io.Writer) error 
 	for _, user := range users {
 		path := l.pathOf(user, answerSuffix)
 		for load[*recovery](path) == nil {
-			if !sleep(ctx, time.Second/2) {
+			if !await.Sleep(ctx, time.Second/2) {
 				return errors.New("interrupted; the service will recover the mailboxes nevertheless")
 			}
 		}

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
 )
@@ -46,8 +48,8 @@ func (s side) role() Role { return Role(s) }
 
 const (
 	rolesInterval = time.Second
-	// retryInterval follows a round that has failed as a whole. A server that returns may be empty, and the boundary must learn that soon.
-	retryInterval = 5 * time.Second
+	// warningInterval limits the log lines about rounds that fail as a whole.
+	warningInterval = time.Minute
 	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
 	closedTime = 2 * time.Minute
 	// followTime is how long the old server stays closed after a switchover, until load balancers have followed.
@@ -61,13 +63,17 @@ func (p *Pair) Run(ctx context.Context, every time.Duration) error {
 		return err
 	}
 	defer release()
+	if p.Local, err = p.Local.keepConnections(ctx); err != nil {
+		return err
+	}
+	p.looksAtFiles = p.hasListIndex
 	for ctx.Err() == nil {
 		roles, err := p.readRoles(ctx)
 		if err != nil {
 			p.Logger.Warn("cannot ask the boundary which copy is active, will retry", "error", err)
 		}
 		if roles.Activation == 0 {
-			sleep(ctx, retryInterval)
+			await.Sleep(ctx, 5*rolesInterval)
 			continue
 		}
 		p.keepRoles(ctx, roles, every)
@@ -81,32 +87,36 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 	defer p.running.Wait()
 	p.running.Go(func() {
 		defer cancel()
-		for sleep(ctx, rolesInterval) {
+		for await.Sleep(ctx, rolesInterval) {
 			if now, err := p.Boundary.Roles(ctx); err == nil && !now.equal(roles) {
 				return
 			}
 		}
 	})
+	p.resetPauses()
+	var warnedAt time.Time
 	for {
 		began := time.Now()
-		r, reportErr := p.synchronize(ctx, roles)
+		current := round{roles: roles, length: every}
+		if roles.Switchover != 0 {
+			current.length = 0
+		}
+		r, reportErr := p.synchronize(ctx, current)
 		if ctx.Err() != nil {
 			return
 		}
-		for _, f := range r.Failed {
-			p.Logger.Warn("synchronization failed, will retry", "mailbox", f.Mailbox, "error", f.Err)
-		}
-		pause := every - time.Since(began)
-		if err := errors.Join(r.Err, reportErr); err != nil {
+		if err := errors.Join(r.Err, reportErr); err != nil && time.Since(warnedAt) > warningInterval {
 			p.Logger.Warn("round failed, will retry", "error", err)
-			pause = min(pause, retryInterval)
+			warnedAt = time.Now()
 		}
-		p.Logger.Info("round ended", "mailboxes", r.Mailboxes, "failures", len(r.Failed), "took", time.Since(began).Round(time.Millisecond))
-		sleep(ctx, pause)
+		if r.Err != nil {
+			p.resetPauses()
+		}
+		await.Sleep(ctx, every-time.Since(began))
 	}
 }
 
-// SynchronizeOnce runs one round, and reports it. The error is about the service or the boundary.
+// SynchronizeOnce asks Dovecot about each mailbox, synchronizes it, and reports the result. The error is about the service or the boundary.
 func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	release, err := p.open(ctx)
 	if err != nil {
@@ -118,7 +128,12 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	roles.Switchover = 0 // the next round would end it
-	return p.synchronize(ctx, roles)
+	r, err := p.synchronize(ctx, round{roles: roles})
+	needsRefill := slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errRefillPending })
+	if err == nil && needsRefill {
+		return p.synchronize(ctx, round{roles: roles})
+	}
+	return r, err
 }
 
 // open reads the settings, and locks the records for this process.
@@ -177,31 +192,35 @@ func (a *account) confirmRoles(ctx context.Context) error {
 	return nil
 }
 
-// synchronize runs a round, and reports it. Damaged mailboxes are filled again in a second pass, after a first report. So the
-// boundary knows of the damage before a mailbox is put aside, and learns of an empty server before its long filling.
-func (p *Pair) synchronize(ctx context.Context, roles Roles) (r Result, reportErr error) {
-	current := round{roles: roles, began: time.Now()}
-	jobs, err := p.listJobs(ctx)
-	if err == nil && p.summarize(roles, nil).Damage == Emptied {
-		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: Emptied}) // the end of the round repeats it
+// synchronize runs a round, and reports it. A damaged mailbox is filled again in a later round. So the boundary knows of the
+// damage before a mailbox is put aside, and learns of an empty server before its long filling.
+func (p *Pair) synchronize(ctx context.Context, current round) (r Result, reportErr error) {
+	r = p.summarize(current.roles, p.runRound(ctx, current))
+	r.Switchover = current.roles.Switchover
+	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
+		p.reportedAt = r.madeAt
 	}
-	err = errors.Join(err, p.prepareServers(ctx, roles))
-	if err == nil {
-		current.began = time.Now()
-		err = p.runJobs(ctx, jobs, current, (*account).synchronize)
+	return r, reportErr
+}
+
+// runRound returns an error only if the cause is not a single mailbox.
+func (p *Pair) runRound(ctx context.Context, current round) error {
+	err := p.prepareServers(ctx, current.roles)
+	current.began = time.Now() // before the list of users, which lacks those that are created later
+	isFirst := p.jobs == nil
+	jobs, listErr := p.listJobs(ctx)
+	if err = errors.Join(err, listErr); err != nil {
+		return err
 	}
-	if damaged := p.findJobs(errRefillPending); err == nil && len(damaged) > 0 {
-		r = p.summarize(roles, nil)
-		r.IsFilled = false
-		if reportErr = p.Boundary.Report(ctx, r); reportErr != nil {
-			return r, reportErr
+	if isFirst && p.summarize(current.roles, nil).Damage == Emptied { // the end of the round repeats this report
+		_ = p.Boundary.Report(ctx, Result{IsPeerActive: current.roles.Source == peer, Damage: Emptied})
+	}
+	if p.looksAtFiles {
+		if err := p.look(ctx, jobs); err != nil {
+			return err
 		}
-		current.mayRefill = true
-		err = p.runJobs(ctx, damaged, current, (*account).synchronize)
 	}
-	r = p.summarize(roles, err)
-	r.Switchover = roles.Switchover
-	return r, p.Boundary.Report(ctx, r)
+	return p.runJobs(ctx, p.chooseJobs(jobs, current), current, (*account).synchronize)
 }
 
 // prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions.
@@ -217,13 +236,4 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) error {
 	}
 	_, err := p.execute(ctx, roles.Source, Command{IsScript: true, Args: []string{"end-sessions"}})
 	return err
-}
-
-// sleep waits, and reports whether ctx is still valid.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

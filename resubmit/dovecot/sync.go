@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,10 +24,6 @@ import (
 // show something unusual.
 
 const (
-	// maxIdle limits how long an unchanged mailbox is skipped. Subscriptions
-	// can change without a trace in the status of the folders.
-	maxIdle = time.Hour
-
 	// syncAttempts allows for a merge of folders, for indexes that Dovecot repairs, and for users who change their mail meanwhile.
 	syncAttempts = 4
 
@@ -46,6 +43,7 @@ func (e stoppedError) Error() string {
 // synchronize sets Through if the passive server has all that the active one had when the round began. It may return
 // an error nevertheless.
 func (a *account) synchronize(ctx context.Context) (err error) {
+	a.Fingerprints = fingerprints{}
 	if a.Passive != a.passive() {
 		a.Passive, a.Damage, a.NeedsRefill = a.passive(), Undamaged, false
 	}
@@ -59,6 +57,11 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 	}
 	if a.NeedsRefill && !a.round.mayRefill {
 		return errRefillPending
+	}
+	if a.pair.looksAtFiles && (!a.round.seen.isKnown() || a.isCheckDue(a.round.began)) {
+		if err := a.locate(ctx); err != nil {
+			return err
+		}
 	}
 	differences := 0
 	for attempt := 1; attempt <= syncAttempts; attempt++ {
@@ -77,10 +80,16 @@ func (a *account) synchronize(ctx context.Context) (err error) {
 		a.pair.Logger.Warn("the passive mailbox stays different", "mailbox", a.user, "error", err)
 		return a.scheduleRefill(SetBack)
 	}
-	if err == nil && a.IsUnclaimed {
-		return a.checkClaim(ctx)
+	if err != nil {
+		return err
 	}
-	return err
+	if a.IsUnclaimed {
+		err = a.checkClaim(ctx)
+	}
+	if err != nil {
+		a.Fingerprints = fingerprints{}
+	}
+	return errors.Join(err, a.save())
 }
 
 // attempt applies the rules once.
@@ -93,17 +102,18 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	isNewActivation := a.Activation != a.round.roles.Activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
 	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
-	isDue := a.round.began.Sub(a.pushedAt) >= maxIdle || a.round.roles.Switchover != 0
-	if isDue {
+	if a.isReadingDue() {
 		if err := a.deleteExpired(ctx); err != nil {
 			return err
 		}
 	}
-	if !isUnusual && maps.Equal(f[active], a.Folders[active]) {
-		if isDue {
-			return a.pushUnchanged(ctx)
-		}
-		a.Through = a.round.began
+	subscribed, err := a.ask(ctx, active, Command{Name: "mailbox list", Args: []string{"-s"}})
+	if err != nil {
+		return err
+	}
+	a.subscribed = strings.TrimSpace(string(subscribed))
+	if !isUnusual && maps.Equal(f[active], a.Folders[active]) && a.subscribed == a.Subscribed {
+		a.Through, a.Fingerprints = a.round.began, a.round.seen
 		return nil
 	}
 	if f, err = a.limitDeletedMail(ctx, f); err != nil {
@@ -111,12 +121,12 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	}
 	isUnusual = isUnusual || f[active].countUnexplained(a.Folders[active]) != 0 || f[active].isBehind(a.Folders[active])
 	if !isUnusual { // the counters hide a restored backup if it has got as much new mail as it lacks
-		recent, err := a.fetchRecent(ctx, f, bothSides, lookBack)
+		latest, err := a.fetchLatest(ctx, f)
 		if err != nil {
 			return err
 		}
-		if !hasConflict(recent) {
-			return a.push(ctx, f, recent, false)
+		if !hasConflict(latest) {
+			return a.push(ctx, f, latest, false)
 		}
 	}
 	isEmptied := f[passive].countMessages() == 0 && a.Folders[passive].countMessages() > 0 && f[active].countMessages() > 0
@@ -241,11 +251,13 @@ func (a *account) leaveOutShared(ctx context.Context, f folders, lost copies) co
 }
 
 // isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
-func (a *account) isReadingDue() bool { return a.round.began.Sub(a.ReadAt) > 24*time.Hour }
+func (a *account) isReadingDue() bool {
+	return a.round.began.Sub(a.ReadAt) > 24*time.Hour-checkInterval
+}
 
 // openAllMessages makes Dovecot notice lost files. It then repairs its index, so that the counters show the loss.
 func (a *account) openAllMessages(ctx context.Context) (err error) {
-	command := Command{Args: []string{"fetch", "-u", a.user, "hdr", "all"}, DropsOutput: true}
+	command := Command{Name: "fetch", User: a.user, Args: []string{"hdr", "all"}, DropsOutput: true}
 	if a.pair.format == "maildir" { // it is enough that Dovecot reads the directories
 		command = Command{IsScript: true, Args: []string{"rescan", a.user}}
 	}
@@ -263,11 +275,12 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 // something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
 // compares the mailboxes in any case, because exit code 0 is no proof either.
 func (a *account) runSync(ctx context.Context, from side, flags ...string) (state string, err error) {
-	const (
-		lockSeconds    = "30" // how long doveadm waits for another synchronization of this user
-		exitIncomplete = 2
-	)
-	out, err := a.run(ctx, from, "sync", append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other()))...)
+	const lockSeconds = "30" // how long doveadm waits for another synchronization of this user
+	out, err := a.execute(ctx, from, Command{
+		Name:       "sync",
+		Args:       append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other())),
+		IsFrequent: !slices.Contains(flags, "-f"),
+	})
 	if hasExitCode(err, exitIncomplete) {
 		return "", nil
 	}

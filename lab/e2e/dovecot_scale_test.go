@@ -1,0 +1,368 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"net/textproto"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"mailraft/cmd/mailraft/loopback"
+)
+
+// The service must notice each kind of change by two files alone, and must leave the mailbox alone otherwise.
+func TestDovecotSyncNoticesEachChange(t *testing.T) {
+	t.Parallel()
+	for name, site := range map[string]dovecotSite{"maildir": {}, "mdbox with its own index": {format: "mdbox", hasOwnIndex: true}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := startSyncPair(t, site)
+			a.deliverByLMTP("ann", "first")
+			a.imap(`CREATE "Sale 50%"`, "CREATE Work")
+			command := append(a.syncCommand(b), "--every", "200ms")
+			service := a.startService(command)
+			a.awaitRest("ann", time.Now())
+			const rule = `require ["fileinto", "mailbox"]; if header :is "Subject" "new" { fileinto :create "New"; } else { fileinto "Work"; }`
+			for _, c := range []struct {
+				name   string
+				change func()
+			}{
+				{"a delivery", func() { a.deliverByLMTP("ann", "second") }},
+				{"a new rule", func() { a.doveadm(rule, "sieve", "put", "-u", "ann", "-a", "rules") }},
+				{"a delivery by a rule", func() { a.deliverByLMTP("ann", "work") }},
+				{"a delivery that creates its folder", func() { a.deliverByLMTP("ann", "new") }},
+				{"a flag in a folder", func() { a.imap("SELECT Work", `STORE 1 +FLAGS \Flagged`) }},
+				{"a move", func() { a.imap("SELECT Work", `MOVE 1 "Sale 50%"`) }},
+				{"a deletion", func() { a.imap("SELECT New", `STORE 1 +FLAGS \Deleted`, "CLOSE") }},
+				{"a subscription", func() { a.imap("SUBSCRIBE Work") }},
+				{"a new name", func() { a.imap("RENAME New Old") }},
+				{"a delivery while the service is down", func() {
+					service.kill()
+					a.deliverByLMTP("ann", "work")
+					service = a.startService(command)
+				}},
+				{"a passive server without its mail", func() { os.RemoveAll(b.home("ann")) }},
+			} {
+				began := time.Now()
+				c.change()
+				a.awaitRest("ann", began)
+				a.await("the passive server has "+c.name, func() error {
+					if onA, onB := a.describeMailbox(), b.describeMailbox(); onA != onB {
+						return fmt.Errorf("%w:\n%s\ninstead of\n%s", errNotYet, onB, onA)
+					}
+					return nil
+				})
+			}
+		})
+	}
+}
+
+// Dovecot counts the arrival of many files as one change, but their copy as many. doveadm needs one number for both servers.
+func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{})
+	a.writeMaildir("ann", 1000)
+	runCommand(t, "chown", "-R", "65534:65534", a.home("ann"))
+	a.mustSync(b)
+	readModSeq := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "highestmodseq", "INBOX") }
+	if onA, onB := readModSeq(a), readModSeq(b); onA != onB {
+		t.Errorf("the active server has %q, and the passive one %q", onA, onB)
+	}
+}
+
+// describeMailbox returns the messages, folders, subscriptions and rules of ann.
+func (d syncPeer) describeMailbox() string {
+	var text strings.Builder
+	for _, command := range []string{"fetch -u ann mailbox,uid,flags all", "mailbox list -u ann", "mailbox list -u ann -s", "sieve list -u ann"} {
+		words := append([]string{"doveadm", "-c", d.config(), "-f", "flow"}, strings.Fields(command)...)
+		for i := range words {
+			words[i] = strings.ReplaceAll(words[i], ",", " ")
+		}
+		out, _ := d.command(words...).CombinedOutput() // the mailbox may be in the middle of a change
+		text.Write(out)
+	}
+	lines := strings.Split(strings.NewReplacer(` \Recent`, "", `\Recent`, "").Replace(text.String()), "\n")
+	slices.Sort(lines)
+	return strings.Join(lines, "\n")
+}
+
+// serviceRecord is a part of what the service remembers about a mailbox.
+type serviceRecord struct {
+	Through      time.Time
+	Fingerprints [2]uint64
+}
+
+func (d *shippedDovecot) recordPath(user string) string {
+	return filepath.Join(d.dir, "run", "mailraft", "mailboxes", url.PathEscape(user)+".json")
+}
+
+// isAtRest reports whether the service has looked into a mailbox after some time, and has found nothing left to do. It
+// does not ask Dovecot, because that could change the files at which the service looks.
+func (d *shippedDovecot) isAtRest(user string, since time.Time) bool {
+	var r serviceRecord
+	text, _ := os.ReadFile(d.recordPath(user))
+	return json.Unmarshal(text, &r) == nil && r.Through.After(since) && r.Fingerprints[0] != 0 && r.Fingerprints[1] != 0
+}
+
+func (d *shippedDovecot) awaitRest(user string, since time.Time) {
+	d.t.Helper()
+	d.await("the service has noticed the change", func() error {
+		if !d.isAtRest(user, since) {
+			return errNotYet
+		}
+		return nil
+	})
+}
+
+func (d *shippedDovecot) deliverByLMTP(user, subject string) {
+	d.t.Helper()
+	c, err := textproto.Dial("tcp", d.lmtp)
+	if err != nil {
+		d.t.Error(err)
+		return
+	}
+	defer c.Close()
+	_, _, err = c.ReadResponse(220)
+	text := "Subject: " + subject + "\r\n\r\ntext\r\n."
+	for _, command := range []string{"LHLO test", "MAIL FROM:<s@sender.example>", "RCPT TO:<" + user + ">", "DATA", text} {
+		code := 0
+		if err == nil {
+			_ = c.PrintfLine("%s", command) // the reply shows a failure
+			code, _, err = c.ReadResponse(0)
+		}
+		if err != nil || code >= 400 {
+			d.t.Errorf("%s: %d %v", command, code, err)
+			return
+		}
+	}
+}
+
+var scaleMailboxes = flag.Int("scale", 0, "`number` of mailboxes in TestScale; 0 skips it")
+
+// TestScale prints the figures for "How many mailboxes" in docs/dovecot.md.
+func TestScale(t *testing.T) {
+	if *scaleMailboxes == 0 {
+		t.Skip("run: make scale")
+	}
+	defer func(usual time.Duration) { scenarioTime = usual }(scenarioTime)
+	scenarioTime = 2 * time.Hour
+	t.Run("one large mailbox", func(t *testing.T) {
+		s := startLargeSite(t, 1, 50_000)
+		idle := s.measureLoad(15 * time.Second)
+		var costs []time.Duration
+		for range 5 {
+			_ = s.service.cmd.Process.Signal(syscall.SIGSTOP) // the delivery itself does not count
+			s.a.deliverByLMTP(s.users[0], "new")
+			time.Sleep(time.Second)
+			began, before := time.Now(), s.readProcessorTime()
+			_ = s.service.cmd.Process.Signal(syscall.SIGCONT)
+			s.a.awaitRest(s.users[0], began)
+			costs = append(costs, s.readProcessorTime()-before-time.Duration(idle*float64(time.Since(began))).Round(time.Millisecond))
+		}
+		t.Logf("processor time for a new message: %v", costs)
+	})
+	t.Run("many mailboxes", func(t *testing.T) {
+		s := startLargeSite(t, 100, 10)
+		s.cloneMailboxes(*scaleMailboxes)
+		t.Logf("processors when nothing changes: %.2f", s.measureLoad(time.Minute))
+		s.measureLag(5, time.Minute)
+
+		time.Sleep(10 * time.Second) // the service looks once more into each mailbox that it has changed
+		s.service.kill()
+		restarted := time.Now()
+		s.a.deliverByLMTP(s.users[0], "new")
+		s.service = s.a.startService(s.command)
+		s.awaitReport("DB2", "b")
+		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return !s.a.isAtRest(user, restarted) })
+		t.Logf("complete again %v after a restart; mailboxes asked: %d", time.Since(restarted).Round(time.Second), len(asked))
+
+		s.awaitHealthyCopy("DB2", "b")
+		began := time.Now()
+		s.cli("database", "activate", "DB2", "--copy", "b")
+		t.Logf("planned switch: %v", time.Since(began).Round(time.Second))
+		s.awaitReport("DB2", "a")
+		t.Logf("the old server is complete after %v", time.Since(began).Round(time.Second))
+
+		s.cli("database", "resume-activation", "DB2")
+		s.b.kill()
+		began = time.Now()
+		s.eventually("the database fails over", func() error {
+			if active := s.cli("database", "show", "DB2", "-o", "json"); !strings.Contains(strings.ReplaceAll(active, " ", ""), `"active":"a"`) {
+				return errNotYet
+			}
+			c, err := s.a.logIn(s.users[1])
+			if err == nil {
+				c.Close()
+			}
+			return err
+		})
+		t.Logf("users are back %v after a failure", time.Since(began).Round(time.Second))
+	})
+}
+
+// largeSite is a pair of Dovecots with the service and one member, with their default settings.
+type largeSite struct {
+	*boundary
+	a, b    *shippedDovecot
+	users   []string
+	command []string
+	service *syncService
+}
+
+// startLargeSite returns when the first copy is complete. The messages of each mailbox are spread over five folders.
+func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
+	s := &largeSite{boundary: startWithOptions(t, loopback.Options{Members: 1})}
+	s.a, s.b = startShippedDovecot(s.ctx, t, dovecotSite{}), startShippedDovecot(s.ctx, t, dovecotSite{})
+	rules := map[string]string{}
+	for n := range mailboxes {
+		user := nameUser(n)
+		s.users, rules[user] = append(s.users, user), ""
+		s.a.writeMaildir(user, messages)
+	}
+	s.a.addUsers(rules)
+	s.b.addUsers(rules)
+	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
+	s.cli("database", "suspend-activation", "DB2")
+	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "3s",
+		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
+	began, before := time.Now(), s.readProcessorTime()
+	s.service = s.a.startService(s.command)
+	for _, user := range s.users {
+		s.a.awaitRest(user, began)
+	}
+	cost := (s.readProcessorTime() - before) / time.Duration(mailboxes)
+	t.Logf("first copy: %v, with %v of processor time for a mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
+	time.Sleep(6 * time.Second) // the last look into a mailbox may have written to its files
+	return s
+}
+
+// cloneMailboxes grows the site by copying the files of its first user, on both servers and in the records of the service.
+// That is much faster than a first copy.
+func (s *largeSite) cloneMailboxes(total int) {
+	s.service.kill()
+	first, rules := s.users[0], map[string]string{}
+	record, err := os.ReadFile(s.a.recordPath(first))
+	for n := len(s.users); n < total && err == nil; n++ {
+		user := nameUser(n)
+		s.users, rules[user] = append(s.users, user), ""
+		writeText(s.t, s.a.recordPath(user), strings.ReplaceAll(string(record), first, user), 0o600)
+		err = errors.Join(os.CopyFS(s.a.home(user), os.DirFS(s.a.home(first))), os.CopyFS(s.b.home(user), os.DirFS(s.b.home(first))))
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.a.addUsers(rules)
+	s.b.addUsers(rules)
+	began := time.Now()
+	s.service = s.a.startService(s.command)
+	s.awaitReport("DB2", "b")
+	s.t.Logf("a look into each of %d mailboxes: %v", total, time.Since(began).Round(time.Second))
+	time.Sleep(10 * time.Second)
+	s.awaitReport("DB2", "b")
+}
+
+func nameUser(n int) string { return fmt.Sprintf("user%05d@example.org", n) }
+
+// writeMaildir creates a mailbox with the mail of a thousand days. Its marker says that it has been used since the last failover.
+func (d *shippedDovecot) writeMaildir(user string, messages int) {
+	maildir := filepath.Join(d.home(user), "Maildir")
+	folders := []string{"", ".Sent", ".Drafts", ".Trash", ".Junk"}
+	for _, folder := range folders {
+		for _, sub := range []string{"cur", "new", "tmp"} {
+			if err := os.MkdirAll(filepath.Join(maildir, folder, sub), 0o700); err != nil {
+				d.t.Fatal(err)
+			}
+		}
+	}
+	for n := range messages {
+		received := time.Now().AddDate(0, 0, -1000*(messages-n)/messages)
+		path := filepath.Join(maildir, folders[n%len(folders)], "cur", fmt.Sprintf("%d.M%d.old:2,S", received.Unix(), n))
+		writeText(d.t, path, fmt.Sprintf("X-Mailraft-Id: %024d; activation=1\nSubject: %d\n\ntext\n", n, n), 0o600)
+		_ = os.Chtimes(path, received, received)
+	}
+	writeText(d.t, filepath.Join(d.home(user), "mailraft-used"), "2 done\n", 0o600)
+}
+
+// measureLag makes changes at a rate per second, each in another mailbox, and watches the files of the passive server.
+func (s *largeSite) measureLag(rate int, length time.Duration) {
+	changes := []func(user string){
+		func(user string) { s.a.deliverByLMTP(user, "new") },
+		func(user string) { syncPeer{s.a}.runIMAP(user, "APPEND Sent {15+}\r\nSubject: sent\r\n") },
+		func(user string) { syncPeer{s.a}.runIMAP(user, "SELECT INBOX", `STORE 1 +FLAGS \Flagged`) },
+		func(user string) { syncPeer{s.a}.runIMAP(user, "SELECT INBOX", "MOVE 1 Trash") },
+	}
+	lags := make([]time.Duration, min(rate*int(length.Seconds()), len(s.users)))
+	began, before := time.Now(), s.readProcessorTime()
+	var users sync.WaitGroup
+	for n := range lags {
+		time.Sleep(time.Until(began.Add(time.Duration(n) * time.Second / time.Duration(rate))))
+		users.Go(func() {
+			user := s.users[n*len(s.users)/len(lags)]
+			changes[n%len(changes)](user)
+			changed, want := time.Now(), s.a.listFiles(user)
+			for s.b.listFiles(user) != want && time.Since(changed) < 2*time.Minute {
+				time.Sleep(200 * time.Millisecond)
+			}
+			lags[n] = time.Since(changed).Round(100 * time.Millisecond)
+		})
+	}
+	users.Wait()
+	slices.Sort(lags)
+	s.t.Logf("lag of %d changes: median %v, 99 %% %v, at most %v; processors, with the users' sessions: %.2f", len(lags),
+		lags[len(lags)/2], lags[len(lags)*99/100], lags[len(lags)-1], float64(s.readProcessorTime()-before)/float64(time.Since(began)))
+}
+
+// listFiles returns the number of messages in the folders that measureLag changes, and that of the flagged ones.
+func (d *shippedDovecot) listFiles(user string) (counts [4]int) {
+	for i, folder := range []string{"", ".Sent", ".Trash"} {
+		for _, sub := range []string{"cur", "new"} {
+			files, _ := os.ReadDir(filepath.Join(d.home(user), "Maildir", folder, sub))
+			for _, f := range files {
+				counts[i]++
+				counts[3] += strings.Count(f.Name(), ":2,F")
+			}
+		}
+	}
+	return counts
+}
+
+// measureLoad returns how many processors the service and both Dovecots use.
+func (s *largeSite) measureLoad(length time.Duration) float64 {
+	before := s.readProcessorTime()
+	time.Sleep(length)
+	return float64(s.readProcessorTime()-before) / float64(length)
+}
+
+// readProcessorTime returns the time that the process groups of the service and of both Dovecots have used (proc(5)).
+func (s *largeSite) readProcessorTime() (sum time.Duration) {
+	groups := []int{s.a.cmd.Process.Pid, s.b.cmd.Process.Pid}
+	if s.service != nil {
+		groups = append(groups, s.service.cmd.Process.Pid)
+	}
+	paths, _ := filepath.Glob("/proc/[0-9]*/stat")
+	for _, path := range paths {
+		text, _ := os.ReadFile(path)
+		var numbers []int
+		for _, field := range bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) {
+			number, _ := strconv.Atoi(string(field))
+			numbers = append(numbers, number)
+		}
+		if len(numbers) > 14 && slices.Contains(groups, numbers[2]) {
+			sum += time.Duration(numbers[11]+numbers[12]+numbers[13]+numbers[14]) * 10 * time.Millisecond
+		}
+	}
+	return sum
+}
