@@ -3,6 +3,7 @@ package failover
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
@@ -131,6 +132,12 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 // began before the oldest one does not make another copy more complete.
 const progressMax = 16
 
+// isSmallStep reports whether a value may be forgotten, so that frequent reports do not displace the old ones. The value before
+// it then stands for both, which is never too late.
+func isSmallStep(before, p tables.Progress) bool {
+	return p.At.Sub(before.At) < time.Minute && p.DataThrough > before.DataThrough
+}
+
 // recordProgress keeps the recent values of DataThrough for each copy, so that inheritedThrough knows what
 // a source had when a run began. It also drops the records of copies that were removed or have another
 // address. It must be called before a changed database is written.
@@ -143,6 +150,9 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 		}
 		if n := len(r.Progress); n == 0 || r.Progress[n-1].DataThrough != c.DataThrough {
 			kept := slices.Clone(r.Progress[max(n+1-progressMax, 0):])
+			if n := len(kept); n >= 2 && isSmallStep(kept[n-2], kept[n-1]) {
+				kept = slices.Clone(r.Progress[:len(r.Progress)-1])
+			}
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever

@@ -20,10 +20,11 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// The service must notice each kind of change by two files alone, and must leave the mailbox alone otherwise.
+// The service must notice each kind of change by its files alone, and must leave the mailbox alone otherwise.
 func TestDovecotSyncNoticesEachChange(t *testing.T) {
 	t.Parallel()
 	for name, site := range map[string]dovecotSite{"maildir": {}, "mdbox with its own index": {format: "mdbox", hasOwnIndex: true}} {
@@ -34,7 +35,6 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 			a.imap(`CREATE "Sale 50%"`, "CREATE Work")
 			command := append(a.syncCommand(b), "--every", "200ms")
 			service := a.startService(command)
-			a.awaitRest("ann", time.Now())
 			const rule = `require ["fileinto", "mailbox"]; if header :is "Subject" "new" { fileinto :create "New"; } else { fileinto "Work"; }`
 			for _, c := range []struct {
 				name   string
@@ -44,6 +44,12 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 				{"a new rule", func() { a.doveadm(rule, "sieve", "put", "-u", "ann", "-a", "rules") }},
 				{"a delivery by a rule", func() { a.deliverByLMTP("ann", "work") }},
 				{"a delivery that creates its folder", func() { a.deliverByLMTP("ann", "new") }},
+				{"a delivery to a locked folder", func() {
+					lock := filepath.Join(a.home("ann"), "Maildir", ".Work", "dovecot-uidlist.lock")
+					_ = os.WriteFile(lock, []byte("1:another-host"), 0o644) // mdbox has no such lock
+					a.deliverByLMTP("ann", "work")
+					os.Remove(lock)
+				}},
 				{"a flag in a folder", func() { a.imap("SELECT Work", `STORE 1 +FLAGS \Flagged`) }},
 				{"a move", func() { a.imap("SELECT Work", `MOVE 1 "Sale 50%"`) }},
 				{"a deletion", func() { a.imap("SELECT New", `STORE 1 +FLAGS \Deleted`, "CLOSE") }},
@@ -56,9 +62,9 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 				}},
 				{"a passive server without its mail", func() { os.RemoveAll(b.home("ann")) }},
 			} {
-				began := time.Now()
-				c.change()
-				a.awaitRest("ann", began)
+				// For some seconds after a delivery, the service asks Dovecot in any case.
+				a.awaitNotice(func() { _ = os.Chtimes(filepath.Join(a.home("ann"), "mailraft-used"), time.Time{}, time.Now().Add(-time.Hour)) })
+				a.awaitNotice(c.change)
 				a.await("the passive server has "+c.name, func() error {
 					if onA, onB := a.describeMailbox(), b.describeMailbox(); onA != onB {
 						return fmt.Errorf("%w:\n%s\ninstead of\n%s", errNotYet, onB, onA)
@@ -81,6 +87,20 @@ func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
 	if onA, onB := readModSeq(a), readModSeq(b); onA != onB {
 		t.Errorf("the active server has %q, and the passive one %q", onA, onB)
 	}
+}
+
+// awaitNotice makes a change, and waits until the service has recorded other fingerprints for ann. It does not ask
+// Dovecot, because that could change the files at which the service looks.
+func (d syncPeer) awaitNotice(change func()) {
+	d.t.Helper()
+	before := d.readRecord("ann")
+	change()
+	d.await("the service notices a change", func() error {
+		if now := d.readRecord("ann"); !now.isAtRest(time.Time{}) || now.Fingerprints == before.Fingerprints {
+			return errNotYet
+		}
+		return nil
+	})
 }
 
 // describeMailbox returns the messages, folders, subscriptions and rules of ann.
@@ -109,18 +129,22 @@ func (d *shippedDovecot) recordPath(user string) string {
 	return filepath.Join(d.dir, "run", "mailraft", "mailboxes", url.PathEscape(user)+".json")
 }
 
-// isAtRest reports whether the service has looked into a mailbox after some time, and has found nothing left to do. It
-// does not ask Dovecot, because that could change the files at which the service looks.
-func (d *shippedDovecot) isAtRest(user string, since time.Time) bool {
-	var r serviceRecord
+// readRecord returns the zero record if there is none.
+func (d *shippedDovecot) readRecord(user string) (r serviceRecord) {
 	text, _ := os.ReadFile(d.recordPath(user))
-	return json.Unmarshal(text, &r) == nil && r.Through.After(since) && r.Fingerprints[0] != 0 && r.Fingerprints[1] != 0
+	_ = json.Unmarshal(text, &r)
+	return r
+}
+
+// isAtRest reports whether the service has looked into the mailbox after some time, and has found nothing left to do.
+func (r serviceRecord) isAtRest(since time.Time) bool {
+	return r.Through.After(since) && r.Fingerprints[0] != 0 && r.Fingerprints[1] != 0
 }
 
 func (d *shippedDovecot) awaitRest(user string, since time.Time) {
 	d.t.Helper()
 	d.await("the service has noticed the change", func() error {
-		if !d.isAtRest(user, since) {
+		if !d.readRecord(user).isAtRest(since) {
 			return errNotYet
 		}
 		return nil
@@ -163,12 +187,12 @@ func TestScale(t *testing.T) {
 		s := startLargeSite(t, 1, 50_000)
 		idle := s.measureLoad(15 * time.Second)
 		var costs []time.Duration
-		for range 5 {
+		for range 3 {
 			_ = s.service.cmd.Process.Signal(syscall.SIGSTOP) // the delivery itself does not count
 			s.a.deliverByLMTP(s.users[0], "new")
-			time.Sleep(time.Second)
 			began, before := time.Now(), s.readProcessorTime()
 			_ = s.service.cmd.Process.Signal(syscall.SIGCONT)
+			time.Sleep(15 * time.Second) // it keeps asking for ten seconds after a delivery
 			s.a.awaitRest(s.users[0], began)
 			costs = append(costs, s.readProcessorTime()-before-time.Duration(idle*float64(time.Since(began))).Round(time.Millisecond))
 		}
@@ -180,13 +204,13 @@ func TestScale(t *testing.T) {
 		t.Logf("processors when nothing changes: %.2f", s.measureLoad(time.Minute))
 		s.measureLag(5, time.Minute)
 
-		time.Sleep(10 * time.Second) // the service looks once more into each mailbox that it has changed
+		time.Sleep(20 * time.Second) // the service looks once more into each mailbox that it has changed
 		s.service.kill()
 		restarted := time.Now()
 		s.a.deliverByLMTP(s.users[0], "new")
 		s.service = s.a.startService(s.command)
 		s.awaitReport("DB2", "b")
-		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return !s.a.isAtRest(user, restarted) })
+		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return !s.a.readRecord(user).isAtRest(restarted) })
 		t.Logf("complete again %v after a restart; mailboxes asked: %d", time.Since(restarted).Round(time.Second), len(asked))
 
 		s.awaitHealthyCopy("DB2", "b")
@@ -200,8 +224,9 @@ func TestScale(t *testing.T) {
 		s.b.kill()
 		began = time.Now()
 		s.eventually("the database fails over", func() error {
-			if active := s.cli("database", "show", "DB2", "-o", "json"); !strings.Contains(strings.ReplaceAll(active, " ", ""), `"active":"a"`) {
-				return errNotYet
+			var d api.One[api.Database]
+			if err := s.readJSON(&d, "database", "show", "DB2"); err != nil || d.Item.Active != "a" {
+				return errors.Join(errNotYet, err)
 			}
 			c, err := s.a.logIn(s.users[1])
 			if err == nil {
@@ -260,6 +285,7 @@ func (s *largeSite) cloneMailboxes(total int) {
 		s.users, rules[user] = append(s.users, user), ""
 		writeText(s.t, s.a.recordPath(user), strings.ReplaceAll(string(record), first, user), 0o600)
 		err = errors.Join(os.CopyFS(s.a.home(user), os.DirFS(s.a.home(first))), os.CopyFS(s.b.home(user), os.DirFS(s.b.home(first))))
+		_ = os.Chtimes(filepath.Join(s.a.home(user), "mailraft-used"), time.Time{}, time.Unix(1, 0))
 	}
 	if err != nil {
 		s.t.Fatal(err)
@@ -294,6 +320,7 @@ func (d *shippedDovecot) writeMaildir(user string, messages int) {
 		_ = os.Chtimes(path, received, received)
 	}
 	writeText(d.t, filepath.Join(d.home(user), "mailraft-used"), "2 done\n", 0o600)
+	_ = os.Chtimes(filepath.Join(d.home(user), "mailraft-used"), time.Time{}, time.Unix(1, 0))
 }
 
 // measureLag makes changes at a rate per second, each in another mailbox, and watches the files of the passive server.

@@ -146,12 +146,6 @@ func (a *account) run(ctx context.Context, s side, name string, args ...string) 
 	return a.execute(ctx, s, Command{Name: name, Args: args})
 }
 
-// ask runs a frequent mail command for the user on one side.
-func (a *account) ask(ctx context.Context, s side, c Command) ([]byte, error) {
-	c.IsFrequent = true
-	return a.execute(ctx, s, c)
-}
-
 func (a *account) execute(ctx context.Context, s side, c Command) ([]byte, error) {
 	c.User = a.user
 	if s == peer && !a.pair.usesAgent {
@@ -167,16 +161,17 @@ func (a *account) runScript(ctx context.Context, s side, operation string) ([]by
 
 // readRows runs a mail command of doveadm, and parses the table that it prints.
 func readRows[T any](ctx context.Context, a *account, s side, name string, args ...string) ([]T, error) {
-	return parseRows[T](a.run(ctx, s, "-f json "+name, args...))
+	return readTable[T](ctx, a, s, Command{Name: "-f json " + name, Args: args})
 }
 
-// parseRows parses the table that doveadm has printed, unless it has failed.
-func parseRows[T any](out []byte, failure error) (rows []T, err error) {
-	if failure != nil {
-		return nil, failure
+// readTable runs a command that prints JSON, and parses its rows.
+func readTable[T any](ctx context.Context, a *account, s side, c Command) (rows []T, err error) {
+	out, err := a.execute(ctx, s, c)
+	if err != nil {
+		return nil, err
 	}
 	if err := json.Unmarshal(out, &rows); err != nil {
-		return nil, fmt.Errorf("cannot parse the output of doveadm: %w", err)
+		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", c.Name, err)
 	}
 	return rows, nil
 }
@@ -193,8 +188,8 @@ func (a *account) readFolders(ctx context.Context) (all folders, err error) {
 // readStatus returns the folders that match some patterns.
 func (a *account) readStatus(ctx context.Context, s side, patterns ...string) (status, error) {
 	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
-	command := Command{Name: "mailbox status", Args: append([]string{fields}, patterns...), Columns: "mailbox " + fields}
-	rows, err := parseRows[folder](a.ask(ctx, s, command))
+	command := Command{Name: "mailbox status", Args: append([]string{fields}, patterns...), Columns: "mailbox " + fields, IsFrequent: true}
+	rows, err := readTable[folder](ctx, a, s, command)
 	found := status{}
 	for _, f := range rows {
 		f.IsExpunged = f.Name == a.pair.Expunged
@@ -223,8 +218,12 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 		if now == old {
 			continue
 		}
+		sides := []side{a.active()}
+		if _, exists := f[a.passive()][name]; exists { // otherwise Dovecot might create it there, with another GUID
+			sides = bothSides
+		}
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
-		some, err := a.fetchMessages(ctx, f, bothSides, messageFields, "mailbox", name, "uid", uids)
+		some, err := a.fetchMessages(ctx, f, sides, messageFields, "mailbox", name, "uid", uids)
 		if err != nil {
 			return nil, err
 		}
@@ -238,10 +237,10 @@ func (a *account) fetchLatest(ctx context.Context, f folders) (latest copies, er
 
 // fetchMessages returns the messages of some sides that match a query of "doveadm fetch".
 func (a *account) fetchMessages(ctx context.Context, f folders, sides []side, fields string, terms ...string) (messages copies, err error) {
-	command := Command{Name: "fetch", Args: query{terms: terms}.after(fields), Columns: fields}
+	command := Command{Name: "fetch", Args: query{terms: terms}.after(fields), Columns: fields, IsFrequent: true}
 	for _, s := range sides {
 		// A query that names no folder covers only the user's own folders, not shared or public ones.
-		rows, err := parseRows[message](a.ask(ctx, s, command))
+		rows, err := readTable[message](ctx, a, s, command)
 		if err != nil {
 			return nil, err
 		}

@@ -80,9 +80,9 @@ func (a *agent) Look(locations []Location, found *[]Fingerprint) error {
 	return nil
 }
 
-// Execute runs a command. Without arguments, it only shows that the agent works.
+// Execute runs a command. The zero command only shows that the agent works.
 func (a *agent) Execute(c Command, o *Outcome) error {
-	if len(c.Args) > 0 {
+	if c.Name != "" || len(c.Args) > 0 {
 		*o = *a.server.execute(a.ctx, c)
 	}
 	return nil

@@ -38,7 +38,7 @@ type connection struct {
 // keepConnections returns a server that sends frequent commands over connections.
 func (s Server) keepConnections(ctx context.Context) (Server, error) {
 	dir, err := readSetting(ctx, s.Config, "base_dir")
-	s.pool = &pool{socket: dir + "/doveadm-server", idle: make(chan *connection, urgentJobsMax)}
+	s.pool = &pool{socket: dir + "/doveadm-server", idle: make(chan *connection, jobsMax[urgent]+jobsMax[background])}
 	return s, err
 }
 

@@ -44,9 +44,9 @@ func (a *account) limitRemovedMail(ctx context.Context) error {
 	return nil
 }
 
-// deleteExpired deletes what synchronizations have kept for longer than keepTime, unless the mailbox waits for a recovery.
+// deleteExpired deletes, once a day, what synchronizations have kept for longer than keepTime, unless the mailbox waits for a recovery.
 func (a *account) deleteExpired(ctx context.Context) error {
-	if a.IsStopped {
+	if a.IsStopped || time.Since(a.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
 	isAsideExpired := a.Refills > 0 && time.Since(a.RefilledAt) > keepTime
@@ -65,6 +65,7 @@ func (a *account) deleteExpired(ctx context.Context) error {
 	if isAsideExpired {
 		a.Refills = 0
 	}
+	a.ExpiredAt = time.Now()
 	return nil
 }
 

@@ -14,11 +14,19 @@ import (
 // INBOX in the index log of that folder, and each change of another folder in the log of the folder list. It does so before
 // it confirms a delivery, and its own IMAP NOTIFY watches the same two files. Unlike events, files cannot be missed
 // while the service is down.
+//
+// There is one exception: a delivery to a Maildir folder that another process has locked is not recorded until the folder is
+// read. So our script touches the marker (marker.go) before each delivery, and the fingerprint keeps changing while that
+// delivery may still be storing its message.
+
+// A delivery takes less than usualDelivery, unless the disk hangs. The members give up after longestDelivery.
+const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
 
 // Location says where a server keeps a mailbox.
 type Location struct {
 	Index string // the directory with the index of INBOX; empty if it is unknown
 	Mail  string // the directory with the messages of INBOX, which may be on another disk
+	Home  string // the directory with the marker
 }
 
 // Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that there are no
@@ -55,6 +63,10 @@ func (l Location) takeFingerprint() Fingerprint {
 	fmt.Fprintln(hash, list.Size(), list.ModTime().UnixNano())
 	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
 		fmt.Fprintln(hash, inbox.Size(), inbox.ModTime().UnixNano())
+	}
+	if marker, err := os.Lstat(l.Home + "/mailraft-used"); err == nil {
+		age := time.Since(marker.ModTime()).Abs()
+		fmt.Fprintln(hash, marker.ModTime().UnixNano(), min(age, usualDelivery), age > longestDelivery)
 	}
 	return Fingerprint(hash.Sum64())
 }
@@ -93,14 +105,20 @@ func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.checkedAt) >
 
 // locate asks both servers where they keep the mailbox.
 func (a *account) locate(ctx context.Context) error {
-	for s := range a.Locations {
-		for kind, target := range map[string]*string{"index": &a.Locations[s].Index, "mailbox": &a.Locations[s].Mail} {
-			path, err := a.ask(ctx, side(s), Command{Name: "mailbox path", Args: []string{"-t", kind, "INBOX"}})
-			if hasExitCode(err, exitUnknownUser) || ctx.Err() != nil {
+	for _, s := range bothSides {
+		findPath := func(kind string) string { // empty if the index is in memory; the next command reports other errors
+			path, _ := a.execute(ctx, s, Command{Name: "mailbox path", Args: []string{"-t", kind, "INBOX"}, IsFrequent: true})
+			return strings.TrimSpace(string(path))
+		}
+		found := Location{Index: findPath("index"), Mail: findPath("mailbox"), Home: a.Locations[s].Home}
+		if found != a.Locations[s] {
+			home, err := a.pair.execute(ctx, s, Command{Args: []string{"user", "-f", "home", "--", a.user}})
+			if err != nil {
 				return err
 			}
-			*target = strings.TrimSpace(string(path)) // empty if the index is in memory
+			found.Home = strings.TrimSpace(string(home))
 		}
+		a.Locations[s] = found
 	}
 	a.checkedAt = a.round.began
 	return nil

@@ -27,7 +27,7 @@ func (a *account) merge(ctx context.Context, f folders) error {
 	if err := errors.Join(a.leaveDeletedFolders(ctx, f, all), a.putDoubleMovesAway(ctx, all)); err != nil {
 		return err
 	}
-	_, syncErr := a.runSync(ctx, a.active(), "-f")
+	_, syncErr := a.runSync(ctx, a.active(), false, "-f")
 	// A mail program whose session was ended comes back at once. Its marker must not survive a merge that has
 	// given the raised UIDs to the active server too, and the merge may have missed its changes.
 	if m, err := a.readMarker(ctx, a.passive()); err != nil || m.exists {

@@ -25,9 +25,6 @@ import (
 // that has changed. It does not wait for long jobs, so that a mailbox that is huge or hangs does not hold up the others.
 
 const (
-	// urgentJobsMax limits the jobs that run at a time. Only users' changes are urgent. Other jobs, such as a first
-	// copy, start only while fewer than otherJobsMax run.
-	urgentJobsMax, otherJobsMax = 8, 4
 	// jobTimeout ends the work on a mailbox that hangs. A large first synchronization continues where it was ended.
 	jobTimeout = 15 * time.Minute
 	// patience is how long a mailbox may wait or work before a report mentions it.
@@ -35,6 +32,23 @@ const (
 	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
 	pauseMax = time.Minute
 )
+
+// priority divides the jobs, so that neither kind waits for the other.
+type priority int
+
+const (
+	urgent     priority = iota // a user's change, or an administrator's request
+	background                 // a first copy, a check, or a mailbox that keeps failing
+)
+
+// jobsMax limits the jobs that run at a time.
+var jobsMax = [2]int{urgent: 6, background: 3}
+
+// ending is the end of a job.
+type ending struct {
+	priority priority
+	err      error
+}
 
 // Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
 type Pair struct {
@@ -52,9 +66,9 @@ type Pair struct {
 	agent        atomic.Pointer[agentConn]
 	closedUntil  [2]time.Time // until when each server keeps users out
 	running      sync.WaitGroup
-	pending      int        // number of jobs whose end runJobs has not seen yet
-	ended        chan error // gets the result of each job
-	reportedAt   time.Time  // the boundary knows the results of all jobs that have ended before
+	pending      [2]int // by priority: the number of jobs whose ending runJobs has not seen yet
+	ended        chan ending
+	reportedAt   time.Time // the boundary knows the results of all jobs that have ended before
 
 	mu   sync.Mutex
 	jobs map[string]*job // by user
@@ -76,7 +90,6 @@ type round struct {
 type job struct {
 	account   account
 	seen      fingerprints // in the present round
-	isUrgent  bool
 	isRunning bool
 	startedAt time.Time
 	endedAt   time.Time
@@ -116,7 +129,7 @@ func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 	}
 	jobs, err := p.listJobs(ctx)
 	if err == nil {
-		err = p.runJobs(ctx, jobs, round{}, func(a *account, ctx context.Context) error {
+		err = p.runJobs(ctx, queues{background: jobs}, round{}, func(a *account, ctx context.Context) error {
 			f, err := a.readFolders(ctx)
 			if err == nil {
 				_, err = a.putTwinsAway(ctx, f, p.sides(), mergeLookBack)
@@ -130,7 +143,7 @@ func (p *Pair) PutTwinsAway(ctx context.Context) Result {
 func (p *Pair) readSettings(ctx context.Context) (all settings, err error) {
 	p.layout, all, err = p.Local.readLayout(ctx)
 	p.Local.Config = p.Config
-	p.ended = make(chan error, urgentJobsMax)
+	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background])
 	return all, err
 }
 
@@ -168,69 +181,69 @@ func (p *Pair) listJobs(ctx context.Context) (all []*job, err error) {
 	return all, nil
 }
 
-// chooseJobs returns the jobs that a round must start: the urgent ones first, and then those that have waited longest. It
-// records that the unchanged mailboxes are complete.
-func (p *Pair) chooseJobs(all []*job, current round) []*job {
+// queues has the jobs that a round must start, by priority.
+type queues [2][]*job
+
+// chooseJobs returns the jobs of a round, with those first that have waited longest. It records that the unchanged
+// mailboxes are complete.
+func (p *Pair) chooseJobs(all []*job, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var urgent, others []*job
 	for _, j := range all {
 		isWatched := j.err == nil && j.seen.isKnown()
-		j.isUrgent = false
+		isFirstRetry := j.err != nil && j.pause < current.length && !j.last.NeedsRefill
 		switch {
 		case j.isRunning || j.endedAt.After(current.began): // its fingerprints may be from the middle of that work
 		case isWatched && j.seen == j.last.Fingerprints:
 			j.last.Through, j.account.Through = current.began, current.began
 			if j.account.isCheckDue(current.began) && current.length > 0 {
-				others = append(others, j)
+				q[background] = append(q[background], j)
 			}
-		case isWatched && j.last.Activation != 0:
-			j.isUrgent = true
-			urgent = append(urgent, j)
-		case current.length == 0 || time.Since(j.endedAt) >= j.pause || j.account.isRecoveryRequested():
-			others = append(others, j)
+		case (isWatched || isFirstRetry) && j.last.Activation != 0, j.account.isRecoveryRequested():
+			q[urgent] = append(q[urgent], j)
+		case current.length == 0 || time.Since(j.endedAt) >= j.pause:
+			q[background] = append(q[background], j)
 		}
 	}
-	byStart := func(a, b *job) int { return a.startedAt.Compare(b.startedAt) }
-	slices.SortStableFunc(urgent, byStart)
-	slices.SortStableFunc(others, byStart)
-	return append(urgent, others...)
+	for _, jobs := range q {
+		slices.SortStableFunc(jobs, func(a, b *job) int { return a.startedAt.Compare(b.startedAt) })
+	}
+	return q
 }
 
 // runJobs runs several jobs at a time. The failure of one mailbox is kept in its job. runJobs starts no more
 // jobs, and returns an error, only if the peer does not answer.
-func (p *Pair) runJobs(ctx context.Context, jobs []*job, current round, work task) (err error) {
+func (p *Pair) runJobs(ctx context.Context, q queues, current round, work task) (err error) {
 	var roundEnd <-chan time.Time
 	if current.length > 0 {
 		roundEnd = time.After(current.length)
 	}
-	for len(jobs) > 0 || p.pending > 0 {
-		if len(jobs) > 0 && (p.pending < otherJobsMax || p.pending < urgentJobsMax && jobs[0].isUrgent) {
-			p.startJob(ctx, jobs[0], current, work)
-			jobs = jobs[1:]
-			continue
+	for {
+		for kind := range q {
+			for ; err == nil && len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind]; q[kind] = q[kind][1:] {
+				p.startJob(ctx, q[kind][0], priority(kind), current, work)
+			}
+		}
+		if p.pending == [2]int{} {
+			return err
 		}
 		select {
 		case <-roundEnd:
 			return err
-		case failure := <-p.ended:
-			p.pending--
-			if failure != nil && err == nil {
+		case e := <-p.ended:
+			p.pending[e.priority]--
+			if e.err != nil && err == nil { // if the peer is down, all further mailboxes would fail too
 				err = p.checkPeer(ctx)
 			}
 		}
-		if err != nil { // all further mailboxes would fail too
-			jobs = nil
-		}
 	}
-	return err
 }
 
 // startJob starts the work on a mailbox.
-func (p *Pair) startJob(ctx context.Context, j *job, current round, work task) {
+func (p *Pair) startJob(ctx context.Context, j *job, kind priority, current round, work task) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pending++
+	p.pending[kind]++
 	j.isRunning, j.startedAt = true, time.Now()
 	current.seen = j.seen
 	current.mayRefill = j.last.NeedsRefill && j.endedAt.Before(p.reportedAt)
@@ -250,7 +263,7 @@ func (p *Pair) startJob(ctx context.Context, j *job, current round, work task) {
 		if err == nil && current.seen.isKnown() {
 			j.pause = 0
 		}
-		p.ended <- err
+		p.ended <- ending{priority: kind, err: err}
 	})
 }
 
@@ -286,6 +299,10 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			r.Waiting++
 		}
 		damage := j.last.findDamage(roles.Source.other())
+		hasVanished := j.last.Fingerprints.isKnown() && j.seen[roles.Source] != 0 && j.seen[roles.Source.other()] == 0
+		if hasVanished && j.last.Folders[local].countMessages() > 0 { // the jobs of a large server need minutes to confirm this
+			damage = Emptied
+		}
 		r.Damage = max(r.Damage, min(damage, SetBack))
 		switch {
 		case damage == Emptied:

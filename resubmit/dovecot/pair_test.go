@@ -16,7 +16,7 @@ import (
 const testRound = 3 * time.Second
 
 func newPairWithUsers(count int) (*Pair, []*job) {
-	p := &Pair{jobs: map[string]*job{}, ended: make(chan error, urgentJobsMax), Logger: hclog.NewNullLogger()}
+	p := &Pair{jobs: map[string]*job{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
 	var jobs []*job
 	for n := range count {
 		j := &job{account: account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now()}, seen: fingerprints{1, 1}}
@@ -110,7 +110,7 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 			return findEqual(a, ctx)
 		}
 		r := playRounds(t, p, jobs, time.Minute, copySlowly)
-		if r.Waiting != 98-otherJobsMax || r.IsFilled || !r.Through.IsZero() {
+		if r.Waiting != 98-jobsMax[background] || r.IsFilled || !r.Through.IsZero() {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
 		jobs[98].seen[local]++
@@ -147,11 +147,22 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		if len(r.Failed) != otherJobsMax || r.Waiting != 99-otherJobsMax || !r.Through.IsZero() {
+		if len(r.Failed) != jobsMax[background] || r.Waiting != 99-jobsMax[background] || !r.Through.IsZero() {
 			t.Errorf("the result is %+v", r)
 		}
 		p.running.Wait()
 	})
+}
+
+func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
+	p, jobs := newPairWithUsers(3)
+	for i, j := range jobs {
+		j.last = record{Activation: 1, Fingerprints: j.seen, Folders: folders{local: {"INBOX": {Messages: 1}}}}
+		j.seen[peer] = Fingerprint(i / 2)
+	}
+	if r := p.summarize(Roles{}, nil); r.Damage != Emptied {
+		t.Errorf("the damage is %d", r.Damage)
+	}
 }
 
 func TestListIndexIsFoundInEachFormat(t *testing.T) {

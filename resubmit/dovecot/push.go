@@ -14,6 +14,9 @@ import (
 // errDiffers means that a push has not made the passive mailbox equal to the active one.
 var errDiffers = errors.New("doveadm sync has not made the mailboxes equal")
 
+// shortPushMax limits the new messages, with those just before them, of a push that counts as short.
+const shortPushMax = 500
+
 // push runs a push, and records it. before is a status of the folders that is known to hide no damage. recent has at least the
 // new messages of the active server. With isThorough, push compares all messages afterwards, and not only counters.
 func (a *account) push(ctx context.Context, before folders, recent copies, isThorough bool) error {
@@ -32,14 +35,15 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 	}
 	isThorough = isThorough || len(before[active].findReplaced(before[passive])) > 0
 	flags := []string{"-1", "-s", a.State}
-	if isThorough || a.State == "" {
+	isFull := isThorough || a.State == ""
+	if isFull {
 		// Without -f or a state, doveadm compares only the counters of a folder, and misses changes that leave them equal.
 		flags = []string{"-1", "-f", "-s", ""}
 		if err := a.deleteStaleFolders(ctx, before); err != nil {
 			return err
 		}
 	}
-	state, err := a.runSync(ctx, active, flags...)
+	state, err := a.runSync(ctx, active, !isFull && len(recent) < shortPushMax, flags...)
 	if err != nil {
 		return err
 	}
@@ -54,7 +58,7 @@ func (a *account) push(ctx context.Context, before folders, recent copies, isTho
 		return errors.New("messages have vanished from the active server during the synchronization")
 	}
 	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
-	if isThorough || !hasSameShape {
+	if isThorough || !hasSameShape || state == "" {
 		if err := a.compareMessages(ctx, before[active], after); err != nil {
 			return err
 		}

@@ -55,6 +55,7 @@ type record struct {
 	Refills     int       // number of mailboxes that were put aside, and are not deleted yet
 	RefilledAt  time.Time // of the last one
 	ReadAt      time.Time // when all messages were last opened
+	ExpiredAt   time.Time // when old removed mail was last deleted
 }
 
 // Damage says how much of its old mail a mailbox or a server lacks.

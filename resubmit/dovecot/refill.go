@@ -203,7 +203,7 @@ func (a *account) carryOver(ctx context.Context, messages copies) error {
 			return err
 		}
 	}
-	if _, err := a.runSync(ctx, a.passive(), "-1", "-f", "-m", carrier); err != nil {
+	if _, err := a.runSync(ctx, a.passive(), false, "-1", "-f", "-m", carrier); err != nil {
 		return err
 	}
 	if err := a.transfer(ctx, "move", query{side: a.active(), terms: []string{"mailbox", carrier, "all"}}, target); err != nil {

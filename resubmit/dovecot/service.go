@@ -129,8 +129,7 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	}
 	roles.Switchover = 0 // the next round would end it
 	r, err := p.synchronize(ctx, round{roles: roles})
-	needsRefill := slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errRefillPending })
-	if err == nil && needsRefill {
+	if err == nil && r.needsRefill() {
 		return p.synchronize(ctx, round{roles: roles})
 	}
 	return r, err
@@ -196,11 +195,17 @@ func (a *account) confirmRoles(ctx context.Context) error {
 // damage before a mailbox is put aside, and learns of an empty server before its long filling.
 func (p *Pair) synchronize(ctx context.Context, current round) (r Result, reportErr error) {
 	r = p.summarize(current.roles, p.runRound(ctx, current))
-	r.Switchover = current.roles.Switchover
+	if !r.needsRefill() { // otherwise the next round answers
+		r.Switchover = current.roles.Switchover
+	}
 	if reportErr = p.Boundary.Report(ctx, r); reportErr == nil {
 		p.reportedAt = r.madeAt
 	}
 	return r, reportErr
+}
+
+func (r Result) needsRefill() bool {
+	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.Err == errRefillPending })
 }
 
 // runRound returns an error only if the cause is not a single mailbox.

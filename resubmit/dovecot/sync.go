@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -102,12 +101,10 @@ func (a *account) attempt(ctx context.Context, isRetry bool) error {
 	isNewActivation := a.Activation != a.round.roles.Activation
 	isPassiveChanged := !maps.Equal(f[passive], a.Folders[passive])
 	isUnusual := isRetry || isNewActivation || isPassiveChanged || a.NeedsMerge || a.NeedsRefill || a.IsStopped || a.isReadingDue()
-	if a.isReadingDue() {
-		if err := a.deleteExpired(ctx); err != nil {
-			return err
-		}
+	if err := a.deleteExpired(ctx); err != nil {
+		return err
 	}
-	subscribed, err := a.ask(ctx, active, Command{Name: "mailbox list", Args: []string{"-s"}})
+	subscribed, err := a.execute(ctx, active, Command{Name: "mailbox list", Args: []string{"-s"}, IsFrequent: true})
 	if err != nil {
 		return err
 	}
@@ -274,13 +271,15 @@ func (a *account) openAllMessages(ctx context.Context) (err error) {
 // runSync runs "doveadm sync" on one server, towards the other, and returns its state. Exit code 2 only says that
 // something may be left over, which Dovecot 2.3.19 says for ever about a folder with "%" in its name. The caller
 // compares the mailboxes in any case, because exit code 0 is no proof either.
-func (a *account) runSync(ctx context.Context, from side, flags ...string) (state string, err error) {
-	const lockSeconds = "30" // how long doveadm waits for another synchronization of this user
-	out, err := a.execute(ctx, from, Command{
-		Name:       "sync",
-		Args:       append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other())),
-		IsFrequent: !slices.Contains(flags, "-f"),
-	})
+//
+// Only a short run may use a connection, because it would go on there after a failover.
+func (a *account) runSync(ctx context.Context, from side, isShort bool, flags ...string) (state string, err error) {
+	lockSeconds := "30" // how long doveadm waits for another synchronization of this user
+	if isShort {
+		lockSeconds = "1"
+	}
+	args := append(flags, "-l", lockSeconds, "tcp:"+a.pair.doveadmAddr(from.other()))
+	out, err := a.execute(ctx, from, Command{Name: "sync", Args: args, IsFrequent: isShort})
 	if hasExitCode(err, exitIncomplete) {
 		return "", nil
 	}
