@@ -34,7 +34,7 @@ func dovecotSyncCommand() *cli.Command {
 			stringFlag("database", "`NAME` of the database to report about; default: no reports, and this server is the active one"),
 			stringFlag("copy", "`NAME` of the copy on this server"),
 			stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-			&cli.DurationFlag{Name: "every", Value: 3 * time.Second, Usage: "`TIME` from the start of one round to the next"},
+			&cli.DurationFlag{Name: "every", Value: 4 * time.Second, Usage: "`TIME` from the start of one round to the next"},
 			boolFlag("once", "ask Dovecot about each mailbox once, and end; the exit code is 0 only if all mailboxes and the reports have succeeded"),
 			dovecotConfigFlag,
 		}, connectionFlags()...),

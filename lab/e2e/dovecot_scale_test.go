@@ -63,7 +63,9 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 				{"a passive server without its mail", func() { os.RemoveAll(b.home("ann")) }},
 			} {
 				// For some seconds after a delivery, the service asks Dovecot in any case.
-				a.awaitNotice(func() { _ = os.Chtimes(filepath.Join(a.home("ann"), "mailraft-used"), time.Time{}, time.Now().Add(-time.Hour)) })
+				a.awaitNotice(func() {
+					_ = os.Chtimes(filepath.Join(a.home("ann"), "mailraft-used"), time.Time{}, time.Now().Add(-time.Hour))
+				})
 				a.awaitNotice(c.change)
 				a.await("the passive server has "+c.name, func() error {
 					if onA, onB := a.describeMailbox(), b.describeMailbox(); onA != onB {
@@ -83,7 +85,9 @@ func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
 	a.writeMaildir("ann", 1000)
 	runCommand(t, "chown", "-R", "65534:65534", a.home("ann"))
 	a.mustSync(b)
-	readModSeq := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "highestmodseq", "INBOX") }
+	readModSeq := func(d syncPeer) string {
+		return d.doveadm("", "mailbox", "status", "-u", "ann", "highestmodseq", "INBOX")
+	}
 	if onA, onB := readModSeq(a), readModSeq(b); onA != onB {
 		t.Errorf("the active server has %q, and the passive one %q", onA, onB)
 	}
@@ -210,7 +214,7 @@ func TestScale(t *testing.T) {
 		s.a.deliverByLMTP(s.users[0], "new")
 		s.service = s.a.startService(s.command)
 		s.awaitReport("DB2", "b")
-		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return !s.a.readRecord(user).isAtRest(restarted) })
+		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return s.a.readRecord(user).Through.Before(restarted) })
 		t.Logf("complete again %v after a restart; mailboxes asked: %d", time.Since(restarted).Round(time.Second), len(asked))
 
 		s.awaitHealthyCopy("DB2", "b")
@@ -261,7 +265,7 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	s.b.addUsers(rules)
 	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
 	s.cli("database", "suspend-activation", "DB2")
-	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "3s",
+	s.command = []string{exe, "dovecot", "sync", "--dovecot-config", s.a.config(), "--peer", s.b.doveadm, "--every", "4s",
 		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--socket", s.Members[0].Socket}
 	began, before := time.Now(), s.readProcessorTime()
 	s.service = s.a.startService(s.command)
@@ -270,7 +274,7 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	}
 	cost := (s.readProcessorTime() - before) / time.Duration(mailboxes)
 	t.Logf("first copy: %v, with %v of processor time for a mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
-	time.Sleep(6 * time.Second) // the last look into a mailbox may have written to its files
+	time.Sleep(10 * time.Second) // the last look into a mailbox may have written to its files
 	return s
 }
 

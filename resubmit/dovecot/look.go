@@ -52,11 +52,11 @@ func (l Location) findListDir() string {
 }
 
 func (l Location) takeFingerprint() Fingerprint {
-	if _, err := os.Stat(l.Mail); err != nil || l.Index == "" {
-		return 0
-	}
 	list, err := os.Stat(l.findListDir() + "/dovecot.list.index.log")
-	if err != nil {
+	if err == nil && l.Mail != l.Index {
+		_, err = os.Stat(l.Mail)
+	}
+	if err != nil || l.Index == "" {
 		return 0
 	}
 	hash := fnv.New64a()
