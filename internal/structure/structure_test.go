@@ -52,7 +52,7 @@ var importTable = []struct {
 	{pkg: "deliver/callout", not: []string{goSMTP}, only: []string{"deliver", "internal/directory", "internal/mail"}, why: "interprets the replies of mailbox servers, and uses a transport to get them"},
 	{pkg: "resubmit", but: []string{"resubmit/dovecot"}, only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
-	{pkg: "resubmit/dovecot", not: []string{raft, "net/http"}, only: []string{"internal/files", "internal/mail"}, why: "runs on a mailbox server, and needs only the programs of Dovecot"},
+	{pkg: "resubmit/dovecot", not: []string{raft, "net/http"}, only: []string{"internal/await", "internal/files", "internal/mail"}, why: "runs on a mailbox server, and needs only the programs of Dovecot"},
 	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
 	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail"}, why: "reports the status without changing it"},
