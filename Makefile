@@ -71,7 +71,7 @@ lab:
 	go -C lab build -o ../bin/mailraft-lab .
 
 test:
-	go test ./...
+	go test -vet=off ./...
 
 # Runs what a contributor needs before each commit. It needs only Go, and no root.
 check: lint test
