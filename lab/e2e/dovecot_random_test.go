@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/smtp"
 	"os"
@@ -89,11 +90,12 @@ type randomPair struct {
 	command []string
 	service *syncService
 
-	users     []string
-	letters   map[int]*randomLetter // by the number in the subject
-	seen      map[uidName]int       // the number of the message that a UID has named
-	modSeqs   map[uidName]uint64    // the highest one of each folder that users have seen
-	isDamaged [2]bool               // by server, until the test has opened all its messages
+	users      []string
+	letters    map[int]*randomLetter // by the number in the subject
+	seen       map[uidName]int       // the number of the message that a UID has named
+	modSeqs    map[uidName]uint64    // the highest one of each folder that users have seen
+	isDamaged  [2]bool               // by server, until the test has opened all its messages
+	wasDamaged [2]bool               // by server, at any time
 }
 
 type randomLetter struct {
@@ -266,7 +268,7 @@ func (p *randomPair) damage(server int, damage func(server int)) {
 		l.isOptional = l.isOptional || !hasCopy && !l.isReceived
 	}
 	damage(server)
-	p.isDamaged[server] = true
+	p.isDamaged[server], p.wasDamaged[server] = true, true
 }
 
 func (p *randomPair) loseFile(server int) {
@@ -324,9 +326,19 @@ func (p *randomPair) work() {
 			return err
 		})
 		for range 4 {
-			if err := p.act(c, user); err != nil {
+			known := len(p.letters)
+			err := p.act(c, user)
+			if err == nil {
+				continue
+			}
+			// Dovecot ends a session in which it repairs its index, which can be long after the damage.
+			if !p.wasDamaged[p.active] || !errors.Is(err, io.ErrUnexpectedEOF) {
 				p.t.Fatalf("%s works: %v", user, err)
 			}
+			if sent := p.letters[known]; sent != nil {
+				sent.isOptional = true
+			}
+			break
 		}
 		_ = c.Logout().Wait()
 		c.Close()
