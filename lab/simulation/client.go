@@ -233,9 +233,8 @@ func (p *process) enqueue(s *submission, body []byte) (mail.ID, error) {
 	if err != nil {
 		return mail.ID{}, err
 	}
-	if u, ok := u.(interface{ Submission() mail.ContentID }); ok {
-		p.machine.world.ledger.recordContent(s, u.Submission(), p.role.shard)
-	}
+	content := u.(interface{ Submission() mail.ContentID }).Submission()
+	p.machine.world.ledger.recordContent(s, content, p.role.shard)
 	for piece := 64 << 10; len(body) > 0; body = body[min(piece, len(body)):] {
 		if _, err := u.Write(body[:min(piece, len(body))]); err != nil {
 			u.Abort()

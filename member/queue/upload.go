@@ -96,6 +96,10 @@ type upload struct {
 	size int64 // bytes written so far
 }
 
+// Submission returns the ID under which the state machine knows this submission. The
+// simulation uses it to find out what became of the message.
+func (u *upload) Submission() mail.ContentID { return u.id }
+
 // Write implements smtpd.Upload.
 func (u *upload) Write(p []byte) (int, error) {
 	n, err := u.u.Write(p)
