@@ -29,11 +29,11 @@ type Location struct {
 	Home  string // the directory with the marker
 }
 
-// Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that there are no
-// files to tell.
+// Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that the index files
+// are missing, so the service must ask Dovecot.
 type Fingerprint uint64
 
-// fingerprints has those of both sides.
+// fingerprints has the fingerprint of one mailbox on each server.
 type fingerprints [2]Fingerprint
 
 func (f fingerprints) isKnown() bool { return f[local] != 0 && f[peer] != 0 }

@@ -110,7 +110,7 @@ var (
 	// Bye is sent for QUIT.
 	Bye = define(Other, 221, "2.0.0", "Bye").replacing("Bye")
 
-	// Verify is sent for VRFY, so that nobody can collect addresses.
+	// Verify is sent for VRFY, so that clients cannot collect addresses.
 	Verify = define(Other, 252, "2.5.0", "Addresses are not verified; send the message").
 		replacing("Cannot VRFY user, but will accept message")
 
